@@ -118,9 +118,9 @@ class TokenVerifier:
     def __init__(self, key: bytes | None, *, issuer: str | None = None) -> None:
         self._keys: list[bytes] = []
         if key is not None:
+            _check_key(key)
             line = key.removesuffix(b"\n")
-            _check_key(line)
-            self._keys = [line, line + b"\n"]
+            self._keys = [one for one in (line, line + b"\n") if len(one) >= KEY_BYTES_MIN]
         self._issuer = issuer
         self._signatures = jwt.PyJWS(algorithms=[_ALGORITHM])
 

@@ -195,6 +195,12 @@ def test_a_key_file_works_as_it_lies_on_disk() -> None:
         refusal(forge(CLAIMS, key=KEY + b"\n\n"), TokenVerifier(ours))
 
 
+def test_a_key_of_random_bytes_may_end_like_a_line() -> None:
+    """One of 256 keys from `secrets.token_bytes(32)` does."""
+    key = KEY[:31] + b"\n"
+    assert TokenVerifier(key).verify(forge(CLAIMS, key=key)).user == "alice"
+
+
 @pytest.mark.parametrize("claim", ["iat", "nbf"])
 def test_a_token_is_taken_from_somebody_whose_clock_is_ahead(claim: str) -> None:
     """By a few seconds: its bearer comes at once, and would be refused for good."""
