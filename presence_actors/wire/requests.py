@@ -49,7 +49,7 @@ __all__ = [
 Body = TypeVar("Body", bound=msgspec.Struct)
 
 _REF_CHARACTERS: Final = 16
-#: A number without a unit counts milliseconds; a smaller one than this was meant as seconds.
+#: A number without a unit counts milliseconds. A shorter choice than this was meant in seconds.
 _BARE_MS_MIN: Final = 1_000
 #: Begins what `msgspec` says of a field that is not known.
 _UNKNOWN: Final = "Object contains unknown field"
@@ -176,7 +176,7 @@ def intent_of(body: IntentBody, wall: WallMs) -> Intent:
     if body.lasting is not None:
         if until is not None:
             raise FrameRefused(ErrorCode.BAD_FRAME, "give until, or for, not both")
-        until = wall + span_of("for", body.lasting)
+        until = wall + _lasting_ms(body.lasting)
     intent = Intent(status=body.status, text=body.text, emoji=body.emoji, until=until)
     return cast("Intent", decode_client(encode_client(intent)))
 
@@ -214,14 +214,18 @@ def span_of(name: str, text: str) -> int:
     """Milliseconds of a span in a request.
 
     Raises:
-        FrameRefused: It is none, or a number that was meant as seconds.
+        FrameRefused: It is none.
     """
     try:
-        span_ms = parse_duration(name, text[:40])
+        return parse_duration(name, text[:40])
     except ConfigError as error:
         raise FrameRefused(ErrorCode.BAD_FRAME, str(error)) from error
+
+
+def _lasting_ms(text: str) -> int:
+    span_ms = span_of("for", text)
     if text.strip().isdigit() and 0 < span_ms < _BARE_MS_MIN:
         raise FrameRefused(
-            ErrorCode.BAD_FRAME, f"{name} = {text!r}: is in milliseconds; for seconds give {text}s"
+            ErrorCode.BAD_FRAME, f"for = {text!r}: is in milliseconds; for seconds give {text}s"
         )
     return span_ms

@@ -115,7 +115,6 @@ def test_a_comma_in_a_name_is_no_comma_between_names(play: Play) -> None:
         pytest.param("/v1/topics/a?limit=%C2%B2", 400, "bad_frame", id="a limit that is no number"),
         pytest.param("/v1/topics/a?wait=1s", 400, "bad_frame", id="a wait for nobody knows what"),
         pytest.param("/v1/topics/a?cursor=x&wait=soon", 400, "bad_frame", id="no duration"),
-        pytest.param("/v1/topics/a?cursor=x&wait=30", 400, "bad_frame", id="seconds"),
         pytest.param("/v1/topics/a?cursor=x&wait=56s", 400, "bad_frame", id="too long a wait"),
         pytest.param("/v1/topics/a?cursor=x&page=y", 400, "bad_frame", id="two ways to go on"),
         pytest.param("/v1/topics/a?page=2", 400, "bad_frame", id="the number of a page"),
@@ -262,8 +261,10 @@ def test_what_a_poll_asks_for_reaches_the_machine(play: Play) -> None:
         async with Gateway() as gateway:
             await gateway.get("/v1/topics/a?cursor=xyz&wait=1.5s&max_staleness=2m&limit=10")
             await gateway.get("/v1/topics/a?page=0123456789abcdef")
-            first, second = gateway.machine.told(QueryReceived)
+            await gateway.get("/v1/topics/a?cursor=xyz&wait=500")
+            first, second, bare = gateway.machine.told(QueryReceived)
             assert (first.cursor, first.wait_ms, first.limit) == ("xyz", 1_500, 10)
+            assert bare.wait_ms == 500
             assert first.max_staleness_ms == 120_000
             assert (second.after, second.cursor, second.max_staleness_ms) == (
                 "0123456789abcdef",
