@@ -21,6 +21,7 @@ from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.refs import check_of, entry_of, entry_ref, leave_of
 from presence_actors.core.snapshots import is_short, ranges_max, snapshot
+from presence_actors.core.values import IntentStatus
 from presence_actors.core.vocabulary import (
     Count,
     Diff,
@@ -457,8 +458,10 @@ class TopicView:
 
     def _visible(self, row: Row | None, *, ref: str | None) -> Entry | None:
         """The entry that subscribers see of a row, if any; `ref`, if it is known."""
-        is_shown = row is not None and row.live and row.key[1] not in self._hidden
-        return entry_of(row, ref=ref) if row is not None and is_shown else None
+        if row is None or not row.live or row.key[1] in self._hidden:
+            return None
+        entry = entry_of(row, ref=ref)
+        return None if entry.intent == IntentStatus.INVISIBLE else entry
 
     def count(self) -> Count:
         """How many are shown."""

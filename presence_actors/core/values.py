@@ -189,14 +189,18 @@ def decode_last_seen(value: bytes) -> LastSeenValue:
 
 
 def pack_status(
-    status: EntryStatus, *, choice: str = IntentStatus.NONE, unsure: bool = False
+    status: EntryStatus,
+    *,
+    choice: str = IntentStatus.NONE,
+    hidden: bool = False,
+    unsure: bool = False,
 ) -> int:
-    """The status byte of a live row.
+    """The status byte of a live row; `hidden` is short for the choice `invisible`.
 
     >>> entry_status(pack_status(EntryStatus.AWAY, choice="dnd"))
     <EntryStatus.AWAY: 1>
     """
-    chosen = _CHOICES.index(IntentStatus(choice))
+    chosen = _CHOICES.index(IntentStatus.INVISIBLE if hidden else IntentStatus(choice))
     return int(status) | chosen << _CHOICE_SHIFT | (UNSURE if unsure else 0)
 
 

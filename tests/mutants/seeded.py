@@ -320,7 +320,7 @@ MUTANTS: Final = (
     Mutant(
         "show devices of invisible users that nobody can end",
         "presence_actors/core/topic_view.py",
-        " and row.key[1] not in self._hidden",
+        " or row.key[1] in self._hidden",
         "",
         "tests/simulation/test_hiding.py",
         "behind_a_cut",

@@ -12,7 +12,7 @@ from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import ENTRIES_PER_PART_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.topic_view import TopicView, entry_ref
-from presence_actors.core.values import EntryStatus
+from presence_actors.core.values import EntryStatus, pack_status
 from presence_actors.core.vocabulary import Diff, Entry, Leave, Quality
 from presence_actors.core.waiting import Waiting
 from tests.unit.core.building import (
@@ -143,6 +143,12 @@ def test_hidden_users_are_left_out_whatever_their_entries_say() -> None:
     again = shown(alice, meta={"n": 1})
     assert found.take_diff() == Diff(topic="room:lobby", joins=[again])
     assert found.hidden_leaves() == []
+
+
+def test_an_entry_that_is_marked_as_hidden_is_left_out() -> None:
+    """A driver that writes rows itself hides a user so, without a record of the choice."""
+    marked = entry("alice")._replace(status=pack_status(EntryStatus.ONLINE, hidden=True))
+    assert [one.key for one in view(marked, entry("bob")).shown.values()] == ["bob"]
 
 
 # Snapshots.
