@@ -24,6 +24,7 @@ test("names and texts come back as they were said", async () => {
     await writer.join(`room:${given}`, { note: text }).ready
     await writer.setIntent({ status: "dnd", text })
     const room = await reader.observe(`room:${given}`).ready
+    await until(what, () => room.entries.size)
     assert.deepEqual([...room.who()].map(([user, [entry]]) => [user, entry.meta.note]), [[kept, text]], what)
     const watch = reader.watch([given])
     await until(what, () => watch.statuses.get(given)?.status === "dnd")

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Final
+from urllib.parse import quote
 
 import pytest
 
 from presence_actors.client import connect
 from tests.integration.browser.chromium import Chromium
 from tests.integration.small_cluster import SmallCluster
+from tests.real_texts import TEXTS, text_at
 
 pytestmark = pytest.mark.browser
 
@@ -37,6 +40,9 @@ _LINE: Final = f"""(() => {{
 _BURST: Final = """[document.scrollingElement, ...document.querySelectorAll(".scroll, .card, td")]
   .filter((one) => one.scrollWidth > one.clientWidth + 1)
   .map((one) => one.outerHTML.slice(0, 200))"""
+#: The name, the text and the room of each user who shows `dnd`.
+_BUSY: Final = """[...document.querySelectorAll("#people tr[data-status=dnd]")].map((row) =>
+  [...row.querySelectorAll(".name b, .name i, .chip")].map((part) => part.textContent))"""
 
 
 def test_a_name_changes_nothing_beside_it(browser_program: str, tmp_path: Path) -> None:
@@ -61,6 +67,32 @@ def test_a_name_changes_nothing_beside_it(browser_program: str, tmp_path: Path) 
             await page.show(width=390, height=900)
             assert await page.look(_BURST) == []
             await page.picture(tmp_path / "narrow.png")
+            assert page.complaints == []
+
+    asyncio.run(look())
+
+
+def test_the_page_shows_names_and_texts_as_they_were_said(browser_program, tmp_path):
+    names = list(TEXTS["names"].values())
+
+    async def look():
+        async with AsyncExitStack() as stack:
+            cluster = await stack.enter_async_context(SmallCluster())
+            page = await stack.enter_async_context(Chromium(browser_program, tmp_path / "profile"))
+            for index, (given, _) in enumerate(names):
+                client = await stack.enter_async_context(connect(cluster.urls, f"dev:{given}"))
+                await client.join(f"room:{given}")
+                await client.set_intent("dnd", text=text_at(index)[0])
+            rooms = ",".join(quote(given, safe="") for given, _ in names)
+            await page.show(width=1280, height=1400)
+            await page.open(f"http{cluster.urls[0].removeprefix('ws')}/?rooms={rooms}")
+            for index, (_, kept) in enumerate(names):
+                row = json.dumps([kept, text_at(index)[1], kept])
+                await page.until(
+                    row, f"{_BUSY}.some((row) => JSON.stringify(row) === JSON.stringify({row}))"
+                )
+            await page.picture(tmp_path / "table.png")
+            assert await page.look(_BURST) == []
             assert page.complaints == []
 
     asyncio.run(look())

@@ -11,7 +11,6 @@ import re
 import time
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
-from pathlib import Path
 from urllib.parse import quote
 
 import aiohttp
@@ -25,10 +24,9 @@ from presence_actors.cli.terminal import console
 from presence_actors.errors import PresenceError, UsageError
 from tests.integration.receiver import WebhookReceiver
 from tests.integration.small_cluster import SmallCluster
+from tests.real_texts import TEXTS, text_at
 
 pytestmark = pytest.mark.sockets
-
-TEXTS = json.loads((Path(__file__).parents[2] / "real_texts.json").read_bytes())
 
 KEY = b"0123456789abcdef0123456789abcdef"
 STEP_SECONDS = 20
@@ -300,7 +298,7 @@ def test_names_and_texts_come_back_as_they_were_said():
         wrong = {}
         async with service() as here:
             for index, (what, (given, kept)) in enumerate(TEXTS["names"].items()):
-                text, shown = TEXTS["texts"][index % len(TEXTS["texts"])]
+                text, _ = text_at(index)
                 for write in WRITERS:
                     note = {"note": text}
                     await attempt(wrong, (what, write.__name__), write(here, given, given, note))
@@ -317,7 +315,9 @@ def test_names_and_texts_come_back_as_they_were_said():
                     )
                     if seen != all_devices:
                         wrong.setdefault((what, read.__name__), seen)
-                for choose in CHOOSERS:
+                for turn, choose in enumerate(CHOOSERS):
+                    # Otherwise readers would still find the text of the chooser before.
+                    text, shown = text_at(index + turn)
                     await attempt(wrong, (what, choose.__name__), choose(here, given, text=text))
                     for read in STATUS_READERS:
                         seen = await attempt(
