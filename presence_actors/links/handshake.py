@@ -19,9 +19,11 @@ import msgspec
 
 from presence_actors.core.ids import NodeId, NodeName, name_of, zone_of
 from presence_actors.errors import ConfigError, RemoteProtocolError, VersionRefused
+from presence_actors.wire.peer import VERSION
 
-#: The version of the link protocol. A wrong one is refused before anything else is looked at.
-PROTOCOL: Final = 1
+#: A hello of another version is refused before anything else is looked at. Links have the version
+#: of their frames. Otherwise a link could open and carry nothing that its ends can read.
+PROTOCOL: Final = VERSION
 NONCE_SIZE: Final = 32
 SECRET_SIZE_MIN: Final = 16
 SHARDS_MAX: Final = 4096

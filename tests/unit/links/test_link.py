@@ -21,6 +21,7 @@ from presence_actors.links.link import (
     LinkState,
     WriteBytes,
 )
+from presence_actors.wire.peer import VERSION
 
 SECRET = b"a secret of the whole cluster"
 LIMITS = LinkLimits(frame_bytes_max=100_000)
@@ -139,7 +140,7 @@ def test_a_peer_of_another_version_is_told_which_version_we_speak() -> None:
     assert refused.by_peer
     assert refused.code == "version"
     assert "version 2" in refused.reason
-    assert "speaks 1" in refused.reason
+    assert f"speaks {VERSION}" in refused.reason
 
 
 def test_a_dialer_refuses_whoever_is_not_the_name_it_dialled() -> None:
@@ -214,12 +215,30 @@ def test_a_swapped_role_breaks_the_proof() -> None:
     [
         {},
         {"protocol": "1"},
-        {"protocol": 1},
-        {"protocol": 1, "cluster": "demo", "node": "w0", "role": "worker", "nonce": b"n" * 32},
-        {"protocol": 1, "cluster": "demo", "node": "a/b/c/d", "role": "worker", "nonce": b"n" * 32},
-        {"protocol": 1, "cluster": "demo", "node": "a/w/1", "role": "king", "nonce": b"n" * 32},
-        {"protocol": 1, "cluster": "demo", "node": "a/w/1", "role": "worker", "nonce": b"n"},
-        {"protocol": 1, "cluster": "", "node": "a/w/1", "role": "worker", "nonce": b"n" * 32},
+        {"protocol": VERSION},
+        {
+            "protocol": VERSION,
+            "cluster": "demo",
+            "node": "w0",
+            "role": "worker",
+            "nonce": b"n" * 32,
+        },
+        {
+            "protocol": VERSION,
+            "cluster": "demo",
+            "node": "a/b/c/d",
+            "role": "worker",
+            "nonce": b"n" * 32,
+        },
+        {
+            "protocol": VERSION,
+            "cluster": "demo",
+            "node": "a/w/1",
+            "role": "king",
+            "nonce": b"n" * 32,
+        },
+        {"protocol": VERSION, "cluster": "demo", "node": "a/w/1", "role": "worker", "nonce": b"n"},
+        {"protocol": VERSION, "cluster": "", "node": "a/w/1", "role": "worker", "nonce": b"n" * 32},
     ],
 )
 def test_a_hello_that_lacks_something_is_refused(hello: dict[str, object]) -> None:
@@ -245,7 +264,7 @@ def test_fields_that_a_later_release_adds_to_the_hello_do_no_harm() -> None:
     machine = listener()
     machine.start(START)
     hello = {
-        "protocol": 1,
+        "protocol": VERSION,
         "cluster": "demo",
         "node": "a/g0/01",
         "role": "gateway",
