@@ -12,6 +12,7 @@ import os
 import resource
 import secrets
 import shutil
+import site
 import subprocess
 import sys
 import tempfile
@@ -27,6 +28,9 @@ from presence_actors.errors import Unavailable
 
 TOKEN_FILE: Final = "ray_token"  # noqa: S105  # a name
 LOG_FILE: Final = "ray.log"
+#: Without this file in its home, Ray's head asks the metadata services of clouds where it runs,
+#: also with `--disable-usage-stats`.
+LAUNCHER_FILE: Final = "ray_bootstrap_config.yaml"
 
 _POLL_SECONDS: Final = 0.05
 #: So many lines of Ray's log are quoted when it does not start.
@@ -101,14 +105,13 @@ def start(
     """
     write_secret(state_dir / TOKEN_FILE, secrets.token_hex(_TOKEN_BYTES).encode())
     folder = Path(tempfile.mkdtemp(prefix="presence-ray-"))
+    (folder / LAUNCHER_FILE).write_text("provider: {type: local}\n")
     log_path = state_dir / LOG_FILE
     _raise_descriptor_limit()
     with log_path.open("wb") as log:
         process = subprocess.Popen(  # noqa: S603  # our own interpreter and words of ours
             [sys.executable, "-m", "ray.scripts.scripts", *_words(folder)],
-            # Ray gives its processes other names; without the last word that wipes the environment
-            # that can be seen of them.
-            env={**os.environ, **settings_of(state_dir), _MARK: str(folder), "SPT_NOENV": "1"},
+            env=_environment(state_dir, folder),
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=subprocess.STDOUT,
@@ -190,6 +193,19 @@ def _raise_descriptor_limit() -> None:
     wanted = _DESCRIPTORS if hard == resource.RLIM_INFINITY else min(hard, _DESCRIPTORS)
     if soft != resource.RLIM_INFINITY and soft < wanted:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+
+
+def _environment(state_dir: Path, folder: Path) -> dict[str, str]:
+    return {
+        **os.environ,
+        **settings_of(state_dir),
+        _MARK: str(folder),
+        # Ray renames its processes. Otherwise that wipes the mark from their visible environment.
+        "SPT_NOENV": "1",
+        # The home with `LAUNCHER_FILE`; packages of `pip install --user` stay in the real one.
+        "HOME": str(folder),
+        "PYTHONUSERBASE": site.getuserbase(),
+    }
 
 
 def _words(folder: Path) -> list[str]:

@@ -6,6 +6,7 @@ import asyncio
 import base64
 import contextlib
 import itertools
+import os
 import shutil
 import time
 from pathlib import Path
@@ -20,10 +21,11 @@ _LOOK_SECONDS: Final = 0.05
 _FLAGS: Final = (
     "--headless=new",
     # As root, which test machines often are, there is no sandbox.
-    "--no-sandbox",
+    *(["--no-sandbox"] if os.geteuid() == 0 else []),
     "--disable-gpu",
     "--disable-dev-shm-usage",
     # It shall talk to our pages and to nobody else.
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
     "--disable-quic",
     "--disable-background-networking",
     "--disable-component-update",

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import select
 import signal
 import socket
 import subprocess
@@ -28,15 +29,24 @@ from tests.integration.polling import until
 from tests.project_files import ROOT
 
 
+@pytest.fixture
+def unused_proxy():
+    """Settings that lead HTTP for other machines to a socket here. Nothing may arrive at it."""
+    with socket.create_server(("127.0.0.1", 0)) as proxy:
+        yield {"http_proxy": f"http://127.0.0.1:{proxy.getsockname()[1]}", "no_proxy": "127.0.0.1"}
+        arrived, _, _ = select.select([proxy], [], [], 0)
+        assert not arrived, "a process sent a request that was meant for another machine"
+
+
 @pytest.mark.ray
-def test_a_cluster_comes_up_answers_and_goes_down_without_a_trace(operator: Operator) -> None:
+def test_a_cluster_comes_up_answers_and_goes_down_without_a_trace(operator, unused_proxy):
     """One life of a cluster, and what is refused while it lives."""
     port = first_of_free_ports(2)
     key = operator.state_dir / "key"
     key.write_text("k" * 32)
     key.chmod(0o600)
     options = ("--port", str(port), "--jwt-key-file", str(key))
-    up = operator.run("up", *options, "--knob", "grace_connection=5s")
+    up = operator.run("up", *options, "--knob", "grace_connection=5s", **unused_proxy)
     assert up.returncode == 0, up.stderr
     assert f"ws://127.0.0.1:{port}, ws://127.0.0.1:{port + 1}" in up.stdout
     assert operator.processes()
@@ -63,6 +73,7 @@ def test_a_cluster_comes_up_answers_and_goes_down_without_a_trace(operator: Oper
     who = operator.run("who", "lobby", "--json")
     assert who.returncode == 0, who.stderr
     assert json.loads(who.stdout)["quality"] == "complete"
+    assert json.loads(operator.run("webhooks", "--json").stdout)["workers"][1]["sent"] == 0
     assert "knows no zone zz" in operator.is_refused("retire-zone", "zz")
     assert "presence up --faults" in operator.is_refused("fault", "cut", "w0", "w1")
 
@@ -193,9 +204,9 @@ def start_ray_by_hand(home: Path) -> tuple[LocalRay, dict[str, str]]:
         "HOME": str(home),
         "RAY_AUTH_MODE": "token",
         "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
-        # Otherwise Ray asks the metadata service of clouds where it runs.
-        "RAY_USAGE_STATS_ENABLED": "0",
     }
+    # Otherwise Ray asks the metadata services of clouds where it runs.
+    (home / local_ray.LAUNCHER_FILE).write_text("{}")
     subprocess.run(
         ["/bin/bash", "-c", found[1].replace("--port=6379", here)],
         env={
