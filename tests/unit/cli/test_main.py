@@ -1,0 +1,19 @@
+"""What `presence` does without a command."""
+
+import tomllib
+
+from tests.command_line import run_here
+from tests.project_files import ROOT, text_of
+
+
+def test_the_version_is_that_of_the_package():
+    version = tomllib.loads(text_of(ROOT / "pyproject.toml"))["project"]["version"]
+    ran = run_here("--version")
+    assert (ran.returncode, ran.stdout) == (0, f"presence-actors {version}\n")
+
+
+def test_a_shell_is_told_how_a_command_goes_on(monkeypatch):
+    # Otherwise the program takes its name from `python -m pytest`.
+    monkeypatch.setattr("__main__.__package__", None)
+    ran = run_here(_PRESENCE_COMPLETE="complete_bash", COMP_WORDS="presence w", COMP_CWORD="1")
+    assert sorted(ran.stdout.split()) == ["watch", "webhooks", "who"]
