@@ -207,7 +207,8 @@ def test_a_connection_outlives_its_tokens_if_there_is_somebody_to_ask_for_more()
     def token() -> str:
         assert threading.current_thread().name != "presence-client"
         asked.release()
-        return mint("alice", key=key, ttl_ms=3_000)
+        # A renewal has a tenth of this time to arrive.
+        return mint("alice", key=key, ttl_ms=8_000)
 
     served = Served(token_key=key)
     try:
@@ -215,10 +216,12 @@ def test_a_connection_outlives_its_tokens_if_there_is_somebody_to_ask_for_more()
             blocking.connect(served.urls[1], mint("bob", key=key)) as bob,
             blocking.connect(served.urls[0], token) as alice,
         ):
-            alice.join("lobby")
             heard = bob.observe("lobby").stream
+            alice.join("lobby")
+            assert isinstance(heard.get(timeout_s=20), Join)
             events = alice.events()
-            for _ in range(4):
+            # The third token is asked for after the end of the first.
+            for _ in range(3):
                 assert asked.acquire(timeout=20)
             for stream in (events, heard):
                 with pytest.raises(TimeoutError):
