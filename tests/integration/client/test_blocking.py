@@ -13,6 +13,7 @@ from presence_actors import Connected, Join, Leave, Unavailable, Update, UsageEr
 from presence_actors.client import blocking
 from presence_actors.edge.tokens import mint
 from tests.integration.free_ports import first_of_free_ports
+from tests.integration.polling import until
 from tests.integration.small_cluster import SmallCluster
 
 pytestmark = [pytest.mark.sockets]
@@ -65,7 +66,7 @@ def test_two_programs_see_each_other_come_change_and_leave(served: Served) -> No
         room = alice.join("lobby", meta={"mood": "curious"})
         with blocking.connect(served.urls[1], "dev:bob", device="mobile") as bob:
             theirs = bob.join("lobby")
-            assert {"alice", "bob"} <= theirs.who().keys()
+            until(lambda: set(theirs.who()) == {"alice", "bob"}, within_s=5, what="bob sees both")
             assert bob.user == "bob"
             joined = room.stream.get(timeout_s=20)
             assert isinstance(joined, Join)
@@ -88,11 +89,11 @@ def test_a_watch_tells_what_a_user_shows(served: Served) -> None:
         blocking.connect(served.urls[1], "dev:bob") as bob,
     ):
         watch = alice.watch(["bob"])
-        if watch.statuses["bob"].status == "offline":
-            # The two are at different gateways: the news may be under way.
-            assert watch.stream.get(timeout_s=20).status == "online"
         bob.set_status("away")
-        assert watch.stream.get(timeout_s=20).status == "away"
+        # The two are at different gateways: that bob came may still be under way.
+        if (status := watch.stream.get(timeout_s=20).status) == "online":
+            status = watch.stream.get(timeout_s=20).status
+        assert status == "away"
         bob.set_intent("dnd", text="in a meeting")
         assert watch.stream.get(timeout_s=20).text == "in a meeting"
 
