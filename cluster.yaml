@@ -70,7 +70,8 @@ setup_commands:
 #   --object-store-memory             data goes over links of our own and not through Ray's store, so
 #                                     100 MB is plenty; the default takes 30 % of the memory
 #   --dashboard-host=127.0.0.1        (head) open to the machine itself only; look through `ray dashboard`
-#   --disable-usage-stats             (head) nothing is reported to anybody
+#   --disable-usage-stats             (head) no statistics are reported to Ray's makers
+#   RAY_USAGE_STATS_REPORT_URL=       (head) nor that they are switched off
 #   --resources                       names the zone, so that `ray status` says which cluster this is
 #                                     and an actor can be pinned to it
 #   --port=6379                       (head) below 10000: Ray's own workers use 10002 to 19999
@@ -88,6 +89,7 @@ head_start_ray_commands:
     RAY_worker_niceness=0
     RAY_memory_monitor_refresh_ms=0
     RAY_task_events_report_interval_ms=0
+    RAY_USAGE_STATS_REPORT_URL=
     ray start --head --port=6379
     --resources='{"zone_a": 1000}'
     --object-store-memory=100000000

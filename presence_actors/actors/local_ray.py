@@ -61,6 +61,8 @@ _SETTINGS: Final = {
     "RAY_memory_monitor_refresh_ms": "0",
     # Nobody looks at single calls; reporting them costs 8 % of each.
     "RAY_task_events_report_interval_ms": "0",
+    # Otherwise the head reports to Ray's makers that its usage statistics are switched off.
+    "RAY_USAGE_STATS_REPORT_URL": "",
     "RAY_health_check_initial_delay_ms": "5000",
     "RAY_health_check_period_ms": "1000",
     "RAY_health_check_timeout_ms": "2000",

@@ -82,7 +82,12 @@ def test_each_node_treats_actors_as_a_ray_of_our_own_does(
 
 @pytest.mark.parametrize(
     "setting",
-    ["RAY_enable_autoscaler_v2=0", "--dashboard-host=127.0.0.1", "--disable-usage-stats"],
+    [
+        "RAY_enable_autoscaler_v2=0",
+        "--dashboard-host=127.0.0.1",
+        "--disable-usage-stats",
+        "RAY_USAGE_STATS_REPORT_URL= ",
+    ],
 )
 def test_the_head_is_started_with_what_a_local_cluster_needs(
     cluster: dict[str, Any], setting: str

@@ -33,7 +33,8 @@ from tests.project_files import ROOT
 def unused_proxy():
     """Settings that lead HTTP for other machines to a socket here. Nothing may arrive at it."""
     with socket.create_server(("127.0.0.1", 0)) as proxy:
-        yield {"http_proxy": f"http://127.0.0.1:{proxy.getsockname()[1]}", "no_proxy": "127.0.0.1"}
+        url = f"http://127.0.0.1:{proxy.getsockname()[1]}"
+        yield {"http_proxy": url, "https_proxy": url, "no_proxy": "127.0.0.1"}
         arrived, _, _ = select.select([proxy], [], [], 0)
         assert not arrived, "a process sent a request that was meant for another machine"
 
