@@ -38,6 +38,8 @@ __all__ = ["differences", "is_elsewhere"]
 _Key = tuple[str, str, str]
 #: What changed within this may not have been told yet.
 _SETTLES_MS: Final = 2_000
+#: In calm weather a gateway announces a new device within this time.
+_ANNOUNCES_MS: Final = 100
 #: What nobody shows at the end if all are there who would know.
 _DOUBTS: Final = (UserStatus.UNREACHABLE, UserStatus.UNKNOWN)
 
@@ -227,15 +229,21 @@ def i8_who_went_was_last_seen_then(scene: Scene) -> Iterator[str]:
         lives = scene.history.of_user(user)
         # Who says goodbye without a connection went when that was lost.
         went_ms = max((life.down_since_ms or -1 for life in lives), default=-1)
-        if scene.history.choices_of(user) or went_ms < scene.weather.calm_since_ms:
+        noted_ms = max((life.down_since_ms or -1 for life in lives if _stayed(life)), default=-1)
+        if scene.history.choices_of(user) or noted_ms < scene.weather.calm_since_ms:
             continue  # The end of somebody invisible is not noted; in a storm it is noted late.
         if any(life.gone is Gone.ENDED or is_elsewhere(scene, life) for life in lives):
             continue  # Who is kicked while asleep, or cut off for good, does not know that it went.
         for watcher, frame in watchers:
             if frame.last_seen is not None and not frame.devices:
                 after_ms = frame.last_seen - began - went_ms
-                if not -spread_ms <= after_ms <= late_ms:
+                if not noted_ms - went_ms - spread_ms <= after_ms <= late_ms:
                     yield f"{watcher.name} has {frame}, who went {after_ms} ms before that time"
+
+
+def _stayed(life: Life) -> bool:
+    """Whether the gateway had time to learn the user's choice, and to announce the device."""
+    return life.down_since_ms is None or life.down_since_ms - life.began_ms >= _ANNOUNCES_MS
 
 
 def i5_who_left_has_no_entry(scene: Scene) -> Iterator[str]:

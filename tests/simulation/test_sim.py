@@ -275,3 +275,10 @@ def test_twins_write_at_different_gateways() -> None:
         if pair
         for one, other in [pair]
     )
+
+
+@pytest.mark.slow
+def test_a_visit_too_short_to_be_announced_need_not_move_last_seen() -> None:
+    """The last device of user4 says goodbye 9 ms after it came."""
+    verdict = run_seed(932, Options(scenario="moves"))
+    assert verdict.violation is None, verdict.violation
