@@ -58,7 +58,7 @@ demo: $(STAMP)  ## two zones with people who come and go, live (ARGS="--for 20s"
 # One process has what starts a Ray, which mostly waits, and the others the rest.
 test: $(STAMP)  ## each rule once, in minutes: what to run before a commit
 	@echo "Each rule once, and the stories on one real cluster. Left to make test-all: more seeds," \
-	  "each command and each fault on real Ray, stock clients, the browser, and bugs on purpose."
+	  "the second event loop, each command and each fault on real Ray, stock clients, the browser, and bugs on purpose."
 	$(PYTEST) -n 4 --dist loadgroup -m "$(QUICK)" $(ARGS)
 
 test-all: unit property simulation integration sim mutants test-node test-browser  ## all that needs no hours

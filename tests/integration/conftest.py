@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 _HERE = Path(__file__).parent
-_ONE_AT_A_TIME = ("cli", "client", "demo", "examples", "ray")
 #: What `make test` runs on real Ray: one cluster, and the stories that are told on it.
 _QUICK = _HERE / "ray" / "test_stories.py"
 
@@ -18,9 +17,8 @@ _QUICK = _HERE / "ray" / "test_stories.py"
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Group and mark what starts a Ray."""
     for item in items:
-        if not item.path.is_relative_to(_HERE):
+        if not item.path.is_relative_to(_HERE) or not item.get_closest_marker("ray"):
             continue
-        if item.path.relative_to(_HERE).parts[0] in _ONE_AT_A_TIME:
-            item.add_marker(pytest.mark.xdist_group("ray"))
-        if item.get_closest_marker("ray") and item.path != _QUICK:
+        item.add_marker(pytest.mark.xdist_group("ray"))
+        if item.path != _QUICK:
             item.add_marker(pytest.mark.slow)

@@ -35,6 +35,7 @@ def sim(*arguments: str, hash_seed: int = 0) -> subprocess.CompletedProcess[str]
     )
 
 
+@pytest.mark.slow
 def test_a_seed_gives_one_trace_in_every_process() -> None:
     """I22: the time line and the hash of all frames, whatever the order of hashes."""
     first, second = (
@@ -150,6 +151,7 @@ def test_progress_fits_into_a_narrow_terminal() -> None:
     assert len(words) <= 80
 
 
+@pytest.mark.slow
 def test_an_interrupted_run_goes_on_from_its_journal(tmp_path: Path) -> None:
     """What is in it is not run again, and counts as if it had been."""
     journal, file = str(tmp_path / "journal"), tmp_path / "sim.json"
@@ -167,6 +169,7 @@ def test_an_interrupted_run_goes_on_from_its_journal(tmp_path: Path) -> None:
     assert json.loads(file.read_text(encoding="utf-8")) == second
 
 
+@pytest.mark.slow
 def test_a_run_leaves_nothing_in_memory() -> None:
     """Worlds are cycles, which no collection comes to by itself while 10,000 seeds run."""
     gc.collect()

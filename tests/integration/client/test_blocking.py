@@ -200,6 +200,7 @@ def test_a_closed_client_says_so() -> None:
     assert threading.active_count() == before
 
 
+@pytest.mark.slow
 def test_a_connection_outlives_its_tokens_if_there_is_somebody_to_ask_for_more() -> None:
     """The function may wait: it is called beside the client's own loop."""
     key = b"thirty-two bytes that guard none"

@@ -31,9 +31,9 @@ def no_refill(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
-@pytest.fixture(params=["asyncio", "uvloop"])
+@pytest.fixture(params=[pytest.param("asyncio", marks=pytest.mark.slow), "uvloop"])
 def play(request: pytest.FixtureRequest, sockets: SocketLibrary) -> Play:
-    """Runs a story to its end on one of the two loops."""
+    """Runs a story to its end on one of the two loops; actors run on uvloop."""
 
     def run(story: Story) -> None:
         SOCKETS.set(sockets)
