@@ -21,6 +21,8 @@ from tests.mutants.seeded import MUTANTS, Mutant
 from tests.project_files import ROOT
 
 _COPIED = ("crdt", "presence_actors", "tests", "pyproject.toml")
+#: Tests that run meanwhile install packages, and write bytecode under temporary names.
+_CHANGING = shutil.ignore_patterns("node_modules", "*.pyc.*")
 #: What pytest returns if tests failed; anything else says that it could not run them.
 _FAILED = 1
 
@@ -31,7 +33,7 @@ def _plant(mutant: Mutant, at: Path) -> bool:
         source = ROOT / name
         if source.is_dir():
             # With the bytecode, which is that of the copy, too, but for the file with the bug.
-            shutil.copytree(source, at / name)
+            shutil.copytree(source, at / name, ignore=_CHANGING)
         else:
             shutil.copy(source, at / name)
     file = at / mutant.file
