@@ -89,18 +89,41 @@ def open_to(address: str, *, zone: str, settings: Mapping[str, str]) -> None:
 def uninterrupted() -> Iterator[None]:
     """Hold signals back until Ray has connected or disconnected: halfway, they make it crash.
 
-    Afterwards SIGTERM has its handler again. Ray's own would end the process at once.
+    A mask alone does not do: any other thread takes the signal, and Python runs the handler here.
+    Ray's own handlers are kept out, since they would print a stack and end the process at once.
     """
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    handler = signal.getsignal(signal.SIGTERM)
+    received: list[int] = []
+    handlers = {
+        number: signal.signal(number, lambda number, _frame: received.append(number))
+        for number in sorted(_ENDING_SIGNALS)
+    }
     before = signal.pthread_sigmask(signal.SIG_BLOCK, _ENDING_SIGNALS)
+    try:
+        with _without_handlers_of_ray():
+            yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+        for pending in received:
+            signal.raise_signal(pending)
+
+
+@contextlib.contextmanager
+def _without_handlers_of_ray() -> Iterator[None]:
+    """Keep `ray.init` from handling SIGTERM, in Python and in C++; it has no option for that."""
+    private: Any = ray._private  # noqa: SLF001
+    utils, constants = private.utils, private.ray_constants
+    before = utils.set_sigterm_handler, constants.RAY_DISABLE_FAILURE_SIGNAL_HANDLER
+    utils.set_sigterm_handler = lambda _handler: None
+    constants.RAY_DISABLE_FAILURE_SIGNAL_HANDLER = True
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, handler)
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        utils.set_sigterm_handler, constants.RAY_DISABLE_FAILURE_SIGNAL_HANDLER = before
 
 
 def close() -> None:
