@@ -74,7 +74,7 @@ def _build() -> None:
     modules = [
         str(path.relative_to(_HERE))
         for part in _COMPILED
-        for path in sorted((_HERE / part).glob("*.py"))
+        for path in sorted((_HERE / part).rglob("*.py"))
         if path.name != "__init__.py" and not _LOOKS_UP_FIELDS.search(path.read_text())
     ]
     _console.print(f"compiling {len(modules)} modules into {_HERE.relative_to(ROOT)}")

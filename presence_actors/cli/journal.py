@@ -97,8 +97,8 @@ def is_compiled() -> bool:
 def code_hash() -> str:
     """Names the code that decides what becomes of a seed."""
     ours = Path(__file__).parents[1]
-    parts = (Path(crdt.__path__[0]), ours, *(ours / part for part in _PARTS))
-    files = chain.from_iterable(part.glob("*.py") for part in parts)
+    parts = (Path(crdt.__path__[0]), *(ours / part for part in _PARTS))
+    files = chain(ours.glob("*.py"), *(part.rglob("*.py") for part in parts))
     digest = hashlib.blake2b(digest_size=16)
     for file in sorted(files):
         digest.update(file.read_bytes())

@@ -8,10 +8,10 @@ import msgspec
 
 from crdt import LWWMap, Origin, Row, Rows, Stamp, VersionVector, epoch_resume, pack_epoch
 from crdt.hlc import stamp_wall
-from presence_actors.core.hidden import FOR_ALL
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.status import goodbye_of, intent_of
 from presence_actors.core.values import (
+    FOR_ALL,
     INTENT_KEY,
     LAST_SEEN_KEY,
     IntentStatus,

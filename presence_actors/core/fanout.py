@@ -19,7 +19,6 @@ import numpy as np
 from crdt import KeyHasher, LWWMap, Row, Rows, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.gathering import Gathering
-from presence_actors.core.hidden import FOR_ALL
 from presence_actors.core.ids import NodeId, ShardId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import ROWS_PER_SEGMENT_MAX, TOPICS_PER_SEGMENT_MAX
@@ -36,6 +35,7 @@ from presence_actors.core.messages import (
 )
 from presence_actors.core.news import Audience
 from presence_actors.core.stream import ReceiveStream, SendStream
+from presence_actors.core.values import FOR_ALL
 
 __all__ = ["Attached", "Attachment", "Interest"]
 

@@ -18,42 +18,15 @@ from presence_actors.core.messages import DURABLE
 from presence_actors.core.status import end_of_choice, ends_by_itself, intent_of
 from presence_actors.core.topic_view import TopicView
 from presence_actors.core.values import (
-    EndValue,
+    FOR_ALL,
     IntentStatus,
-    decode_end,
-    encode_value,
-    is_unsure,
-    with_choice_of,
 )
 
-__all__ = ["FOR_ALL", "ChoiceEnds", "HiddenUsers", "settled"]
+__all__ = ["ChoiceEnds", "HiddenUsers"]
 
-#: In place of a holder, in choices that every gateway has to know: those that hide a user, and all
-#: later ones of that user.
-FOR_ALL: Final = "*"
 #: To find the entries of users, a gateway looks through all that it has. So there is a rest between
 #: two searches.
 _REST_MS: Final = 250
-
-
-def settled(row: Row, held: Row | None) -> Row | None:
-    """What a replica writes of a row from its holder; None for nothing.
-
-    A gateway that does not know the user's choice marks its rows as unsure. These replace or end a
-    live entry, which keeps its choice, and show nobody else.
-    """
-    if row.live:
-        if not is_unsure(row.status):
-            return row
-        if held is None or not held.live:
-            return None
-        return row._replace(status=with_choice_of(row.status, held.status))
-    end = decode_end(row.value)
-    if not end.unsure:
-        return row
-    if held is None or not held.live:
-        return None
-    return row._replace(value=encode_value(EndValue(end.reason)))
 
 
 class HiddenUsers:

@@ -46,7 +46,6 @@ from presence_actors.core.events import (
 from presence_actors.core.fanout import Attached, Attachment
 from presence_actors.core.flow import Flow
 from presence_actors.core.gossip import Gossip, Peer
-from presence_actors.core.hidden import FOR_ALL, settled
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, name_of, zone_of
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.leftovers import Leftovers
@@ -72,7 +71,9 @@ from presence_actors.core.news import MergedBatch, all_rows, news_of
 from presence_actors.core.notices import Notices
 from presence_actors.core.placement import replicas_of
 from presence_actors.core.store import ShardStore
+from presence_actors.core.unsure_rows import settled
 from presence_actors.core.values import (
+    FOR_ALL,
     EndValue,
     LeaveReason,
     decode_entry,

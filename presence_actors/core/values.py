@@ -22,6 +22,7 @@ import msgspec
 from presence_actors.core.instants import WallMs
 
 __all__ = [
+    "FOR_ALL",
     "INTENT_KEY",
     "LAST_SEEN_KEY",
     "Device",
@@ -52,6 +53,9 @@ Device = str
 #: The `session` part of the keys of a user's two durable records.
 INTENT_KEY: Final = "intent"
 LAST_SEEN_KEY: Final = "last_seen"
+#: In place of a holder, in choices that every gateway has to know: those that hide a user, and all
+#: later ones of that user.
+FOR_ALL: Final = "*"
 
 #: Flag in a row on its way to a replica: its gateway does not know yet what the user has chosen.
 #: The replica takes the row only in place of a live one. Otherwise it could show a hidden user.

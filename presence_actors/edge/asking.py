@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator
 from typing import Final
 from urllib.parse import unquote_plus
 
-import msgspec
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 from multidict import MultiMapping
@@ -16,13 +15,13 @@ from multidict import MultiMapping
 from presence_actors.core.ids import UserId
 from presence_actors.core.limits import QUERY_ENTRIES_MAX, QUERY_TOPICS_MAX
 from presence_actors.core.vocabulary import ErrorCode
+from presence_actors.edge.polls import Asked
 from presence_actors.wire.identifiers import identifier
 from presence_actors.wire.native_messages import CURSOR_CHARACTERS_MAX
 from presence_actors.wire.refusals import FrameRefused
 from presence_actors.wire.requests import is_ref, span_of
 
 __all__ = [
-    "Asked",
     "asked_of",
     "body_in_time",
     "cursor_of",
@@ -36,16 +35,6 @@ __all__ = [
 WAIT_MS_MAX: Final = 55_000
 #: Who sends a body more slowly keeps a connection for nothing.
 _BODY_S: Final = 10
-
-
-class Asked(msgspec.Struct, frozen=True, kw_only=True):
-    """How a poll wants its answer."""
-
-    cursor: str | None = None
-    wait_ms: int = 0
-    max_staleness_ms: int | None = None
-    limit: int = QUERY_ENTRIES_MAX
-    after: str = ""
 
 
 def asked_of(query: MultiMapping[str], *, paged: bool, beside: tuple[str, ...] = ()) -> Asked:

@@ -58,7 +58,6 @@ from presence_actors.core.vocabulary import (
     Snap,
     Sub,
 )
-from presence_actors.edge.asking import Asked
 from presence_actors.edge.client import Client
 from presence_actors.edge.conn import Adapter, Conn, Dialog
 from presence_actors.edge.flushes import Flushes
@@ -66,7 +65,7 @@ from presence_actors.edge.heartbeats import Heartbeats
 from presence_actors.edge.lagging import Laggards
 from presence_actors.edge.limits import EdgeLimits
 from presence_actors.edge.machine import GatewayLike, GatewayState
-from presence_actors.edge.polls import Polls
+from presence_actors.edge.polls import Asked, Polls
 from presence_actors.edge.slots import RetrySlots
 from presence_actors.edge.strangers import Strangers
 from presence_actors.edge.tokens import TokenRefused, TokenVerifier

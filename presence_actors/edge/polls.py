@@ -8,16 +8,29 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TypeVar
 
+import msgspec
+
 from presence_actors.core.effects import Acted, Answer
 from presence_actors.core.ids import RequestId
+from presence_actors.core.limits import QUERY_ENTRIES_MAX
 from presence_actors.edge.limits import EdgeLimits
 from presence_actors.errors import GatewayBusy, Unavailable
 
-__all__ = ["Polls"]
+__all__ = ["Asked", "Polls"]
 
 _RETRY_MS = 1_000
 
 Kind = TypeVar("Kind", Answer, Acted)
+
+
+class Asked(msgspec.Struct, frozen=True, kw_only=True):
+    """How a poll wants its answer."""
+
+    cursor: str | None = None
+    wait_ms: int = 0
+    max_staleness_ms: int | None = None
+    limit: int = QUERY_ENTRIES_MAX
+    after: str = ""
 
 
 class Polls:

@@ -14,12 +14,13 @@ from presence_actors.core.effects import Answer
 from presence_actors.core.ids import UserId
 from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.edge.answers import HEADERS, answer, encode, failure
-from presence_actors.edge.asking import Asked, asked_of, segment, users_of
+from presence_actors.edge.asking import asked_of, segment, users_of
 from presence_actors.edge.cors import Origins
 from presence_actors.edge.door import EVENTS, Door
 from presence_actors.edge.driver import GatewayDriver
 from presence_actors.edge.events import EventStreams
 from presence_actors.edge.openapi import document
+from presence_actors.edge.polls import Asked
 from presence_actors.errors import Unavailable
 from presence_actors.wire.identifiers import room_topic
 from presence_actors.wire.refusals import FrameRefused

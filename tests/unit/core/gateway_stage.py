@@ -22,7 +22,6 @@ from presence_actors.core.events import (
     Worker,
 )
 from presence_actors.core.gateway import GatewayMachine
-from presence_actors.core.hidden import settled
 from presence_actors.core.ids import ConnectionId, Namespace, NodeId, SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import (
@@ -36,6 +35,7 @@ from presence_actors.core.messages import (
     Reach,
     Segment,
 )
+from presence_actors.core.unsure_rows import settled
 from presence_actors.core.vocabulary import (
     ClientMessage,
     Err,

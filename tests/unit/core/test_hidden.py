@@ -1,9 +1,10 @@
 """Users who chose to be invisible, as a gateway knows them."""
 
 from crdt import Row
-from presence_actors.core.hidden import FOR_ALL, HiddenUsers
+from presence_actors.core.hidden import HiddenUsers
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.topic_view import TopicView
+from presence_actors.core.values import FOR_ALL
 from tests.unit.core.building import LOBBY, SHARD, at, entry, intent
 
 
