@@ -92,18 +92,18 @@ SMALL: Final = Shape(
 )
 #: Entry points of a profile: what is summed up under each name.
 _PARTS: Final = {
-    "worker machines": (("core/worker.py", "handle"),),
-    "gateway machines": (("core/gateway.py", "handle"),),
-    "session machines": (("core/session.py", "handle"),),
+    "worker machines": (("core/replica/worker.py", "handle"),),
+    "gateway machines": (("core/gateway/machine.py", "handle"),),
+    "session machines": (("core/session/machine.py", "handle"),),
     "deadlines": (
-        ("core/worker.py", "deadline"),
-        ("core/gateway.py", "deadline"),
-        ("core/session.py", "deadline"),
+        ("core/replica/worker.py", "deadline"),
+        ("core/gateway/machine.py", "deadline"),
+        ("core/session/machine.py", "deadline"),
     ),
     "checks": (
-        ("core/worker.py", "check"),
-        ("core/gateway.py", "check"),
-        ("core/session.py", "check"),
+        ("core/replica/worker.py", "check"),
+        ("core/gateway/machine.py", "check"),
+        ("core/session/machine.py", "check"),
     ),
     "peer frames": (("wire/peer.py", "encode_frame"), ("wire/peer.py", "decode_frame")),
     "native frames": (

@@ -24,11 +24,11 @@ from presence_actors.core.events import ClientConnected, ClientSent
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import ConnectionId, UserId
 from presence_actors.core.vocabulary import Hello, Identity, Patch, Set
-from presence_actors.edge.conn import Conn
-from presence_actors.edge.driver import GatewayDriver
+from presence_actors.edge.auth.tokens import DEFAULT_NAMESPACE, TokenVerifier
+from presence_actors.edge.driver.connection import Conn
+from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.server import EdgeServer
-from presence_actors.edge.tokens import DEFAULT_NAMESPACE, TokenVerifier
-from presence_actors.runtime.collector import tune_collector
+from presence_actors.runtime.gc_tuning import tune_collector
 
 __all__ = ["LoneGateway"]
 

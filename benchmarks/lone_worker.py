@@ -24,8 +24,8 @@ from presence_actors.actors.settings import Secret, Settings
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.effects import Send, WorkerEffect
 from presence_actors.core.events import DeadlineReached, WorkerEvent
-from presence_actors.core.worker import WorkerMachine
-from presence_actors.runtime.collector import tune_collector
+from presence_actors.core.replica.worker import WorkerMachine
+from presence_actors.runtime.gc_tuning import tune_collector
 from presence_actors.runtime.host import MachineHost
 
 __all__ = ["LoneWorker", "broken", "directory_of", "process_at", "settings"]

@@ -22,7 +22,7 @@ from presence_actors.core.vocabulary import (
     Talk,
     Unset,
 )
-from presence_actors.edge.conn import Dialog
+from presence_actors.edge.driver.connection import Dialog
 from presence_actors.wire.phoenix import PhoenixDialog
 from presence_actors.wire.phoenix_frames import Version
 from presence_actors.wire.phoenix_presence import Rooms

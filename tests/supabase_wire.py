@@ -11,7 +11,7 @@ from presence_actors.wire.phoenix_frames import Version
 from presence_actors.wire.phoenix_presence import Rooms
 from presence_actors.wire.refusals import FrameRefused
 from presence_actors.wire.supabase import SupabaseDialog
-from presence_actors.wire.supabase_talk import Hall
+from presence_actors.wire.supabase_broadcasts import Hall
 from tests.phoenix_wire import Line
 
 __all__ = ["ALICE", "LOBBY", "join_params", "line", "said", "verify"]

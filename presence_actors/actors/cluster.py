@@ -31,9 +31,7 @@ from presence_actors.actors.directory import (
     find_node,
     seats_of,
 )
-from presence_actors.actors.guard import Guard
-from presence_actors.actors.joining import Contact, find_secret
-from presence_actors.actors.pictures import has_clients
+from presence_actors.actors.inspections import has_clients
 from presence_actors.actors.preconditions import (
     already_running,
     of_older_release,
@@ -42,6 +40,8 @@ from presence_actors.actors.preconditions import (
     require_sound_edge,
     require_sound_webhook,
 )
+from presence_actors.actors.ray_version import require_ray
+from presence_actors.actors.ray_watchdog import Guard
 from presence_actors.actors.readiness import (
     READY_SECONDS,
     START_SECONDS,
@@ -49,8 +49,8 @@ from presence_actors.actors.readiness import (
     wait_until_ready,
 )
 from presence_actors.actors.settings import Secret, Settings
-from presence_actors.actors.state import ClusterState, StateFolder, command_for
-from presence_actors.actors.version import require_ray
+from presence_actors.actors.state_folder import ClusterState, StateFolder, command_for
+from presence_actors.actors.zone_join import Contact, find_secret
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.instants import WallMs

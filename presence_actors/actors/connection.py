@@ -12,8 +12,8 @@ from typing import Any, Final
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
+from presence_actors.actors.ray_version import other_release
 from presence_actors.actors.settings import namespace_of
-from presence_actors.actors.version import other_release
 from presence_actors.errors import PresenceError, Unavailable, UsageError
 
 _ENDING_SIGNALS: Final = frozenset({signal.SIGINT, signal.SIGTERM})

@@ -5,13 +5,13 @@ import secrets
 
 from presence_actors.actors.addresses import bracketed
 from presence_actors.actors.directory import Description, Directory, Inspection, Seat
-from presence_actors.actors.place import link_host, public_host, ray_node
 from presence_actors.actors.process import Process, end_process, end_with, log_to_stderr
+from presence_actors.actors.ray_node import link_host, public_host, ray_node
 from presence_actors.actors.settings import Settings
 from presence_actors.core.gateway import GatewayMachine
-from presence_actors.edge.driver import GatewayDriver
+from presence_actors.edge.auth.tokens import TokenVerifier
+from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.server import EdgeServer
-from presence_actors.edge.tokens import TokenVerifier
 
 
 class GatewayActor:

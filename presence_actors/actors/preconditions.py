@@ -4,10 +4,10 @@ import socket
 from collections.abc import Iterator, Sequence
 
 from presence_actors.actors import local_ray
-from presence_actors.actors.state import StateFolder, command_for
+from presence_actors.actors.state_folder import StateFolder, command_for
 from presence_actors.config import ClusterConfig
-from presence_actors.edge.admission import check_origins, is_loopback
-from presence_actors.edge.tokens import TokenVerifier
+from presence_actors.edge.auth.origins import check_origins, is_loopback
+from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError, UsageError
 
 

@@ -35,7 +35,7 @@ from presence_actors.links.faults import LinkFaults
 from presence_actors.links.hub import LinkHub
 from presence_actors.links.limits import LinkLimits
 from presence_actors.runtime.clock import SystemClock
-from presence_actors.runtime.collector import tune_collector
+from presence_actors.runtime.gc_tuning import tune_collector
 from presence_actors.wire.peer import decode_frame, encode_frame
 
 _log = logging.getLogger(__name__)

@@ -8,7 +8,7 @@ from http import HTTPStatus
 from typing import Final
 
 from presence_actors.actors.directory import Description, seats_of
-from presence_actors.actors.joining import Contact
+from presence_actors.actors.zone_join import Contact
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import Unavailable, UsageError
 

@@ -21,7 +21,7 @@ from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import ZoneReport
-from presence_actors.core.placement import machines_at_start
+from presence_actors.core.shared.placement import machines_at_start
 
 #: How long the first directory waits for a worker that does not come. Its shards wait on, or are
 #: served by their other replicas.

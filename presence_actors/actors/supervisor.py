@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from ray.exceptions import ActorDiedError, RayActorError, RayError
 
 from presence_actors.actors.directory import Description, Directory, Fault, Seat, seats_of
-from presence_actors.actors.place import is_restarted
 from presence_actors.actors.process import end_with, log_to_stderr
+from presence_actors.actors.ray_node import is_restarted
 from presence_actors.actors.settings import Settings
-from presence_actors.actors.state import command_for
+from presence_actors.actors.state_folder import command_for
 from presence_actors.actors.supervision import Supervision
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import UsageError

@@ -12,7 +12,7 @@ from typing import Annotated, Final
 import typer
 
 from presence_actors import demo
-from presence_actors.cli import cluster, faults, people, sim, up, zones
+from presence_actors.cli import cluster, faults, sim, up, users, zones
 from presence_actors.errors import ConfigError, PresenceError, UsageError
 
 #: For what the caller got wrong; 1 is for what went wrong.
@@ -29,7 +29,7 @@ app = typer.Typer(
 up.register(app)
 cluster.register(app)
 faults.register(app)
-people.register(app)
+users.register(app)
 zones.register(app)
 sim.register(app)
 demo.register(app)

@@ -46,7 +46,7 @@ def state_dir_of(zone: str) -> Path:
     Raises:
         ConfigError: No zone can have that name.
     """
-    from presence_actors.actors.state import states_folder
+    from presence_actors.actors.state_folder import states_folder
 
     return states_folder() / check_zone(zone)
 
@@ -56,8 +56,8 @@ def status(*, zone: Zone = "a", address: Address = None, as_json: AsJson = False
 
     Ends with 1 if anything is wrong, and says it first.
     """
+    from presence_actors.cli.diagnosis import refusals, troubles_of
     from presence_actors.cli.tables import tables_of
-    from presence_actors.cli.troubles import refusals, troubles_of
 
     cluster = attach(zone, address)
     retired = cluster.directory().retired
@@ -88,17 +88,17 @@ def drain(
     address: Address = None,
 ) -> None:
     """Empty a gateway: its clients go to the others, and nobody hears of it."""
-    from presence_actors.actors import emptying
-    from presence_actors.actors.state import command_for
+    from presence_actors.actors import drain as drain_module
+    from presence_actors.actors.state_folder import command_for
 
     spread_ms = parse_duration("--over", over)
     cluster = attach(zone, address)
     if undo:
-        say(f"{emptying.end_drain(cluster, gateway)} takes clients in again")
+        say(f"{drain_module.end_drain(cluster, gateway)} takes clients in again")
         return
-    name = emptying.drain(cluster, gateway, spread_ms=spread_ms)
+    name = drain_module.drain(cluster, gateway, spread_ms=spread_ms)
     say(f"{name} sends its clients to the others, over {over}, and takes nobody in")
-    emptying.wait_until_empty(cluster, gateway, spread_ms=spread_ms)
+    drain_module.wait_until_empty(cluster, gateway, spread_ms=spread_ms)
     again = command_for(zone, f"drain {gateway} --undo")
     say(f"{name} is empty; to have it take clients in again: {again}")
 
@@ -109,7 +109,7 @@ def down(*, zone: Zone = "a", address: Address = None) -> None:
     Harmless where none runs.
     """
     from presence_actors.actors.cluster import Cluster
-    from presence_actors.actors.state import StateFolder
+    from presence_actors.actors.state_folder import StateFolder
 
     folder = StateFolder(state_dir_of(zone))
     if address is None and folder.read() is None:

@@ -83,7 +83,7 @@ def heal(*, zone: Zone = "a", address: Address = None) -> None:
 
 
 def _tell_end(zone: str) -> None:
-    from presence_actors.actors.state import command_for
+    from presence_actors.actors.state_folder import command_for
 
     say(f"so it stays until: {command_for(zone, 'fault heal')}")
 
@@ -94,7 +94,7 @@ def _require_actors_elsewhere(zone: str, *names: str) -> None:
     Of its own actors each cluster knows itself.
     """
     from presence_actors.actors.directory import find_seat
-    from presence_actors.actors.state import StateFolder
+    from presence_actors.actors.state_folder import StateFolder
 
     for name in names:
         other, slash, _ = name.partition("/")

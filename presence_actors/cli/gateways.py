@@ -24,9 +24,9 @@ from presence_actors.config import ClusterConfig
 from presence_actors.errors import ConfigError, PresenceError, Unavailable, UsageError
 
 if TYPE_CHECKING:
-    from presence_actors.actors.state import StateFolder
+    from presence_actors.actors.state_folder import StateFolder
     from presence_actors.client import PresenceClient
-    from presence_actors.core.policy import Scope
+    from presence_actors.core.scopes import Scope
 
 __all__ = [
     "Gateways",
@@ -124,7 +124,7 @@ def _remembered(zone: str | None) -> StateFolder:
     Raises:
         UsageError: It is named, and there is none.
     """
-    from presence_actors.actors.state import StateFolder, command_for
+    from presence_actors.actors.state_folder import StateFolder, command_for
     from presence_actors.cli.cluster import state_dir_of
 
     folder = StateFolder(state_dir_of(zone or ClusterConfig().zone))
@@ -156,7 +156,7 @@ def minted(
     scopes: Sequence[Scope] = (),
 ) -> str:
     """A token for a user."""
-    from presence_actors.edge.tokens import mint
+    from presence_actors.edge.auth.tokens import mint
 
     return mint(user, key=key, ttl_ms=ttl_ms, namespace=namespace, scopes=scopes)
 

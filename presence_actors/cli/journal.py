@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 import crdt
-from presence_actors.core import gateway
+from presence_actors.core.gateway import machine
 from presence_actors.errors import UsageError
 from presence_actors.sim.run import Verdict
 from presence_actors.sim.swarm import Options
@@ -91,7 +91,7 @@ class Journal:
 
 def is_compiled() -> bool:
     """Whether the machines that run here were compiled from that code."""
-    return not str(gateway.__file__).endswith(".py")
+    return not str(machine.__file__).endswith(".py")
 
 
 def code_hash() -> str:

@@ -20,11 +20,11 @@ import typer
 from presence_actors.cli.terminal import console
 from presence_actors.config import parse_duration
 from presence_actors.errors import ConfigError, UsageError
-from presence_actors.runtime.collector import tune_collector
+from presence_actors.runtime.gc_tuning import tune_collector
 
 if TYPE_CHECKING:
     from presence_actors.cli.journal import Journal
-    from presence_actors.sim.availability import Tallies
+    from presence_actors.sim.checks.availability import Tallies
     from presence_actors.sim.run import Verdict
     from presence_actors.sim.swarm import Options
 
@@ -159,7 +159,7 @@ def _write(summary: Summary, file: Path) -> UsageError | None:
 
 
 def _report(summary: Summary, options: Options, *, file: Path | None, shrinks: bool) -> None:
-    from presence_actors.sim.availability import tally_lines
+    from presence_actors.sim.checks.availability import tally_lines
 
     unwritten = None if file is None else _write(summary, file)
     for verdict in summary.failed:
@@ -196,7 +196,7 @@ class Summary:
 
     def take(self, verdict: Verdict) -> None:
         """One more run."""
-        from presence_actors.sim.availability import merge_tallies
+        from presence_actors.sim.checks.availability import merge_tallies
 
         self.seeds += 1
         self.virtual_ms += verdict.virtual_ms

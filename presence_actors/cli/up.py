@@ -189,11 +189,11 @@ def _start(
     asked: "Settings", address: str | None, *, wait: bool, timeout_s: float, tied: bool
 ) -> "Cluster":
     """The cluster that is asked for: the one that runs already, or a new one."""
-    from presence_actors.actors.version import require_ray
+    from presence_actors.actors.ray_version import require_ray
 
     require_ray()
     from presence_actors.actors.cluster import Cluster
-    from presence_actors.actors.repeating import find_running
+    from presence_actors.actors.cluster_reuse import find_running
 
     state_dir = state_dir_of(asked.config.zone)
     with stages("Starting Ray") as tell:
@@ -223,8 +223,8 @@ def _start(
 
 def _tell_started(cluster: "Cluster", *, is_open: bool, waited: bool) -> None:
     from presence_actors.actors.addresses import is_everywhere
-    from presence_actors.actors.state import command_for
-    from presence_actors.edge.admission import is_loopback_host
+    from presence_actors.actors.state_folder import command_for
+    from presence_actors.edge.auth.origins import is_loopback_host
 
     config, urls = cluster.config, cluster.gateway_urls
     say(f"cluster {config.zone} {'is up' if waited else 'is starting'}: {', '.join(urls)}")
@@ -278,8 +278,8 @@ def _tell_retired(ours: "Cluster") -> None:
 
     Those that it is joined with have its secret.
     """
-    from presence_actors.actors.joining import zones_of
-    from presence_actors.actors.state import StateFolder, command_for, states_folder
+    from presence_actors.actors.state_folder import StateFolder, command_for, states_folder
+    from presence_actors.actors.zone_join import zones_of
 
     zone = ours.config.zone
     secret = StateFolder(state_dir_of(zone)).read_link_secret()
@@ -299,7 +299,7 @@ def _tell_retired(ours: "Cluster") -> None:
 
 
 def _link_secret(path: Path) -> bytes:
-    from presence_actors.actors.joining import secret_of
+    from presence_actors.actors.zone_join import secret_of
 
     return secret_of(read_secret(path, "secret-file"), str(path))
 

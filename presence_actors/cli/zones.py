@@ -16,7 +16,7 @@ from presence_actors.cli.cluster import (
 from presence_actors.errors import PresenceError, UsageError
 
 if TYPE_CHECKING:
-    from presence_actors.actors.state import ClusterState, StateFolder
+    from presence_actors.actors.state_folder import ClusterState, StateFolder
 
 
 def register(app: typer.Typer) -> None:
@@ -57,8 +57,8 @@ def cut(
 
 def heal() -> None:
     """End all faults in all zones of this machine that take any (up --faults)."""
-    from presence_actors.actors.joining import zones_of
-    from presence_actors.actors.state import states_folder
+    from presence_actors.actors.state_folder import states_folder
+    from presence_actors.actors.zone_join import zones_of
 
     healed: list[str] = []
     failures: list[str] = []
@@ -91,7 +91,7 @@ def _heal_zone(folder: "StateFolder") -> bool:
 
 
 def _require_faults(zone: str) -> "ClusterState":
-    from presence_actors.actors.state import StateFolder, command_for
+    from presence_actors.actors.state_folder import StateFolder, command_for
 
     state = StateFolder(state_dir_of(zone)).read()
     if state is None:

@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
 from typing import Final, Self, assert_never
 
-from presence_actors.client.asking import checked, topic_of, user_of
 from presence_actors.client.connector import Connector, gateway_url
 from presence_actors.client.events import (
     Connected,
@@ -34,6 +33,7 @@ from presence_actors.client.events import (
 )
 from presence_actors.client.room import Room, Watch
 from presence_actors.client.stream import EventStream
+from presence_actors.client.validation import checked, topic_of, user_of
 from presence_actors.config import Knobs
 from presence_actors.core.chance import Rng
 from presence_actors.core.effects import (
@@ -46,8 +46,8 @@ from presence_actors.core.effects import (
 )
 from presence_actors.core.events import AppAsked, DeadlineReached, SessionEvent
 from presence_actors.core.ids import RequestId
-from presence_actors.core.orders import in_parts
 from presence_actors.core.session import Phase, SessionMachine
+from presence_actors.core.session.requests import in_parts
 from presence_actors.core.views import SessionView
 from presence_actors.core.vocabulary import (
     Bye,

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from presence_actors.core.acts import Act
+from presence_actors.core.commands import Act
 from presence_actors.core.ids import (
     ConnectionId,
     Namespace,

@@ -246,7 +246,7 @@ class Operations(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     witnessed: Rows = NO_ROWS
     #: The same of what users chose: a gateway would obey it for good, and nobody else know of it.
     witnessed_durable: Rows = NO_ROWS
-    #: Removed rows that ask the holders of sessions to end these (`core.dismissals`).
+    #: Removed rows that ask the holders of sessions to end these (`core.shared.end_requests`).
     dismissals: Rows = NO_ROWS
     #: Whether to say what the replica has seen, even if nothing that is watched has changed.
     ask_seen: bool = False

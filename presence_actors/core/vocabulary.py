@@ -15,7 +15,7 @@ import msgspec
 
 from presence_actors.core.ids import Namespace, SessionId, UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.policy import Scope
+from presence_actors.core.scopes import Scope
 from presence_actors.core.values import Meta
 
 __all__ = [

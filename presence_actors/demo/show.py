@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 from rich.console import Console
 
-from presence_actors.actors.state import states_folder
+from presence_actors.actors.state_folder import states_folder
 from presence_actors.client import (
     Event,
     EventStream,

@@ -16,10 +16,10 @@ from typing import Self
 import msgspec
 
 from presence_actors.actors import local_ray
-from presence_actors.actors.apart import ClusterApart
 from presence_actors.actors.cluster import Cluster
+from presence_actors.actors.cluster_process import ClusterApart
 from presence_actors.actors.directory import Inspection
-from presence_actors.actors.state import StateFolder
+from presence_actors.actors.state_folder import StateFolder
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.ids import ZoneId
 from presence_actors.core.views import GatewayView, WorkerView, zone_lags

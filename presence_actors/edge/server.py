@@ -19,29 +19,29 @@ from aiohttp import http_exceptions, web
 from presence_actors.config import SocketLibrary
 from presence_actors.core.limits import GUEST_LEASE_MS_MIN
 from presence_actors.core.vocabulary import ErrorCode
-from presence_actors.edge.accepting import Acceptor
-from presence_actors.edge.acts import ActsApi
-from presence_actors.edge.admission import (
+from presence_actors.edge.auth.origins import (
     bearer,
     check_origins,
     is_loopback,
     is_loopback_host,
     origin_allowed,
 )
-from presence_actors.edge.aiohttp_conn import serve_socket
-from presence_actors.edge.conn import Adapter
-from presence_actors.edge.cors import Origins
-from presence_actors.edge.door import Door
-from presence_actors.edge.driver import GatewayDriver
-from presence_actors.edge.front_door import FrontDoor
-from presence_actors.edge.longpoll import LongPoll
-from presence_actors.edge.pages import page_routes
-from presence_actors.edge.phoenix import PhoenixDialect, PhoenixEndpoint
-from presence_actors.edge.picows_conn import PicowsSockets
-from presence_actors.edge.proxies import FORWARDED_FOR, Proxies
-from presence_actors.edge.rest import RestApi, failure
-from presence_actors.edge.supabase import SupabaseApi, SupabaseDialect
-from presence_actors.edge.upgrade import (
+from presence_actors.edge.driver.connection import Adapter
+from presence_actors.edge.driver.driver import GatewayDriver
+from presence_actors.edge.http.authorization import Door
+from presence_actors.edge.http.commands import ActsApi
+from presence_actors.edge.http.cors import Origins
+from presence_actors.edge.http.pages import page_routes
+from presence_actors.edge.http.rest import RestApi, failure
+from presence_actors.edge.phoenix.endpoint import PhoenixDialect, PhoenixEndpoint
+from presence_actors.edge.phoenix.longpoll import LongPoll
+from presence_actors.edge.phoenix.supabase import SupabaseApi, SupabaseDialect
+from presence_actors.edge.sockets.acceptor import Acceptor
+from presence_actors.edge.sockets.aiohttp_connection import serve_socket
+from presence_actors.edge.sockets.picows_connection import PicowsSockets
+from presence_actors.edge.sockets.port_router import FrontDoor
+from presence_actors.edge.sockets.proxies import FORWARDED_FOR, Proxies
+from presence_actors.edge.sockets.upgrade import (
     TOO_MANY,
     Admitted,
     Judge,

@@ -3,7 +3,7 @@
 The form is that of Standard Webhooks (standardwebhooks.com), so receivers verify it with any of its
 libraries: the headers `webhook-id`, `webhook-timestamp` (seconds) and `webhook-signature`, which is
 `v1,` and the base64 of the HMAC-SHA-256 of ``ID.TIMESTAMP.BODY``, once for each key with a space
-between. When to send again is decided in `core/notices.py`.
+between. When to send again is decided in `core/replica/notifications.py`.
 """
 
 from __future__ import annotations

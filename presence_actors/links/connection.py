@@ -7,8 +7,8 @@ from typing import Protocol, assert_never, cast
 
 import msgspec
 
+from presence_actors.links.fault_gate import FaultGate
 from presence_actors.links.faults import LinkFaults
-from presence_actors.links.gate import FaultGate
 from presence_actors.links.limits import LinkLimits
 from presence_actors.links.link import (
     FrameArrived,

@@ -11,7 +11,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import Final
 
-from presence_actors.core.acts import Act
+from presence_actors.core.commands import Act
 from presence_actors.core.effects import InterruptionHappened, WelcomeHappened
 from presence_actors.core.ids import RequestId
 from presence_actors.core.session import Phase

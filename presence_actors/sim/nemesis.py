@@ -20,7 +20,7 @@ from presence_actors.core.ids import NodeName, ShardId, zone_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import PRESENCE, GossipDelta
 from presence_actors.core.values import EntryStatus, EntryValue, encode_value
-from presence_actors.sim.malice import malicious_frames
+from presence_actors.sim.bad_frames import malicious_frames
 from presence_actors.sim.network import Clog, Cut, Disturbed, Faults, Impairment, Pair, Throttle
 from presence_actors.sim.plan import Fault, FaultKind, is_worker
 from presence_actors.sim.world import Client, World

@@ -24,7 +24,7 @@ from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import PeerMessage
 from presence_actors.errors import InvariantBroken
-from presence_actors.sim.meter import Meter
+from presence_actors.sim.traffic_meter import Meter
 from presence_actors.wire.peer import decode_frame, encode_frame
 
 __all__ = [

@@ -12,7 +12,7 @@ from presence_actors.core.events import GatewayEvent, WorkerEvent
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, name_of
 from presence_actors.core.instants import Instant, Now
-from presence_actors.core.worker import WorkerMachine
+from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.sim.client import Client
 
 __all__ = ["Process", "Zombies", "new_machine"]

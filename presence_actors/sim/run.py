@@ -18,15 +18,15 @@ import msgspec
 
 from presence_actors.errors import InvariantBroken
 from presence_actors.sim.app_servers import AppServers
-from presence_actors.sim.availability import Availability, Tallies
-from presence_actors.sim.checkers import COLUMNS, Checkers, Violation
+from presence_actors.sim.checks.availability import Availability, Tallies
+from presence_actors.sim.checks.checkers import COLUMNS, Checkers, Violation
 from presence_actors.sim.history import History
-from presence_actors.sim.meter import Meter
 from presence_actors.sim.nemesis import Nemesis
 from presence_actors.sim.network import Cut
 from presence_actors.sim.plan import FaultKind, Plan, matrix_rows
 from presence_actors.sim.scene import STEP_MS, Scene
 from presence_actors.sim.swarm import Options, draw_plan
+from presence_actors.sim.traffic_meter import Meter
 from presence_actors.sim.workload import Workload
 from presence_actors.sim.world import World
 

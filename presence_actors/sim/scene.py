@@ -13,14 +13,14 @@ from typing import Final
 
 from crdt import Row
 from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, name_of
-from presence_actors.core.placement import shard_of
 from presence_actors.core.replica import ReplicaMachine
-from presence_actors.core.worker import WorkerMachine
+from presence_actors.core.replica.worker import WorkerMachine
+from presence_actors.core.shared.placement import shard_of
 from presence_actors.sim.app_servers import AppServers
+from presence_actors.sim.calm_periods import GIVEN_UP_MS, HEARD_MS, NEVER, SETTLES_MS, Weather
 from presence_actors.sim.history import Asked, History, Life
 from presence_actors.sim.nemesis import Nemesis
 from presence_actors.sim.plan import FaultKind, Plan, is_gateway, is_worker
-from presence_actors.sim.weather import GIVEN_UP_MS, HEARD_MS, NEVER, SETTLES_MS, Weather
 from presence_actors.sim.world import World
 
 __all__ = ["STEP_MS", "Scene"]

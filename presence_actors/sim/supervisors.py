@@ -8,7 +8,7 @@ from itertools import count
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeName, ZoneId, zone_of
 from presence_actors.core.messages import Worker, ZoneReport
-from presence_actors.core.placement import machines_at_start
+from presence_actors.core.shared.placement import machines_at_start
 
 __all__ = ["Supervisors"]
 

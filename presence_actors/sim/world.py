@@ -19,7 +19,7 @@ from random import Random
 from typing import Final
 
 from presence_actors.config import ClusterConfig
-from presence_actors.core.acts import Act
+from presence_actors.core.commands import Act
 from presence_actors.core.effects import (
     Acted,
     Answer,
@@ -62,13 +62,13 @@ from presence_actors.core.ids import (
 )
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import PeerMessage
+from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.session import SessionMachine
 from presence_actors.core.vocabulary import Identity, ServerMessage
-from presence_actors.core.worker import WorkerMachine
 from presence_actors.errors import RemoteProtocolError
 from presence_actors.sim.client import Client
 from presence_actors.sim.clocks import INSTANT_START, WallClocks
-from presence_actors.sim.cutting import Cutting
+from presence_actors.sim.link_faults import Cutting
 from presence_actors.sim.network import Frame, Network
 from presence_actors.sim.process import Process, Zombies, new_machine
 from presence_actors.sim.supervisors import Supervisors

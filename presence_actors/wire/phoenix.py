@@ -6,8 +6,8 @@ is `Set` and `Sub`, to track is `Set`, to untrack is `Unset`, to leave is `Unset
 join is answered when the machine has granted both; the `presence_state` comes on the next tick,
 like every snapshot, and the diffs behind it continue from it.
 
-A client that remembers no session is a guest of the machine (core/guests.py). It is introduced with
-its first join, since what it shows there helps to tell its tabs apart.
+A client that remembers no session is a guest of the machine (core/gateway/derived_sessions.py). It
+is introduced with its first join, since what it shows there helps to tell its tabs apart.
 
 docs/phoenix.md says what is spoken, and what not.
 """

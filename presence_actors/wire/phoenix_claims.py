@@ -78,7 +78,7 @@ class Claims(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def family(self, key: str = "") -> str:
-        """A digest of what the client says of itself whenever it comes; see core/guests.py.
+        """A digest of what the client says of itself on every connection.
 
         With a `key` by which the client calls itself, that counts, unless it has a `device_id`.
         """

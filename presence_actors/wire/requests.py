@@ -12,7 +12,7 @@ from typing import Final, TypeVar, cast
 import msgspec
 
 from presence_actors.config import parse_duration
-from presence_actors.core.acts import Publish, carried_session
+from presence_actors.core.commands import Publish, carried_session
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (

@@ -12,7 +12,7 @@ want to. It shows itself when it tracks, and not before. A topic `realtime:lobby
 `room:lobby` of everybody else.
 
 The key under which a client shows itself is the user of its token. The `key` of its config is what
-this device is known by when it comes back (core/guests.py).
+this device is known by when it comes back (core/gateway/derived_sessions.py).
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ from presence_actors.wire.phoenix_frames import (
 )
 from presence_actors.wire.phoenix_presence import Rooms
 from presence_actors.wire.refusals import FrameRefused
-from presence_actors.wire.supabase_talk import PREFIX, Hall, channel_room, spoken
+from presence_actors.wire.supabase_broadcasts import PREFIX, Hall, channel_room, spoken
 from presence_actors.wire.turns import Introduction, Turn
 
 __all__ = ["SupabaseDialog", "Verify", "is_key", "room_of"]

@@ -3,7 +3,6 @@
 from typing import Final
 
 from crdt import Delta, KeyHasher, LWWMap, Origin, PackedDelta, Row, Rows, Stamp, VersionVector
-from presence_actors.core.dismissals import dismissal_row
 from presence_actors.core.ids import NodeId, ShardId, Topic, UserId, ZoneId, name_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import (
@@ -28,6 +27,7 @@ from presence_actors.core.messages import (
     Worker,
     ZoneReport,
 )
+from presence_actors.core.shared.end_requests import dismissal_row
 from presence_actors.core.values import LeaveReason
 
 WORKER: Final = NodeId("a/w0/019abc0000000123456789abcdef")

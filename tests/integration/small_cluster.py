@@ -30,11 +30,11 @@ from presence_actors.core.events import (
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeId, NodeName, mint_node_id
 from presence_actors.core.messages import PeerMessage, Worker
-from presence_actors.core.worker import WorkerMachine
-from presence_actors.edge.driver import GatewayDriver
-from presence_actors.edge.limits import EdgeLimits
+from presence_actors.core.replica.worker import WorkerMachine
+from presence_actors.edge.auth.tokens import TokenVerifier
+from presence_actors.edge.driver.driver import GatewayDriver
+from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.server import EdgeServer
-from presence_actors.edge.tokens import TokenVerifier
 from presence_actors.edge.webhooks import WebhookSender
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.host import MachineHost

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from presence_actors.actors import local_ray
-from presence_actors.actors.apart import ClusterApart
 from presence_actors.actors.cluster import Cluster
-from presence_actors.actors.state import StateFolder
+from presence_actors.actors.cluster_process import ClusterApart
+from presence_actors.actors.state_folder import StateFolder
 from presence_actors.config import ClusterConfig
 from tests.integration.free_ports import first_of_free_ports
 from tests.stories.stage import REAL_KNOBS

@@ -7,15 +7,15 @@ from typing import Final, NamedTuple
 __all__ = ["MUTANTS", "Mutant"]
 
 _MAP: Final = "crdt/lww_map.py"
-_FANOUT: Final = "presence_actors/core/fanout.py"
-_FLOW: Final = "presence_actors/core/flow.py"
-_REPLICA: Final = "presence_actors/core/replica.py"
+_FANOUT: Final = "presence_actors/core/replica/attached_gateways.py"
+_FLOW: Final = "presence_actors/core/replica/transfer.py"
+_REPLICA: Final = "presence_actors/core/replica/machine.py"
 _LAWS: Final = "tests/unit/crdt/test_counterexamples.py"
 _SCENARIOS: Final = "tests/simulation/test_scenarios.py"
 _PEOPLE: Final = "tests/simulation/test_scenarios_of_people.py"
 _KNOWN: Final = "tests/simulation/test_known_bugs.py"
 _RETURNS: Final = "tests/simulation/test_resume_anywhere.py"
-_MACHINE: Final = "tests/unit/core/test_replica.py"
+_MACHINE: Final = "tests/unit/core/replica/test_machine.py"
 
 
 class Mutant(NamedTuple):
@@ -117,10 +117,10 @@ MUTANTS: Final = (
     ),
     Mutant(
         "answer from an empty replica",
-        "presence_actors/core/leftovers.py",
+        "presence_actors/core/replica/orphans.py",
         "ready=ready,",
         "ready=True,",
-        "tests/unit/core/test_leftovers.py",
+        "tests/unit/core/replica/test_orphans.py",
     ),
     Mutant(
         "take a repeated announcement after the end",
@@ -153,7 +153,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "let the later of two choices win, not the private one",
-        "presence_actors/core/durable.py",
+        "presence_actors/core/replica/user_records.py",
         "                turn += 1\n",
         "                turn += 0\n",
         _PEOPLE,
@@ -164,7 +164,7 @@ MUTANTS: Final = (
         _FLOW,
         "limit=GOSSIP_ROWS_MAX, known=self._known",
         "limit=GOSSIP_ROWS_MAX",
-        "tests/unit/core/test_flow.py",
+        "tests/unit/core/replica/test_transfer.py",
     ),
     Mutant(
         "take a key with the hash of another one",
@@ -175,15 +175,15 @@ MUTANTS: Final = (
     ),
     Mutant(
         "tell nobody what a batch took from a gateway",
-        "presence_actors/core/news.py",
+        "presence_actors/core/replica/merge_result.py",
         "wanted |= lost & (replaced.statuses > 0)",
         "lost.any()",
-        "tests/unit/core/test_replica_among_peers.py",
+        "tests/unit/core/replica/test_machine_among_peers.py",
     ),
     # Where stamps alone decided, this would be an expiry stamped with the time of the expiry.
     Mutant(
         "let an expiry beat a return",
-        "presence_actors/core/sessions.py",
+        "presence_actors/core/gateway/sessions.py",
         "            epoch=self.entries[topic].epoch,\n            status=0,",
         "            epoch=self.entries[topic].epoch + (1 << 33),\n            status=0,",
         _KNOWN,
@@ -205,24 +205,24 @@ MUTANTS: Final = (
     ),
     Mutant(
         "drop a tombstone before the horizon",
-        "presence_actors/core/store.py",
+        "presence_actors/core/replica/store.py",
         "return self._horizon.drop_before(now.wall)",
         "return self._horizon.drop_before(now.wall + self._horizon.horizon_ms)",
-        "tests/unit/core/test_store.py",
+        "tests/unit/core/replica/test_store.py",
     ),
     Mutant(
         "forget the grace when a gateway dies",
         _FANOUT,
         "span = self._knobs.grace_gateway_ms if dead else",
         "span = 0 if dead else",
-        "tests/unit/core/test_fanout.py",
+        "tests/unit/core/replica/test_attached_gateways.py",
     ),
     Mutant(
         "hold back without a bound",
-        "presence_actors/core/stream.py",
+        "presence_actors/core/shared/reliable_stream.py",
         "return len(self._unacknowledged) >= SEGMENTS_UNACKNOWLEDGED_MAX",
         "return False",
-        "tests/unit/core/test_fanout.py",
+        "tests/unit/core/replica/test_attached_gateways.py",
     ),
     Mutant(
         "end what a gateway holds before it has told all of it",
@@ -241,7 +241,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "resume from what the replica has seen, not from what the client has",
-        "presence_actors/core/watching.py",
+        "presence_actors/core/gateway/subscriptions.py",
         "            seen, keys = waiting.cursor, view",
         "            seen, keys = waiting.cursor and self._link(view).seen.vectors[PRESENCE], view",
         _RETURNS,
@@ -249,7 +249,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "tell whoever was ahead nothing of ends that were never shown here",
-        "presence_actors/core/topic_view.py",
+        "presence_actors/core/gateway/topic_view.py",
         "if row is not None and not row.live and self._ahead:",
         "if False:",
         _RETURNS,
@@ -265,7 +265,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "count as seen what was followed by older news",
-        "presence_actors/core/cursors.py",
+        "presence_actors/core/shared/cursors.py",
         "newer = [origin for origin, stamp in beyond.items() if stamp >= oldest]",
         "newer: list[Origin] = []",
         _RETURNS,
@@ -273,7 +273,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "resume from before the horizon",
-        "presence_actors/core/watching.py",
+        "presence_actors/core/gateway/subscriptions.py",
         "if is_stale(seen, ours",
         "if False and is_stale(seen, ours",
         _RETURNS,
@@ -281,7 +281,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "keep what a snapshot leaves out",
-        "presence_actors/core/watched.py",
+        "presence_actors/core/session/presence_state.py",
         "for ref in [ref for ref in picture.entries if ref not in whole]:",
         "for ref in list[str]():",
         _RETURNS,
@@ -289,22 +289,22 @@ MUTANTS: Final = (
     ),
     Mutant(
         "go on with one part of a room from the cursor of another one",
-        "presence_actors/core/cursors.py",
+        "presence_actors/core/shared/cursors.py",
         "if mark.startswith(_RANGE) and mark != mark_of_range(keys):",
         "if False:",
-        "tests/unit/core/test_cursors.py",
+        "tests/unit/core/shared/test_cursors.py",
         "part_of_a_room",
     ),
     Mutant(
         "tell all of a difference to who looks at a part",
-        "presence_actors/core/ranges.py",
+        "presence_actors/core/gateway/subscriber_frames.py",
         "        part = cut_diff(diff, keys)\n",
         "        part = diff\n",
         "tests/simulation/test_key_ranges.py",
     ),
     Mutant(
         "place shards anew whenever a worker comes or moves",
-        "presence_actors/core/placement.py",
+        "presence_actors/core/shared/placement.py",
         "return dict(before) or {",
         "return {",
         "tests/simulation/test_sim.py",
@@ -312,25 +312,25 @@ MUTANTS: Final = (
     ),
     Mutant(
         "take clients for gone that are on their way back",
-        "presence_actors/core/returning.py",
+        "presence_actors/core/gateway/restart_grace.py",
         "return began > max(",
         "return False and began > max(",
         "tests/simulation/test_whole_restarts.py",
     ),
     Mutant(
         "show devices of invisible users that nobody can end",
-        "presence_actors/core/topic_view.py",
+        "presence_actors/core/gateway/topic_view.py",
         " or row.key[1] in self._hidden",
         "",
-        "tests/simulation/test_hiding.py",
+        "tests/simulation/test_invisible.py",
         "behind_a_cut",
     ),
     Mutant(
         "keep the time and the reason of hiding to oneself",
-        "presence_actors/core/durable.py",
+        "presence_actors/core/replica/user_records.py",
         "msgspec.structs.replace(intent, instead=instead)",
         "intent",
-        "tests/simulation/test_hiding.py",
+        "tests/simulation/test_invisible.py",
         "looks_like_a_goodbye",
     ),
 )

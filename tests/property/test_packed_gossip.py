@@ -14,13 +14,13 @@ from hypothesis import strategies as st
 from crdt import Changes, KeyHasher, LWWMap, PackedDelta, Row, Rows, VersionVector
 from crdt.delta import Delta
 from presence_actors.config import Knobs
-from presence_actors.core import store as module
 from presence_actors.core.messages import PRESENCE, GossipDelta
-from presence_actors.core.news import Audience, MergedBatch, news_of
-from presence_actors.core.store import ShardStore
+from presence_actors.core.replica import store as module
+from presence_actors.core.replica.merge_result import Audience, MergedBatch, news_of
+from presence_actors.core.replica.store import ShardStore
 from presence_actors.errors import RemoteProtocolError
 from presence_actors.wire.peer import VERSION, decode_frame, encode_frame
-from tests.unit.core.building import (
+from tests.unit.core.builders import (
     G0,
     G1,
     HASHER,

@@ -9,10 +9,7 @@ from hypothesis import strategies as st
 from crdt import Origin, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX
 from presence_actors.config import Knobs
-from presence_actors.core import gossip as module
-from presence_actors.core.gossip import Gossip
 from presence_actors.core.ids import NodeId
-from presence_actors.core.membership import HolderBook
 from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
@@ -20,7 +17,10 @@ from presence_actors.core.messages import (
     GossipPromise,
     HolderReport,
 )
-from tests.unit.core.building import (
+from presence_actors.core.replica import gossip as module
+from presence_actors.core.replica.gateway_liveness import HolderBook
+from presence_actors.core.replica.gossip import Gossip
+from tests.unit.core.builders import (
     G0,
     NOTHING,
     SHARD,
@@ -34,7 +34,7 @@ from tests.unit.core.building import (
     name,
     stamp,
 )
-from tests.unit.core.replica_stage import Said, Stage, gossip
+from tests.unit.core.replica.replica_stage import Said, Stage, gossip
 
 #: Lives that are heard of; of that of w2 an older one was there.
 ORIGINS = (W0, W1, W2, life("a/w2", 2))

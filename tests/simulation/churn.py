@@ -20,13 +20,14 @@ from typing import Final
 from crdt import Stamp, pack_stamp
 from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import LeaveHappened, StatusHappened
+from presence_actors.core.gateway.topic_view import entry_ref
 from presence_actors.core.ids import NodeName, ShardId
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.session import Phase
-from presence_actors.core.status import intent_of
-from presence_actors.core.topic_view import entry_ref
+from presence_actors.core.session.presence_state import REASON_UNKNOWN
+from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.values import IntentStatus
 from presence_actors.core.vocabulary import (
     Bye,
@@ -39,7 +40,6 @@ from presence_actors.core.vocabulary import (
     Unset,
     UserStatus,
 )
-from presence_actors.core.watched import REASON_UNKNOWN
 from presence_actors.errors import InvariantBroken
 from presence_actors.sim.network import Faults
 from presence_actors.sim.world import Client, World

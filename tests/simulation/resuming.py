@@ -26,7 +26,6 @@ from typing import Final
 
 from crdt import Origin, Row, Stamp, VersionVector
 from presence_actors.config import ClusterConfig
-from presence_actors.core.cursors import read_cursor, write_cursor
 from presence_actors.core.effects import (
     JoinHappened,
     LeaveHappened,
@@ -34,13 +33,14 @@ from presence_actors.core.effects import (
     StatusHappened,
     UpdateHappened,
 )
+from presence_actors.core.gateway.topic_view import entry_ref
 from presence_actors.core.ids import NodeName, ShardId, Topic, name_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.placement import shard_of
 from presence_actors.core.session import Phase
-from presence_actors.core.status import intent_of
-from presence_actors.core.topic_view import entry_ref
+from presence_actors.core.shared.cursors import read_cursor, write_cursor
+from presence_actors.core.shared.placement import shard_of
+from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.values import IntentStatus, decode_entry
 from presence_actors.core.vocabulary import (
     Intent,
@@ -52,7 +52,7 @@ from presence_actors.core.vocabulary import (
     UserStatus,
 )
 from presence_actors.sim.world import Client, World
-from tests.simulation.hearing import LATE_MS, Parted, Watcher, number_of
+from tests.simulation.event_order import LATE_MS, Parted, Watcher, number_of
 from tests.simulation.short_knobs import HORIZON_KNOBS
 
 __all__ = ["Missed", "Trials", "renamed", "run"]

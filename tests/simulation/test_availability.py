@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from presence_actors.core.vocabulary import Intent, Set
-from presence_actors.sim.availability import Side, Tally, merge_tallies, tally_lines
+from presence_actors.sim.checks.availability import Side, Tally, merge_tallies, tally_lines
 from presence_actors.sim.plan import is_worker
 from presence_actors.sim.run import Run
-from tests.simulation.well_run import pass_time, somebody, well_run
+from tests.simulation.healthy_run import pass_time, somebody, well_run
 
 pytestmark = pytest.mark.simulation
 

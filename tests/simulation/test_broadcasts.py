@@ -14,8 +14,8 @@ from presence_actors.core.effects import GatewayEffect, PassOn
 from presence_actors.core.events import ClientSent, GuestConnected
 from presence_actors.core.ids import ConnectionId, Namespace, NodeName, UserId
 from presence_actors.core.messages import Said
+from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.vocabulary import Broadcast, Identity, Listen
-from presence_actors.core.worker import WorkerMachine
 from presence_actors.sim.process import Process
 from presence_actors.sim.world import World
 from tests.simulation.short_knobs import KNOBS

@@ -9,21 +9,21 @@ import msgspec
 import pytest
 
 from crdt import LWWMap, Row, Stamp
-from presence_actors.core import durable
-from presence_actors.core.holding import Holding
+from presence_actors.core.gateway.session_registry import Holding
+from presence_actors.core.gateway.subscriptions import Watching
 from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.leftovers import Leftovers
 from presence_actors.core.messages import Reach
-from presence_actors.core.status import fold_user
+from presence_actors.core.replica import user_records
+from presence_actors.core.replica.orphans import Leftovers
+from presence_actors.core.shared.user_status import fold_user
 from presence_actors.core.vocabulary import Bye, StatusFrame, Unsub
-from presence_actors.core.watching import Watching
-from presence_actors.sim import cost_checks, end_checks, replica_checks
+from presence_actors.sim.checks import cost_checks, end_checks, replica_checks
+from presence_actors.sim.checks.replica_checks import ReplicaMemory
 from presence_actors.sim.history import Gone, Life
 from presence_actors.sim.plan import is_gateway
-from presence_actors.sim.replica_checks import ReplicaMemory
 from presence_actors.sim.run import Run
-from tests.simulation.well_run import pass_time, somebody, well_run
+from tests.simulation.healthy_run import pass_time, somebody, well_run
 
 pytestmark = pytest.mark.simulation
 
@@ -60,7 +60,7 @@ def test_a_field_that_a_gateway_shows_otherwise_than_replicas_hold_it(
         return msgspec.structs.replace(fold_user(*given, **others), last_seen=None)
 
     life = somebody(run)
-    monkeypatch.setattr("presence_actors.core.watching.fold_user", forgetful)
+    monkeypatch.setattr("presence_actors.core.gateway.subscriptions.fold_user", forgetful)
     say_goodbye(run, life)
     assert watched(run, life).last_seen is None
     wrong = list(end_checks.i4_users_show_what_replicas_hold(run.scene))
@@ -70,13 +70,13 @@ def test_a_field_that_a_gateway_shows_otherwise_than_replicas_hold_it(
 
 def test_a_time_at_which_nobody_saw_them(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """Replicas note when they started, say, and not when somebody went."""
-    honest = durable.records_of_last_seen
+    honest = user_records.records_of_last_seen
 
     def early(held: LWWMap, ended: Iterable[tuple[Row, WallMs]], wall: WallMs) -> list[Row]:
         return honest(held, [(row, WallMs(at - 20_000)) for row, at in ended], wall)
 
     life = somebody(run)
-    monkeypatch.setattr("presence_actors.core.replica.records_of_last_seen", early)
+    monkeypatch.setattr("presence_actors.core.replica.machine.records_of_last_seen", early)
     say_goodbye(run, life)
     wrong = list(end_checks.i8_who_went_was_last_seen_then(run.scene))
     assert wrong

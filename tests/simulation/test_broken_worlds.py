@@ -14,27 +14,29 @@ import pytest
 
 from crdt import Origin, Row, Stamp, pack_epoch
 from crdt.hlc import pack_stamp
-from presence_actors.core import choices, status, watched
 from presence_actors.core.effects import JoinHappened
-from presence_actors.core.fanout import Attached
-from presence_actors.core.gossip import Gossip
-from presence_actors.core.hidden import HiddenUsers
-from presence_actors.core.holding import Holding
+from presence_actors.core.gateway import intents
+from presence_actors.core.gateway.invisible_users import HiddenUsers
+from presence_actors.core.gateway.session_registry import Holding
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Instant, Now
-from presence_actors.core.leftovers import Leftovers
 from presence_actors.core.messages import PRESENCE, Reach
 from presence_actors.core.replica import ReplicaMachine
+from presence_actors.core.replica.attached_gateways import Attached
+from presence_actors.core.replica.gossip import Gossip
+from presence_actors.core.replica.orphans import Leftovers
+from presence_actors.core.session import presence_state
+from presence_actors.core.shared import user_status
 from presence_actors.core.values import EntryStatus
 from presence_actors.core.vocabulary import Bye, Intent, Patch, Sub
-from presence_actors.sim import end_checks, reader_checks
-from presence_actors.sim.checkers import Violation
+from presence_actors.sim.checks import end_checks, event_checks
+from presence_actors.sim.checks.checkers import Violation
 from presence_actors.sim.history import Gone, Life, Outcome
 from presence_actors.sim.plan import is_worker
 from presence_actors.sim.run import Outcome as Proved
 from presence_actors.sim.run import Run
 from presence_actors.sim.swarm import draw_plan
-from tests.simulation.well_run import CALM, listen, pass_time, somebody, spoken, well_run
+from tests.simulation.healthy_run import CALM, listen, pass_time, somebody, spoken, well_run
 
 pytestmark = pytest.mark.simulation
 
@@ -112,9 +114,9 @@ def test_i4_speaks_of_a_choice_that_was_acknowledged_and_lost(
     choose(run, life, "dnd")
     run.world.run(3_000)
     assert list(end_checks.i4_nothing_acknowledged_is_lost(run.scene)) == []
-    honest = choices.intent_row
+    honest = intents.intent_row
     monkeypatch.setattr(
-        "presence_actors.core.acting.intent_row",
+        "presence_actors.core.gateway.commands.intent_row",
         lambda topic, user, _, seen: honest(topic, user, Intent(status="away"), seen=seen),
     )
     choose(run, life, "")
@@ -180,7 +182,9 @@ def test_i8_speaks_of_somebody_who_is_shown_long_after_vanishing(
 def test_i10_speaks_of_somebody_who_comes_twice(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """A client that takes each change for an arrival."""
     monkeypatch.setattr(
-        watched, "_upserted", lambda topic, _, entry: [JoinHappened(topic=topic, entry=entry)]
+        presence_state,
+        "_upserted",
+        lambda topic, _, entry: [JoinHappened(topic=topic, entry=entry)],
     )
     life = somebody(run)
     life.client.ask(Patch(topic=life.client.machine.rooms[0], meta={"n": 77}))
@@ -190,12 +194,12 @@ def test_i10_speaks_of_somebody_who_comes_twice(run: Run, monkeypatch: pytest.Mo
 
 def test_i10_speaks_of_somebody_who_goes_twice(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """Exactly one leave each: a client that tells it again."""
-    honest = watched._removed
+    honest = presence_state._removed
 
     def twice(*arguments: object) -> list[object]:
         return [*honest(*arguments)] * 2  # type: ignore[arg-type]
 
-    monkeypatch.setattr(watched, "_removed", twice)
+    monkeypatch.setattr(presence_state, "_removed", twice)
     life = somebody(run)
     life.client.ask(Bye())
     life.go(Gone.BYE, run.world.elapsed_ms)
@@ -300,7 +304,7 @@ def test_i13_speaks_of_a_replica_that_takes_what_it_does_not_know_for_absent(
     run.world.kill(home, restart_after_ms=100)
     run.world.run(2_000)
     watcher.client.ask(Sub(users=[other.persona.user]))
-    said = listen(run, 20_000, reader_checks.i13_who_has_not_caught_up_says_nobody_is_offline)
+    said = listen(run, 20_000, event_checks.i13_who_has_not_caught_up_says_nobody_is_offline)
     assert any(
         what.startswith(f"{watcher.name} heard at ")
         and f"that {other.persona.user} is offline, from {home}/" in what
@@ -332,9 +336,9 @@ def test_i18_speaks_of_a_status_that_is_shown_of_somebody_invisible(
     """A gateway that folds what a user shows without what the user chose."""
     life = somebody(run)
     user = life.persona.user
-    honest = status.fold_user
+    honest = user_status.fold_user
     monkeypatch.setattr(
-        "presence_actors.core.watching.fold_user",
+        "presence_actors.core.gateway.subscriptions.fold_user",
         lambda name, entries, _, **others: honest(
             name,
             [row._replace(status=min(row.status, EntryStatus.ONLINE)) for row in entries],
@@ -381,9 +385,9 @@ def test_i4_lets_a_choice_yield_to_one_to_be_invisible_that_it_did_not_know(run:
         choice.answered_ms = choice.invoked_ms
     run.world.run(2_500)
     choose(run, life, "dnd")
-    assert reader_checks.settled_choice(run.scene, life.persona.user) is None
-    assert reader_checks.was_invisible(run.scene, life.persona.user, run.scene.now_ms + 1)
+    assert event_checks.settled_choice(run.scene, life.persona.user) is None
+    assert event_checks.was_invisible(run.scene, life.persona.user, run.scene.now_ms + 1)
     run.world.run(3_500)
     choose(run, life, "away")
-    settled = reader_checks.settled_choice(run.scene, life.persona.user)
+    settled = event_checks.settled_choice(run.scene, life.persona.user)
     assert settled is life.choices[-1]

@@ -9,22 +9,22 @@ from crdt import LWWMap, Origin, Rows, Stamp, VersionVector
 from crdt.columnar_map import ColumnarMap
 from crdt.merging import Had
 from presence_actors.core.effects import UpdateHappened, ViewHappened, WelcomeHappened
+from presence_actors.core.gateway.topic_view import entry_ref
 from presence_actors.core.ids import NodeName, UserId, name_of
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import PRESENCE, GossipDelta, PeerMessage
 from presence_actors.core.replica import ReplicaMachine
-from presence_actors.core.topic_view import entry_ref
 from presence_actors.core.values import decode_entry
 from presence_actors.core.vocabulary import Bye, Entry, Intent, Patch, Quality
-from presence_actors.sim import cost_checks, end_checks, reader_checks, replica_checks
+from presence_actors.sim.checks import cost_checks, end_checks, event_checks, replica_checks
+from presence_actors.sim.checks.event_checks import ReaderMemory
+from presence_actors.sim.checks.replica_checks import ReplicaMemory
 from presence_actors.sim.history import Life
-from presence_actors.sim.meter import Meter
 from presence_actors.sim.plan import is_gateway, is_worker
-from presence_actors.sim.reader_checks import ReaderMemory
-from presence_actors.sim.replica_checks import ReplicaMemory
 from presence_actors.sim.run import Run
 from presence_actors.sim.scene import Scene
 from presence_actors.sim.swarm import Options, draw_plan
+from presence_actors.sim.traffic_meter import Meter
 
 pytestmark = pytest.mark.simulation
 
@@ -83,7 +83,7 @@ def test_i6_lets_an_older_change_pass_that_is_said_to_be_in_doubt(
         view = ViewHappened("room:a", Quality.PARTIAL, ["a/w0"], WallMs(1), list(unreachable))
         events = (change(7), WelcomeHappened("a/g0", resumed=True), view, change(3))
         memory.news = [(watcher, at_ms, event) for event in events]
-        return list(reader_checks.i6_readers_never_go_back(run.scene, memory))
+        return list(event_checks.i6_readers_never_go_back(run.scene, memory))
 
     assert said("e1") == []
     assert [wrong.partition(" saw ")[2] for wrong in said("e2")] == [
@@ -122,7 +122,7 @@ def test_i6_lets_an_older_change_pass_where_the_replica_of_the_newer_one_is_sile
         view = ViewHappened(room, Quality.PARTIAL, [silent], None, [])
         events = (change(newest), view, change(newest - 1))
         memory.news = [(watcher, at_ms, event) for event in events]
-        return list(reader_checks.i6_readers_never_go_back(run.scene, memory))
+        return list(event_checks.i6_readers_never_go_back(run.scene, memory))
 
     now_ms = run.scene.now_ms
     assert said(name_of(row.origin), now_ms) == []
@@ -310,10 +310,10 @@ def test_i16_lets_those_wait_whose_gateway_is_cut_off_for_good(run: Run) -> None
     run.history.settle(run.world.elapsed_ms)
     calm_since_the_beginning(run)
     run.scene.healed_ms = run.world.elapsed_ms
-    wrong = list(reader_checks.i16_operations_are_answered_in_time(run.scene, ReaderMemory()))
+    wrong = list(event_checks.i16_operations_are_answered_in_time(run.scene, ReaderMemory()))
     assert any(what.startswith(f"{life.name} has waited") for what in wrong)
     run.scene.plan = msgspec.structs.replace(run.plan, lost=[gateway])
-    assert list(reader_checks.i16_operations_are_answered_in_time(run.scene, ReaderMemory())) == []
+    assert list(event_checks.i16_operations_are_answered_in_time(run.scene, ReaderMemory())) == []
 
 
 def test_i3_speaks_of_two_writes_with_one_stamp(run: Run) -> None:

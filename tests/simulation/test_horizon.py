@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from presence_actors.core import flow
 from presence_actors.core.messages import DURABLE, PRESENCE
+from presence_actors.core.replica import transfer
 from presence_actors.core.vocabulary import Bye, Intent, Set
-from presence_actors.sim.meter import Meter
+from presence_actors.sim.traffic_meter import Meter
 from presence_actors.sim.world import World
 from tests.simulation.short_knobs import HORIZON_KNOBS, KNOBS, RETENTION_MS
 from tests.simulation.steering import (
@@ -73,7 +73,7 @@ def test_who_was_cut_off_comes_back_without_a_ghost_and_without_a_loss(
     w1 g1  bob  X---------------- times x horizon ---------X  erik came, frida left
     ```
     """
-    monkeypatch.setattr(flow, "GOSSIP_ROWS_MAX", parts_of)
+    monkeypatch.setattr(transfer, "GOSSIP_ROWS_MAX", parts_of)
     world = small_world(knobs=HORIZON_KNOBS)
     place(world, {0: 0, 1: 1})
     for name in ("alice", "carol"):

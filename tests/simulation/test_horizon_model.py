@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import pytest
 
-from presence_actors.core import flow
 from presence_actors.core.messages import PRESENCE
+from presence_actors.core.replica import transfer
 from presence_actors.core.vocabulary import Bye, Set
 from presence_actors.sim.client import Client
 from presence_actors.sim.world import World
@@ -35,7 +35,7 @@ GUESTS = [f"guest{number}" for number in range(6)]
 @pytest.fixture(autouse=True)
 def _small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     """A few rows make a transfer in parts."""
-    monkeypatch.setattr(flow, "GOSSIP_ROWS_MAX", 2)
+    monkeypatch.setattr(transfer, "GOSSIP_ROWS_MAX", 2)
 
 
 def users(world: World, worker: int) -> list[str]:

@@ -8,7 +8,7 @@ import pytest
 
 from presence_actors.cli.journal import Journal
 from presence_actors.errors import UsageError
-from presence_actors.sim.checkers import Violation
+from presence_actors.sim.checks.checkers import Violation
 from presence_actors.sim.run import Outcome, Verdict, run_seed
 from presence_actors.sim.swarm import Options
 

@@ -13,7 +13,6 @@ import pytest
 from crdt import Row
 from crdt.hlc import stamp_wall
 from presence_actors.config import ClusterConfig
-from presence_actors.core import flow
 from presence_actors.core.ids import NodeName, name_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import (
@@ -27,6 +26,7 @@ from presence_actors.core.messages import (
     PeerMessage,
     Segment,
 )
+from presence_actors.core.replica import transfer
 from presence_actors.core.vocabulary import (
     Bye,
     Intent,
@@ -38,10 +38,10 @@ from presence_actors.core.vocabulary import (
     Unset,
     UserStatus,
 )
-from presence_actors.sim.meter import Meter
 from presence_actors.sim.nemesis import Nemesis
 from presence_actors.sim.network import Clog
 from presence_actors.sim.plan import Fault, FaultKind
+from presence_actors.sim.traffic_meter import Meter
 from presence_actors.sim.world import World
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS, KNOBS, RETENTION_MS
 from tests.simulation.steering import (
@@ -80,7 +80,7 @@ def test_two_full_replicas_that_meet_first_end_with_all_of_both(
     w1  --right people--                  --parts--> left + right
     ```
     """
-    monkeypatch.setattr(flow, "GOSSIP_ROWS_MAX", PART)
+    monkeypatch.setattr(transfer, "GOSSIP_ROWS_MAX", PART)
     config = ClusterConfig(workers=2, gateways=2, shards=1, replicas=2, knobs=KNOBS)
     world = World(config, seed=1)
     world.cut([W[0], G[0]], [W[1], G[1]])

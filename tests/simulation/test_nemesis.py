@@ -6,14 +6,14 @@ from random import Random
 
 import pytest
 
-from presence_actors.core.cursors import read_cursor
 from presence_actors.core.ids import ShardId
 from presence_actors.core.messages import PRESENCE
-from presence_actors.sim.malice import malicious_frames
-from presence_actors.sim.meter import Meter
+from presence_actors.core.shared.cursors import read_cursor
+from presence_actors.sim.bad_frames import malicious_frames
 from presence_actors.sim.nemesis import Injected, Nemesis
 from presence_actors.sim.plan import Fault, FaultKind
 from presence_actors.sim.topologies import cut_pairs
+from presence_actors.sim.traffic_meter import Meter
 from presence_actors.sim.world import World
 from presence_actors.wire.native import decode_client
 from presence_actors.wire.refusals import FrameRefused

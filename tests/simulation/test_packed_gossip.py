@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdt import entries
-from presence_actors.core import store
+from presence_actors.core.replica import store
 from presence_actors.sim.run import run_seed
 from presence_actors.sim.swarm import Options
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from presence_actors.core import fanout, shard_link
+from presence_actors.core.gateway import upstream
+from presence_actors.core.replica import attached_gateways
 from presence_actors.core.vocabulary import Unset
 from presence_actors.sim.run import run_seed
 from presence_actors.sim.swarm import Options
@@ -28,7 +29,7 @@ pytestmark = pytest.mark.simulation
 @pytest.fixture(autouse=True)
 def short(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two rows, or two topics, fill a message."""
-    for module in (fanout, shard_link):
+    for module in (attached_gateways, upstream):
         monkeypatch.setattr(module, "ROWS_PER_SEGMENT_MAX", 2)
         monkeypatch.setattr(module, "TOPICS_PER_SEGMENT_MAX", 2)
 

@@ -11,7 +11,7 @@ from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import InterruptionHappened
 from presence_actors.core.ids import Topic, user_topic
 from presence_actors.core.messages import DURABLE
-from presence_actors.core.placement import shard_of
+from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.values import INTENT_KEY, decode_intent
 from presence_actors.core.vocabulary import Bye, Intent, Ok, Quality, Set, Unset, UserStatus
 from presence_actors.sim.world import World

@@ -6,8 +6,8 @@ import pytest
 
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeName, name_of
-from presence_actors.core.worker import WorkerMachine
-from presence_actors.sim.lawful_ends import is_heard_everywhere
+from presence_actors.core.replica.worker import WorkerMachine
+from presence_actors.sim.checks.justified_leaves import is_heard_everywhere
 from presence_actors.sim.plan import is_worker
 from presence_actors.sim.run import Run
 from presence_actors.sim.swarm import Options, draw_plan

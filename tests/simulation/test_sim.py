@@ -12,17 +12,17 @@ import pytest
 from msgspec.structs import replace
 
 from presence_actors.cli.sim import read_seeds
-from presence_actors.core.holding import Holding
+from presence_actors.core.gateway.session_registry import Holding
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.values import LeaveReason
-from presence_actors.sim import (
-    act_checks,
+from presence_actors.sim.checks import (
+    command_checks,
     cost_checks,
     end_checks,
-    picture_checks,
-    reach_checks,
-    reader_checks,
+    event_checks,
+    reachability_checks,
     replica_checks,
+    subscriber_view_checks,
 )
 from presence_actors.sim.history import Gone
 from presence_actors.sim.plan import MATRIX, Fault, FaultKind, Temper, matrix_rows
@@ -32,8 +32,8 @@ from presence_actors.sim.shrink import shrink
 from presence_actors.sim.swarm import SCENARIOS, SPAN_MS_MIN, Options, draw_plan
 
 if TYPE_CHECKING:
+    from presence_actors.core.gateway.sessions import Session
     from presence_actors.core.instants import Now
-    from presence_actors.core.sessions import Session
 
 pytestmark = pytest.mark.simulation
 
@@ -71,12 +71,12 @@ def test_every_checker_has_something_to_judge() -> None:
     # That looks at what is told only where something is wrong.
     judged["i7_who_posts_is_there"] = 0
     modules = (
-        act_checks,
+        command_checks,
         cost_checks,
         end_checks,
-        picture_checks,
-        reach_checks,
-        reader_checks,
+        subscriber_view_checks,
+        reachability_checks,
+        event_checks,
         replica_checks,
     )
     names = {name for module in modules for name in vars(module)}

@@ -17,7 +17,7 @@ from presence_actors.core.limits import LAG_BRIEF_MS, LAG_MEMORY_MS, LAG_MS_MAX,
 from presence_actors.core.vocabulary import CloseCode, Patch, Ping, Sub
 from presence_actors.sim.client import Client
 from presence_actors.sim.world import World
-from tests.simulation.guests import Guest, GuestWorld
+from tests.simulation.phoenix_clients import Guest, GuestWorld
 from tests.simulation.steering import ROOM, arrive, in_room, small_world, watch
 
 pytestmark = pytest.mark.simulation

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from presence_actors.config import ClusterConfig, Knobs
-from presence_actors.core.acts import Choose, Kick, Publish, Withdraw
+from presence_actors.core.commands import Choose, Kick, Publish, Withdraw
 from presence_actors.core.ids import UserId, ZoneId
 from presence_actors.core.vocabulary import (
     Bye,
@@ -22,8 +22,8 @@ from presence_actors.core.vocabulary import (
 )
 from presence_actors.sim.network import Network
 from presence_actors.sim.world import World
-from tests.simulation import test_notices
-from tests.simulation.guests import Guest, GuestWorld
+from tests.simulation import test_notifications
+from tests.simulation.phoenix_clients import Guest, GuestWorld
 from tests.simulation.steering import (
     ROOM,
     G,
@@ -37,8 +37,8 @@ from tests.simulation.steering import (
     statuses,
     watch,
 )
-from tests.simulation.test_acts import ALICE, DOOR, answered, done
-from tests.simulation.test_notices import NoticeWorld
+from tests.simulation.test_commands import ALICE, DOOR, answered, done
+from tests.simulation.test_notifications import NoticeWorld
 
 pytestmark = pytest.mark.simulation
 
@@ -54,8 +54,8 @@ def world() -> World:
 @pytest.fixture
 def notices(monkeypatch: pytest.MonkeyPatch) -> NoticeWorld:
     """The same with an app server that hears of people."""
-    monkeypatch.setattr(test_notices, "KNOBS", Knobs())
-    monkeypatch.setattr(test_notices, "DEBOUNCE_MS", 2_000)
+    monkeypatch.setattr(test_notifications, "KNOBS", Knobs())
+    monkeypatch.setattr(test_notifications, "DEBOUNCE_MS", 2_000)
     world = NoticeWorld()
     world.run(5_000)
     return world

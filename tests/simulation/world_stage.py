@@ -9,6 +9,7 @@ from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.events import ConnectionLost, DrainCancelled, DrainRequested
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeName, zone_of
+from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.vocabulary import (
     ClientMessage,
     Entry,
@@ -19,7 +20,6 @@ from presence_actors.core.vocabulary import (
     Sub,
     Unset,
 )
-from presence_actors.core.worker import WorkerMachine
 from presence_actors.sim.world import Client, World
 from tests.stories.stage import STORY_KNOBS
 

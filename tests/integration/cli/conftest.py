@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from presence_actors.actors.local_ray import LocalRay
-from presence_actors.actors.state import ClusterState, StateFolder
+from presence_actors.actors.state_folder import ClusterState, StateFolder
 from presence_actors.config import ClusterConfig
 from tests.command_line import run_here
 

@@ -21,7 +21,7 @@ from ray import kill as kill_actor
 from presence_actors.actors import compose, connection, local_ray
 from presence_actors.actors.directory import SUPERVISOR
 from presence_actors.actors.local_ray import LocalRay
-from presence_actors.actors.state import ClusterState, StateFolder
+from presence_actors.actors.state_folder import ClusterState, StateFolder
 from presence_actors.config import ClusterConfig
 from tests.integration.cli.conftest import UP_S, Operator, remember
 from tests.integration.free_ports import first_of_free_ports

@@ -20,7 +20,7 @@ from aiohttp import WSMsgType, web
 from presence_actors.core.effects import TopicAnswer
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.orders import merge_patch
+from presence_actors.core.session.requests import merge_patch
 from presence_actors.core.vocabulary import (
     Bye,
     ClientMessage,

@@ -7,7 +7,7 @@ import pytest
 import uvloop
 
 from presence_actors.config import SocketLibrary
-from presence_actors.edge.rates import Rates
+from presence_actors.edge.http.rate_limit import Rates
 from tests.integration.edge.scripted import SOCKETS, Play, Story
 
 

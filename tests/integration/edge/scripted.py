@@ -40,10 +40,10 @@ from presence_actors.core.vocabulary import (
     UserStatus,
     Welcome,
 )
-from presence_actors.edge.driver import GatewayDriver
-from presence_actors.edge.limits import EdgeLimits
+from presence_actors.edge.auth.tokens import TokenVerifier
+from presence_actors.edge.driver.driver import GatewayDriver
+from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.server import EdgeServer
-from presence_actors.edge.tokens import TokenVerifier
 from presence_actors.wire.native import SUBPROTOCOL, encode_client
 
 KEY = b"k" * 32

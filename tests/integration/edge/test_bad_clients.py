@@ -15,9 +15,9 @@ from presence_actors.core.events import (
 )
 from presence_actors.core.limits import BAD_FRAMES_MAX, CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import Bye, Hello, Ping
-from presence_actors.edge import asking
-from presence_actors.edge.limits import EdgeLimits
-from presence_actors.edge.tokens import mint
+from presence_actors.edge.auth.tokens import mint
+from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.edge.http import parameters
 from tests.integration.edge.scripted import KEY, Client, Gateway, Play, expired_token, witness
 
 pytestmark = pytest.mark.sockets
@@ -453,7 +453,7 @@ def test_a_body_that_does_not_come_is_not_waited_for(
     play: Play, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Nor is one whose sender goes away in the middle of it, which is no fault of ours."""
-    monkeypatch.setattr(asking, "_BODY_S", 0.1)
+    monkeypatch.setattr(parameters, "_BODY_S", 0.1)
     head = (
         b"POST /v1/heartbeat HTTP/1.1\r\nHost: localhost\r\nContent-Length: 200\r\n"
         b"Authorization: Bearer dev:alice\r\n\r\n{"

@@ -13,7 +13,7 @@ from presence_actors.core.effects import Deliver
 from presence_actors.core.events import ClientConnected, ClientDisconnected, ClientSent
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import Ok, Ping
-from presence_actors.edge.limits import EdgeLimits
+from presence_actors.edge.driver.limits import EdgeLimits
 from tests.integration.edge.raw_socket import (
     BINARY,
     CLOSE,

@@ -7,8 +7,8 @@ import pytest
 import yarl
 
 from presence_actors.core.events import ActRequested
-from presence_actors.edge.limits import EdgeLimits
-from presence_actors.edge.tokens import mint
+from presence_actors.edge.auth.tokens import mint
+from presence_actors.edge.driver.limits import EdgeLimits
 from tests.integration.edge.raw_socket import RawSocket, upgrade
 from tests.integration.edge.scripted import KEY, Gateway, Play
 

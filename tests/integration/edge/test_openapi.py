@@ -12,11 +12,11 @@ import jsonschema
 import pytest
 
 from presence_actors.core.limits import BROADCASTS_PER_SECOND_MAX, CLIENT_FRAME_BYTES_MAX
-from presence_actors.core.policy import Scope
+from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Intent, Set
-from presence_actors.edge.limits import EdgeLimits
-from presence_actors.edge.openapi import Operation, document, operations
-from presence_actors.edge.tokens import mint
+from presence_actors.edge.auth.tokens import mint
+from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.edge.http.openapi import Operation, document, operations
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, Client, Gateway, Play
 from tests.integration.small_cluster import SmallCluster

@@ -11,11 +11,11 @@ from aiohttp import ClientSession
 
 from presence_actors.core.events import ActRequested, QueryDropped, QueryReceived
 from presence_actors.core.limits import QUERY_TOPICS_MAX
-from presence_actors.core.policy import Scope
-from presence_actors.edge.driver import GatewayDriver
-from presence_actors.edge.limits import EdgeLimits
+from presence_actors.core.scopes import Scope
+from presence_actors.edge.auth.tokens import TokenVerifier, mint
+from presence_actors.edge.driver.driver import GatewayDriver
+from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.server import EdgeServer
-from presence_actors.edge.tokens import TokenVerifier, mint
 from presence_actors.errors import ConfigError, UsageError
 from tests.integration.edge.raw_socket import RawSocket
 from tests.integration.edge.scripted import KEY, Gateway, Play, ScriptedMachine

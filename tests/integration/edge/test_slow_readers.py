@@ -9,7 +9,7 @@ import pytest
 
 from presence_actors.config import Knobs
 from presence_actors.core.vocabulary import Patch, Set, Sub
-from presence_actors.edge.limits import EdgeLimits
+from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.wire.native import encode_client
 from tests.integration.edge.readers import connect, hear, small_socket
 from tests.integration.small_cluster import SmallCluster

@@ -8,9 +8,9 @@ import pytest
 
 from presence_actors.core.events import ClientConnected, ClientDisconnected
 from presence_actors.core.vocabulary import Hello
-from presence_actors.edge import driver
-from presence_actors.edge.limits import EdgeLimits
-from presence_actors.edge.turnstile import Turnstile
+from presence_actors.edge.driver import driver
+from presence_actors.edge.driver.fair_queue import Turnstile
+from presence_actors.edge.driver.limits import EdgeLimits
 from tests.integration.edge.raw_socket import RawSocket, upgrade
 from tests.integration.edge.scripted import Gateway, Play
 

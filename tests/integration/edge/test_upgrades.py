@@ -4,9 +4,9 @@ import pytest
 
 from presence_actors.config import SocketLibrary
 from presence_actors.core.events import ClientConnected
-from presence_actors.edge.aiohttp_conn import AiohttpConn
-from presence_actors.edge.limits import EdgeLimits
-from presence_actors.edge.picows_conn import PicowsConn
+from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.edge.sockets.aiohttp_connection import AiohttpConn
+from presence_actors.edge.sockets.picows_connection import PicowsConn
 from tests.integration.edge.raw_socket import (
     KEY,
     RawSocket,

@@ -9,8 +9,8 @@ import pytest
 from presence_actors.core.effects import CloseClient, Deliver, Mark
 from presence_actors.core.events import ClientConnected, ClientSent
 from presence_actors.core.vocabulary import Snap, Sub
-from presence_actors.edge import events
-from presence_actors.edge.tokens import mint
+from presence_actors.edge.auth.tokens import mint
+from presence_actors.edge.http import event_streams
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, expired_token
 from tests.integration.node.stock_client import FOLDER
 from tests.project_files import ROOT, text_of
@@ -49,7 +49,7 @@ def test_a_reader_comes_again_by_itself_to_a_gateway_that_had_no_room(
     node: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """By the standard it never would after any other status than 200."""
-    monkeypatch.setattr(events, "_BUSY_RETRY_MS", 50)
+    monkeypatch.setattr(event_streams, "_BUSY_RETRY_MS", 50)
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -80,8 +80,8 @@ def test_a_page_goes_on_watching_whatever_ends_its_stream(
         r"```js\n((?:(?!```).)*EventSource.*?)```", text_of(ROOT / "docs/protocol.md"), re.DOTALL
     )
     assert recipe is not None
-    monkeypatch.setattr(events, "_BUSY_RETRY_MS", 50)
-    monkeypatch.setattr(events, "_RETRY_MS", 50)
+    monkeypatch.setattr(event_streams, "_BUSY_RETRY_MS", 50)
+    monkeypatch.setattr(event_streams, "_RETRY_MS", 50)
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:

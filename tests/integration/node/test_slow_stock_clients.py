@@ -10,7 +10,7 @@ import pytest
 
 from presence_actors.client import connect
 from presence_actors.config import Knobs
-from presence_actors.edge.limits import EdgeLimits
+from presence_actors.edge.driver.limits import EdgeLimits
 from tests.integration.node.party import LOBBY, PACKAGES
 from tests.integration.node.stock_client import STEP_SECONDS, StockClient
 from tests.integration.small_cluster import SmallCluster
@@ -115,7 +115,7 @@ def test_a_stock_client_that_is_closed_for_it_comes_back_by_itself(
     package: str, node: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """4513 is a code after which each of them reconnects, joins, and shows the newest."""
-    monkeypatch.setattr("presence_actors.core.pacing.LAG_MS_MAX", 500)
+    monkeypatch.setattr("presence_actors.core.gateway.slow_consumers.LAG_MS_MAX", 500)
 
     async def story() -> None:
         async with scene(package) as at:

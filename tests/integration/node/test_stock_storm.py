@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from presence_actors.edge.limits import EdgeLimits
+from presence_actors.edge.driver.limits import EdgeLimits
 from tests.integration.node.party import LOBBY
 from tests.integration.node.stock_client import StockClient
 from tests.integration.small_cluster import SmallCluster

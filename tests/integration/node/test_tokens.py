@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from presence_actors.edge.tokens import TokenVerifier
+from presence_actors.edge.auth.tokens import TokenVerifier
 from tests.integration.node.stock_client import FOLDER, STEP_SECONDS
 from tests.project_files import ROOT, text_of
 

@@ -11,17 +11,17 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Self
 
-from presence_actors.actors import emptying, local_ray
-from presence_actors.actors.apart import ClusterApart
+from presence_actors.actors import drain, local_ray
 from presence_actors.actors.cluster import Cluster
+from presence_actors.actors.cluster_process import ClusterApart
 from presence_actors.actors.directory import Inspection
-from presence_actors.actors.state import StateFolder
+from presence_actors.actors.state_folder import StateFolder
 from presence_actors.client import PresenceClient, connect
 from presence_actors.client.events import Event
 from presence_actors.core.ids import zone_of
 from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.core.vocabulary import Entry, Unset
-from presence_actors.edge.tokens import mint
+from presence_actors.edge.auth.tokens import mint
 from tests.integration.polling import SLOWNESS_MAX
 from tests.stories.stage import REAL_KNOBS
 
@@ -172,10 +172,10 @@ class RayStage:
         await asyncio.to_thread(end, int(short[1:]), hard=hard)
 
     async def drain(self, gateway: str, *, spread_ms: int) -> None:
-        await asyncio.to_thread(emptying.drain, self._cluster, gateway, spread_ms=spread_ms)
+        await asyncio.to_thread(drain.drain, self._cluster, gateway, spread_ms=spread_ms)
 
     async def end_drain(self, gateway: str) -> None:
-        await asyncio.to_thread(emptying.end_drain, self._cluster, gateway)
+        await asyncio.to_thread(drain.end_drain, self._cluster, gateway)
 
     async def life(self, name: str) -> str:
         picture = await self._look(name)

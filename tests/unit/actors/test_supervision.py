@@ -17,7 +17,7 @@ from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import Worker, ZoneReport
-from presence_actors.core.placement import replicas_of
+from presence_actors.core.shared.placement import replicas_of
 
 CONFIG = ClusterConfig(workers=2, gateways=1)
 CUT = Fault("cut", NodeName("a/w0"), NodeName("a/w1"))

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from presence_actors.actors.local_ray import LocalRay
-from presence_actors.actors.state import ClusterState, StateFolder
+from presence_actors.actors.state_folder import ClusterState, StateFolder
 from presence_actors.cli.gateways import (
     KEY_VARIABLE,
     URL_VARIABLE,
@@ -15,7 +15,7 @@ from presence_actors.cli.gateways import (
     signing,
 )
 from presence_actors.config import ClusterConfig
-from presence_actors.edge.tokens import TokenVerifier
+from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError, UsageError
 
 KEY = b"k" * 32

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from presence_actors.core.refs import check_of, entry_ref
-from tests.unit.core.building import LOBBY
+from tests.unit.core.builders import LOBBY
 
 
 def test_a_ref_is_the_same_everywhere_and_tells_nothing_of_the_session() -> None:

@@ -15,7 +15,7 @@ from presence_actors.core.views import (
     ZoneView,
     zone_lags,
 )
-from tests.unit.core.building import G0, SHARD, W0
+from tests.unit.core.builders import G0, SHARD, W0
 
 A, B, C = ZoneId("a"), ZoneId("b"), ZoneId("c")
 

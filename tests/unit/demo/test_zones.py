@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from presence_actors.actors.local_ray import LocalRay
-from presence_actors.actors.state import ClusterState, StateFolder
+from presence_actors.actors.state_folder import ClusterState, StateFolder
 from presence_actors.config import ClusterConfig
 from presence_actors.demo.zones import free_names
 from presence_actors.errors import UsageError

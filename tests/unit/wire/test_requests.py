@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from presence_actors.core.acts import Publish, carried_session
+from presence_actors.core.commands import Publish, carried_session
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import ErrorCode, Intent

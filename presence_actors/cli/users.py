@@ -1,0 +1,284 @@
+"""`presence watch | set | join | who | token`: people, seen and shown from a terminal."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Coroutine
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from presence_actors.cli.gateways import (
+    KEY_VARIABLE,
+    KeyFile,
+    LocalZone,
+    Namespace,
+    Token,
+    Url,
+    connected,
+    find_gateways,
+    find_key,
+    get_topic,
+    minted,
+    signing,
+)
+from presence_actors.cli.terminal import console, print_json
+from presence_actors.cli.times import parse_end
+from presence_actors.config import parse_duration
+from presence_actors.errors import PresenceError, UsageError
+
+if TYPE_CHECKING:
+    from presence_actors.client import Event, EventStream
+    from presence_actors.core.scopes import Scope
+
+_out = console()
+_err = console(stderr=True)
+
+For = Annotated[
+    str | None, typer.Option("--for", help="End by itself after this, such as 10s or 5m.")
+]
+
+
+def register(app: typer.Typer) -> None:
+    """Add this module's commands."""
+    app.command()(watch)
+    app.command(name="set")(set_intent)
+    app.command()(join)
+    app.command()(who)
+    app.command()(token)
+
+
+def watch(  # noqa: PLR0913  # each is an option
+    users: Annotated[list[str], typer.Argument(help="Whom to watch.")],
+    *,
+    url: Url = None,
+    token: Token = None,
+    me: Annotated[str, typer.Option("--as", help="Who watches.")] = "viewer",
+    key_file: KeyFile = None,
+    zone: LocalZone = None,
+    namespace: Namespace = "default",
+    duration: For = None,
+    as_json: Annotated[
+        bool, typer.Option("--json", help="For programs: a line for each event.")
+    ] = False,
+) -> None:
+    """Show what users show: first all of them, then each change."""
+    seconds = _seconds(duration)
+    gateways = find_gateways(url, key_file, zone)
+    bearer = token or signing(me, gateways.key, namespace)
+
+    async def run() -> None:
+        from presence_actors.cli.rendering import event_fields, statuses_table
+
+        async with connected(gateways.urls, bearer) as client:
+            events = client.events()
+            watched = await client.watch(users)
+            events.clear()
+            if as_json:
+                for status in watched.statuses.values():
+                    print_json(event_fields(status))
+            else:
+                _out.print(statuses_table(watched.statuses))
+            await _print_events(events, seconds, as_json=as_json)
+
+    _run(run())
+
+
+def set_intent(  # noqa: PLR0913  # each is an option
+    user: Annotated[str, typer.Argument(help="Whose choice it is.")],
+    status: Annotated[
+        str, typer.Argument(help="away, dnd, invisible, or online to take a choice back.")
+    ],
+    *,
+    text: Annotated[str, typer.Option(help="A few words beside it.")] = "",
+    emoji: Annotated[str, typer.Option(help="A sign beside it.")] = "",
+    until: Annotated[
+        str | None,
+        typer.Option(help="End it by itself: after 30m, 1h30m or 2d, or at 17:30."),
+    ] = None,
+    url: Url = None,
+    token: Token = None,
+    key_file: KeyFile = None,
+    zone: LocalZone = None,
+    namespace: Namespace = "default",
+) -> None:
+    """Choose what a user shows on all devices. Connects as that user for a moment."""
+    words = ("online", "away", "dnd", "invisible")
+    if status not in words:
+        raise UsageError(f"status {status!r}", remedy=f"choose one of {', '.join(words)}")
+    end = None if until is None else parse_end("--until", until, int(time.time() * 1000))
+    gateways = find_gateways(url, key_file, zone)
+    bearer = token or minted(user, gateways.key, namespace)
+
+    async def run() -> None:
+        async with connected(gateways.urls, bearer) as client:
+            chosen = "" if status == "online" else status
+            await client.set_intent(chosen, text=text, emoji=emoji, until=end)
+        ending = "" if until is None else f" {'until' if ':' in until else 'for'} {until}"
+        _out.print(f"{user} shows {status}{ending}" if chosen else f"{user} shows no choice")
+
+    _run(run())
+
+
+def join(  # noqa: PLR0913  # each is an option
+    room: Annotated[str, typer.Argument(help="Which room, such as lobby.")],
+    *,
+    me: Annotated[str, typer.Option("--as", help="Who joins.")],
+    device: Annotated[str, typer.Option(help="On which device.")] = "desktop",
+    status: Annotated[str, typer.Option(help="online, away or dnd.")] = "online",
+    meta: Annotated[
+        list[str] | None, typer.Option(help="key=value that others see; repeat.")
+    ] = None,
+    url: Url = None,
+    token: Token = None,
+    key_file: KeyFile = None,
+    zone: LocalZone = None,
+    namespace: Namespace = "default",
+    duration: For = None,
+) -> None:
+    """Be in a room, and show who is there and what changes. Leaves at the end, or on Ctrl-C."""
+    fields = dict(_field(text) for text in meta or [])
+    seconds = _seconds(duration)
+    gateways = find_gateways(url, key_file, zone)
+    bearer = token or signing(me, gateways.key, namespace)
+
+    async def run() -> None:
+        from presence_actors.cli.rendering import entries_table
+
+        async with connected(gateways.urls, bearer, device=device, status=status) as client:
+            events = client.events()
+            joined = await client.join(room, meta=fields)
+            events.clear()
+            table = entries_table(joined.entries.values(), joined.view.unreachable)
+            _out.print(f"in {joined.topic} now:")
+            _out.print(table)
+            await _print_events(events, seconds)
+
+    _run(run())
+
+
+def who(
+    room: Annotated[str, typer.Argument(help="Which room, such as lobby.")],
+    *,
+    url: Url = None,
+    token: Token = None,
+    key_file: KeyFile = None,
+    zone: LocalZone = None,
+    namespace: Namespace = "default",
+    as_json: Annotated[bool, typer.Option("--json", help="For programs.")] = False,
+) -> None:
+    """Show who is in a room now, over HTTP."""
+    gateways = find_gateways(url, key_file, zone)
+    gateway, key = gateways.urls[0], gateways.key
+    bearer = token or (None if key is None else minted("viewer", key, namespace))
+
+    async def run() -> None:
+        import msgspec
+
+        from presence_actors.cli.rendering import entries_table
+        from presence_actors.core.effects import TopicAnswer
+
+        pages: list[TopicAnswer] = []
+        while not pages or pages[-1].next is not None:
+            page = pages[-1].next if pages else None
+            body = await get_topic(gateway, room, bearer, page=page)
+            try:
+                pages.append(msgspec.json.decode(body, type=TopicAnswer))
+            except msgspec.DecodeError as error:
+                raise PresenceError(f"{gateway} gave an answer of another kind: {error}") from error
+        answer = msgspec.structs.replace(
+            pages[0],
+            entries=[entry for page in pages for entry in page.entries],
+            unreachable=[ref for page in pages for ref in page.unreachable],
+            next=None,
+        )
+        if as_json:
+            print_json(answer)
+            return
+        _out.print(entries_table(answer.entries, answer.unreachable))
+        if answer.quality != "complete":
+            silent = f", silent: {', '.join(answer.silent)}" if answer.silent else ""
+            _out.print(f"the view is {answer.quality}{silent}")
+
+    _run(run())
+
+
+def token(
+    user: Annotated[str, typer.Argument(help="Whose token.")],
+    *,
+    ttl: Annotated[str, typer.Option(help="How long it is good.")] = "1h",
+    namespace: Namespace = "default",
+    key_file: KeyFile = None,
+    zone: LocalZone = None,
+    scope: Annotated[
+        list[str] | None,
+        typer.Option(help="For an app server: read, kick, intent or publish; repeat."),
+    ] = None,
+) -> None:
+    """Print a token for a user, or with scopes for an app server, signed with the gateways' key."""
+    ttl_ms = parse_duration("--ttl", ttl)
+    scopes = [_scope(word) for word in scope or []]
+    key = find_key(key_file, zone)
+    if key is None:
+        _err.print(
+            f"without a key (${KEY_VARIABLE} or --key-file): good at an open gateway on this "
+            "machine only"
+        )
+    made = minted(user, key, namespace, ttl_ms=ttl_ms, scopes=scopes)
+    print(made, flush=True)  # noqa: T201  # for `$(...)`
+
+
+def _scope(word: str) -> Scope:
+    from presence_actors.core.scopes import Scope
+
+    short = {scope.value.partition(":")[2]: scope for scope in Scope}
+    found = short.get(word.removeprefix("presence:"))
+    if found is None:
+        raise UsageError(f"--scope {word!r}", remedy=f"give one of {', '.join(short)}")
+    return found
+
+
+def _field(text: str) -> tuple[str, object]:
+    name, equals, value = text.partition("=")
+    if not equals or not name:
+        raise UsageError(f"--meta {text!r}", remedy="write key=value, such as mood=curious")
+    try:
+        return name, json.loads(value)
+    except ValueError:
+        return name, value
+
+
+async def _print_events(
+    events: EventStream[Event], seconds: float | None, *, as_json: bool = False
+) -> None:
+    """Print each event until the time is up."""
+    from presence_actors.cli.rendering import clock, event_fields, line_of
+    from presence_actors.client import Status
+
+    #: {user: the last line about what the user shows}.
+    told: dict[str, str | None] = {}
+    try:
+        async with asyncio.timeout(seconds):
+            async for event in events:
+                if as_json:
+                    print_json(event_fields(event))
+                    continue
+                line = line_of(event)
+                if isinstance(event, Status):
+                    if told.get(event.user) == line:
+                        continue  # Another device came or went.
+                    told[event.user] = line
+                if line is not None:
+                    _out.print(f"{clock(int(time.time() * 1000))} {line}")
+    except TimeoutError:
+        return
+
+
+def _seconds(duration: str | None) -> float | None:
+    return None if duration is None else parse_duration("--for", duration) / 1000
+
+
+def _run(work: Coroutine[None, None, None]) -> None:
+    asyncio.run(work)

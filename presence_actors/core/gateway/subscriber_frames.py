@@ -1,0 +1,163 @@
+"""Parts of large rooms: what of a frame is about the users that a subscriber wants to see.
+
+Who looks at a long list sees a screen of it, and wants to hear of no more. A user's name does not
+change, so an entry is in a range for as long as it is there, and every frame can be cut by itself:
+what is cut out of two frames that add up adds up, too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+
+import msgspec
+
+from crdt import VersionVector
+from presence_actors.core.effects import Deliver
+from presence_actors.core.gateway.pending_subscribers import Waiting
+from presence_actors.core.gateway.topic_view import TopicView, check_of
+from presence_actors.core.gateway.upstream import ShardLink
+from presence_actors.core.ids import ConnectionId
+from presence_actors.core.instants import Now, WallMs
+from presence_actors.core.messages import PRESENCE
+from presence_actors.core.vocabulary import Diff, Entry, KeyRange, Quality, ViewFrame
+
+__all__ = [
+    "cut_diff",
+    "cut_view",
+    "first_counts",
+    "is_warned",
+    "tell_ahead",
+    "tell_checks",
+    "tell_counted",
+    "tell_news",
+    "tell_view",
+]
+
+
+def cut_diff(diff: Diff, keys: KeyRange | None) -> Diff:
+    """The part of a difference; all of it without a range."""
+    if keys is None:
+        return diff
+    return msgspec.structs.replace(
+        diff,
+        joins=[entry for entry in diff.joins if entry.key in keys],
+        updates=[entry for entry in diff.updates if entry.key in keys],
+        leaves=[leave for leave in diff.leaves if leave.key in keys],
+    )
+
+
+def cut_view(
+    frame: ViewFrame | None, keys: KeyRange | None, shown: Iterable[Entry]
+) -> ViewFrame | None:
+    """The part of a judgement: without entries in doubt that the subscriber does not see.
+
+    One that has gone since is in doubt no more, which is news to whoever saw it.
+    """
+    if frame is None or keys is None or not frame.unreachable:
+        return frame
+    unseen = {entry.ref for entry in shown if entry.key not in keys}
+    unreachable = [ref for ref in frame.unreachable if ref not in unseen]
+    return msgspec.structs.replace(frame, unreachable=unreachable)
+
+
+def tell_parts(
+    view: TopicView, told: list[ConnectionId], diff: Diff
+) -> Iterator[tuple[list[ConnectionId], Diff]]:
+    """To each what of the difference it wants to see, if anything."""
+    for group, keys in view.by_part(told):
+        part = cut_diff(diff, keys)
+        if part.joins or part.updates or part.leaves:
+            yield group, part
+
+
+def tell_news(
+    view: TopicView, told: list[ConnectionId], diff: Diff, ours: VersionVector
+) -> Iterator[tuple[list[ConnectionId], VersionVector | None, Diff]]:
+    """To each the part that is news to it, and what it has seen then that we may not have."""
+    for everybody, part in tell_parts(view, told, diff):
+        for group, seen in view.by_seen(everybody):
+            known = view.told_before(seen)
+            news = part if not known else _without(part, known)
+            if news.joins or news.updates or news.leaves:
+                yield group, view.note_news(group, seen, ours), news
+
+
+def _without(diff: Diff, refs: Collection[str]) -> Diff:
+    return msgspec.structs.replace(
+        diff,
+        joins=[entry for entry in diff.joins if entry.ref not in refs],
+        updates=[entry for entry in diff.updates if entry.ref not in refs],
+        leaves=[leave for leave in diff.leaves if leave.ref not in refs],
+    )
+
+
+def tell_view(
+    view: TopicView,
+    told: list[ConnectionId],
+    frame: ViewFrame,
+    *,
+    before: ViewFrame | None = None,
+) -> Iterator[Deliver]:
+    """To each the judgement, unless it is for what it sees the one of before."""
+    for group, keys in view.by_part(told):
+        part = cut_view(frame, keys, view.shown.values())
+        if part is not None and part != cut_view(before, keys, view.shown.values()):
+            yield Deliver(group, part)
+
+
+def tell_counted(
+    view: TopicView, frame: ViewFrame, *, before: ViewFrame | None
+) -> Iterator[Deliver]:
+    """To those who get counts the judgement without the entries, which they do not know."""
+    brief = msgspec.structs.replace(frame, unreachable=[])
+    if view.counted and (
+        before is None or brief != msgspec.structs.replace(before, unreachable=[])
+    ):
+        yield Deliver(list(view.counted), brief)
+
+
+def first_counts(view: TopicView, fresh: dict[ConnectionId, Waiting]) -> Iterator[Deliver]:
+    """The first frame of new subscribers that want counts; they are fresh no more."""
+    counting = [connection for connection, waiting in fresh.items() if waiting.counts]
+    if not counting:
+        return
+    count = view.count()
+    yield Deliver(counting, count)
+    if count != view.shown_count:
+        # The next count is news to these, though others may have heard it last.
+        view.shown_count = None
+    for connection in counting:
+        del fresh[connection]
+        view.counted[connection] = None
+
+
+def tell_ahead(view: TopicView, link: ShardLink, now: Now, wait_ms: int) -> Iterator[Deliver]:
+    """To those who may have seen more elsewhere what they lack, and to those who no longer may.
+
+    Who has been here for so long does not wait for replicas of which there was no sign since.
+    """
+    if view.is_ahead:
+        before = WallMs(now.wall - wait_ms)
+        ahead = view.take_unknown_leaves(link.seen.vectors[PRESENCE], link.given_up(before), before)
+        if ahead is not None:
+            yield from (Deliver(group, part) for group, part in tell_parts(view, *ahead))
+    yield from tell_checks(view)
+
+
+def tell_checks(view: TopicView) -> Iterator[Deliver]:
+    """To those who are no longer ahead what their pictures must be equal to."""
+    for group, keys in view.by_part(view.take_settled()):
+        shown = view.shown.values()
+        refs = (entry.ref for entry in shown if keys is None or entry.key in keys)
+        yield Deliver(group, Diff(topic=view.name, check=check_of(refs)))
+
+
+def is_warned(view: TopicView, connection: ConnectionId) -> bool:
+    """Whether the client was told last that the view is not complete."""
+    if connection in view.waiting:
+        return view.waiting[connection].warned
+    if connection in view.held:
+        return connection in view.warned  # It has not heard of what has changed since.
+    is_told = connection in view.subscribers or connection in view.counted
+    told = view.shown_view if is_told else None
+    return told is not None and told.quality != Quality.COMPLETE

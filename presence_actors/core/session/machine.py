@@ -1,0 +1,545 @@
+"""The client's side of a session: connect, beat, notice a loss, come back, say everything again.
+
+A session outlives its connections::
+
+    waiting --dial--> connecting --opened, hello--> greeting --welcome--> standing
+       ^                  |                             |                    |
+       +------------------+-----------------------------+--- lost or silent -+
+
+A connection whose gateway does not answer stays open as the *fallback* while another gateway is
+tried. If it speaks before another connection stands, the session goes on with it.
+
+Rules:
+
+* Each attempt to resume carries a number greater than any before, so that two gateways which both
+  believe to hold the session can tell who came later.
+* `core.session.reconnect` says which gateway is tried next, and when.
+* Clients that are sent away (`goaway`, close 1012) come back when they are told, or spread.
+* Close codes 44xx are final; everything else is tried again. `retry_after_ms` is a least wait.
+* If the driver can get new tokens, the gateway is shown one before the old one ends, and one that
+  ran out nevertheless is not final.
+* What was asked but not answered is said again; all of it is idempotent.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from presence_actors.config import Knobs
+from presence_actors.core.chance import Rng
+from presence_actors.core.effects import (
+    CloseConnection,
+    InterruptionHappened,
+    OpenConnection,
+    Resolve,
+    Say,
+    SessionEffect,
+    SessionEnded,
+    Tell,
+    WelcomeHappened,
+)
+from presence_actors.core.events import (
+    AppAsked,
+    ConnectFailed,
+    ConnectionLost,
+    ConnectionOpened,
+    DeadlineReached,
+    ServerSent,
+    SessionEvent,
+)
+from presence_actors.core.ids import SessionId, UserId
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.limits import RESUME_MAX
+from presence_actors.core.session.heartbeat import Beating
+from presence_actors.core.session.presence_state import Watched
+from presence_actors.core.session.public_state import SessionState
+from presence_actors.core.session.reconnect import Reconnecting
+from presence_actors.core.session.requests import REQUESTS_PENDING_MAX, Orders
+from presence_actors.core.session.token_refresh import Renewal
+from presence_actors.core.views import Phase, SessionView
+from presence_actors.core.vocabulary import (
+    Bye,
+    CloseCode,
+    Count,
+    Diff,
+    Err,
+    ErrorCode,
+    Goaway,
+    Hello,
+    Intent,
+    Lag,
+    Ok,
+    Patch,
+    Ping,
+    Pong,
+    ServerMessage,
+    Set,
+    Snap,
+    StatusFrame,
+    Unset,
+    ViewFrame,
+    Welcome,
+)
+from presence_actors.errors import InvariantBroken
+
+__all__ = ["Phase", "SessionMachine"]
+
+#: Who runs so much later than it was to is slow itself: what a gateway said may lie unread.
+_LATE_MS: Final = 20
+#: A standing order that was refused for now is said again after this, if nothing else was told.
+_AGAIN_MS: Final = 1_000
+
+#: Close codes.
+_NORMAL: Final = 1000
+_TOO_BIG: Final = 1009
+_FINAL_FIRST: Final = 4400
+_FINAL_END: Final = 4500
+#: What this side closes with when it gives a connection up, and comes back.
+_GIVEN_UP: Final = 4000
+
+_FATAL: Final = {
+    ErrorCode.BAD_VERSION: 4400,
+    ErrorCode.UNAUTHORIZED: 4401,
+    ErrorCode.TOKEN_EXPIRED: 4401,
+}
+
+
+class SessionMachine(SessionState):
+    """Decides for one client; a driver opens the sockets and carries the frames.
+
+    Topics are spelt in full (``room:lobby``). After `CloseConnection` the driver reports nothing
+    more of that connection.
+
+    Args:
+        urls: The gateways to try, in this order; the welcome adds others.
+        token: Who the client is; None if the driver adds a new one to each hello.
+        device: What the session runs on.
+        knobs: Leases and waits; those of the gateway win where `welcome` tells them.
+        rng: Spreads beats and waits.
+        status: The status of the device at first.
+    """
+
+    def __init__(
+        self,
+        urls: list[str],
+        token: str | None,
+        *,
+        device: str,
+        knobs: Knobs,
+        rng: Rng,
+        status: str = "online",
+    ) -> None:
+        self._gateways = Reconnecting(urls, knobs, rng)
+        self._token = token
+        self._device = device
+        self._rng = rng
+        super().__init__(Orders(status), Watched())
+
+        self._phase = Phase.WAITING
+        #: Whether a connection is open whose gateway does not answer.
+        self._has_fallback = False
+        #: When to dial, or to give an attempt up.
+        self._next_at = Instant(0)
+        self._greeting_ms = 0
+        #: When to say again what was refused for now.
+        self._again_at: Instant | None = None
+        self._renewal = Renewal(rng, is_possible=token is None)
+        self._beating = Beating(knobs.heartbeat_ms, knobs.client_lease_ms, rng)
+        #: When the application last said something: nobody else knows whether the device is used.
+        self._used_at: Instant | None = None
+        #: When to tell that what is known is old, unless a gateway confirms it before.
+        self._show_old_at: Instant | None = None
+
+        self._session: SessionId | None = None
+        self._user: UserId | None = None
+        self._resume = 0
+        #: The latest welcome, the address that it came from, and the attempt that it answered.
+        self._gateway = self._welcome_url = ""
+        self._welcomed_as = 0
+        self._status_told = status
+        #: The last use that the gateway has heard of.
+        self._use_told: Instant | None = None
+        self._rtt_ms: int | None = None
+        #: How far the server's clock is ahead of our instants; None until a gateway has told it.
+        self._server_ahead_ms: int | None = None
+
+        #: What the gateway said last before it closes.
+        self._goaway: Goaway | None = None
+        self._error: Err | None = None
+
+    # --- the door -------------------------------------------------------------------------------
+
+    def handle(self, event: SessionEvent, now: Now) -> list[SessionEffect]:
+        """Take one event; return what is to be done."""
+        if self._phase is Phase.ENDED:
+            return self._after_end(event)
+        match event:
+            case ConnectionOpened(url=url):
+                return self._on_opened(url, now)
+            case ConnectFailed(url=url, reason=reason):
+                if self._phase is not Phase.CONNECTING or url != self._gateways.url:
+                    return []
+                return self._lose(now, reason)
+            case ConnectionLost():
+                return self._on_lost(event, now)
+            case ServerSent(message=message):
+                before = self._fall_back(now) if self._is_of_fallback(event) else []
+                return [*before, *self._on_message(message, now)]
+            case AppAsked():
+                return self._on_asked(event, now)
+            case DeadlineReached():
+                return self._on_deadline(now)
+
+    def deadline(self) -> Instant | None:
+        """When to wake the machine."""
+        if self._phase is Phase.ENDED:
+            return None
+        due = [self._next_at]
+        if self._phase is Phase.STANDING:
+            due = [self._beating.deadline(), *filter(None, [self._renewal.due_at])]
+        return min([*due, *filter(None, (self._again_at, self._show_old_at))])
+
+    def check(self) -> None:
+        """Raise if the machine finds itself wrong."""
+        if self._orders.pending > REQUESTS_PENDING_MAX:
+            raise InvariantBroken(f"{self._orders.pending} requests are pending")
+        if self._phase is Phase.STANDING and self._session is None:
+            raise InvariantBroken("a session stands without a name")
+        if self._phase is Phase.ENDED and self._orders.pending:
+            raise InvariantBroken(f"{self._orders.pending} requests wait for a session that ended")
+        if self._has_fallback and self._phase in (Phase.STANDING, Phase.ENDED):
+            raise InvariantBroken(f"a fallback is open, and the session is {self._phase.value}")
+
+    def inspect(self) -> SessionView:
+        """A picture for people and metrics."""
+        return SessionView(
+            phase=self._phase,
+            url=self._gateways.url,
+            urls=self._gateways.urls,
+            session=self._session,
+            user=self._user,
+            resume=self._resume,
+            attempts=self._gateways.attempts,
+            rooms=self._orders.rooms,
+            topics=len(self._watched.topics),
+            users=len(self._watched.users),
+            entries=self._watched.entries_count(),
+            pending=self._orders.pending,
+            rtt_ms=self._rtt_ms,
+        )
+
+    # --- what the application may read ----------------------------------------------------------
+
+    @property
+    def phase(self) -> Phase:
+        """Where the session is in the life of its connections."""
+        return self._phase
+
+    @property
+    def session(self) -> SessionId | None:
+        """The session's name, once a gateway has given it one."""
+        return self._session
+
+    # --- connections ----------------------------------------------------------------------------
+
+    def _on_opened(self, url: str, now: Now) -> list[SessionEffect]:
+        if self._phase is not Phase.CONNECTING or url != self._gateways.url:
+            return []
+        self._phase = Phase.GREETING
+        self._next_at = Instant(now.instant + self._greeting_ms)
+        self._status_told = self._orders.status
+        if self._resume >= RESUME_MAX:
+            self._session, self._resume = None, 0
+        if self._session is not None:
+            self._resume += 1
+        self._used_at = self._use_told = self._used_at or now.instant
+        return [
+            Say(
+                message=Hello(
+                    token=self._token,
+                    session=self._session,
+                    resume=self._resume,
+                    device=self._device,
+                    status=self._status_told,
+                    idle_ms=now.instant - self._used_at,
+                    intent=self._orders.intent(now.instant),
+                )
+            )
+        ]
+
+    def _is_of_fallback(self, event: ConnectionLost | ServerSent) -> bool:
+        # Beside an attempt that has not opened yet it is the only one that can speak.
+        return self._has_fallback and (event.fallback or self._phase is not Phase.GREETING)
+
+    def _on_lost(self, lost: ConnectionLost, now: Now) -> list[SessionEffect]:
+        if self._is_of_fallback(lost):
+            return self._on_fallback_lost(lost, now)
+        if self._phase not in (Phase.GREETING, Phase.STANDING):
+            return []
+        code = lost.code
+        words = (lost.reason if self._error is None else self._error.message) or _closed(code)
+        if self._is_final(code, stood=self._phase is Phase.STANDING):
+            self._phase = Phase.WAITING
+            return self._end(code, words)
+        effects: list[SessionEffect] = []
+        if code == _TOO_BIG:
+            # Said again, it would end the next connection, too.
+            words = words if self._error or lost.reason else "a frame was too big for the gateway"
+            effects = self._orders.fail_said(ErrorCode.TOO_BIG, words, self._watched)
+        drained = code == CloseCode.DRAIN or self._goaway is not None
+        return [*effects, *self._lose(now, words, drained=drained)]
+
+    def _on_fallback_lost(self, lost: ConnectionLost, now: Now) -> list[SessionEffect]:
+        self._has_fallback = False
+        if self._is_final(lost.code, stood=True):
+            return self._end(lost.code, lost.reason or _closed(lost.code))
+        self._lapse()
+        if self._phase is Phase.WAITING:
+            wait_ms = self._gateways.wait_ms(None, None, drained=False)
+            self._next_at = min(self._next_at, Instant(now.instant + wait_ms))
+        return []
+
+    def _is_final(self, code: int, *, stood: bool) -> bool:
+        """Whether a close code ends the session."""
+        # A later attempt of this client may have moved the session to another gateway.
+        is_moved = stood and code == CloseCode.REPLACED and self._resume > self._welcomed_as
+        is_renewable = stood and code == CloseCode.UNAUTHORIZED and self._token is None
+        return _FINAL_FIRST <= code < _FINAL_END and not (is_moved or is_renewable)
+
+    def _lose(self, now: Now, reason: str, *, drained: bool = False) -> list[SessionEffect]:
+        """The connection, or the attempt, is over: arrange for the next one."""
+        stood = self._phase is Phase.STANDING
+        wait_ms = self._gateways.wait_ms(self._goaway, self._error, drained=drained)
+        self._gateways.turn()
+        self._phase = Phase.WAITING
+        self._next_at = Instant(now.instant + wait_ms)
+        self._again_at = None
+        self._goaway = None
+        self._error = None
+        if self._has_fallback:
+            return [Say(message=self._beating.ask(now.instant))]
+        self._lapse()
+        if not stood:
+            return []
+        # The application is told at once, but users need not see a short interruption.
+        if self._watched.topics:
+            self._show_old_at = Instant(now.instant + self._beating.answer_ms)
+        return [Tell(event=InterruptionHappened(reason=reason, retry_ms=wait_ms))]
+
+    def _lapse(self) -> None:
+        """No connection is left on which anything could be answered."""
+        self._orders.lapse()
+        self._watched.lapse()
+        self._age()
+
+    def _age(self) -> None:
+        if self._server_ahead_ms is not None:
+            heard_ms = WallMs(self._beating.heard_at + self._server_ahead_ms)
+            self._watched.age(heard_ms, self._gateway)
+
+    def _doubt(self, now: Now) -> list[SessionEffect]:
+        """The gateway does not answer: tell since when, and try another one unless it speaks."""
+        answer_ms = self._beating.answer_ms
+        reason = f"{self._gateways.url} did not answer within {answer_ms} ms"
+        # A busy gateway must not send all its clients to the next one at the same moment.
+        wait_ms = answer_ms + int(self._rng.random() * answer_ms)
+        self._gateways.turn()
+        self._phase, self._has_fallback = Phase.WAITING, True
+        self._again_at = None
+        self._next_at = Instant(now.instant + wait_ms)
+        self._age()
+        events = [InterruptionHappened(reason=reason, retry_ms=wait_ms), *self._watched.tell_old()]
+        return [Tell(event=event) for event in events]
+
+    def _fall_back(self, now: Now) -> list[SessionEffect]:
+        """The gateway that did not answer speaks: go on with it."""
+        effects: list[SessionEffect] = []
+        if self._phase is not Phase.WAITING:
+            reason = f"{self._welcome_url} answers again"
+            effects.append(CloseConnection(code=_GIVEN_UP, reason=reason))
+        self._phase, self._has_fallback = Phase.STANDING, False
+        self._gateways.stand(self._welcome_url)
+        events = [WelcomeHappened(gateway=self._gateway, resumed=True), *self._watched.renew()]
+        effects.extend(Tell(event=event) for event in events)
+        return [*effects, *self._saying(self._orders.say_unsaid(), now)]
+
+    def _give_up(self, now: Now, reason: str) -> list[SessionEffect]:
+        """Close a connection from which nothing good comes any more, and arrange the next."""
+        return [CloseConnection(code=_GIVEN_UP, reason=reason), *self._lose(now, reason)]
+
+    def _end(self, code: int, reason: str, *, said: str = "") -> list[SessionEffect]:
+        """Close what is open, and tell everybody who waits."""
+        count = (self._phase is not Phase.WAITING) + self._has_fallback
+        self._phase, self._has_fallback = Phase.ENDED, False
+        ended = SessionEnded(code=code, reason=reason)
+        return [
+            *[CloseConnection(code=code, reason=said or reason)] * count,
+            *self._orders.end(f"the session has ended: {reason}"),
+            Tell(event=ended),
+        ]
+
+    def _after_end(self, event: SessionEvent) -> list[SessionEffect]:
+        if not isinstance(event, AppAsked):
+            return []
+        error = Err(code=ErrorCode.UNAVAILABLE, message="the session has ended: start a new one")
+        return [Resolve(request=event.request, answer=error)]
+
+    def _on_deadline(self, now: Now) -> list[SessionEffect]:
+        if self._show_old_at is not None and now.instant >= self._show_old_at:
+            self._show_old_at = None
+            return [Tell(event=event) for event in self._watched.tell_old()]
+        if self._phase is Phase.WAITING and now.instant >= self._next_at:
+            self._phase = Phase.CONNECTING
+            self._greeting_ms = self._gateways.begin()
+            self._next_at = Instant(now.instant + self._greeting_ms)
+            return [OpenConnection(url=self._gateways.url)]
+        if self._phase in (Phase.CONNECTING, Phase.GREETING) and now.instant >= self._next_at:
+            if now.instant - self._next_at > _LATE_MS:
+                self._next_at = Instant(now.instant + self._greeting_ms)
+                return []
+            return self._give_up(now, f"{self._gateways.url} gave no welcome in time")
+        if self._phase is not Phase.STANDING:
+            return []
+        if self._beating.is_unanswered(now.instant):
+            return self._doubt(now)
+        effects: list[SessionEffect] = []
+        if self._again_at is not None and now.instant >= self._again_at:
+            self._again_at = None
+            effects.extend(self._orders.say_unsaid())
+        if self._renewal.take_due(now.instant):
+            effects.append(Say(message=Hello(session=self._session, resume=self._resume)))
+        ping = self._beating.take_due(now.instant)
+        if ping is not None:
+            effects.append(Say(message=ping))
+        return self._saying(effects, now)
+
+    def _saying(self, effects: list[SessionEffect], now: Now) -> list[SessionEffect]:
+        """These effects; if any is a frame, the next beat has time again."""
+        if any(isinstance(effect, Say) for effect in effects):
+            self._beating.note_said(now.instant)
+        return effects
+
+    # --- frames ---------------------------------------------------------------------------------
+
+    def _on_message(self, message: ServerMessage, now: Now) -> list[SessionEffect]:
+        if self._phase not in (Phase.GREETING, Phase.STANDING):
+            return []
+        self._beating.note_heard(now.instant)
+        match message:
+            case Welcome():
+                return self._on_welcome(message, now)
+            case Ok():
+                return self._on_answer(message, now)
+            case Err():
+                return self._on_error(message, now)
+            case Goaway():
+                self._goaway = message
+                if message.gateways:
+                    # The others may be going, too: in one order each has its turn.
+                    self._gateways.learn(message.gateways, more=True)
+                return []
+            case Pong(t=sent, server_ms=server_ms):
+                self._server_ahead_ms = server_ms - now.instant
+                if isinstance(sent, int):
+                    self._rtt_ms = now.instant - sent
+                return []
+            case picture:
+                return self._on_picture(picture, now)
+
+    def _on_picture(
+        self, message: Snap | Diff | Count | Lag | StatusFrame | ViewFrame, now: Now
+    ) -> list[SessionEffect]:
+        if isinstance(message, Snap) and self._watched.is_torn(message):
+            return self._give_up(now, f"{self._gateways.url} left out a part of {message.topic}")
+        effects: list[SessionEffect] = [Tell(event=event) for event in self._watched.take(message)]
+        if isinstance(message, Diff) and self._watched.is_wrong(message):
+            effects.extend(self._orders.look_again(message.topic, self._watched))
+        return self._saying(effects, now)
+
+    def _on_welcome(self, welcome: Welcome, now: Now) -> list[SessionEffect]:
+        self._renewal.note(welcome.token_ms, now.instant)
+        if self._phase is not Phase.GREETING:
+            return []
+        resumed = self._session == welcome.session
+        closed: list[SessionEffect] = []
+        if self._has_fallback:
+            self._has_fallback = False
+            reason = f"{welcome.gateway} has the session"
+            closed.append(CloseConnection(code=_GIVEN_UP, reason=reason, fallback=True))
+            self._lapse()
+        self._phase = Phase.STANDING
+        self._error = None
+        self._gateway = welcome.gateway
+        self._session = welcome.session
+        self._user = welcome.user
+        self._resume = max(self._resume, welcome.resume) if resumed else welcome.resume
+        self._welcomed_as = self._resume
+        self._beating.heartbeat_ms = welcome.heartbeat_ms
+        self._beating.lease_ms = welcome.lease_ms
+        self._gateways.grace_ms = welcome.grace_ms
+        self._server_ahead_ms = welcome.server_ms - now.instant
+        self._gateways.learn(welcome.gateways)
+        self._welcome_url = self._gateways.url
+        self._gateways.stand(self._welcome_url)
+        self._beating.note_said(now.instant)
+        restated = self._orders.restate(
+            self._watched,
+            resumed=resumed,
+            # Who was used since the hello says its status once more, which is a use.
+            status_told=self._status_told if self._used_at == self._use_told else "",
+            now=welcome.server_ms,
+            at=now.instant,
+            used_at=self._used_at or now.instant,
+        )
+        told = Tell(event=WelcomeHappened(gateway=welcome.gateway, resumed=resumed))
+        return [*closed, told, *self._saying(restated, now)]
+
+    def _on_answer(self, answer: Ok | Err, now: Now) -> list[SessionEffect]:
+        effects, again_ms = self._orders.answer(answer, self._watched)
+        if again_ms is not None:
+            again_at = Instant(now.instant + max(again_ms, _AGAIN_MS))
+            self._again_at = min(again_at, self._again_at or again_at)
+        return effects
+
+    def _on_error(self, error: Err, now: Now) -> list[SessionEffect]:
+        if error.id is not None:
+            return self._on_answer(error, now)
+        self._error = error
+        code = _FATAL.get(error.code)
+        if code is not None and self._is_final(code, stood=self._phase is Phase.STANDING):
+            return self._end(code, error.message, said=error.code)
+        if self._phase is Phase.GREETING:
+            return self._give_up(now, error.message)
+        return []
+
+    def _on_asked(self, asked: AppAsked, now: Now) -> list[SessionEffect]:
+        if isinstance(asked.message, Set | Patch | Unset | Intent):
+            self._used_at = now.instant
+        match asked.message:
+            case Bye():
+                # Also behind a hello: the gateway may have welcomed us already, and others see us.
+                is_open = self._phase in (Phase.GREETING, Phase.STANDING) or self._has_fallback
+                said: list[SessionEffect] = [Say(message=Bye())] if is_open else []
+                answered = Resolve(request=asked.request, answer=Ok(id=0))
+                return [*said, answered, *self._end(_NORMAL, "the client left", said="bye")]
+            case Hello() | Ping():
+                error = Err(
+                    code=ErrorCode.BAD_FRAME, message="the session says hello and ping by itself"
+                )
+                return [Resolve(request=asked.request, answer=error)]
+            case order:
+                ahead_ms = self._server_ahead_ms
+                effects = self._orders.take(
+                    asked.request,
+                    order,
+                    self._watched,
+                    connected=self._phase is Phase.STANDING
+                    or (self._has_fallback and self._phase is not Phase.GREETING),
+                    now=None if ahead_ms is None else WallMs(now.instant + ahead_ms),
+                    at=now.instant,
+                )
+                return self._saying(effects, now)
+
+
+def _closed(code: int) -> str:
+    return f"closed with {code}"

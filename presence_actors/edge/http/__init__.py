@@ -1,0 +1,1 @@
+"""The HTTP API: queries, commands, event streams and pages."""

@@ -1,0 +1,168 @@
+"""Streams of server-sent events: connections that hear and do not speak.
+
+What is told goes straight to the transport, as on a WebSocket, so a slow reader holds up nobody.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from aiohttp import HttpVersion11, web
+
+from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
+from presence_actors.core.vocabulary import CloseCode, ErrorCode, Identity, Sub
+from presence_actors.edge.driver.connection import WholeConn
+from presence_actors.edge.driver.driver import GatewayDriver
+from presence_actors.edge.http.authorization import TOKEN
+from presence_actors.edge.http.parameters import cursor_of, named_in, only
+from presence_actors.errors import Unavailable
+from presence_actors.wire.event_stream import (
+    BEAT,
+    EventAdapter,
+    close_event,
+    put_off,
+    retry_event,
+)
+from presence_actors.wire.identifiers import split_watched
+from presence_actors.wire.refusals import FrameRefused
+
+__all__ = ["EventConn", "EventStreams"]
+
+#: When a reader that lost its stream comes again. Readers have no jitter of their own, so a gateway
+#: that stops hands them over within its admission.
+_RETRY_MS: Final = 2_000
+#: The same of one that finds no room, or a gateway that is being emptied.
+_BUSY_RETRY_MS: Final = 5_000
+_MEDIA_TYPE: Final = "text/event-stream"
+_HEADERS: Final = {
+    "Cache-Control": "no-store",
+    "Content-Type": f"{_MEDIA_TYPE}; charset=utf-8",
+    "X-Accel-Buffering": "no",
+    "X-Content-Type-Options": "nosniff",
+}
+
+
+class EventConn(WholeConn):
+    """One client's stream; see `Conn`."""
+
+    def __init__(self, transport: asyncio.Transport, *, chunked: bool) -> None:
+        self._transport = transport
+        self._chunked = chunked
+        self._gathered: list[bytes] = []
+        #: Set when the stream is to end.
+        self.ended = asyncio.Event()
+
+    def write(self, data: bytes, *, binary: bool = False) -> None:  # noqa: ARG002  # text only
+        """Gather an event."""
+        self._gathered.append(data)
+
+    def flush(self) -> None:
+        """Hand what was gathered to the transport, as one chunk."""
+        gathered, self._gathered = self._gathered, []
+        if not gathered or self.ended.is_set() or self._transport.is_closing():
+            return
+        data = b"".join(gathered)
+        self._transport.write(b"%x\r\n%b\r\n" % (len(data), data) if self._chunked else data)
+
+    def close(self, code: int, reason: str) -> None:
+        """Say why, and end."""
+        self.write(close_event(code, reason))
+        self.flush()
+        self.ended.set()
+
+    @property
+    def is_backed_up(self) -> bool:
+        """Whether anything is unsent."""
+        return self._transport.get_write_buffer_size() > 0
+
+    @property
+    def unsent_bytes(self) -> int:
+        """What the client has been slow to read."""
+        return self._transport.get_write_buffer_size()
+
+    def abort(self) -> None:
+        """Cut it off."""
+        self._transport.abort()
+
+
+class EventStreams:
+    """The route that gives out streams."""
+
+    def __init__(self, driver: GatewayDriver, *, beat_ms: int) -> None:
+        self._driver = driver
+        self._adapter = EventAdapter()
+        self._beat_ms = beat_ms
+
+    async def serve(self, request: web.Request, identity: Identity) -> web.StreamResponse:
+        """One stream, until either side ends it.
+
+        Raises:
+            FrameRefused: Nothing to watch, too much of it, or names that cannot be.
+            Unavailable: There is no room, and the reader does not say that it reads streams.
+        """
+        sub = _wanted(request)
+        full = self._driver.refusal(request.remote or "")
+        if full is not None:
+            return self._put_off(request, full)
+        response = web.StreamResponse(headers=_HEADERS)
+        await response.prepare(request)
+        transport = request.transport
+        if transport is None:
+            return response
+        conn = EventConn(transport, chunked=request.version >= HttpVersion11)
+        conn.write(retry_event(_RETRY_MS))
+        conn.flush()
+        connection = self._driver.opened_watcher(
+            conn, adapter=self._adapter, identity=identity, address=request.remote or "", sub=sub
+        )
+        try:
+            await self._until_over(conn)
+        finally:
+            self._driver.closed(connection)
+        await self._finish(response, conn)
+        return response
+
+    def _put_off(self, request: web.Request, why: str) -> web.Response:
+        """An answer after which the reader comes again, each at a moment of its own."""
+        if _MEDIA_TYPE not in request.headers.get("Accept", ""):
+            raise Unavailable(what=why, where="", retry_after_ms=_BUSY_RETRY_MS)
+        now_ms = asyncio.get_running_loop().time() * 1_000
+        retry_ms = _BUSY_RETRY_MS + self._driver.slots.give(now_ms)
+        return web.Response(body=put_off(retry_ms, CloseCode.BUSY, why), headers=_HEADERS)
+
+    async def _until_over(self, conn: EventConn) -> None:
+        """Beat until the gateway ends the stream; a client that goes cancels this."""
+        while not conn.ended.is_set():
+            try:
+                async with asyncio.timeout(self._beat_ms / 1_000):
+                    await conn.ended.wait()
+            except TimeoutError:
+                conn.write(BEAT)
+                conn.flush()
+
+    async def _finish(self, response: web.StreamResponse, conn: EventConn) -> None:
+        try:
+            async with asyncio.timeout(self._driver.limits.close_ms / 1_000):
+                await response.write_eof()
+        except (TimeoutError, ConnectionError):
+            conn.abort()
+
+
+def _wanted(request: web.Request) -> Sub:
+    query = request.query
+    only(query, known=("topics", "users", "cursor", TOKEN), repeated=("topics", "users"))
+    topics, users = split_watched(named_in(request, "topics"), named_in(request, "users"))
+    count = len(topics) + len(users)
+    if not count:
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME,
+            "name at least one room or user: ?topics=lobby,design&users=alice",
+        )
+    if count > SUBSCRIPTIONS_PER_CONNECTION_MAX:
+        raise FrameRefused(
+            ErrorCode.TOO_MANY,
+            f"{count} topics and users; at most {SUBSCRIPTIONS_PER_CONNECTION_MAX} are allowed",
+        )
+    last = request.headers.get("Last-Event-ID") or query.get("cursor") or None
+    return Sub(topics=topics, users=users, cursor=cursor_of(last, what="Last-Event-ID"))

@@ -1,0 +1,1 @@
+"""Endpoints for stock Phoenix and Supabase clients."""

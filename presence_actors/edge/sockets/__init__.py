@@ -1,0 +1,1 @@
+"""Accepts TCP connections and upgrades them to WebSockets."""

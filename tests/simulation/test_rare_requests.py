@@ -1,0 +1,233 @@
+"""What simulated crowds never ask for: counts, ranges, polls; and goodbyes at an odd moment.
+
+All of these were found on 2026-12-21, by reading.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from presence_actors.config import Knobs
+from presence_actors.core.effects import CountHappened, InterruptionHappened, TopicAnswer
+from presence_actors.core.events import QueryReceived
+from presence_actors.core.ids import Namespace, RequestId
+from presence_actors.core.limits import REQUESTS_PER_SECOND_MAX
+from presence_actors.core.vocabulary import (
+    Bye,
+    KeyRange,
+    Patch,
+    Quality,
+    ServerMessage,
+    Set,
+    Snap,
+    Sub,
+    Unset,
+    Unsub,
+)
+from presence_actors.sim.client import Client
+from presence_actors.sim.world import World
+from tests.simulation.phoenix_clients import Guest, GuestWorld
+from tests.simulation.steering import ROOM, G, W, arrive, home, in_room, leaves, small_world, watch
+from tests.simulation.test_slow_readers import _beat, _read, _stall
+
+pytestmark = pytest.mark.simulation
+
+
+@pytest.fixture
+def world() -> World:
+    """With the times of a real cluster."""
+    world = small_world(seed=3, knobs=Knobs())
+    world.run(3_000)
+    return world
+
+
+def poll(world: World, request: int, cursor: str | None = None, *, wait_ms: int = 0) -> TopicAnswer:
+    """Somebody asks gateway 0 for the room over HTTP, and waits for news so long."""
+    event = QueryReceived(
+        RequestId(request), Namespace("default"), [ROOM], [], cursor=cursor, wait_ms=wait_ms
+    )
+    world._post(world.processes[G[0]], event)
+    world.run_until(lambda: RequestId(request) in world.answers, 60_000)
+    (room,) = world.answers[RequestId(request)].topics
+    return room
+
+
+def test_who_polls_a_room_while_its_worker_dies_sees_who_is_there_later(world: World) -> None:
+    """The first answer shows nobody yet, so its cursor says that nobody was shown."""
+    arrive(world, "bob", [1])
+    arrive(world, "eve", [0], "room:other")
+    world.run(500)
+    worker = home(world, 0)
+    assert worker is not None
+    world.kill(worker, restart_after_ms=3_000)
+    first = poll(world, 901)
+    assert (first.quality, first.entries) == (Quality.STARTING, [])
+    found = first
+    for request in range(902, 908):
+        found = poll(world, request, found.cursor, wait_ms=2_000)
+        if found.entries:
+            break
+    assert [entry.key for entry in found.entries] == ["bob"]
+
+
+def test_a_count_that_is_as_before_is_news_to_who_has_heard_another(world: World) -> None:
+    """Of two who want counts one left, and one came in between."""
+    one, other = (watch(world, [0], name=name, topics=[]) for name in ("one", "other"))
+    one.ask(Sub(topics=[ROOM], counts=True))
+    world.run(100)
+    arrive(world, "ann", [1])
+    world.run(3_000)
+    one.ask(Unsub(topics=[ROOM]))
+    dan = arrive(world, "dan", [1])
+    world.run(3_000)
+    other.ask(Sub(topics=[ROOM], counts=True))
+    world.run(3_000)
+    dan.ask(Unset(topic=ROOM))
+    world.run(10_000)
+    assert [event.users for _, event in other.told if isinstance(event, CountHappened)] == [2, 1]
+
+
+def test_who_asks_for_too_much_may_leave_all_the_same(world: World) -> None:
+    """A room that could not be left would show somebody who has closed it."""
+    watcher = watch(world, [1])
+    bob = arrive(world, "bob", [0])
+    world.run(2_000)
+    for number in range(REQUESTS_PER_SECOND_MAX):
+        bob.ask(Patch(topic=ROOM, meta={"n": number}))
+    bob.ask(Unset(topic=ROOM))
+    world.run(5_000)
+    assert in_room(watcher) == []
+
+
+def test_who_asks_for_too_many_ranges_sees_the_last_of_them(world: World) -> None:
+    """A refusal means "not now", and the client asks again."""
+    for name in ("ann", "bob", "zoe"):
+        arrive(world, name, [1])
+    watcher = watch(world, [0])
+    for _ in range(REQUESTS_PER_SECOND_MAX):
+        watcher.ask(Sub(topics=[ROOM], keys=KeyRange(start="b", end="c")))
+    watcher.ask(Sub(topics=[ROOM], keys=KeyRange(start="z")))
+    world.run(5_000)
+    assert in_room(watcher) == ["zoe"]
+
+
+@pytest.mark.parametrize("has_welcome", [True, False])
+def test_who_says_goodbye_just_after_coming_elsewhere_is_gone_at_once(
+    world: World, has_welcome: bool
+) -> None:
+    """Others still know the entries of the gateway before, and there nobody will say so."""
+    watcher = watch(world, [1])
+    bob = arrive(world, "bob", [0, 1])
+    world.run(2_000)
+    if has_welcome:
+        world.kill(G[0], restart_after_ms=None)
+    else:
+        world.drop(bob)
+    words = ("STANDING",) if has_welcome else ("GREETING", "STANDING")
+    world.run_until(
+        lambda: bob.machine.phase.name in words and bob.link is not None and bob.link[0] == G[1],
+        60_000,
+    )
+    assert in_room(watcher) == ["bob"]
+    bob.ask(Bye())
+    world.run(2_000)
+    assert in_room(watcher) == []
+    assert leaves(watcher) == [("bob", "left")]
+
+
+@pytest.mark.parametrize("counts", [True, False])
+def test_who_did_not_read_while_a_cut_healed_knows_that_the_room_is_whole(
+    world: World, counts: bool
+) -> None:
+    """It was told of the cut, and not of its end."""
+    watcher = watch(world, [0], topics=[])
+    watcher.ask(Sub(topics=[ROOM], counts=counts))
+    world.run(500)
+    world.cut([W[0]], [W[1]])
+    world.run(5_000)
+    assert watcher.machine.view(ROOM).quality == Quality.PARTIAL
+    if not counts:
+        _stall(world, watcher)
+    world.heal()
+    world.run(3_000)
+    if not counts:
+        _read(world, watcher)
+    world.run(3_000)
+    assert watcher.machine.view(ROOM).quality == Quality.COMPLETE
+
+
+def test_a_tab_that_moves_on_takes_no_rooms_of_another_tab_along() -> None:
+    """It had taken up that one's session, and never joined its second room."""
+    world = GuestWorld()
+    watcher = watch(world, [1], topics=["room:b"])
+    one = Guest(world, "paul", [0], rooms=[ROOM, "room:b"])
+    world.run(2_000)
+    one.lost(come_back=False)
+    world.run(100)
+    two = Guest(world, "paul", [0], rooms=[ROOM])
+    world.run(300)
+    three = Guest(world, "paul", [1], rooms=[ROOM])
+    for _ in range(5):
+        _beat(world, two)
+        _beat(world, three)
+        world.run(20_000)
+    assert in_room(watcher, "room:b") == []
+
+
+def test_a_range_that_is_asked_for_shows_nobody_of_the_one_before(world: World) -> None:
+    """Whose people may be on their way, whenever the wish changes."""
+    for name in ("ann", "bob", "zoe"):
+        arrive(world, name, [1])
+    for after_ms in range(40):
+        watcher = world.client(f"watcher {after_ms}", gateways=[0])
+        world.run(300)
+        watcher.ask(Sub(topics=[ROOM], keys=KeyRange(end="c")))
+        world.run(after_ms)
+        request = watcher.ask(Sub(topics=[ROOM], keys=KeyRange(start="z")))
+        while request not in watcher.answers or not watcher.machine.is_synced(ROOM):
+            world.run(1)
+        assert in_room(watcher) == ["zoe"]
+
+
+def test_who_watches_a_room_anew_while_its_parts_come_keeps_the_connection(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The rest of them is of the room as it was wanted before."""
+    monkeypatch.setattr("presence_actors.core.gateway.snapshots.ENTRIES_PER_PART_MAX", 1)
+    for name in ("ann", "bob", "zoe"):
+        arrive(world, name, [1])
+    watcher = world.client("watcher", gateways=[0, 1])
+    world.run(300)
+    honest = World._tell
+
+    def between(
+        world: World, client: Client, attempt: int, frame: str, message: ServerMessage
+    ) -> None:
+        honest(world, client, attempt, frame, message)
+        if client is watcher and isinstance(message, Snap):
+            monkeypatch.setattr(World, "_tell", honest)
+            watcher.ask(Unsub(topics=[ROOM]))
+            watcher.ask(Sub(topics=[ROOM]))
+
+    monkeypatch.setattr(World, "_tell", between)
+    watcher.ask(Sub(topics=[ROOM]))
+    world.run(3_000)
+    assert not any(isinstance(event, InterruptionHappened) for _, event in watcher.told)
+    assert in_room(watcher) == ["ann", "bob", "zoe"]
+
+
+def test_who_swaps_a_room_while_disconnected_has_space_for_the_new_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The old one is left first."""
+    world = small_world(gateways=1)
+    monkeypatch.setattr("presence_actors.core.gateway.sessions.ROOMS_PER_SESSION_MAX", 2)
+    monkeypatch.setattr("presence_actors.core.gateway.session_registry.ROOMS_PER_SESSION_MAX", 2)
+    monkeypatch.setattr("presence_actors.core.gateway.machine.ROOMS_PER_SESSION_MAX", 2)
+    bob = arrive(world, "bob", [0], "room:a", "room:b")
+    world.drop(bob)
+    bob.ask(Unset(topic="room:a"))
+    bob.ask(Set(topic="room:c"))
+    world.run(20_000)
+    assert bob.machine.rooms == ["room:b", "room:c"]
+    assert in_room(watch(world, [0], topics=["room:c"]), "room:c") == ["bob"]

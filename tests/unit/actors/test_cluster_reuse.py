@@ -1,0 +1,56 @@
+"""A cluster that runs is taken for the one that is asked for only if it is."""
+
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from presence_actors.actors.cluster import Cluster
+from presence_actors.actors.cluster_reuse import differences
+from presence_actors.actors.settings import Secret, Settings
+from presence_actors.actors.state_folder import ClusterState, StateFolder
+from presence_actors.config import ClusterConfig, Knobs
+from presence_actors.errors import UsageError
+
+RUNNING = Settings(
+    config=ClusterConfig(port=5000),
+    link_secret=Secret(b"s" * 32),
+    token_key=Secret(b"k" * 32),
+    allowed_origins=("https://a.example", "https://b.example"),
+)
+
+
+def asked(**changes: object) -> Settings:
+    return msgspec.structs.replace(RUNNING, **{"link_secret": Secret(b""), **changes})
+
+
+class Older(Cluster):
+    """A cluster whose supervisor cannot say what it was started with."""
+
+    def _require(self, _name):
+        return object()
+
+
+def test_a_cluster_of_an_older_release_is_named_with_what_ends_it(tmp_path: Path) -> None:
+    state = ClusterState(config=ClusterConfig(zone="b"), address="", local_ray=None)
+    with pytest.raises(UsageError, match=r"older release.*; end it with: presence down --zone b"):
+        Older(state, StateFolder(tmp_path)).settings()
+
+
+@pytest.mark.parametrize(
+    ("settings", "options"),
+    [
+        (asked(), []),
+        (asked(allowed_origins=("https://b.example", "https://a.example")), []),
+        (asked(config=ClusterConfig()), ["--port"]),
+        (
+            asked(config=ClusterConfig(port=5000, knobs=Knobs(flush_ms=6), proxies=["::1"])),
+            ["--proxy", "--knob"],
+        ),
+        (asked(link_secret=Secret(b"t" * 32)), ["--secret-file"]),
+        (asked(token_key=None, allowed_origins=()), ["--jwt-key-file", "--origin"]),
+        (asked(webhook_keys=(Secret(b"w" * 32),)), ["--webhook-key-file"]),
+    ],
+)
+def test_each_option_that_differs_is_named(settings: Settings, options: list[str]) -> None:
+    assert differences(settings, RUNNING) == options

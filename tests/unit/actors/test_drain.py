@@ -1,0 +1,77 @@
+"""Which gateway may be emptied."""
+
+import pytest
+
+from presence_actors.actors.directory import Description, Inspection, Seat
+from presence_actors.actors.drain import require_another
+from presence_actors.config import ClusterConfig
+from presence_actors.core.ids import NodeId, NodeName
+from presence_actors.core.views import GatewayView
+from presence_actors.errors import UsageError
+
+LEAVING = Seat("b", "gateway", 1)
+
+
+def gateway(*, draining: str | None = None, url: str | None = "ws://127.0.0.1:1") -> Inspection:
+    """What a gateway says of itself."""
+    name, node = NodeName("b/g0"), NodeId("b/g0/00")
+    view = GatewayView(
+        node=node,
+        ready=draining is None,
+        connections=0,
+        sessions=0,
+        lingering=0,
+        subscriptions=0,
+        topics=0,
+        attachments=[],
+        zones=[],
+        heartbeats=0,
+        changes_in=0,
+        frames_out=0,
+        deliveries_out=0,
+        draining=draining,
+    )
+    return Inspection(
+        Description(name, node, "gateway", "host", 1, 1, None, url, None), view, [], []
+    )
+
+
+def refusal_of(*others: Inspection | None) -> str:
+    """Why a gateway may not be emptied beside these; empty if it may."""
+    config = ClusterConfig(zone="b", gateways=1 + len(others))
+    seats = [0, *range(2, 1 + len(others))]
+    pictures = dict(zip((f"gateway-{index}" for index in seats), others, strict=False))
+    leaving = LEAVING if others else Seat("b", "gateway", 0)
+    try:
+        require_another(config, leaving, {**pictures, leaving.actor_name: gateway()})
+    except UsageError as error:
+        return str(error)
+    return ""
+
+
+def test_a_gateway_is_emptied_where_another_one_takes_clients_in() -> None:
+    """One of them is enough."""
+    assert refusal_of(gateway()) == ""
+    assert refusal_of(gateway(draining="deploy"), None, gateway()) == ""
+
+
+@pytest.mark.parametrize(
+    ("others", "says"),
+    [
+        ((), "start more: presence up --gateways 2 --zone b"),
+        (
+            (gateway(draining="deploy"), None),
+            "have one do so first: presence drain g0 --undo --zone b",
+        ),
+        (
+            (gateway(url=None), None),
+            "wait until one does: presence status --zone b",
+        ),
+    ],
+)
+def test_the_last_gateway_that_takes_clients_in_is_not_emptied(
+    others: tuple[Inspection | None, ...], says: str
+) -> None:
+    """Its clients would have nowhere to go."""
+    why = "no gateway beside b/g1 takes clients in" if others else "b/g0 is the only gateway"
+    assert refusal_of(*others) == f"{why}; {says}"

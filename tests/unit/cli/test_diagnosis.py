@@ -1,0 +1,101 @@
+"""What `presence status` puts first."""
+
+import msgspec
+import pytest
+
+from presence_actors.actors.directory import Description, Inspection
+from presence_actors.cli.diagnosis import refusals, troubles_of
+from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId
+from presence_actors.core.views import GatewayView, ReplicaView, WorkerView, ZoneView
+from presence_actors.links.connection import LinkInfo
+
+
+def link(name: str, *, is_open: bool) -> LinkInfo:
+    numbers = dict.fromkeys(
+        ("queued_bytes", "bytes_in", "bytes_out", "frames_in", "frames_out", "dropped"), 0
+    )
+    return LinkInfo(
+        name=name,
+        node=None,
+        role=None,
+        open=is_open,
+        direction="out",
+        rtt_ms=None,
+        since=None,
+        trouble=None if is_open else "no answer",
+        **numbers,
+    )
+
+
+def picture(name: str, view: object, *links: LinkInfo) -> Inspection:
+    role = "worker" if "/w" in name else "gateway"
+    described = Description(
+        NodeName(name), NodeId(f"{name}/00"), role, "host", 1, 1, None, None, None
+    )
+    return Inspection(described, view, list(links), [])
+
+
+def worker(name: str, *links: LinkInfo, ready: bool = True, refused: int = 0) -> Inspection:
+    replica = ReplicaView(ShardId(0), ready, 0, 0, 1, 0, 0, [], [], "", refused)
+    return picture(name, WorkerView(NodeId(name), ready, [replica]), *links)
+
+
+def gateway(*zones: ZoneView, ready: bool = True, draining: str | None = None) -> Inspection:
+    numbers = dict.fromkeys(
+        (
+            *("connections", "sessions", "lingering", "subscriptions", "topics"),
+            *("heartbeats", "changes_in", "frames_out", "deliveries_out"),
+        ),
+        0,
+    )
+    view = GatewayView(
+        node=NodeId("a/g0"),
+        ready=ready,
+        attachments=[],
+        zones=list(zones),
+        draining=draining,
+        **numbers,
+    )
+    return picture("a/g0", view)
+
+
+SILENT = ZoneView(ZoneId("b"), lag_ms=9_000, heard=None, silent=True)
+WELL = {
+    "worker-0": worker("a/w0", link("a/w1", is_open=True), link("b/w0", is_open=False)),
+    "worker-1": worker("a/w1", refused=3),
+    "gateway-0": gateway(msgspec.structs.replace(SILENT, silent=False)),
+}
+
+
+@pytest.mark.parametrize(
+    ("changes", "troubles"),
+    [
+        ({}, []),
+        ({"worker-1": None}, ["worker-1 does not answer"]),
+        (
+            {"worker-1": None, "worker-0": worker("a/w0", link("a/w1", is_open=False))},
+            ["worker-1 does not answer"],
+        ),
+        (
+            {"worker-0": worker("a/w0", link("a/w1", is_open=False))},
+            ["worker-0 has no link with a/w1: no answer"],
+        ),
+        (
+            {"worker-0": worker("a/w0", ready=False)},
+            ["worker-0 is not ready: 0 of 1 shards are"],
+        ),
+        ({"gateway-0": gateway(SILENT)}, ["zone b is silent"]),
+        ({"gateway-0": gateway(msgspec.structs.replace(SILENT, zone=ZoneId("retired")))}, []),
+        ({"gateway-0": gateway(ready=False)}, ["gateway-0 is not ready"]),
+        ({"gateway-0": gateway(ready=False, draining="for a while")}, []),
+        (
+            {"worker-1": worker("a/w1", refused=4)},
+            ["worker-1 refuses what other workers send: its log says why"],
+        ),
+    ],
+)
+def test_each_trouble_is_one_sentence(
+    changes: dict[str, Inspection | None], troubles: list[str]
+) -> None:
+    found = troubles_of({**WELL, **changes}, ["retired"], refused_before=refusals(WELL))
+    assert found == troubles

@@ -1,0 +1,215 @@
+"""Sessions of one gateway, and their entries as rows."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from crdt import epoch_resume
+from presence_actors.core.epochs import attachment_of, entry_epoch
+from presence_actors.core.gateway.sessions import (
+    Connection,
+    Session,
+    merge_patch,
+    meta_size,
+    session_start,
+)
+from presence_actors.core.ids import Namespace, Topic
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.limits import ROOMS_PER_SESSION_MAX
+from presence_actors.core.values import (
+    EntryStatus,
+    LeaveReason,
+    decode_end,
+    decode_entry,
+    entry_status,
+)
+from presence_actors.core.vocabulary import Identity, Set, Unset
+from tests.unit.core.builders import G0, LOBBY, at, session, user
+
+OWN = Topic("default/user:alice")
+SINCE = WallMs(5)
+
+
+def alice(resume: int = 0) -> Session:
+    """A session of alice's desktop."""
+    return Session(
+        Identity(Namespace("default"), user("alice")),
+        session("s1"),
+        resume=resume,
+        status=EntryStatus.AWAY,
+        device="desktop",
+        since=SINCE,
+    )
+
+
+@pytest.mark.parametrize(
+    ("since", "again"),
+    [
+        (None, False),
+        (950, True),
+        (1_010, False),
+        (1_500, True),
+        (40, False),
+        (60, False),
+        (90, True),
+    ],
+)
+def test_what_began_a_while_ago_is_only_said_again(since: int | None, *, again: bool) -> None:
+    """By our clock, which may have been set since, or by one that is ahead (seed 5638)."""
+    connection = Connection(Identity(Namespace("default"), user("alice")), lease_ms=None)
+    message = Set(topic="room:lobby", since=None if since is None else WallMs(since))
+    assert not connection.says_again(message, at(0), drift_ms_max=20)
+    connection.greeted = Now(Instant(7), WallMs(1_000))
+    now = Now(Instant(17), WallMs(50))
+    assert connection.says_again(message, now, drift_ms_max=20) is again
+    assert not connection.says_again(Unset(topic="room:lobby"), now, drift_ms_max=20)
+
+
+@pytest.mark.parametrize(
+    ("text", "start"),
+    [
+        ("000000000064-00ff", 100),
+        ("000000000064", 100),
+        ("00000000006-00ff", None),
+        ("zzzzzzzzzzzz-00ff", None),
+        ("", None),
+        ("my own session", None),
+    ],
+)
+def test_a_session_that_we_named_says_when_it_began(text: str, start: int | None) -> None:
+    """Any other name says nothing, and is no error."""
+    assert session_start(text) == start
+
+
+@given(st.text())
+def test_no_name_of_a_session_is_an_error(text: str) -> None:
+    """Clients choose them."""
+    session_start(text)
+
+
+def test_a_session_has_a_name_a_topic_and_rooms() -> None:
+    """Its own topic is no room."""
+    found = alice()
+    found.hold(OWN, attachment=1, since=SINCE, meta={})
+    found.hold(LOBBY, attachment=1, since=SINCE, meta={})
+    assert found.key == ("default", "alice", "s1")
+    assert found.topic == OWN
+    assert list(found.rooms()) == [LOBBY]
+
+
+def test_an_entry_is_a_row_of_its_holder_without_a_stamp() -> None:
+    """The replica stamps it."""
+    found = alice(resume=2)
+    found.sure = True
+    found.hold(LOBBY, attachment=3, since=SINCE, meta={"a": 1})
+    row = found.row(LOBBY, G0)
+    assert (row.key, row.stamp, row.origin, row.holder) == ((LOBBY, "alice", "s1"), 0, "", G0)
+    assert row.epoch == entry_epoch(resume=2, attachment=3)
+    assert entry_status(row.status) == EntryStatus.AWAY
+    value = decode_entry(row.value)
+    assert (value.since, value.device, value.meta) == (SINCE, "desktop", {"a": 1})
+
+
+def test_an_end_carries_the_epoch_of_its_entry_and_a_reason() -> None:
+    """Never more: only the holder raises it."""
+    found = alice(resume=1)
+    found.hold(LOBBY, attachment=3, since=SINCE, meta={})
+    row = found.end_row(LOBBY, G0, LeaveReason.TIMEOUT)
+    assert (row.live, row.epoch) == (False, found.row(LOBBY, G0).epoch)
+    assert decode_end(row.value).reason == "timeout"
+
+
+def test_holding_again_changes_the_meta_and_not_the_beginning() -> None:
+    """Nor does it lower the epoch."""
+    found = alice()
+    found.hold(LOBBY, attachment=5, since=SINCE, meta={"a": 1})
+    held = found.hold(LOBBY, attachment=4, since=WallMs(99), meta={"b": 2})
+    assert (held.since, held.meta) == (SINCE, {"b": 2})
+    assert attachment_of(held.epoch) == 5
+
+
+def test_an_entry_that_comes_back_is_above_what_was_ended() -> None:
+    """Though its end may be on the way with it, and the epoch had been raised in defence.
+
+    Found on 2026-11-24 by the returns of tests/simulation/test_resume_anywhere.py: a room left and
+    joined again within one flush was refused by the replica as too old, and its changes, a choice
+    to be invisible among them, were lost.
+    """
+    found = alice()
+    found.hold(LOBBY, attachment=1, since=SINCE, meta={})
+    found.entries[LOBBY].epoch += 2
+    raised = found.entries[LOBBY].epoch
+    found.drop(LOBBY)
+    assert found.hold(LOBBY, attachment=1, since=SINCE, meta={}).epoch > raised
+    found.drop(LOBBY)
+    assert found.hold(LOBBY, attachment=9, since=SINCE, meta={}).epoch == entry_epoch(
+        resume=found.resume, attachment=9
+    )
+
+
+def test_only_so_many_ended_entries_are_remembered() -> None:
+    """As many as a session may be in; the oldest goes first."""
+    found = alice()
+    for number in range(ROOMS_PER_SESSION_MAX + 1):
+        topic = Topic(f"default/room:{number}")
+        found.hold(topic, attachment=1, since=SINCE, meta={})
+        found.drop(topic)
+    assert len(found.ended) == ROOMS_PER_SESSION_MAX
+    assert Topic("default/room:0") not in found.ended
+
+
+def test_a_new_attachment_or_resumption_raises_the_epoch() -> None:
+    """So that it beats what was written before."""
+    found = alice()
+    found.hold(LOBBY, attachment=1, since=SINCE, meta={})
+    first = found.entries[LOBBY].epoch
+    found.raise_epoch(LOBBY, attachment=2)
+    second = found.entries[LOBBY].epoch
+    found.resume = 1
+    found.raise_epoch(LOBBY, attachment=2)
+    assert first < second < found.entries[LOBBY].epoch
+    assert epoch_resume(found.entries[LOBBY].epoch) == 1
+
+
+def test_what_a_replaced_session_keeps_stays_under_its_old_resumption() -> None:
+    """The client is elsewhere, with a greater one."""
+    found = alice()
+    found.hold(LOBBY, attachment=1, since=SINCE, meta={})
+    found.resume = 3
+    found.replaced = True
+    found.raise_epoch(LOBBY, attachment=2)
+    assert epoch_resume(found.entries[LOBBY].epoch) == 0
+    assert attachment_of(found.entries[LOBBY].epoch) == 2
+
+
+@pytest.mark.parametrize(
+    ("target", "patch", "merged"),
+    [
+        ({"a": "b"}, {"a": "c"}, {"a": "c"}),
+        ({"a": "b"}, {"b": "c"}, {"a": "b", "b": "c"}),
+        ({"a": "b"}, {"a": None}, {}),
+        ({"a": "b", "b": "c"}, {"a": None}, {"b": "c"}),
+        ({"a": ["b"]}, {"a": "c"}, {"a": "c"}),
+        ({"a": "c"}, {"a": ["b"]}, {"a": ["b"]}),
+        ({"a": {"b": "c"}}, {"a": {"b": "d", "c": None}}, {"a": {"b": "d"}}),
+        ({"a": [{"b": "c"}]}, {"a": [1]}, {"a": [1]}),
+        ({"e": None}, {"a": 1}, {"e": None, "a": 1}),
+        ({}, {"a": {"bb": {"ccc": None}}}, {"a": {"bb": {}}}),
+        ({"a": "foo"}, {"a": {"b": 1}}, {"a": {"b": 1}}),
+    ],
+)
+def test_a_patch_merges_as_the_standard_has_it(
+    target: dict[str, object], patch: dict[str, object], merged: dict[str, object]
+) -> None:
+    """The examples of RFC 7396, as far as they are objects."""
+    before = repr(target)
+    assert merge_patch(target, patch) == merged
+    assert repr(target) == before
+
+
+def test_the_size_of_a_meta_is_that_of_its_json() -> None:
+    """In bytes, not in characters."""
+    assert meta_size({}) == 2
+    assert meta_size({"a": "ä"}) == len('{"a":"ä"}'.encode())

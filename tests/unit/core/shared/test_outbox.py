@@ -1,0 +1,83 @@
+"""Rows that wait to be told, and parts of them that mislead nobody."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from crdt import Row
+from presence_actors.core.shared.outbox import Gathering
+from tests.unit.core.builders import end, entry
+
+ALICE, BOB, CAROL = (entry(user) for user in ("alice", "bob", "carol"))
+
+
+def gathered(*rows: Row) -> Gathering:
+    """These changed, in this order."""
+    found = Gathering()
+    for row in rows:
+        found.put(row)
+    return found
+
+
+def test_the_newest_version_of_a_row_waits_in_the_place_of_its_last_change() -> None:
+    """Whatever it was before: live rows and ends stand apart."""
+    gone, back = end(ALICE, written=2), entry("alice", written=3)
+    rows = gathered(ALICE, BOB, gone, back)
+    assert (list(rows), len(rows), rows.get(ALICE.key)) == ([BOB, back], 2, back)
+
+
+def test_ends_go_when_no_live_row_waits() -> None:
+    """Whoever left one device for another is never seen to be gone in between."""
+    left, moved = end(ALICE, written=2), entry("alice", session="s2", written=3)
+    rows = gathered(left, moved, BOB)
+    assert [rows.take(1), rows.take(1), rows.take(1)] == [[moved], [BOB], [left]]
+    assert not rows
+    assert gathered(left, moved, BOB).take(3) == [moved, BOB, left]
+
+
+def test_live_rows_can_be_taken_alone() -> None:
+    """Ends stay until it is their turn."""
+    left = end(ALICE, written=2)
+    rows = gathered(left, BOB, CAROL)
+    assert (rows.take_lives(1), rows.take_lives(9), list(rows)) == ([BOB], [CAROL], [left])
+
+
+def test_what_was_not_heard_comes_back_unless_something_newer_waits() -> None:
+    """So that an old version never replaces a new one."""
+    newer = end(ALICE, written=2)
+    rows = gathered(newer)
+    for row in (ALICE, BOB):
+        rows.put_back(row)
+    assert list(rows) == [BOB, newer]
+
+
+def test_a_row_can_be_given_up() -> None:
+    """Live or not; one that does not wait, too."""
+    rows = gathered(ALICE, end(BOB, written=2), CAROL)
+    for row in (ALICE, BOB, ALICE):
+        rows.discard(row.key)
+    assert (list(rows), rows.get(BOB.key)) == ([CAROL], None)
+
+
+@given(
+    st.lists(st.tuples(st.integers(0, 5), st.booleans()), max_size=20),
+    st.integers(1, 4),
+)
+def test_all_parts_together_are_the_newest_version_of_each(
+    changes: list[tuple[int, bool]], most: int
+) -> None:
+    """Each row once, none of them too long, live ones before ends."""
+    newest: dict[tuple[str, str, str], Row] = {}
+    rows = Gathering()
+    for written, (user, live) in enumerate(changes):
+        row = entry(f"user-{user}", written=written)
+        newest[row.key] = row if live else end(row, written=written)
+        rows.put(newest[row.key])
+    parts: list[list[Row]] = []
+    while rows:
+        parts.append(rows.take(most))
+    taken = [row for part in parts for row in part]
+    assert all(1 <= len(part) <= most for part in parts)
+    assert sorted(taken) == sorted(newest.values())
+    assert sorted(taken, key=lambda row: not row.live) == taken
