@@ -55,8 +55,8 @@ def problems_of_function(node: ast.FunctionDef | ast.AsyncFunctionDef) -> Iterat
 def problems_of(name: str, tree: ast.Module, length: int) -> Iterator[str]:
     for node in ast.walk(tree):
         match node:
-            case ast.Import() | ast.ImportFrom():
-                # Nobody reads these lines to understand the module.
+            case ast.Import() | ast.ImportFrom() | ast.Expr(value=ast.Constant()):
+                # Docstrings are free. Otherwise the limit would reward cryptic ones.
                 length -= lines_of(node)
             case ast.FunctionDef() | ast.AsyncFunctionDef():
                 yield from problems_of_function(node)
@@ -67,7 +67,7 @@ def problems_of(name: str, tree: ast.Module, length: int) -> Iterator[str]:
         if is_ray(node, "remote") and name != "presence_actors/actors/compose.py":
             yield f"line {node.lineno} makes an actor; only compose.py may"
     if (length > MODULE_LINES_MAX) != (name in LONG_MODULES):
-        yield f"{length} lines without imports, of {MODULE_LINES_MAX}; or listed without need"
+        yield f"{length} lines of code, of {MODULE_LINES_MAX}; or listed without need"
 
 
 def test_the_source_keeps_the_house_rules():

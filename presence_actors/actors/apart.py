@@ -1,5 +1,5 @@
-"""Keeps the released import path of `ClusterApart`."""
+"""Keeps `ClusterApart`, the released name of `ClusterProcess`."""
 
-from presence_actors.actors.cluster_process import ClusterApart
+from presence_actors.actors.cluster_process import ClusterProcess as ClusterApart
 
 __all__ = ["ClusterApart"]

@@ -41,7 +41,7 @@ from presence_actors.actors.preconditions import (
     require_sound_webhook,
 )
 from presence_actors.actors.ray_version import require_ray
-from presence_actors.actors.ray_watchdog import Guard
+from presence_actors.actors.ray_watchdog import RayWatchdog
 from presence_actors.actors.readiness import (
     READY_SECONDS,
     START_SECONDS,
@@ -70,7 +70,7 @@ class Cluster:
     """One zone's cluster. Made by `start` or `attach`."""
 
     def __init__(
-        self, state: ClusterState, folder: StateFolder, guard: Guard | None = None
+        self, state: ClusterState, folder: StateFolder, guard: RayWatchdog | None = None
     ) -> None:
         self._state = state
         self._folder = folder
@@ -129,7 +129,7 @@ class Cluster:
             require_none_running(folder)
             if address is None:
                 require_free_ports(config)
-            guard = Guard(state_dir) if address is None else None
+            guard = RayWatchdog(state_dir) if address is None else None
             deadline = time.monotonic() + timeout_s
             try:
                 ours = None
@@ -545,6 +545,6 @@ class Cluster:
             return []
 
 
-def _release(guard: Guard | None) -> None:
+def _release(guard: RayWatchdog | None) -> None:
     if guard is not None:
         guard.release()

@@ -26,7 +26,7 @@ _TELL_SECONDS: Final = 0.2
 _Question = tuple[str, tuple[Any, ...], dict[str, Any]]
 
 
-class ClusterApart:
+class ClusterProcess:
     """As `Cluster`, and ends when this process does. Made by `start`."""
 
     def __init__(self, config: ClusterConfig) -> None:

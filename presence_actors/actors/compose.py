@@ -58,9 +58,9 @@ def actor_names(zone: str) -> list[str]:
 def _class_of(role: Role) -> type:
     # Imported late: each process needs only the class of its own seat.
     if role == "worker":
-        from presence_actors.actors.worker import ReplicaActor  # noqa: PLC0415
+        from presence_actors.actors.worker import WorkerActor  # noqa: PLC0415
 
-        return ReplicaActor
+        return WorkerActor
     from presence_actors.actors.gateway import GatewayActor  # noqa: PLC0415
 
     return GatewayActor

@@ -15,7 +15,7 @@ from presence_actors.edge.server import EdgeServer
 
 
 class GatewayActor:
-    """Hosts a `GatewayMachine` behind an `EdgeServer`. Starts by itself, as `ReplicaActor`."""
+    """Hosts a `GatewayMachine` behind an `EdgeServer`. Starts by itself, as `WorkerActor`."""
 
     def __init__(self, seat: Seat, settings: Settings, *, first: bool) -> None:  # noqa: ARG002
         log_to_stderr()

@@ -20,7 +20,7 @@ _RELEASE: Final = b"release\n"
 _END_SECONDS: Final = 30.0
 
 
-class Guard:
+class RayWatchdog:
     """Watches over a Ray on behalf of this process.
 
     Args:

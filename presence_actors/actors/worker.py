@@ -16,7 +16,7 @@ from presence_actors.edge.webhooks import WebhookSender
 from presence_actors.runtime.host import MachineHost
 
 
-class ReplicaActor:
+class WorkerActor:
     """Hosts a `WorkerMachine`. Starts by itself, also when Ray restarts it."""
 
     def __init__(self, seat: Seat, settings: Settings, *, first: bool) -> None:

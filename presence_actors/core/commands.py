@@ -11,15 +11,15 @@ from presence_actors.core.ids import SessionId, Topic, UserId
 from presence_actors.core.values import Device, Meta
 from presence_actors.core.vocabulary import Intent
 
-__all__ = ["Act", "Choose", "Kick", "Publish", "Withdraw", "carried_session"]
+__all__ = ["Choose", "Command", "Kick", "Publish", "Withdraw", "http_session_id"]
 
 _CARRIED = "beat-"
 
 
-def carried_session(name: str) -> SessionId:
+def http_session_id(name: str) -> SessionId:
     """The session id of a device that posts; apart from those that gateways give out.
 
-    >>> carried_session("door-3")
+    >>> http_session_id("door-3")
     'beat-door-3'
     """
     return SessionId(_CARRIED + name)
@@ -64,4 +64,4 @@ class Withdraw(msgspec.Struct, frozen=True, tag=True):
     session: SessionId
 
 
-Act = Kick | Choose | Publish | Withdraw
+Command = Kick | Choose | Publish | Withdraw

@@ -21,10 +21,10 @@ from presence_actors.core.vocabulary import (
 )
 
 __all__ = [
-    "Acted",
     "Answer",
     "CloseClient",
     "CloseConnection",
+    "CommandResult",
     "CountHappened",
     "Deliver",
     "Dial",
@@ -162,7 +162,7 @@ class Answer(msgspec.Struct, frozen=True, tag=True):
     refusal: Err | None = None
 
 
-class Acted(msgspec.Struct, frozen=True, tag=True):
+class CommandResult(msgspec.Struct, frozen=True, tag=True):
     """The answer to an `ActRequested`: a replica has it, or it was refused and has not happened."""
 
     request: RequestId
@@ -321,5 +321,5 @@ class Tell(msgspec.Struct, frozen=True, tag=True):
 
 ReplicaEffect = Send | Report | Notify
 WorkerEffect = Send | Report | Dial | Notify
-GatewayEffect = Send | Deliver | PassOn | Mark | CloseClient | Answer | Acted
+GatewayEffect = Send | Deliver | PassOn | Mark | CloseClient | Answer | CommandResult
 SessionEffect = OpenConnection | CloseConnection | Say | Resolve | Tell

@@ -33,14 +33,14 @@ def attachment_of(epoch: int) -> int:
     return epoch_move(epoch) >> _REFUTATION_BITS
 
 
-def refuting_epoch(epoch: int, *, beaten: int) -> int:
+def refuting_epoch(epoch: int, *, superseded_by: int) -> int:
     """The smallest epoch of the same resume that is greater than both.
 
     >>> first = entry_epoch(resume=1, attachment=2)
-    >>> refuting_epoch(first, beaten=first) == first + 1
+    >>> refuting_epoch(first, superseded_by=first) == first + 1
     True
     """
-    return max(epoch, beaten) + 1
+    return max(epoch, superseded_by) + 1
 
 
 def is_same_resume(epoch: int, other: int) -> bool:

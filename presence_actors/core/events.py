@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from presence_actors.core.commands import Act
+from presence_actors.core.commands import Command
 from presence_actors.core.ids import (
     ConnectionId,
     Namespace,
@@ -221,7 +221,7 @@ class ActRequested(msgspec.Struct, frozen=True, tag=True):
 
     request: RequestId
     namespace: Namespace
-    act: Act
+    act: Command
 
 
 class DrainRequested(msgspec.Struct, frozen=True, tag=True):

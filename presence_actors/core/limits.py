@@ -5,15 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 __all__ = [
-    "ACTS_WAITING_MAX",
     "BAD_FRAMES_MAX",
     "BROADCASTS_PER_SECOND_MAX",
     "BROADCAST_BYTES_PER_SECOND_MAX",
     "BROADCAST_DEPTH_MAX",
     "CARRIED_LEASE_MS_MAX",
     "CARRIED_LEASE_MS_MIN",
-    "CARRIED_PER_USER_MAX",
     "CLIENT_FRAME_BYTES_MAX",
+    "COMMANDS_PENDING_MAX",
     "CROWD_ENTRIES",
     "CROWD_REST_MS",
     "DEAD_NOTICES_MAX",
@@ -26,6 +25,7 @@ __all__ = [
     "EVENT_ID_CHARACTERS_MAX",
     "GOSSIP_ROWS_MAX",
     "GUEST_LEASE_MS_MIN",
+    "HTTP_SESSIONS_PER_USER_MAX",
     "ID_CHARACTERS_MAX",
     "LAG_BRIEF_MS",
     "LAG_MEMORY_MS",
@@ -113,13 +113,13 @@ QUERY_TOPICS_MAX: Final = 1_000
 #: Entries in the answer to one query. Beyond: further pages.
 QUERY_ENTRIES_MAX: Final = 1_000
 #: Acts of app servers that wait for a replica to have them. Beyond: `unavailable`.
-ACTS_WAITING_MAX: Final = 1_000
+COMMANDS_PENDING_MAX: Final = 1_000
 #: How long a gateway believes in a device that posts: as long as that asks for, within these.
 #: Beyond: `bad_frame`.
 CARRIED_LEASE_MS_MIN: Final = 5_000
 CARRIED_LEASE_MS_MAX: Final = 3_600_000
 #: Devices of one user that post to one gateway. Beyond: `too_many`.
-CARRIED_PER_USER_MAX: Final = 100
+HTTP_SESSIONS_PER_USER_MAX: Final = 100
 #: Users of one shard of whom app servers are being told. Beyond: their turn comes later, and they
 #: are told what is so by then.
 NOTICES_FLYING_MAX: Final = 500

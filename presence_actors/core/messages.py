@@ -37,10 +37,10 @@ __all__ = [
     "Broadcasts",
     "Changed",
     "Detached",
+    "GatewayReport",
     "GossipAck",
     "GossipDelta",
     "GossipPromise",
-    "HolderReport",
     "Operations",
     "PeerMessage",
     "Reach",
@@ -86,7 +86,7 @@ class ZoneReport(msgspec.Struct, frozen=True, tag=True):
     workers: list[Worker]
 
 
-class HolderReport(msgspec.Struct, frozen=True, array_like=True):
+class GatewayReport(msgspec.Struct, frozen=True, array_like=True):
     """What a replica knows of a gateway that is attached to it."""
 
     gateway: NodeId
@@ -113,7 +113,7 @@ class GossipDelta(msgspec.Struct, frozen=True, tag=True):
     seen: VersionVector
     #: False while the sender has not synchronised since its start: it may not vouch for absence.
     ready: bool
-    holders: list[HolderReport]
+    holders: list[GatewayReport]
     #: From where to where in the sender's change log the rows are: parts that follow one another
     #: without a gap, from 0, bring all rows of an origin.
     stretch: tuple[int, int] = (0, 0)
@@ -136,7 +136,7 @@ class GossipPromise(msgspec.Struct, frozen=True, tag=True):
     seen: tuple[VersionVector, VersionVector]
     stretches: tuple[tuple[int, int], tuple[int, int]]
     ready: bool
-    holders: list[HolderReport]
+    holders: list[GatewayReport]
     bridges: tuple[ZoneId, ...] = ()
 
     def of(self, which: int) -> GossipDelta:

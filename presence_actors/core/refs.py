@@ -11,7 +11,7 @@ from presence_actors.core.values import (
     LeaveReason,
     decode_end,
     decode_entry,
-    entry_choice,
+    entry_intent,
     entry_status,
 )
 from presence_actors.core.vocabulary import Entry, Leave
@@ -49,7 +49,7 @@ def entry_of(row: Row, *, ref: str | None) -> Entry:
         device=value.device,
         since=value.since,
         meta=value.meta,
-        intent=entry_choice(row.status),
+        intent=entry_intent(row.status),
     )
 
 

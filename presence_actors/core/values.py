@@ -40,11 +40,11 @@ __all__ = [
     "decode_intent",
     "decode_last_seen",
     "encode_value",
-    "entry_choice",
+    "entry_intent",
     "entry_status",
     "is_unsure",
     "pack_status",
-    "with_choice_of",
+    "with_intent_of",
 ]
 
 Meta = dict[str, object]
@@ -213,16 +213,16 @@ def entry_status(packed: int) -> EntryStatus:
     return EntryStatus(packed & _STATUS_MASK)
 
 
-def entry_choice(packed: int) -> IntentStatus:
+def entry_intent(packed: int) -> IntentStatus:
     """What the user chose to show on all devices."""
     return _CHOICES[(packed & _CHOICE_MASK) >> _CHOICE_SHIFT]
 
 
-def with_choice_of(packed: int, held: int) -> int:
+def with_intent_of(packed: int, held: int) -> int:
     """The status in one status byte, and the choice in the other.
 
     >>> new, held = pack_status(EntryStatus.AWAY), pack_status(EntryStatus.ONLINE, choice="dnd")
-    >>> entry_choice(with_choice_of(new, held)).value
+    >>> entry_intent(with_intent_of(new, held)).value
     'dnd'
     """
     return packed & _STATUS_MASK | held & _CHOICE_MASK

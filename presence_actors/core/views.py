@@ -9,7 +9,7 @@ import msgspec
 
 from presence_actors.core.ids import NodeId, NodeName, SessionId, ShardId, UserId, ZoneId, zone_of
 from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.messages import HolderReport
+from presence_actors.core.messages import GatewayReport
 
 __all__ = [
     "AttachmentView",
@@ -73,7 +73,7 @@ class ReplicaView(msgspec.Struct, frozen=True):
     origins: int
     durable: int
     topics_watched: int
-    gateways: list[HolderReport]
+    gateways: list[GatewayReport]
     peers: list[PeerLag]
     digest: str
     deltas_refused: int

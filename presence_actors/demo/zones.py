@@ -17,7 +17,7 @@ import msgspec
 
 from presence_actors.actors import local_ray
 from presence_actors.actors.cluster import Cluster
-from presence_actors.actors.cluster_process import ClusterApart
+from presence_actors.actors.cluster_process import ClusterProcess
 from presence_actors.actors.directory import Inspection
 from presence_actors.actors.state_folder import StateFolder
 from presence_actors.config import ClusterConfig, Knobs
@@ -59,10 +59,10 @@ class ZonePicture(msgspec.Struct, frozen=True, kw_only=True):
 class Zones:
     """The zones of one demo, by name. Made by `start`."""
 
-    def __init__(self, first: Cluster, others: Sequence[ClusterApart]) -> None:
+    def __init__(self, first: Cluster, others: Sequence[ClusterProcess]) -> None:
         self._first = first
         self._others = others
-        self._all: list[Cluster | ClusterApart] = [first, *others]
+        self._all: list[Cluster | ClusterProcess] = [first, *others]
         self.names = [cluster.config.zone for cluster in self._all]
         self.urls = {cluster.config.zone: cluster.gateway_urls for cluster in self._all}
         #: The gateway that the show kills: the last one of the first zone.
@@ -93,7 +93,7 @@ class Zones:
                 progress=progress,
             )
             started.callback(first.stop)
-            others: list[ClusterApart] = []
+            others: list[ClusterProcess] = []
             for name in names[1:]:
                 config = ClusterConfig(
                     zone=name,
@@ -103,7 +103,7 @@ class Zones:
                     faults=True,
                     knobs=knobs,
                 )
-                other = ClusterApart.start(
+                other = ClusterProcess.start(
                     config,
                     state_dir=states / name,
                     progress=partial(progress, f"zone {name}"),

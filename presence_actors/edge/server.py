@@ -28,9 +28,9 @@ from presence_actors.edge.auth.origins import (
 )
 from presence_actors.edge.driver.connection import Adapter
 from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.http.authorization import Door
-from presence_actors.edge.http.commands import ActsApi
-from presence_actors.edge.http.cors import Origins
+from presence_actors.edge.http.authorization import Authorizer
+from presence_actors.edge.http.commands import CommandsApi
+from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.pages import page_routes
 from presence_actors.edge.http.rest import RestApi, failure
 from presence_actors.edge.phoenix.endpoint import PhoenixDialect, PhoenixEndpoint
@@ -39,7 +39,7 @@ from presence_actors.edge.phoenix.supabase import SupabaseApi, SupabaseDialect
 from presence_actors.edge.sockets.acceptor import Acceptor
 from presence_actors.edge.sockets.aiohttp_connection import serve_socket
 from presence_actors.edge.sockets.picows_connection import PicowsSockets
-from presence_actors.edge.sockets.port_router import FrontDoor
+from presence_actors.edge.sockets.port_router import PortRouter
 from presence_actors.edge.sockets.proxies import FORWARDED_FOR, Proxies
 from presence_actors.edge.sockets.upgrade import (
     TOO_MANY,
@@ -134,12 +134,12 @@ class EdgeServer:
         rooms = Rooms()
         self._phoenix = PhoenixEndpoint(driver, PhoenixDialect(rooms))
         self._supabase = PhoenixEndpoint(driver, SupabaseDialect(rooms, driver.verifier))
-        self._pages = origins = Origins(self._origins)
+        self._pages = origins = CorsPolicy(self._origins)
         self._supabase_api = SupabaseApi(driver, origins)
         self._longpoll = LongPoll(driver, self._phoenix, origins)
-        door = Door(driver.verifier, reads_need_scope=reads_need_scope)
+        door = Authorizer(driver.verifier, reads_need_scope=reads_need_scope)
         self._rest = RestApi(driver, door, origins, gateway_name=gateway_name, beat_ms=beat_ms)
-        self._acts = ActsApi(driver, door, beat_ms=beat_ms)
+        self._acts = CommandsApi(driver, door, beat_ms=beat_ms)
         self._judges: dict[str, Judge] = {
             "/ws": self._judge_native,
             "/socket/websocket": self._judge_phoenix,
@@ -148,7 +148,7 @@ class EdgeServer:
         self._library = sockets
         self._runner: web.AppRunner | None = None
         self._listening: Acceptor | None = None
-        self._door: FrontDoor | None = None
+        self._door: PortRouter | None = None
         self._sockets: PicowsSockets | None = None
 
     async def start(self) -> int:
@@ -222,11 +222,11 @@ class EdgeServer:
         if self._library is SocketLibrary.AIOHTTP:
             return http
         self._sockets = PicowsSockets(self._driver, lease_ms=self._lease_ms)
-        self._door = FrontDoor(
+        self._door = PortRouter(
             self._judges,
             take_socket=self._sockets.take,
             http=http,
-            turnstile=self._driver.turnstile,
+            fair_queue=self._driver.fair_queue,
             proxies=self._proxies,
         )
         return self._door
@@ -260,7 +260,7 @@ class EdgeServer:
         if judged.status == _BUSY:
             # Here and not in the judgement, which is made twice: by the front door, too.
             now_ms = asyncio.get_running_loop().time() * 1_000
-            wait_ms = self._driver.slots.give(now_ms)
+            wait_ms = self._driver.admission_rate.give(now_ms)
             headers = {"Retry-After": str(math.ceil(wait_ms / 1_000))}
         return failure(judged.status, judged.code, judged.message, headers=headers)
 

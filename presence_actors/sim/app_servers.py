@@ -13,7 +13,7 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from presence_actors.core.commands import Act, Choose, Kick, Publish, Withdraw, carried_session
+from presence_actors.core.commands import Choose, Command, Kick, Publish, Withdraw, http_session_id
 from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.gateway.topic_view import entry_ref
@@ -112,7 +112,7 @@ class AppServers:
     def _later(self, span_ms: int, action: Callable[[], None]) -> None:
         self.world.at(Instant(self.world.instant + span_ms), action)
 
-    def _ask(self, act: Act, random: Random) -> tuple[RequestId, Asked]:
+    def _ask(self, act: Command, random: Random) -> tuple[RequestId, Asked]:
         gateway = random.choice([name for name in self.plan.hosts if is_gateway(name)])
         now_ms = self.world.elapsed_ms
         self.history.say(now_ms, f"app server asks {gateway}: {act}")
@@ -157,7 +157,7 @@ class AppServers:
             return
         meter = Meter(
             UserId(f"meter{number}"),
-            carried_session(f"meter{number}-{turn}"),
+            http_session_id(f"meter{number}-{turn}"),
             random.choice(app.rooms),
             app.lease_ms,
             posts_left=random.randrange(2, 20),

@@ -11,7 +11,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import Final
 
-from presence_actors.core.commands import Act
+from presence_actors.core.commands import Command
 from presence_actors.core.effects import InterruptionHappened, WelcomeHappened
 from presence_actors.core.ids import RequestId
 from presence_actors.core.session import Phase
@@ -48,7 +48,7 @@ class Gone(enum.StrEnum):
 class Asked:
     """Something that somebody asked for: a device, or an app server over HTTP."""
 
-    message: ClientMessage | Act
+    message: ClientMessage | Command
     request: RequestId
     invoked_ms: int
     answered_ms: int | None = None

@@ -19,11 +19,11 @@ from random import Random
 from typing import Final
 
 from presence_actors.config import ClusterConfig
-from presence_actors.core.commands import Act
+from presence_actors.core.commands import Command
 from presence_actors.core.effects import (
-    Acted,
     Answer,
     CloseClient,
+    CommandResult,
     Deliver,
     GatewayEffect,
     Notify,
@@ -126,7 +126,7 @@ class World(Cutting):
         #: {connection: the life of a gateway that it leads to}, dead ones, too.
         self._serving: dict[ConnectionId, Process] = {}
         self.answers: dict[RequestId, Answer] = {}
-        self.acted: dict[RequestId, Acted] = {}
+        self.acted: dict[RequestId, CommandResult] = {}
         #: Who is told what workers have to tell an app server, and answers; nobody by default.
         self.notified: Notified | None = None
         self._requests = count(1)
@@ -379,7 +379,7 @@ class World(Cutting):
                     self._lose(client, connection, code, reason)
             case Answer(request=request):
                 self.answers[request] = effect
-            case Acted(request=request):
+            case CommandResult(request=request):
                 self.acted[request] = effect
 
     # The network between processes.
@@ -547,7 +547,7 @@ class World(Cutting):
 
     # App servers, and whoever polls.
 
-    def act(self, gateway: NodeName, act: Act) -> RequestId:
+    def act(self, gateway: NodeName, act: Command) -> RequestId:
         """Somebody wants something done over HTTP; the answer will be in `acted`."""
         request = RequestId(next(self._requests))
         self._trace.note(self.elapsed_ms, gateway, repr(act))

@@ -12,7 +12,7 @@ from typing import Final, TypeVar, cast
 import msgspec
 
 from presence_actors.config import parse_duration
-from presence_actors.core.commands import Publish, carried_session
+from presence_actors.core.commands import Publish, http_session_id
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
@@ -143,7 +143,7 @@ def presence_of(body: PresenceBody, user: UserId, session: str, *, lease_ms: int
                 ErrorCode.BAD_FRAME,
                 f"lease is {lease_ms} ms; give {CARRIED_LEASE_MS_MIN} to {CARRIED_LEASE_MS_MAX} ms",
             )
-    named = carried_session(str(checked.session))
+    named = http_session_id(str(checked.session))
     return Publish(user, named, checked.status, checked.device, rooms, lease_ms)
 
 
@@ -154,7 +154,7 @@ def session_named(name: str) -> SessionId:
         FrameRefused: None can.
     """
     hello = cast("Hello", decode_client(encode_client(Hello(session=SessionId(name)))))
-    return carried_session(str(hello.session))
+    return http_session_id(str(hello.session))
 
 
 def heartbeat_of(body: HeartbeatBody, user: UserId, *, lease_ms: int) -> Publish:

@@ -15,10 +15,10 @@ from presence_actors.core.messages import (
     Broadcasts,
     Changed,
     Detached,
+    GatewayReport,
     GossipAck,
     GossipDelta,
     GossipPromise,
-    HolderReport,
     Operations,
     PeerMessage,
     Reach,
@@ -27,7 +27,7 @@ from presence_actors.core.messages import (
     Worker,
     ZoneReport,
 )
-from presence_actors.core.shared.end_requests import dismissal_row
+from presence_actors.core.shared.end_requests import end_request_row
 from presence_actors.core.values import LeaveReason
 
 WORKER: Final = NodeId("a/w0/019abc0000000123456789abcdef")
@@ -71,8 +71,8 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
             seen=SEEN,
             ready=True,
             holders=[
-                HolderReport(GATEWAY, None),
-                HolderReport(NodeId("a/g1/00"), WallMs(1_764_000_000_000)),
+                GatewayReport(GATEWAY, None),
+                GatewayReport(NodeId("a/g1/00"), WallMs(1_764_000_000_000)),
             ],
         )
     ],
@@ -99,7 +99,7 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
             seen=(SEEN, SEEN),
             stretches=((4, 5), (0, 0)),
             ready=True,
-            holders=[HolderReport(GATEWAY, None)],
+            holders=[GatewayReport(GATEWAY, None)],
         )
     ],
     "gossip-ack": [
@@ -180,7 +180,7 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
                 unwatch=[],
                 dismissals=Rows.of(
                     [
-                        dismissal_row(
+                        end_request_row(
                             Topic("default/user:alice"),
                             UserId("alice"),
                             reason=LeaveReason.KICKED,

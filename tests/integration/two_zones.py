@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from presence_actors.actors import local_ray
 from presence_actors.actors.cluster import Cluster
-from presence_actors.actors.cluster_process import ClusterApart
+from presence_actors.actors.cluster_process import ClusterProcess
 from presence_actors.actors.state_folder import StateFolder
 from presence_actors.config import ClusterConfig
 from tests.integration.free_ports import first_of_free_ports
@@ -25,12 +25,12 @@ class TwoZones(NamedTuple):
     """Zone `a`, held by this process, and zone `b`, which has joined it, by one of its own."""
 
     a: Cluster
-    b: ClusterApart
+    b: ClusterProcess
     states: Path
 
     def lives(self, zone: str) -> dict[str, tuple[str, int]]:
         """Life and process of each actor of a zone, and the processes that Ray itself stands on."""
-        cluster: Cluster | ClusterApart = self.a if zone == "a" else self.b
+        cluster: Cluster | ClusterProcess = self.a if zone == "a" else self.b
         lives = {
             str(known.name): (str(known.node), known.process_id) for known in cluster.descriptions()
         }
@@ -59,7 +59,7 @@ def two_zones(states: Path, *, token_key: bytes | None = None) -> Iterator[TwoZo
             faults=True,
             knobs=REAL_KNOBS,
         )
-        b = ClusterApart.start(config, state_dir=states / "b", token_key=token_key)
+        b = ClusterProcess.start(config, state_dir=states / "b", token_key=token_key)
         try:
             yield TwoZones(a, b, states)
         finally:

@@ -110,7 +110,7 @@ MUTANTS: Final = (
     Mutant(
         "judge at once after a pause",
         _REPLICA,
-        "if not self._amnesty.holds(self._now.instant):",
+        "if not self._stall_guard.is_active(self._now.instant):",
         "if True:",
         _SCENARIOS,
         "wakes_up",
@@ -243,7 +243,7 @@ MUTANTS: Final = (
         "resume from what the replica has seen, not from what the client has",
         "presence_actors/core/gateway/subscriptions.py",
         "            seen, keys = waiting.cursor, view",
-        "            seen, keys = waiting.cursor and self._link(view).seen.vectors[PRESENCE], view",
+        "            seen, keys = waiting.cursor and self._link(view).progress.vectors[PRESENCE], view",
         _RETURNS,
         "misses_nothing",
     ),
@@ -298,7 +298,7 @@ MUTANTS: Final = (
     Mutant(
         "tell all of a difference to who looks at a part",
         "presence_actors/core/gateway/subscriber_frames.py",
-        "        part = cut_diff(diff, keys)\n",
+        "        part = filter_diff(diff, keys)\n",
         "        part = diff\n",
         "tests/simulation/test_key_ranges.py",
     ),
@@ -320,7 +320,7 @@ MUTANTS: Final = (
     Mutant(
         "show devices of invisible users that nobody can end",
         "presence_actors/core/gateway/topic_view.py",
-        " or row.key[1] in self._hidden",
+        " or row.key[1] in self._invisible",
         "",
         "tests/simulation/test_invisible.py",
         "behind_a_cut",

@@ -7,7 +7,7 @@ from heapq import heapify, heappop, heappush
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from presence_actors.edge.driver.admission_rate import RetrySlots
+from presence_actors.edge.driver.admission_rate import AdmissionRate
 
 _WAIT_MS_MAX = 60_000
 
@@ -36,7 +36,7 @@ def test_all_come_in_at_the_rate_whether_they_wait_here_or_come_again(
     arrivals: list[tuple[int, bool]], per_s: int, burst: int
 ) -> None:
     """Stock clients keep their place, native ones come again when they were told to."""
-    slots = RetrySlots(per_s=per_s, burst=burst, wait_ms_max=_WAIT_MS_MAX)
+    slots = AdmissionRate(per_s=per_s, burst=burst, wait_ms_max=_WAIT_MS_MAX)
     coming = [(float(at), index, is_stock) for index, (at, is_stock) in enumerate(arrivals)]
     heapify(coming)
     came: list[float] = []

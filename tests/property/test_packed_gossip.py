@@ -16,7 +16,7 @@ from crdt.delta import Delta
 from presence_actors.config import Knobs
 from presence_actors.core.messages import PRESENCE, GossipDelta
 from presence_actors.core.replica import store as module
-from presence_actors.core.replica.merge_result import Audience, MergedBatch, news_of
+from presence_actors.core.replica.merge_result import Interest, MergedBatch, merge_result_of
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.errors import RemoteProtocolError
 from presence_actors.wire.peer import VERSION, decode_frame, encode_frame
@@ -38,7 +38,7 @@ from tests.unit.core.builders import (
 
 HALL = "default/room:hall"
 #: Who is attached, and what is watched.
-AUDIENCE = Audience(np.array([HASHER.topic_word(LOBBY)], dtype=np.uint64), frozenset({G0}))
+AUDIENCE = Interest(np.array([HASHER.topic_word(LOBBY)], dtype=np.uint64), frozenset({G0}))
 
 
 @st.composite
@@ -75,7 +75,7 @@ def new_store() -> ShardStore:
 
 def told(changes: Changes | MergedBatch) -> tuple[int, list[tuple[Row, str]]]:
     """How much changed, and of that what the audience waits for, with who lost a row by it."""
-    news = news_of(changes, AUDIENCE)
+    news = merge_result_of(changes, AUDIENCE)
     return news.count, [
         (row, loser)
         for row, loser in zip(news.rows, news.losers, strict=True)

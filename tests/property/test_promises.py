@@ -13,12 +13,12 @@ from presence_actors.core.ids import NodeId
 from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
+    GatewayReport,
     GossipDelta,
     GossipPromise,
-    HolderReport,
 )
 from presence_actors.core.replica import gossip as module
-from presence_actors.core.replica.gateway_liveness import HolderBook
+from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.gossip import Gossip
 from tests.unit.core.builders import (
     G0,
@@ -61,7 +61,7 @@ def rounds(
     rounds.note_peers([name(W1)], at(0))
     peer = rounds.heed(W1, at(0), ready=True)
     assert peer is not None
-    for flow, seen in zip(peer.flows, told, strict=True):
+    for flow, seen in zip(peer.transfers, told, strict=True):
         if seen is not None:
             flow.note_seen(seen, Origin(W1))
     maps = (map_of(entry(origin=W2, written=7)), map_of())
@@ -74,7 +74,7 @@ def rounds(
             (withheld, VersionVector()),
             stamp(9),
             [],
-            HolderBook(),
+            GatewayReports(),
             at(now),
             idle=idle,
             ready=True,
@@ -133,7 +133,7 @@ def test_one_message_does_what_two_deltas_did(data: st.DataObject) -> None:
         seen=seen,
         stretches=data.draw(st.sampled_from([((0, 0), (0, 0)), ((0, 3), (2, 2))])),
         ready=data.draw(st.booleans()),
-        holders=data.draw(st.sampled_from([[], [HolderReport(G0, None)]])),
+        holders=data.draw(st.sampled_from([[], [GatewayReport(G0, None)]])),
     )
     one, two = (Stage(peers=[W1], first=False) for _ in range(2))
     for stage in (one, two):

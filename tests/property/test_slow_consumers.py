@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from presence_actors.core.gateway.slow_consumers import LagStep, Pacing
+from presence_actors.core.gateway.slow_consumers import LagStep, SlowConsumers
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import LAG_MEMORY_MS, LAG_MS_MAX, LAG_STATE_MS
@@ -26,7 +26,7 @@ def test_nobody_waits_for_ever_and_nobody_gets_what_he_has_no_words_for(
     deeds: list[tuple[str, ConnectionId, int]],
 ) -> None:
     """Each lag has an end; states keep their distance, and never meet an unread one."""
-    pacing, now = Pacing(), 0
+    pacing, now = SlowConsumers(), 0
     behind: dict[ConnectionId, int] = {}
     shown: dict[ConnectionId, int] = {}
     for deed, who, span in deeds:
@@ -63,7 +63,7 @@ def test_nobody_waits_for_ever_and_nobody_gets_what_he_has_no_words_for(
             pacing.forget(who)
             behind.pop(who, None)
             shown.pop(who, None)
-        assert pacing.is_held(_STOCK) == (_STOCK in behind)
+        assert pacing.is_paused(_STOCK) == (_STOCK in behind)
         assert not pacing.is_counting(_STOCK)
         assert not pacing.is_sparse(_NATIVE)
     for who in (_STOCK, _NATIVE):

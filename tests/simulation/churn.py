@@ -442,7 +442,7 @@ class Swarm:
                 entry_ref(key): (
                     client.name,
                     client.machine.meta(room),
-                    client.machine._orders.status,
+                    client.machine._requests.status,
                 )
                 for key, client in there.items()
                 if key[0] == f"default/{room}" and client.name not in hidden

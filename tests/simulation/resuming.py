@@ -263,7 +263,7 @@ class Trials:
             watcher.client.thaw()
 
     def _tamper(self, watcher: Watcher) -> None:
-        pictures = watcher.client.machine._watched._pictures
+        pictures = watcher.client.machine._presence._pictures
         kind = self.random.choice(["older", "oldest", *UNUSABLE])
         self.kinds[kind] += 1
         self._say(f"{watcher.client.name} returns with a cursor: {kind}")
@@ -335,7 +335,7 @@ class Trials:
         for watcher in self.watchers:
             self._hear(watcher)
             for room in ROOMS:
-                cursor = watcher.client.machine._watched.cursor(room)
+                cursor = watcher.client.machine._presence.cursor(room)
                 if cursor is not None:
                     watcher.cursors.setdefault(room, []).append(cursor)
         if trouble:
@@ -364,7 +364,7 @@ class Trials:
     def _is_in(client: Client) -> bool:
         machine = client.machine
         standing = machine.inspect().phase is Phase.STANDING
-        return standing and all(machine._watched.is_synced(room) for room in ROOMS)
+        return standing and all(machine._presence.is_synced(room) for room in ROOMS)
 
     def _trouble(self) -> str:
         """In what a picture differs from what is there; empty if in nothing."""
@@ -381,7 +381,7 @@ class Trials:
             for watcher in self.watchers:
                 entries = watcher.client.machine.entries(room)
                 shown = {ref: (e.key, number_of(e.meta)) for ref, e in entries.items()}
-                keys = watcher.client.machine._watched.keys(room) or KeyRange()
+                keys = watcher.client.machine._presence.keys(room) or KeyRange()
                 wanted = {ref: told for ref, told in there.items() if told[0] in keys}
                 if shown != wanted:
                     return f"{watcher.client.name} shows {shown} in {room} and not {wanted}"

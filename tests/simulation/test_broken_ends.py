@@ -9,13 +9,13 @@ import msgspec
 import pytest
 
 from crdt import LWWMap, Row, Stamp
-from presence_actors.core.gateway.session_registry import Holding
-from presence_actors.core.gateway.subscriptions import Watching
+from presence_actors.core.gateway.session_registry import SessionRegistry
+from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import Reach
 from presence_actors.core.replica import user_records
-from presence_actors.core.replica.orphans import Leftovers
+from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.shared.user_status import fold_user
 from presence_actors.core.vocabulary import Bye, StatusFrame, Unsub
 from presence_actors.sim.checks import cost_checks, end_checks, replica_checks
@@ -87,10 +87,10 @@ def test_somebody_who_is_gone_and_stays_unreachable(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A ghost that nobody ever ends, since all believe that it might be somewhere."""
-    honest = Leftovers.reach
+    honest = Orphans.reach
     gateways = [run.world.processes[name].node for name in run.plan.hosts if is_gateway(name)]
 
-    def doubtful(it: Leftovers, now: Now, *, peers: Collection[NodeId], **others: Any) -> Reach:
+    def doubtful(it: Orphans, now: Now, *, peers: Collection[NodeId], **others: Any) -> Reach:
         reach = honest(it, now, peers=peers, **others)
         holders = dict.fromkeys(gateways, now.wall)
         return msgspec.structs.replace(reach, holders=holders)
@@ -99,8 +99,8 @@ def test_somebody_who_is_gone_and_stays_unreachable(
     watchers = [life for life in run.history.lives if life.persona.watches]
     # A gateway has no doubts about its own people.
     far = [one for one in watchers if run.scene.gateway_of(one) != run.scene.gateway_of(life)]
-    monkeypatch.setattr(Holding, "_in", lambda *_: Instant(run.world.instant + 3_600_000))
-    monkeypatch.setattr(Leftovers, "reach", doubtful)
+    monkeypatch.setattr(SessionRegistry, "_in", lambda *_: Instant(run.world.instant + 3_600_000))
+    monkeypatch.setattr(Orphans, "reach", doubtful)
     life.client.vanish()
     life.go(Gone.VANISHED, run.world.elapsed_ms)
     run.world.run(20_000)
@@ -116,7 +116,7 @@ def test_somebody_who_is_gone_and_stays_unreachable(
 
 def test_a_topic_that_is_kept_for_nobody(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """A gateway that never forgets what somebody watched once."""
-    monkeypatch.setattr(Watching, "settle", lambda *_: None)
+    monkeypatch.setattr(Subscriptions, "settle", lambda *_: None)
     watcher = next(life for life in run.history.lives if life.persona.watches)
     gateway = run.scene.gateway_of(watcher)
     watcher.client.ask(Unsub(topics=list(watcher.persona.rooms)))

@@ -16,15 +16,15 @@ from crdt import Origin, Row, Stamp, pack_epoch
 from crdt.hlc import pack_stamp
 from presence_actors.core.effects import JoinHappened
 from presence_actors.core.gateway import intents
-from presence_actors.core.gateway.invisible_users import HiddenUsers
-from presence_actors.core.gateway.session_registry import Holding
+from presence_actors.core.gateway.invisible_users import InvisibleUsers
+from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import PRESENCE, Reach
 from presence_actors.core.replica import ReplicaMachine
-from presence_actors.core.replica.attached_gateways import Attached
+from presence_actors.core.replica.attached_gateways import AttachedGateways
 from presence_actors.core.replica.gossip import Gossip
-from presence_actors.core.replica.orphans import Leftovers
+from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.session import presence_state
 from presence_actors.core.shared import user_status
 from presence_actors.core.values import EntryStatus
@@ -166,7 +166,7 @@ def test_i8_speaks_of_somebody_who_is_shown_long_after_vanishing(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A gateway that keeps sessions for an hour; and in the end its entry is a ghost."""
-    monkeypatch.setattr(Holding, "_in", lambda *_: Instant(run.world.instant + 3_600_000))
+    monkeypatch.setattr(SessionRegistry, "_in", lambda *_: Instant(run.world.instant + 3_600_000))
     life = somebody(run)
     life.client.vanish()
     life.go(Gone.VANISHED, run.world.elapsed_ms)
@@ -227,13 +227,13 @@ def test_i7_speaks_of_people_who_are_ended_while_they_are_there(
 
     The checker once forgave any end of who had come early, or had been away some time before.
     """
-    honest = Attached.take_given_up
+    honest = AttachedGateways.take_given_up
 
-    def hasty(attached: Attached, now: Now, **others: Any) -> list[NodeId]:
+    def hasty(attached: AttachedGateways, now: Now, **others: Any) -> list[NodeId]:
         return [*honest(attached, now, **others), *(one.gateway for one in attached)]
 
     assert pass_time(run, 10_000) == []
-    monkeypatch.setattr(Attached, "take_given_up", hasty)
+    monkeypatch.setattr(AttachedGateways, "take_given_up", hasty)
     said = pass_time(run, 2_000)
     assert spoken(said, "I7", "(gateway_lost), who is there since ")
 
@@ -244,7 +244,7 @@ def test_i7_speaks_of_a_session_that_ends_before_its_grace(
     """The device is back within the grace, and has a new session by then."""
     life = somebody(run)
     assert pass_time(run, 10_000) == []
-    monkeypatch.setattr(Holding, "_in", lambda *_: Instant(run.world.instant))
+    monkeypatch.setattr(SessionRegistry, "_in", lambda *_: Instant(run.world.instant))
     run.world.drop(life.client)
     said = pass_time(run, 3_000)
     assert spoken(said, "I7", f"that {life.name} left ")
@@ -268,16 +268,16 @@ def test_i7_speaks_of_a_replica_that_doubts_whom_it_could_hear(
     (home,) = run.scene.homes_of(gateway)
     (other,) = [name for name in workers(run) if name != home]
     run.world.cut([other], [gateway])
-    honest = Leftovers.reach
+    honest = Orphans.reach
 
     def doubtful(
-        leftovers: Leftovers, now: Now, *, peers: Collection[NodeId], **others: Any
+        leftovers: Orphans, now: Now, *, peers: Collection[NodeId], **others: Any
     ) -> Reach:
         reach = honest(leftovers, now, peers=peers, **others)
         return msgspec.structs.replace(reach, origins=dict.fromkeys(peers, now.wall))
 
     assert pass_time(run, 25_000) == []
-    monkeypatch.setattr(Leftovers, "reach", doubtful)
+    monkeypatch.setattr(Orphans, "reach", doubtful)
     said = pass_time(run, 25_000)
     assert spoken(said, "I7", f"{watcher.name} at {gateway} sees ")
     assert spoken(said, "I7", f"and there is a way; cut: [('{gateway}', '{other}'), ")
@@ -292,9 +292,9 @@ def test_i13_speaks_of_a_replica_that_takes_what_it_does_not_know_for_absent(
     w0  --X--(new life, empty) -- "may vouch" --> g0 --> watcher: the other one is offline
     ```
     """
-    honest = Leftovers.reach
+    honest = Orphans.reach
     monkeypatch.setattr(
-        Leftovers, "reach", lambda *given, **others: honest(*given, **{**others, "ready": True})
+        Orphans, "reach", lambda *given, **others: honest(*given, **{**others, "ready": True})
     )
     watcher, other = [life for life in run.history.lives if life.persona.watches]
     gateway = run.scene.gateway_of(watcher)
@@ -316,8 +316,8 @@ def test_i18_speaks_of_a_word_about_somebody_invisible(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Gateways that keep the choice and go on showing entries."""
-    monkeypatch.setattr(Holding, "obey", lambda *_: None)
-    monkeypatch.setattr(HiddenUsers, "merge", lambda *_: None)
+    monkeypatch.setattr(SessionRegistry, "apply_intent", lambda *_: None)
+    monkeypatch.setattr(InvisibleUsers, "merge", lambda *_: None)
     life = somebody(run)
     user, room = life.persona.user, life.client.machine.rooms[0]
     choose(run, life, "invisible")

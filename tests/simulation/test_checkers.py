@@ -216,7 +216,7 @@ def test_i17_counts_what_no_vector_tells_of_as_needed(run: Run) -> None:
     name, replica = next(iter(run.scene.replicas()))
     row = next(iter(replica.maps()[PRESENCE].live_rows()))
     stranger = row._replace(origin=Origin("a/w9/01"), stamp=Stamp(row.stamp + 1))
-    replica._store.witness(PRESENCE, Rows.of([stranger]), run.world.now_at(name))
+    replica._store.merge_forwarded(PRESENCE, Rows.of([stranger]), run.world.now_at(name))
     assert replica.maps()[PRESENCE].get(row.key) == stranger
     meter = Meter(frozenset(run.plan.core))
     meter.note_held(run.scene.replicas())

@@ -12,9 +12,9 @@ import pytest
 
 from presence_actors.core.commands import Kick
 from presence_actors.core.effects import SessionEnded
-from presence_actors.core.gateway.session_registry import Holding
+from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.ids import NodeId, UserId
-from presence_actors.core.replica.notifications import Notices
+from presence_actors.core.replica.notifications import Notifications
 from presence_actors.core.shared import end_requests
 from presence_actors.core.vocabulary import Bye, CloseCode, UserStatus
 from presence_actors.sim.checks import command_checks
@@ -88,7 +88,7 @@ def test_i5_speaks_of_somebody_who_was_kicked_and_is_there(
 ) -> None:
     """A gateway that does not look for dismissals."""
     run = well_run(app=app())
-    monkeypatch.setattr(Holding, "take_dismissed", lambda *_: [])
+    monkeypatch.setattr(SessionRegistry, "apply_end_requests", lambda *_: [])
     life = somebody(run)
     kick(run, life)
     wrong = list(command_checks.i5_who_was_kicked_is_gone(run.scene))
@@ -105,9 +105,9 @@ def test_i7_speaks_of_somebody_who_came_after_a_kick_and_is_hit(
     life = somebody(run)
     kick(run, life)
     assert pass_time(run, 4_000) == []
-    honest = end_requests.meant_by
+    honest = end_requests.matching_end_request
     monkeypatch.setattr(
-        "presence_actors.core.gateway.session_registry.meant_by",
+        "presence_actors.core.gateway.session_registry.matching_end_request",
         lambda *given, since: honest(*given, since=min(since, 0)),
     )
     later = return_of(run, life)
@@ -126,10 +126,10 @@ def test_i7_speaks_of_a_device_that_leaves_although_it_posts(
     run = well_run(app=app(meters=1))
     assert run.app.by_ref
     assert pass_time(run, 2 * LEASE_MS) == []
-    honest = Holding.renew_carried
+    honest = SessionRegistry.renew_http
     monkeypatch.setattr(
-        Holding,
-        "renew_carried",
+        SessionRegistry,
+        "renew_http",
         lambda self, session, lease_ms, now: honest(self, session, lease_ms // 10, now),
     )
     assert spoken(pass_time(run, 10 * LEASE_MS), "I7", "that beat-meter0-")
@@ -143,10 +143,10 @@ def test_i8_speaks_of_a_device_that_posts_no_more_and_is_shown(
     run.app.be_quiet()
     assert pass_time(run, 5 * LEASE_MS) == []
     run = well_run(app=app(meters=1))
-    honest = Holding.renew_carried
+    honest = SessionRegistry.renew_http
     monkeypatch.setattr(
-        Holding,
-        "renew_carried",
+        SessionRegistry,
+        "renew_http",
         lambda self, session, lease_ms, now: honest(self, session, lease_ms * 100, now),
     )
     assert spoken(pass_time(run, 20 * LEASE_MS), "I8", "sees beat-meter0-")
@@ -156,8 +156,8 @@ def test_a_webhook_that_is_never_sent_is_missed(monkeypatch: pytest.MonkeyPatch)
     """Workers that speak of nobody, from the moment at which somebody goes."""
     run = well_run(app=app())
     assert pass_time(run, SETTLED_MS) == []
-    monkeypatch.setattr(Notices, "run_due", lambda *_, **__: [])
-    monkeypatch.setattr(Notices, "deadline", lambda _: None)
+    monkeypatch.setattr(Notifications, "run_due", lambda *_, **__: [])
+    monkeypatch.setattr(Notifications, "deadline", lambda _: None)
     life = somebody(run)
     life.client.ask(Bye())
     life.go(Gone.BYE, run.world.elapsed_ms)

@@ -9,8 +9,8 @@ from itertools import count
 
 import pytest
 
-from presence_actors.core.commands import Act, Choose, Kick, Publish, Withdraw, carried_session
-from presence_actors.core.effects import Acted, SessionEnded
+from presence_actors.core.commands import Choose, Command, Kick, Publish, Withdraw, http_session_id
+from presence_actors.core.effects import CommandResult, SessionEnded
 from presence_actors.core.events import ActRequested
 from presence_actors.core.ids import Namespace, RequestId, UserId
 from presence_actors.core.instants import WallMs
@@ -36,14 +36,14 @@ from tests.simulation.steering import (
 )
 
 ALICE = UserId("alice")
-DOOR = carried_session("door")
+DOOR = http_session_id("door")
 LEASE_MS = CARRIED_LEASE_MS_MIN
 
 
 _requests = count(1_000_000)
 
 
-def answered(world: World, gateway: int, act: Act) -> Acted | None:
+def answered(world: World, gateway: int, act: Command) -> CommandResult | None:
     """What an app server is answered within two seconds."""
     request = RequestId(next(_requests))
     world._post(world.processes[G[gateway]], ActRequested(request, Namespace("default"), act))
@@ -51,7 +51,7 @@ def answered(world: World, gateway: int, act: Act) -> Acted | None:
     return world.acted.get(request)
 
 
-def done(world: World, gateway: int, act: Act) -> WallMs:
+def done(world: World, gateway: int, act: Command) -> WallMs:
     """The act is answered, and was not refused."""
     acted = answered(world, gateway, act)
     assert acted is not None
@@ -306,7 +306,7 @@ def test_a_device_posts_to_another_gateway_each_time_and_nobody_hears_of_it() ->
     world.run(KNOBS.grace_connection_ms + 200)
     assert joins(watcher) == ["alice"]
     assert leaves(watcher) == []
-    assert sum(len(world.gateway(index)._holding) for index in range(3)) == 2  # And the watcher.
+    assert sum(len(world.gateway(index)._registry) for index in range(3)) == 2  # And the watcher.
     world.run(LEASE_MS)
     assert leaves(watcher) == [("alice", "timeout")]
 
@@ -340,7 +340,7 @@ def test_a_device_says_goodbye_at_another_gateway_than_it_posted_to() -> None:
     world.run(300)
     assert leaves(watcher) == [("alice", "left")]
     done(world, 1, Withdraw(ALICE, DOOR))
-    done(world, 0, Withdraw(ALICE, carried_session("never seen")))
+    done(world, 0, Withdraw(ALICE, http_session_id("never seen")))
     world.run(300)
     done(world, 1, posted())
     world.run(300)
@@ -380,7 +380,7 @@ def test_a_device_that_was_kicked_is_told_so_at_whichever_gateway_it_posts() -> 
         assert refused.refusal.code is ErrorCode.KICKED
     assert in_room(watcher) == []
     done(
-        world, 1, Publish(ALICE, carried_session("window"), "online", "door", {ROOM: {}}, LEASE_MS)
+        world, 1, Publish(ALICE, http_session_id("window"), "online", "door", {ROOM: {}}, LEASE_MS)
     )
     world.run(300)
     assert in_room(watcher) == ["alice"]

@@ -78,7 +78,7 @@ def test_a_cursor_from_a_zone_that_nobody_knows_is_answered_by_a_snapshot() -> N
     world.run(400)
     assert in_room(reader) == ["bob"]
     world.tear(reader, noticed_after_ms=0)
-    picture = reader.machine._watched._pictures[ROOM]
+    picture = reader.machine._presence._pictures[ROOM]
     assert picture.cursor is not None
     picture.cursor = resuming.renamed(picture.cursor, zone="b")
     bob.ask(Intent(status="invisible"))

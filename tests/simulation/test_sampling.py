@@ -48,7 +48,7 @@ def test_a_broken_invariant_is_found_by_the_sample_and_by_asking() -> None:
     world = small_world()
     arrive(world, "alice", [0])
     world.check_every = 20
-    (session,) = world.gateway(0)._holding
+    (session,) = world.gateway(0)._registry
     session.connection = ConnectionId(99)
     world.run(1)
     with pytest.raises(InvariantBroken):

@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from presence_actors.cli.sim import read_seeds
-from presence_actors.core.gateway.session_registry import Holding
+from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.values import LeaveReason
 from presence_actors.sim.checks import (
@@ -87,10 +87,10 @@ def test_every_checker_has_something_to_judge() -> None:
 def gateways_without_grace(monkeypatch: pytest.MonkeyPatch) -> None:
     """A bug: who loses the connection is gone at once."""
 
-    def linger(self: Holding, session: Session, now: Now) -> None:
+    def linger(self: SessionRegistry, session: Session, now: Now) -> None:
         self.end(session, LeaveReason.TIMEOUT, now)
 
-    monkeypatch.setattr(Holding, "linger", linger)
+    monkeypatch.setattr(SessionRegistry, "start_grace", linger)
 
 
 @pytest.mark.usefixtures("gateways_without_grace")

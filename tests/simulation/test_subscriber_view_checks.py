@@ -11,11 +11,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from presence_actors.core.gateway.session_registry import Holding
+from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Reach
-from presence_actors.core.replica.attached_gateways import Attachment
-from presence_actors.core.replica.orphans import Leftovers
+from presence_actors.core.replica.attached_gateways import AttachedGateway
+from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.session import presence_state
 from presence_actors.core.shared.user_status import fold_user
 from presence_actors.core.vocabulary import Intent, Patch, StatusFrame, Unset, UserStatus
@@ -39,7 +39,7 @@ def run() -> Run:
 
 def test_a_change_of_which_nobody_ever_hears(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """Replicas hold it, and tell no gateway."""
-    monkeypatch.setattr(Attachment, "gather", lambda *_: None)
+    monkeypatch.setattr(AttachedGateway, "gather", lambda *_: None)
     life = somebody(run)
     room = life.client.machine.rooms[0]
     life.ask(Patch(topic=room, meta={"n": 77}), run.world.elapsed_ms)
@@ -51,7 +51,7 @@ def test_somebody_who_left_a_room_and_is_seen_there(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The same, of the end of an entry."""
-    monkeypatch.setattr(Attachment, "gather", lambda *_: None)
+    monkeypatch.setattr(AttachedGateway, "gather", lambda *_: None)
     life = somebody(run)
     room = life.client.machine.rooms[0]
     life.ask(Unset(topic=room), run.world.elapsed_ms)
@@ -105,7 +105,7 @@ def test_a_session_that_outlives_its_device_in_a_room(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also where the user is there with another device, and so is no ghost."""
-    monkeypatch.setattr(Holding, "_in", lambda *_: Instant(run.world.instant + 3_600_000))
+    monkeypatch.setattr(SessionRegistry, "_in", lambda *_: Instant(run.world.instant + 3_600_000))
     life = somebody(run)
     life.client.vanish()
     life.go(Gone.VANISHED, run.world.elapsed_ms)
@@ -131,7 +131,7 @@ def test_a_client_that_shows_somebody_and_told_nobody(
 def test_a_cut_that_nobody_admits(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """Both sides go on as if they heard each other."""
     monkeypatch.setattr(
-        Leftovers, "reach", lambda *_, **__: Reach(ready=True, origins={}, holders={}, zones={})
+        Orphans, "reach", lambda *_, **__: Reach(ready=True, origins={}, holders={}, zones={})
     )
     watcher = next(life for life in run.history.lives if life.persona.watches)
     gateway = run.scene.gateway_of(watcher)
@@ -145,7 +145,7 @@ def test_a_cut_that_nobody_admits(run: Run, monkeypatch: pytest.MonkeyPatch) -> 
 def test_a_kick_that_is_acknowledged_and_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     """Soon, and not only at the end, when most have left anyway."""
     run = well_run(app=app())
-    monkeypatch.setattr(Holding, "take_dismissed", lambda *_: [])
+    monkeypatch.setattr(SessionRegistry, "apply_end_requests", lambda *_: [])
     life = somebody(run)
     kick(run, life)
     said = pass_time(run, 10_000)

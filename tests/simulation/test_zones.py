@@ -9,7 +9,14 @@ from presence_actors.core.ids import NodeName
 from presence_actors.sim.network import Disturbed, Faults
 from tests.simulation.world_stage import WorldStage
 from tests.stories.stage import Person
-from tests.stories.telling import all_online, news_of, of_kind, shows, statuses_of, until_all
+from tests.stories.telling import (
+    all_online,
+    merge_result_of,
+    of_kind,
+    shows,
+    statuses_of,
+    until_all,
+)
 from tests.stories.zone_stories import people_of_two_zones
 
 pytestmark = pytest.mark.simulation
@@ -195,7 +202,7 @@ def test_one_link_of_four_is_enough_for_two_zones(left: tuple[str, str]) -> None
                 await stage.cut([link[0]], [link[1]])
         await stage.elapse(stage.knobs.unreachable_after_ms + 20_000)
         for person in people:
-            assert news_of(person, before[person.name]) == []
+            assert merge_result_of(person, before[person.name]) == []
         await people[0].update("lobby", mood="calm")
         await until_all(stage, people[2:], "see it", lambda p: shows(p, "alice", {"mood": "calm"}))
         await stage.heal()
@@ -267,7 +274,7 @@ def test_a_gateway_that_left_is_not_doubted_where_its_new_home_is_heard_by_way_o
         knobs = stage.knobs
         await stage.elapse(knobs.gateway_lease_ms + knobs.grace_gateway_ms + 20_000)
         for person in people:
-            assert news_of(person, before[person.name]) == []
+            assert merge_result_of(person, before[person.name]) == []
         await people[0].update("lobby", mood="calm")
         await until_all(stage, people[1:], "see it", lambda p: shows(p, "alice", {"mood": "calm"}))
 

@@ -14,7 +14,7 @@ from tests.stories.telling import (
     gone_after_ms,
     is_back,
     is_lobby_whole,
-    news_of,
+    merge_result_of,
     of_kind,
     shows,
     statuses_of,
@@ -133,7 +133,7 @@ async def back_within_the_grace(stage: Stage) -> None:
     for _ in range(3):
         await bob.drop()
         await stage.elapse(stage.knobs.grace_connection_ms + 1_000)
-    assert news_of(alice, before) == []
+    assert merge_result_of(alice, before) == []
     await bob.update("lobby", mood="back")
     await stage.until(
         "the change comes",
@@ -141,8 +141,12 @@ async def back_within_the_grace(stage: Stage) -> None:
         within_ms=SOON_MS,
     )
     # The room shows it a moment before the event is taken out of its queue.
-    await stage.until("and is heard", lambda: bool(news_of(alice, before)), within_ms=SOON_MS)
-    assert [type(event) for event in news_of(alice, before)] == [Update], told(alice, before)
+    await stage.until(
+        "and is heard", lambda: bool(merge_result_of(alice, before)), within_ms=SOON_MS
+    )
+    assert [type(event) for event in merge_result_of(alice, before)] == [Update], told(
+        alice, before
+    )
 
 
 async def a_worker_is_killed(stage: Stage, *, hard: bool) -> None:
@@ -171,7 +175,7 @@ async def a_worker_is_killed(stage: Stage, *, hard: bool) -> None:
     await until_true(stage, "a new life of w0 is filled", partial(is_back, stage, "w0", old))
     await until_true(stage, "the replicas agree", stage.replicas_agree)
     for person in people:
-        news = news_of(person, before[person.name])
+        news = merge_result_of(person, before[person.name])
         assert [event for event in news if isinstance(event, Join | Leave)] == []
         # On a machine that stalls, the gateways may need so long to move that silence shows. That
         # is honest; under the virtual clock it does not happen (see the scenarios).
@@ -233,7 +237,7 @@ async def a_gateway_is_killed(stage: Stage) -> None:
 
     await until_true(stage, "the crowd is back", are_back, within_ms=stage.knobs.grace_gateway_ms)
     await stage.elapse(stage.knobs.gateway_lease_ms + stage.knobs.grace_gateway_ms + 2_000)
-    assert news_of(watcher, before) == [], told(watcher, before)
+    assert merge_result_of(watcher, before) == [], told(watcher, before)
     assert set(watcher.who("hall")) == names
 
 
@@ -258,7 +262,7 @@ async def a_gateway_is_drained(stage: Stage) -> None:
         await until_true(stage, "all are at g1", are_moved, within_ms=SOON_MS)
         await stage.elapse(stage.knobs.grace_connection_ms + stage.knobs.client_lease_ms)
         assert await stage.sessions_at("g0") == 0
-        assert news_of(watcher, before) == []
+        assert merge_result_of(watcher, before) == []
         assert set(watcher.who("hall")) == names
     finally:
         await stage.end_drain("g0")
@@ -343,7 +347,7 @@ async def two_sides_of_a_cut(stage: Stage) -> None:
     for person in everybody:
         news = [
             event
-            for event in news_of(person, before[id(person)])
+            for event in merge_result_of(person, before[id(person)])
             if getattr(event, "topic", "room:lobby") == "room:lobby"
         ]
         assert not [event for event in news if isinstance(event, Leave)], told(

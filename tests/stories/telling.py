@@ -16,7 +16,7 @@ __all__ = [
     "gone_after_ms",
     "is_back",
     "is_lobby_whole",
-    "news_of",
+    "merge_result_of",
     "of_kind",
     "shows",
     "statuses_of",
@@ -46,7 +46,7 @@ def statuses_of(person: Person, user: str) -> list[str]:
     return [event.status for event in of_kind(person, Status) if event.user == user]
 
 
-def news_of(person: Person, before: int) -> list[Event]:
+def merge_result_of(person: Person, before: int) -> list[Event]:
     """What the person heard of others since then; the device's own connection does not count."""
     kinds = (Join, Update, Leave, Status, View)
     return [event for event in person.heard[before:] if isinstance(event, kinds)]

@@ -10,7 +10,7 @@ from tests.stories.stage import Person, Stage
 from tests.stories.telling import (
     SOON_MS,
     all_online,
-    news_of,
+    merge_result_of,
     of_kind,
     told,
     until_all,
@@ -77,7 +77,7 @@ async def two_zones_cut_apart(stage: Stage) -> None:
         stage, people, "see all there is", lambda p: of_kind(p, View)[-1].quality == "complete"
     )
     for person in people:
-        news = news_of(person, before[person.name])
+        news = merge_result_of(person, before[person.name])
         joined = [event.entry.key for event in news if isinstance(event, Join)]
         left = [event.entry.key for event in news if isinstance(event, Leave)]
         assert (joined, left) == (["boris"], ["anna"]), told(person, before[person.name])
@@ -107,7 +107,7 @@ async def a_zone_killed_for_good(stage: Stage) -> None:
             within_ms=SOON_MS,
         )
         assert {leave.reason for leave in of_kind(watcher, Leave)} == {"retired"}
-        news = news_of(watcher, before[watcher.name])
+        news = merge_result_of(watcher, before[watcher.name])
         ended = [event for event in news if isinstance(event, Status) and event.status == "offline"]
         assert {(event.user, event.reason) for event in ended} == {
             ("bert", "retired"),

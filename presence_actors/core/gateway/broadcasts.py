@@ -20,9 +20,9 @@ from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver, GatewayEffect, PassOn
 from presence_actors.core.events import BroadcastPosted
 from presence_actors.core.gateway.sessions import Connection
-from presence_actors.core.gateway.slow_consumers import Pacing
-from presence_actors.core.gateway.subscriptions import Watching
-from presence_actors.core.gateway.upstreams import Attachments
+from presence_actors.core.gateway.slow_consumers import SlowConsumers
+from presence_actors.core.gateway.subscriptions import Subscriptions
+from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, ShardId, Topic
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import (
@@ -32,10 +32,10 @@ from presence_actors.core.limits import (
     SUBSCRIPTIONS_PER_CONNECTION_MAX,
 )
 from presence_actors.core.messages import Broadcasts, PeerMessage, Said
-from presence_actors.core.shared.token_bucket import Allowance, size_of
+from presence_actors.core.shared.token_bucket import TokenBucket, size_of
 from presence_actors.core.vocabulary import Broadcast, Err, ErrorCode, Listen, Ok, Unlisten
 
-__all__ = ["Broadcasting"]
+__all__ = ["Broadcaster"]
 
 _RETRY_MS = 1_000
 
@@ -46,11 +46,11 @@ class _Voice:
     __slots__ = ("bytes", "count")
 
     def __init__(self) -> None:
-        self.count = Allowance(BROADCASTS_PER_SECOND_MAX)
-        self.bytes = Allowance(BROADCAST_BYTES_PER_SECOND_MAX)
+        self.count = TokenBucket(BROADCASTS_PER_SECOND_MAX)
+        self.bytes = TokenBucket(BROADCAST_BYTES_PER_SECOND_MAX)
 
 
-class Broadcasting:
+class Broadcaster:
     """Who may say something, who hears it, and what goes to other gateways.
 
     Args:
@@ -61,14 +61,14 @@ class Broadcasting:
     """
 
     def __init__(
-        self, attachments: Attachments, watching: Watching, pacing: Pacing, knobs: Knobs
+        self, attachments: Upstreams, watching: Subscriptions, pacing: SlowConsumers, knobs: Knobs
     ) -> None:
-        self._attachments = attachments
-        self._watching = watching
-        self._pacing = pacing
+        self._upstreams = attachments
+        self._subscriptions = watching
+        self._slow_consumers = pacing
         self._knobs = knobs
         self._voices: dict[ConnectionId, _Voice] = {}
-        self._way_out = Allowance(PASSED_ON_BYTES_PER_SECOND_MAX)
+        self._way_out = TokenBucket(PASSED_ON_BYTES_PER_SECOND_MAX)
         self._gathered: dict[ShardId, list[Said]] = {}
         self._due: Instant | None = None
         #: {(connection, topic): (request, until)}: who waits to be told that it listens.
@@ -128,7 +128,7 @@ class Broadcasting:
             err = Err(code=ErrorCode.TOO_MANY, message=words, id=message.id)
             return [Deliver([connection_id], err)]
         connection.listening[topic] = None
-        view = self._watching.want(topic, now)
+        view = self._subscriptions.want(topic, now)
         view.listeners[connection_id] = None
         if message.id is None:
             return []
@@ -139,10 +139,10 @@ class Broadcasting:
         return []
 
     def _unlisten(self, topic: Topic, connection_id: ConnectionId, now: Now) -> None:
-        view = self._watching.get(topic)
+        view = self._subscriptions.get(topic)
         if view is not None:
             view.listeners.pop(connection_id, None)
-            self._watching.settle(view, now)
+            self._subscriptions.settle(view, now)
 
     def _say(
         self, connection_id: ConnectionId, topic: Topic, message: Broadcast, now: Now
@@ -175,7 +175,7 @@ class Broadcasting:
     # Whom it reaches.
 
     def _spread(self, said: Said, *, besides: ConnectionId | None, now: Now) -> list[GatewayEffect]:
-        link = self._attachments.of(said.topic)
+        link = self._upstreams.of(said.topic)
         if link.attached and self._way_out.take(size_of([said]), now.instant):
             self._gathered.setdefault(link.shard, []).append(said)
             if self._due is None:
@@ -186,7 +186,7 @@ class Broadcasting:
 
     def hear(self, sender: NodeId, message: Broadcasts) -> list[GatewayEffect]:
         """What was said elsewhere; from the replica we are attached to, and from no other."""
-        link = self._attachments.at(message.shard)
+        link = self._upstreams.at(message.shard)
         if link is None or not link.attached or link.node != sender:
             return []
         self.counts["heard"] += len(message.said)
@@ -197,11 +197,11 @@ class Broadcasting:
     ) -> list[GatewayEffect]:
         effects: list[GatewayEffect] = []
         for one in said:
-            view = self._watching.get(one.topic)
+            view = self._subscriptions.get(one.topic)
             hearers = [
                 listener
                 for listener in (() if view is None else view.listeners)
-                if listener != besides and not self._pacing.is_held(listener)
+                if listener != besides and not self._slow_consumers.is_paused(listener)
             ]
             if hearers:
                 effects.append(PassOn(hearers, one))
@@ -225,7 +225,7 @@ class Broadcasting:
         """Those who wait hear that they listen, as soon as it is so, or can be said no later."""
         answers: list[GatewayEffect] = []
         for (connection_id, topic), (request, until) in list(self._waiting.items()):
-            view = self._watching.get(topic)
+            view = self._subscriptions.get(topic)
             if (view is not None and view.loaded) or now.instant >= until:
                 del self._waiting[connection_id, topic]
                 answers.append(Deliver([connection_id], Ok(id=request)))
@@ -238,7 +238,7 @@ class Broadcasting:
         gathered, self._gathered, self._due = self._gathered, {}, None
         going: dict[NodeName, list[PeerMessage]] = {}
         for shard, said in gathered.items():
-            link = self._attachments.at(shard)
+            link = self._upstreams.at(shard)
             if link is not None and link.attached and link.worker is not None:
                 going.setdefault(link.worker, []).append(Broadcasts(shard, said))
         return going

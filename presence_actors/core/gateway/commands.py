@@ -20,20 +20,24 @@ from collections.abc import Iterable
 from crdt import Row, epoch_resume
 from presence_actors.config import Knobs
 from presence_actors.core.commands import Choose, Kick, Publish, Withdraw
-from presence_actors.core.effects import Acted
+from presence_actors.core.effects import CommandResult
 from presence_actors.core.events import ActRequested
 from presence_actors.core.gateway.derived_sessions import guest_resume, row_in, since_in
-from presence_actors.core.gateway.intents import Choices, intent_row
-from presence_actors.core.gateway.session_registry import Holding
+from presence_actors.core.gateway.intents import PendingAcks, intent_row
+from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.sessions import Session, SessionKey
-from presence_actors.core.gateway.subscriptions import Watching
+from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.topic_view import entry_ref
-from presence_actors.core.gateway.upstreams import Attachments
+from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import RequestId, Topic, UserId, user_topic
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.limits import ACTS_WAITING_MAX, CARRIED_PER_USER_MAX
+from presence_actors.core.limits import COMMANDS_PENDING_MAX, HTTP_SESSIONS_PER_USER_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.shared.end_requests import dismissal_row, dismissals_in, meant_by
+from presence_actors.core.shared.end_requests import (
+    end_request_row,
+    end_requests_in,
+    matching_end_request,
+)
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.values import (
     INTENT_KEY,
@@ -44,7 +48,7 @@ from presence_actors.core.values import (
 )
 from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Identity, Intent
 
-__all__ = ["Acting"]
+__all__ = ["Commands"]
 
 
 class _Waiting:
@@ -68,41 +72,41 @@ class _Written:
         self.session = session
 
 
-class Acting:
-    """The acts that wait. At most `ACTS_WAITING_MAX`."""
+class Commands:
+    """The acts that wait. At most `COMMANDS_PENDING_MAX`."""
 
     def __init__(
         self,
         *,
-        attachments: Attachments,
-        watching: Watching,
-        holding: Holding,
-        choices: Choices,
+        upstreams: Upstreams,
+        subscriptions: Subscriptions,
+        registry: SessionRegistry,
+        pending_acks: PendingAcks,
         knobs: Knobs,
     ) -> None:
-        self._attachments = attachments
-        self._watching = watching
-        self._holding = holding
-        self._choices = choices
+        self._upstreams = upstreams
+        self._subscriptions = subscriptions
+        self._registry = registry
+        self._pending_acks = pending_acks
         self._knobs = knobs
         self._waiting: dict[RequestId, _Waiting] = {}
         self._ends: LeaseTable[RequestId] = LeaseTable()
         self._written: dict[RequestId, _Written] = {}
-        self._out: list[Acted] = []
+        self._out: list[CommandResult] = []
 
-    def note_act(self, event: ActRequested, now: Now) -> None:
+    def note_command(self, event: ActRequested, now: Now) -> None:
         """Somebody wants something done."""
-        if len(self._waiting) + len(self._written) >= ACTS_WAITING_MAX:
-            self._refuse(event, ErrorCode.UNAVAILABLE, f"{ACTS_WAITING_MAX} acts wait already")
+        if len(self._waiting) + len(self._written) >= COMMANDS_PENDING_MAX:
+            self._refuse(event, ErrorCode.UNAVAILABLE, f"{COMMANDS_PENDING_MAX} acts wait already")
             return
         topics = self._judged_by(event)
         for topic in topics:
-            self._watching.want(topic, now).pins += 1
+            self._subscriptions.want(topic, now).pins += 1
         self._waiting[event.request] = _Waiting(event, topics)
         until = Instant(now.instant + self._knobs.snapshot_wait_ms)
         self._ends.renew(event.request, until)
 
-    def choose(
+    def set_intent(
         self,
         topic: Topic,
         user: UserId,
@@ -111,12 +115,12 @@ class Acting:
         now: Now,
     ) -> None:
         """The choice goes to the durable map, and what is held here obeys it at once."""
-        view = self._watching.get(topic)
+        view = self._subscriptions.get(topic)
         seen = None if view is None else view.rows[DURABLE].get((topic, user, INTENT_KEY))
         row = intent_row(topic, user, intent, seen=seen)
         due = self._flush_due(now)
-        self._attachments.of(topic).write_durable(row, request, due, age_ms=intent.age_ms)
-        self._holding.obey(topic, now)
+        self._upstreams.of(topic).write_durable(row, request, due, age_ms=intent.age_ms)
+        self._registry.apply_intent(topic, now)
 
     def note_taken(self, request: RequestId) -> None:
         """A replica has a part of this act."""
@@ -126,7 +130,7 @@ class Acting:
         written.missing -= 1
         if not written.missing:
             del self._written[request]
-            self._out.append(Acted(request, written.at))
+            self._out.append(CommandResult(request, written.at))
 
     @property
     def is_idle(self) -> bool:
@@ -137,7 +141,7 @@ class Acting:
         """When the first act waits no longer."""
         return self._ends.deadline()
 
-    def run_due(self, now: Now) -> list[Acted]:
+    def run_due(self, now: Now) -> list[CommandResult]:
         """Acts whose topics are known by now, or that have waited for long enough, are carried out.
 
         Whoever acts is few beside whoever connects, so all that wait are looked at.
@@ -150,15 +154,15 @@ class Acting:
             self._ends.release(request)
             self._carry_out(waiting.event, now)
             for topic in waiting.topics:
-                view = self._watching.want(topic, now)
+                view = self._subscriptions.want(topic, now)
                 view.pins -= 1
-                self._watching.settle(view, now)
+                self._subscriptions.settle(view, now)
         out, self._out = self._out, []
         return out
 
     def _is_ready(self, waiting: _Waiting) -> bool:
-        views = [self._watching.get(topic) for topic in waiting.topics]
-        return all(view is not None and self._watching.is_known(view) for view in views)
+        views = [self._subscriptions.get(topic) for topic in waiting.topics]
+        return all(view is not None and self._subscriptions.is_synced(view) for view in views)
 
     def _judged_by(self, event: ActRequested) -> list[Topic]:
         """What must be known for the act to be judged."""
@@ -168,7 +172,7 @@ class Acting:
         own = user_topic(event.namespace, act.user)
         if isinstance(act, Kick):
             return [own]
-        held = self._holding.get((event.namespace, act.user, act.session))
+        held = self._registry.get((event.namespace, act.user, act.session))
         if held is not None and not held.replaced:
             return []
         return [own, *(act.topics(event.namespace) if isinstance(act, Publish) else ())]
@@ -180,14 +184,14 @@ class Acting:
         match event.act:
             case Kick(user=user, ref=ref, text=text):
                 until = max([now.wall, *self._beginnings(topic)])
-                row = dismissal_row(
+                row = end_request_row(
                     topic, user, reason=LeaveReason.KICKED, until=until, ref=ref, text=text
                 )
                 self._dismiss(event, topic, row, until, now)
             case Choose(user=user, intent=intent):
-                request = self._choices.ask_for(event.request)
+                request = self._pending_acks.ask_for(event.request)
                 self._written[event.request] = _Written(now.wall, 1, None)
-                self.choose(topic, user, intent, request, now)
+                self.set_intent(topic, user, intent, request, now)
             case Publish() as act:
                 self._publish(event, act, topic, now)
             case Withdraw() as act:
@@ -196,26 +200,26 @@ class Acting:
     def _dismiss(
         self, event: ActRequested, topic: Topic, row: Row, until: WallMs, now: Now
     ) -> None:
-        request = self._choices.ask_for(event.request)
+        request = self._pending_acks.ask_for(event.request)
         self._written[event.request] = _Written(until, 1, None)
-        self._attachments.of(topic).dismiss(row, request, self._flush_due(now))
+        self._upstreams.of(topic).request_end(row, request, self._flush_due(now))
 
     def _beginnings(self, topic: Topic) -> Iterable[WallMs]:
         """When the sessions began that are seen here."""
-        view = self._watching.get(topic)
+        view = self._subscriptions.get(topic)
         rows = () if view is None else view.rows[PRESENCE].values()
         return [decode_entry(row.value).since for row in rows if row.live]
 
     def _withdraw(self, event: ActRequested, act: Withdraw, topic: Topic, now: Now) -> None:
-        session = self._holding.get((event.namespace, act.user, act.session))
+        session = self._registry.get((event.namespace, act.user, act.session))
         if session is not None and not session.replaced:
             topics = list(session.entries)
-            self._holding.end(session, LeaveReason.LEFT, now)
+            self._registry.end(session, LeaveReason.LEFT, now)
             self._confirm(event, session, topics, now)
             return
         # Held elsewhere, perhaps since a moment ago: ask whoever holds it.
         until = max([now.wall, *self._beginnings(topic)])
-        ended = dismissal_row(
+        ended = end_request_row(
             topic,
             act.user,
             reason=LeaveReason.LEFT,
@@ -225,8 +229,8 @@ class Acting:
         self._dismiss(event, topic, ended, until, now)
 
     def _publish(self, event: ActRequested, act: Publish, topic: Topic, now: Now) -> None:
-        session = self._holding.get((event.namespace, act.user, act.session))
-        before = self._holding.changes
+        session = self._registry.get((event.namespace, act.user, act.session))
+        before = self._registry.changes
         if session is not None and session.connection is not None:
             words = "a connection carries this session; call the device otherwise"
             self._refuse(event, ErrorCode.FORBIDDEN, words)
@@ -238,20 +242,20 @@ class Acting:
         status = EntryStatus.of(act.status) or EntryStatus.ONLINE
         if (session.status, session.device) != (status, act.device):
             session.status, session.device = status, act.device
-            self._holding.rewrite(session, now)
+            self._registry.rewrite(session, now)
         rooms = act.topics(event.namespace)
-        touched = list(session.entries) if self._holding.changes != before else []
+        touched = list(session.entries) if self._registry.changes != before else []
         for room in [room for room in session.rooms() if room not in rooms]:
-            self._holding.end_entry(session, room, LeaveReason.LEFT, now)
+            self._registry.end_entry(session, room, LeaveReason.LEFT, now)
             touched.append(room)
         for room, meta in rooms.items():
             held = session.entries.get(room)
             if held is None or held.meta != meta or room in session.unconfirmed:
                 since = now.wall if held is None else held.since
-                known = since_in(self._watching.get(room), session)
-                self._holding.hold(session, room, min(since, known or since), meta, now)
+                known = since_in(self._subscriptions.get(room), session)
+                self._registry.set_entry(session, room, min(since, known or since), meta, now)
                 touched.append(room)
-        self._holding.renew_carried(session, act.lease_ms, now)
+        self._registry.renew_http(session, act.lease_ms, now)
         if any(written.session == session.key for written in self._written.values()):
             # Said again before the first was acknowledged: it must not be believed earlier.
             touched = list(session.entries)
@@ -266,8 +270,8 @@ class Acting:
         now: Now,
     ) -> Session | None:
         """The session begins or goes on here; None if it was refused."""
-        view = self._watching.get(topic)
-        if view is None or not self._watching.is_known(view):
+        view = self._subscriptions.get(topic)
+        if view is None or not self._subscriptions.is_synced(view):
             words = "it is not known here yet who is there; say it again"
             self._refuse(event, ErrorCode.UNAVAILABLE, words)
             return None
@@ -276,8 +280,8 @@ class Acting:
         if row is not None and row.live:
             since = decode_entry(row.value).since
         topics = [topic, *act.topics(event.namespace)]
-        dismissed = dismissals_in(view.rows[PRESENCE].values())
-        meant = meant_by(dismissed, topics, act.user, act.session, since=since)
+        dismissed = end_requests_in(view.rows[PRESENCE].values())
+        meant = matching_end_request(dismissed, topics, act.user, act.session, since=since)
         # Its holder may not have heard yet that it was kicked, or may be gone.
         if (meant is not None and meant.reason == LeaveReason.KICKED and since < now.wall) or (
             row is not None and not row.live and decode_end(row.value).reason == LeaveReason.KICKED
@@ -285,8 +289,8 @@ class Acting:
             words = "this session was kicked; it does not begin again under its name"
             self._refuse(event, ErrorCode.KICKED, words)
             return None
-        if session is None and self._holding.carried_of(topic) >= CARRIED_PER_USER_MAX:
-            words = f"{CARRIED_PER_USER_MAX} devices of this user post here already"
+        if session is None and self._registry.count_http(topic) >= HTTP_SESSIONS_PER_USER_MAX:
+            words = f"{HTTP_SESSIONS_PER_USER_MAX} devices of this user post here already"
             self._refuse(event, ErrorCode.TOO_MANY, words)
             return None
         known = None if row is None else epoch_resume(row.epoch)
@@ -296,11 +300,11 @@ class Acting:
         status = EntryStatus.of(act.status) or EntryStatus.ONLINE
         if session is not None:
             hello = Hello(resume=resume, device=act.device)
-            self._holding.resume(session, hello, status, now)
+            self._registry.resume(session, hello, status, now)
             return session
         if meant is not None:
             since = WallMs(max(now.wall, meant.until + 1))
-        return self._holding.carry(
+        return self._registry.admit_http(
             Identity(event.namespace, act.user),
             act.session,
             resume=resume,
@@ -314,16 +318,16 @@ class Acting:
         self, event: ActRequested, session: Session, topics: Iterable[Topic], now: Now
     ) -> None:
         """Answered when the replicas of these topics have what was written."""
-        links = {link.shard: link for link in map(self._attachments.of, topics)}
+        links = {link.shard: link for link in map(self._upstreams.of, topics)}
         if not links:
-            self._out.append(Acted(event.request, session.since))
+            self._out.append(CommandResult(event.request, session.since))
             return
         self._written[event.request] = _Written(session.since, len(links), session.key)
         for link in links.values():
-            link.confirm(self._choices.ask_for(event.request), self._flush_due(now))
+            link.confirm(self._pending_acks.ask_for(event.request), self._flush_due(now))
 
     def _refuse(self, event: ActRequested, code: ErrorCode, message: str) -> None:
-        self._out.append(Acted(event.request, refusal=Err(code=code, message=message)))
+        self._out.append(CommandResult(event.request, refusal=Err(code=code, message=message)))
 
     def _flush_due(self, now: Now) -> Instant:
         return Instant(now.instant + self._knobs.flush_ms)

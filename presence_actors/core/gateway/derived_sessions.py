@@ -31,7 +31,7 @@ from presence_actors.core.ids import NodeId, SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import RESUME_MAX
 from presence_actors.core.messages import PRESENCE
-from presence_actors.core.shared.end_requests import dismissals_in, meant_by
+from presence_actors.core.shared.end_requests import end_requests_in, matching_end_request
 from presence_actors.core.values import Device, EntryValue, Meta, decode_entry
 
 __all__ = [
@@ -159,12 +159,12 @@ def slot_to_move_to(
         is_free: Whether nobody has the slot at this gateway.
     """
     rows = [] if view is None else view.rows[PRESENCE].values()
-    kicks = [kick for kick in dismissals_in(rows) if kick.ref is not None]
+    kicks = [kick for kick in end_requests_in(rows) if kick.ref is not None]
     topics = [session.topic, *rooms]
     return next(
         (name, None if row is None else epoch_resume(row.epoch))
         for name in slots(session.family or "")
         if is_free(name)
         and ((row := row_in(view, session.user, name)) is None or not row.live)
-        and meant_by(kicks, topics, session.user, name, since=session.since) is None
+        and matching_end_request(kicks, topics, session.user, name, since=session.since) is None
     )

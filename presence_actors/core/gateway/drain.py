@@ -12,7 +12,7 @@ from typing import Final
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
 
-__all__ = ["RETURN_STEP_MS", "Draining", "returns"]
+__all__ = ["RETURN_STEP_MS", "Drain", "reconnect_groups"]
 
 #: Those whose time comes within one step go together: one frame, encoded once.
 _STEP_MS: Final = 50
@@ -20,14 +20,14 @@ _STEP_MS: Final = 50
 RETURN_STEP_MS: Final = 50
 
 
-def returns(
+def reconnect_groups(
     connections: Sequence[ConnectionId], *, within_ms: int
 ) -> Iterator[tuple[int, list[ConnectionId]]]:
     """Who may come back after how many ms: evenly within this time, one step after the other.
 
-    >>> list(returns([ConnectionId(1), ConnectionId(2)], within_ms=RETURN_STEP_MS))
+    >>> list(reconnect_groups([ConnectionId(1), ConnectionId(2)], within_ms=RETURN_STEP_MS))
     [(0, [1, 2])]
-    >>> list(returns([ConnectionId(1), ConnectionId(2)], within_ms=20 * RETURN_STEP_MS))
+    >>> list(reconnect_groups([ConnectionId(1), ConnectionId(2)], within_ms=20 * RETURN_STEP_MS))
     [(0, [1]), (500, [2])]
     """
     steps = max(1, within_ms // RETURN_STEP_MS)
@@ -38,10 +38,10 @@ def returns(
         yield step * RETURN_STEP_MS, group
 
 
-class Draining:
+class Drain:
     """Who is still to be sent away from a gateway, and why.
 
-    >>> draining = Draining()
+    >>> draining = Drain()
     >>> draining.begin([ConnectionId(1), ConnectionId(2)], "deploy", spread_ms=100, now=Instant(0))
     >>> draining.take_due(Instant(0)), draining.deadline(), draining.take_due(Instant(50))
     ([1], 50, [2])

@@ -10,7 +10,7 @@ from crdt import Origin, Row, Stamp
 from presence_actors.config import Knobs
 from presence_actors.core.gateway.sessions import Session
 from presence_actors.core.gateway.topic_view import TopicView
-from presence_actors.core.gateway.upstream import ShardLink
+from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.ids import ConnectionId, RequestId, Topic, UserId
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import DURABLE
@@ -19,12 +19,12 @@ from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.values import INTENT_KEY, IntentStatus, IntentValue, encode_value
 from presence_actors.core.vocabulary import Intent
 
-__all__ = ["Choices", "chosen_status", "intent_row", "intent_trouble", "say_again"]
+__all__ = ["PendingAcks", "effective_intent", "intent_error", "intent_row", "say_again"]
 
 _SPELT_NONE = "online"
 
 
-def intent_trouble(message: Intent) -> str | None:
+def intent_error(message: Intent) -> str | None:
     """What is wrong with a choice, or None."""
     words = [_SPELT_NONE, *(status.value for status in IntentStatus if status.value)]
     if not message.status or message.status in words:
@@ -63,8 +63,8 @@ def intent_row(
     )
 
 
-def chosen_status(
-    view: TopicView | None, link: ShardLink, now: Now, drift_ms_max: int
+def effective_intent(
+    view: TopicView | None, link: Upstream, now: Now, drift_ms_max: int
 ) -> IntentStatus:
     """What a user has chosen to show on all devices, as far as a gateway knows.
 
@@ -88,7 +88,7 @@ def chosen_status(
     return IntentStatus(intent_of(chosen, now.wall).status)
 
 
-def say_again(session: Session, view: TopicView, link: ShardLink, now: Now, knobs: Knobs) -> None:
+def say_again(session: Session, view: TopicView, link: Upstream, now: Now, knobs: Knobs) -> None:
     """Has a replica write what the client said of its user's choice, if the cluster forgot that.
 
     After a restart of everything clients are the only ones to know. If several clients of a user
@@ -105,7 +105,7 @@ def say_again(session: Session, view: TopicView, link: ShardLink, now: Now, knob
         link.write_durable(row, None, Instant(now.instant + knobs.flush_ms))
 
 
-class Choices:
+class PendingAcks:
     """Who waits for an answer. Bounded: an entry goes when it is answered or the client goes.
 
     Acts of app servers wait here, too, under the numbers of their requests

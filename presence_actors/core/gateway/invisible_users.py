@@ -16,20 +16,20 @@ from presence_actors.core.ids import Namespace, Topic, UserId, user_topic
 from presence_actors.core.instants import Instant, Now, WallClock
 from presence_actors.core.messages import DURABLE
 from presence_actors.core.shared.lease import LeaseTable
-from presence_actors.core.shared.user_status import end_of_choice, ends_by_itself, intent_of
+from presence_actors.core.shared.user_status import has_expiry, intent_expiry, intent_of
 from presence_actors.core.values import (
     FOR_ALL,
     IntentStatus,
 )
 
-__all__ = ["ChoiceEnds", "HiddenUsers"]
+__all__ = ["IntentExpiry", "InvisibleUsers"]
 
 #: To find the entries of users, a gateway looks through all that it has. So there is a rest between
 #: two searches.
 _REST_MS: Final = 250
 
 
-class HiddenUsers:
+class InvisibleUsers:
     """The hidden users of each namespace."""
 
     __slots__ = ("_changed", "_choices", "_clock", "_ends", "_rests_until", "_users")
@@ -57,7 +57,7 @@ class HiddenUsers:
             self._judge(row, now)
 
     @property
-    def choices(self) -> Iterable[Row]:
+    def intents(self) -> Iterable[Row]:
         """The newest choices of users who are or were invisible."""
         return self._choices.values()
 
@@ -107,7 +107,7 @@ class HiddenUsers:
         self._changed.setdefault(namespace, {})[user] = None
 
 
-class ChoiceEnds:
+class IntentExpiry:
     """When to look again at watched users whose choice ends by itself."""
 
     __slots__ = ("_clock", "_ends")
@@ -122,7 +122,7 @@ class ChoiceEnds:
         Note it at once: by the next tick the choice may be over, and its user would stay hidden.
         Note it again when it was due: ends belong to the wall clock, which may have been set back.
         """
-        until = end_of_choice(view.rows[DURABLE].values(), now.wall)
+        until = intent_expiry(view.rows[DURABLE].values(), now.wall)
         if until is not None:
             self._ends.renew(view.topic, Instant(now.instant + until - now.wall))
 
@@ -138,7 +138,7 @@ class ChoiceEnds:
         """Topics whose choice may just have ended, or holds again since the clock was set."""
         ended = [views[topic] for topic in self._ends.take_expired(now.instant)]
         if self._clock.was_set(now):
-            ended = [view for view in views.values() if ends_by_itself(view.rows[DURABLE].values())]
+            ended = [view for view in views.values() if has_expiry(view.rows[DURABLE].values())]
         for view in ended:
             self.note(view, now)
         return ended

@@ -43,28 +43,28 @@ from presence_actors.core.events import (
     QueryReceived,
     TokenRenewed,
 )
-from presence_actors.core.gateway.broadcasts import Broadcasting
-from presence_actors.core.gateway.commands import Acting
+from presence_actors.core.gateway.broadcasts import Broadcaster
+from presence_actors.core.gateway.commands import Commands
 from presence_actors.core.gateway.derived_sessions import left_in
-from presence_actors.core.gateway.drain import RETURN_STEP_MS, Draining, returns
-from presence_actors.core.gateway.intents import Choices, intent_trouble
-from presence_actors.core.gateway.queries import Polling
-from presence_actors.core.gateway.session_registry import Holding
+from presence_actors.core.gateway.drain import RETURN_STEP_MS, Drain, reconnect_groups
+from presence_actors.core.gateway.intents import PendingAcks, intent_error
+from presence_actors.core.gateway.queries import Queries
+from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.sessions import (
     Connection,
     Session,
-    Wanted,
+    Subscription,
     merge_patch,
     meta_size,
     mint_session,
     welcome_of,
 )
-from presence_actors.core.gateway.slow_consumers import LagStep, Pacing
-from presence_actors.core.gateway.stream_cursors import Marks, cursor_of, mark_for
-from presence_actors.core.gateway.subscriptions import Watching
+from presence_actors.core.gateway.slow_consumers import LagStep, SlowConsumers
+from presence_actors.core.gateway.stream_cursors import StreamCursors, cursor_of, mark_for
+from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.topic_view import TopicView
-from presence_actors.core.gateway.upstream import ShardLink
-from presence_actors.core.gateway.upstreams import Attachments
+from presence_actors.core.gateway.upstream import Upstream
+from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import (
     ConnectionId,
     NodeId,
@@ -96,7 +96,7 @@ from presence_actors.core.messages import (
 )
 from presence_actors.core.shared.cursors import read_cursor
 from presence_actors.core.shared.lease import LeaseTable
-from presence_actors.core.shared.stall_guard import Amnesty
+from presence_actors.core.shared.stall_guard import StallGuard
 from presence_actors.core.values import (
     EntryStatus,
     LeaveReason,
@@ -152,7 +152,7 @@ class GatewayMachine:
         self._rng = rng
         self._gateways: dict[NodeName, str] = {}
         #: Clients may come back from an earlier life of the cluster, if one `ended`.
-        self._attachments = Attachments(
+        self._upstreams = Upstreams(
             node,
             host=host,
             shards=shards,
@@ -161,28 +161,32 @@ class GatewayMachine:
             now=now,
             ended=ended,
         )
-        self._watching = Watching(node, self._attachments, knobs)
+        self._subscriptions = Subscriptions(node, self._upstreams, knobs)
         self._connections: dict[ConnectionId, Connection] = {}
-        self._holding = Holding(node, self._attachments, self._watching, knobs)
+        self._registry = SessionRegistry(node, self._upstreams, self._subscriptions, knobs)
         self._leases: LeaseTable[ConnectionId] = LeaseTable()
         self._tokens: LeaseTable[ConnectionId] = LeaseTable()
-        self._polling = Polling(self._watching, self._attachments, knobs)
-        self._choices = Choices()
-        self._acting = Acting(
-            attachments=self._attachments,
-            watching=self._watching,
-            holding=self._holding,
-            choices=self._choices,
+        self._queries = Queries(self._subscriptions, self._upstreams, knobs)
+        self._pending_acks = PendingAcks()
+        self._commands = Commands(
+            upstreams=self._upstreams,
+            subscriptions=self._subscriptions,
+            registry=self._registry,
+            pending_acks=self._pending_acks,
             knobs=knobs,
         )
-        self._draining = Draining()
-        self._pacing = Pacing()
-        self._marks = Marks()
-        self._broadcasting = Broadcasting(self._attachments, self._watching, self._pacing, knobs)
+        self._drain = Drain()
+        self._slow_consumers = SlowConsumers()
+        self._stream_cursors = StreamCursors()
+        self._broadcaster = Broadcaster(
+            self._upstreams, self._subscriptions, self._slow_consumers, knobs
+        )
         self._heartbeats = 0
         self._now = now
         self._due = now.instant
-        self._amnesty = Amnesty(now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms)
+        self._stall_guard = StallGuard(
+            now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms
+        )
         #: What clients chose before or while this machine stood still, yet to be carried out.
         self._late_choices: list[tuple[ConnectionId, Intent]] = []
         self._out: list[GatewayEffect] = []
@@ -192,29 +196,29 @@ class GatewayMachine:
     def handle(self, event: GatewayEvent, now: Now) -> list[GatewayEffect]:
         """Takes in one event; what is to be done about it."""
         self._now = now
-        self._amnesty.note(due=self._due, now=now.instant)
+        self._stall_guard.note(due=self._due, now=now.instant)
         if self._take_heartbeats(event):
             # The most frequent events by far. They move leases further away and nothing else, so
             # nothing falls due by them that did not fall due before.
             if now.instant < self._due:
                 return self._take_out()
         elif isinstance(event, DeadlineReached):
-            self._leases.put_right(now.instant)
+            self._leases.prune(now.instant)
         else:
             self._take_in(event)
         # Most of what comes in makes nothing due; the answer to a beat never does.
-        settled = self._attachments.is_settled
+        settled = self._upstreams.is_settled
         if settled and now.instant < self._due and self._only_answers(event):
             return self._take_out()
         due = self._next_due()
         # Some things are done as soon as they can be, and not at any time: whoever waits says so.
-        waits = not (settled and self._broadcasting.is_idle and self._acting.is_idle)
+        waits = not (settled and self._broadcaster.is_idle and self._commands.is_idle)
         if waits or due <= now.instant:
             self._run_due()
             due = self._next_due()
-        elif self._attachments.deadline() <= now.instant:
+        elif self._upstreams.deadline() <= now.instant:
             self._run_links()
-        self._due = min(due, self._attachments.deadline())
+        self._due = min(due, self._upstreams.deadline())
         return self._take_out()
 
     def _take_heartbeats(self, event: GatewayEvent) -> bool:
@@ -251,7 +255,7 @@ class GatewayMachine:
                 self._on_posted(event)
             case ClusterChanged():
                 self._gateways = dict(sorted(event.gateways.items()))
-                self._attachments.note_cluster(event, self._now)
+                self._upstreams.note_cluster(event, self._now)
             case DrainRequested() | DrainCancelled():
                 self._on_drain(event)
             case DeadlineReached() | HeartbeatsReceived():
@@ -267,36 +271,36 @@ class GatewayMachine:
 
     def _next_due(self) -> Instant:
         """The earliest of all but what links have to send."""
-        earliest = self._attachments.next_beat
+        earliest = self._upstreams.next_beat
         parts = (
-            self._watching,
-            self._polling,
-            self._acting,
-            self._draining,
-            self._pacing,
-            self._broadcasting,
+            self._subscriptions,
+            self._queries,
+            self._commands,
+            self._drain,
+            self._slow_consumers,
+            self._broadcaster,
         )
         for part in parts:
             instant = part.deadline()
             if instant is not None and instant < earliest:
                 earliest = instant
-        for leases in (self._leases, self._tokens, self._holding):
+        for leases in (self._leases, self._tokens, self._registry):
             lease = leases.deadline()
             if lease is not None and lease < earliest:
                 # Nobody is judged before an amnesty ends.
-                earliest = min(earliest, max(lease, self._amnesty.until))
-        return min(earliest, self._amnesty.until) if self._late_choices else earliest
+                earliest = min(earliest, max(lease, self._stall_guard.until))
+        return min(earliest, self._stall_guard.until) if self._late_choices else earliest
 
     def check(self) -> None:
         """Raises `InvariantBroken` if the parts contradict each other."""
         for connection_id, connection in self._connections.items():
             if connection.session is None:
                 continue
-            session = self._holding.get(connection.session)
+            session = self._registry.get(connection.session)
             if session is None or session.connection != connection_id:
                 raise InvariantBroken(f"{self._node}: connection {connection_id} without session")
-        self._holding.check()
-        for session in self._holding:
+        self._registry.check()
+        for session in self._registry:
             if session.connection is not None and session.connection not in self._leases:
                 raise InvariantBroken(f"{self._node}: a connection lives without a lease")
 
@@ -306,25 +310,25 @@ class GatewayMachine:
             node=self._node,
             ready=self.ready,
             connections=len(self._connections),
-            sessions=len(self._holding),
-            lingering=self._holding.lingering,
-            subscriptions=self._watching.subscriptions,
-            topics=len(self._watching),
-            attachments=self._attachments.inspect(),
-            zones=self._attachments.zones(self._now),
+            sessions=len(self._registry),
+            lingering=self._registry.in_grace,
+            subscriptions=self._subscriptions.subscriptions,
+            topics=len(self._subscriptions),
+            attachments=self._upstreams.inspect(),
+            zones=self._upstreams.zones(self._now),
             heartbeats=self._heartbeats,
-            changes_in=self._holding.changes,
-            frames_out=self._watching.frames,
-            deliveries_out=self._watching.deliveries,
-            draining=self._draining.reason,
-            lags=dict(sorted(self._pacing.taken.items())),
-            broadcasts=dict(sorted(self._broadcasting.counts.items())),
+            changes_in=self._registry.changes,
+            frames_out=self._subscriptions.frames,
+            deliveries_out=self._subscriptions.deliveries,
+            draining=self._drain.reason,
+            lags=dict(sorted(self._slow_consumers.taken.items())),
+            broadcasts=dict(sorted(self._broadcaster.counts.items())),
         )
 
     @property
     def ready(self) -> bool:
         """Whether clients may be sent here: all shards may vouch, and it is not being emptied."""
-        return self._attachments.is_ready and self._draining.reason is None
+        return self._upstreams.is_ready and self._drain.reason is None
 
     # Connections.
 
@@ -336,15 +340,15 @@ class GatewayMachine:
         *,
         knows_counts: bool = True,
     ) -> None:
-        if self._draining.reason is not None:
+        if self._drain.reason is not None:
             self._send_away([connection_id])
             return
         self._connections[connection_id] = Connection(
-            identity, lease_ms=lease_ms, knows_counts=knows_counts
+            identity, lease_ms=lease_ms, supports_counts=knows_counts
         )
         self._renew(connection_id)
         if lease_ms is None:
-            self._marks.note_watcher(connection_id)
+            self._stream_cursors.note_watcher(connection_id)
         self._note_expiry(connection_id, identity)
 
     def _note_expiry(self, connection_id: ConnectionId, identity: Identity) -> None:
@@ -367,9 +371,9 @@ class GatewayMachine:
         self._on_connected(guest.connection, guest.identity, lease_ms, knows_counts=False)
         if guest.connection not in self._connections:
             return
-        session = self._holding.seat(guest, self._now)
+        session = self._registry.admit_guest(guest, self._now)
         self._connections[guest.connection].session = session.key
-        self._dismiss(self._watching.get(session.topic))
+        self._dismiss(self._subscriptions.get(session.topic))
 
     def _on_renewed(self, connection_id: ConnectionId, identity: Identity) -> None:
         connection = self._connections.get(connection_id)
@@ -394,22 +398,22 @@ class GatewayMachine:
         connection = self._connections.pop(connection_id, None)
         self._leases.release(connection_id)
         self._tokens.release(connection_id)
-        self._choices.forget(connection_id)
-        self._pacing.forget(connection_id)
-        self._marks.forget(connection_id)
+        self._pending_acks.forget(connection_id)
+        self._slow_consumers.forget(connection_id)
+        self._stream_cursors.forget(connection_id)
         if connection is None:
             return
         for topic in connection.topics:
-            self._watching.unsubscribe(topic, connection_id, self._now)
-        self._broadcasting.forget(connection_id, connection, self._now)
+            self._subscriptions.unsubscribe(topic, connection_id, self._now)
+        self._broadcaster.forget(connection_id, connection, self._now)
         session = self._session_of(connection)
         if session is None or session.connection != connection_id:
             return
         session.connection = None
         if orderly:
-            self._holding.end(session, LeaveReason.LEFT, self._now)
+            self._registry.end(session, LeaveReason.LEFT, self._now)
         else:
-            self._holding.linger(session, self._now)
+            self._registry.start_grace(session, self._now)
 
     def _on_reading(self, event: ClientRefused | ClientLagging | ClientCaughtUp) -> None:
         match event:
@@ -440,7 +444,7 @@ class GatewayMachine:
             self._leases.renew(connection_id, self._in(lease_ms))
 
     def _session_of(self, connection: Connection) -> Session | None:
-        return None if connection.session is None else self._holding.get(connection.session)
+        return None if connection.session is None else self._registry.get(connection.session)
 
     # What clients say.
 
@@ -463,12 +467,12 @@ class GatewayMachine:
             return
         # Signs of life and whatever ends something are always heard; talk has limits of its own.
         is_free = isinstance(message, Ping | Bye | Unset | Unsub | Talk)
-        if not is_free and not connection.may_ask(self._now.instant):
+        if not is_free and not connection.allow_request(self._now.instant):
             self._slow_down(connection_id, message)
             return
-        again = connection.says_again(message, self._now, drift_ms_max=self._knobs.drift_ms_max)
+        again = connection.is_restatement(message, self._now, drift_ms_max=self._knobs.drift_ms_max)
         if isinstance(message, Set | Patch | Unset | Intent) and not again:
-            self._holding.note_use(session, self._now, age_ms=message.age_ms)
+            self._registry.note_use(session, self._now, age_ms=message.age_ms)
         self._on_request(connection_id, connection, session, message)
 
     def _on_request(
@@ -494,7 +498,7 @@ class GatewayMachine:
             case Intent():
                 self._on_intent(connection_id, session, message)
             case Listen() | Unlisten() | Broadcast():
-                told = self._broadcasting.take(connection_id, connection, message, self._now)
+                told = self._broadcaster.take(connection_id, connection, message, self._now)
                 self._out.extend(told)
             case Bye():
                 self._on_disconnected(connection_id, orderly=True)
@@ -530,10 +534,10 @@ class GatewayMachine:
         identity = connection.identity
         session_id = hello.session or mint_session(self._now.wall, self._rng)
         key = (str(identity.namespace), str(identity.user), str(session_id))
-        session = self._holding.get(key)
+        session = self._registry.get(key)
         if session is None:
-            self._attachments.returning.note_session(hello.session)
-            session = self._holding.admit(identity, hello, session_id, status, self._now)
+            self._upstreams.restart_grace.note_session(hello.session)
+            session = self._registry.admit(identity, hello, session_id, status, self._now)
         elif hello.resume < session.resume:
             self._close(connection_id, CloseCode.REPLACED, "this session has been resumed since")
             return
@@ -542,11 +546,11 @@ class GatewayMachine:
                 self._close(
                     session.connection, CloseCode.REPLACED, "replaced by a newer connection"
                 )
-            self._holding.resume(session, hello, status, self._now)
-        self._holding.connect(session, connection_id)
+            self._registry.resume(session, hello, status, self._now)
+        self._registry.connect(session, connection_id)
         connection.session, connection.greeted = session.key, self._now
         self._welcome(connection_id, session)
-        self._dismiss(self._watching.get(session.topic))
+        self._dismiss(self._subscriptions.get(session.topic))
 
     def _welcome(self, connection_id: ConnectionId, session: Session) -> None:
         ends_at = self._tokens.end_of(connection_id)
@@ -572,13 +576,13 @@ class GatewayMachine:
             topic = self._room(connection_id, session, message.topic, message.id)
             if topic is None:
                 return
-            if not self._holding.has_space(session, topic, self._now):
+            if not self._registry.has_space(session, topic, self._now):
                 words = f"a session may be in {ROOMS_PER_SESSION_MAX} rooms; leave one first"
                 self._refuse(connection_id, message.id, ErrorCode.TOO_MANY, words)
                 return
         if status != session.status:
             session.status = status
-            self._holding.rewrite(session, self._now)
+            self._registry.rewrite(session, self._now)
         since: WallMs | None = None
         enters = topic is not None and topic not in session.entries
         if topic is not None:
@@ -586,11 +590,11 @@ class GatewayMachine:
             # The gateway before may have a clock that is ahead of ours.
             newest = self._now.wall + self._knobs.drift_ms_max
             start = WallMs(min(max(known, session.since), newest))
-            since = self._holding.hold(session, topic, start, message.meta or {}, self._now)
+            since = self._registry.set_entry(session, topic, start, message.meta or {}, self._now)
         self._accept(connection_id, message.id, since)
         if enters:
             # It may have been kicked elsewhere by the name that it has in this room.
-            self._dismiss(self._watching.get(session.topic))
+            self._dismiss(self._subscriptions.get(session.topic))
 
     def _on_patch(self, connection_id: ConnectionId, session: Session, message: Patch) -> None:
         topic = self._room(connection_id, session, message.topic, message.id)
@@ -607,7 +611,7 @@ class GatewayMachine:
             words = f"meta would have {size} bytes; at most {META_BYTES_MAX} are allowed"
             self._refuse(connection_id, message.id, ErrorCode.TOO_LONG, words)
             return
-        since = self._holding.hold(session, topic, held.since, meta, self._now)
+        since = self._registry.set_entry(session, topic, held.since, meta, self._now)
         self._accept(connection_id, message.id, since)
 
     def _on_unset(self, connection_id: ConnectionId, session: Session, message: Unset) -> None:
@@ -615,14 +619,14 @@ class GatewayMachine:
         if topic is None:
             return
         if topic not in session.entries:
-            left = left_in(self._watching.get(topic), session, self._node)
+            left = left_in(self._subscriptions.get(topic), session, self._node)
             if left is not None:
-                self._holding.hold(session, topic, left.since, left.meta, self._now)
+                self._registry.set_entry(session, topic, left.since, left.meta, self._now)
         if topic not in session.entries:
             words = f"not in {message.topic}: say set first"
             self._refuse(connection_id, message.id, ErrorCode.NOT_JOINED, words)
             return
-        self._holding.end_entry(session, topic, LeaveReason.LEFT, self._now)
+        self._registry.end_entry(session, topic, LeaveReason.LEFT, self._now)
         self._accept(connection_id, message.id, None)
 
     def _on_sub(self, connection_id: ConnectionId, connection: Connection, message: Sub) -> None:
@@ -633,7 +637,7 @@ class GatewayMachine:
             self._refuse(connection_id, message.id, ErrorCode.TOO_MANY, words)
             return
         cursors = read_cursor(message.cursor, message.keys)
-        wanted = Wanted(message.counts, message.keys)
+        wanted = Subscription(message.counts, message.keys)
         self._accept(connection_id, message.id, None)
         session = self._session_of(connection)
         # A client with a picture of a room has a cursor, unless it is a guest or only counts.
@@ -643,28 +647,28 @@ class GatewayMachine:
         for topic in topics:
             is_new = message.cursor is None and topic not in connection.topics and not may_know
             connection.topics[topic] = wanted
-            if self._pacing.is_held(connection_id):
-                self._watching.hold(topic, connection_id, self._now)
+            if self._slow_consumers.is_paused(connection_id):
+                self._subscriptions.pause(topic, connection_id, self._now)
                 continue
-            cursor = cursors.get(self._attachments.of(topic).shard)
+            cursor = cursors.get(self._upstreams.of(topic).shard)
             self._subscribe(topic, connection_id, cursor, wanted, is_new=is_new)
 
     def _on_lag(self, connection_id: ConnectionId) -> None:
         connection = self._connections.get(connection_id)
         if connection is None:
             return
-        if not self._pacing.note_lag(connection_id, self._now.instant):
+        if not self._slow_consumers.note_lag(connection_id, self._now.instant):
             self._close(connection_id, CloseCode.TOO_SLOW, "too slow to read even counts")
             return
         for topic in connection.topics:
-            self._watching.hold(topic, connection_id, self._now)
+            self._subscriptions.pause(topic, connection_id, self._now)
 
     def _on_caught_up(self, connection_id: ConnectionId) -> None:
         connection = self._connections.get(connection_id)
         if connection is None:
             return
-        found = self._pacing.note_caught_up(
-            connection_id, self._now.instant, knows_counts=connection.knows_counts
+        found = self._slow_consumers.note_caught_up(
+            connection_id, self._now.instant, knows_counts=connection.supports_counts
         )
         if found is not None:
             self._take_step(connection_id, *found)
@@ -680,19 +684,19 @@ class GatewayMachine:
         topic: Topic,
         connection_id: ConnectionId,
         cursor: VersionVector | None,
-        wanted: Wanted,
+        wanted: Subscription,
         *,
         is_new: bool = False,
     ) -> None:
         """What is wanted, or only counts or whole states if more was not read in time."""
-        counts = wanted.counts or self._pacing.is_counting(connection_id)
-        self._watching.subscribe(
+        counts = wanted.counts or self._slow_consumers.is_counting(connection_id)
+        self._subscriptions.subscribe(
             topic,
             connection_id,
             cursor,
             self._now,
             counts=counts,
-            once=self._pacing.is_sparse(connection_id),
+            once=self._slow_consumers.is_sparse(connection_id),
             keys=None if counts else wanted.keys,
             is_new=is_new,
         )
@@ -702,22 +706,22 @@ class GatewayMachine:
     ) -> None:
         for topic in connection.named(message):
             connection.topics.pop(topic, None)
-            self._watching.unsubscribe(topic, connection_id, self._now)
+            self._subscriptions.unsubscribe(topic, connection_id, self._now)
         self._accept(connection_id, message.id, None)
 
     def _on_intent(self, connection_id: ConnectionId, session: Session, message: Intent) -> None:
         """The user's choice goes to the durable map; `ok` comes when a replica has it."""
-        trouble = intent_trouble(message)
+        trouble = intent_error(message)
         if trouble is not None:
             self._refuse(connection_id, message.id, ErrorCode.BAD_FRAME, trouble)
             return
-        if self._amnesty.holds(self._now.instant) or self._late_choices:
+        if self._stall_guard.is_active(self._now.instant) or self._late_choices:
             # The client may have gone long ago, and chosen something else at another gateway. If
             # so, the end of its connection is read by the end of the amnesty.
             self._late_choices.append((connection_id, message))
             return
-        request = self._choices.ask(connection_id, message.id)
-        self._acting.choose(session.topic, session.user, message, request, self._now)
+        request = self._pending_acks.ask(connection_id, message.id)
+        self._commands.set_intent(session.topic, session.user, message, request, self._now)
 
     def _carry_out_late_choices(self) -> None:
         late, self._late_choices = self._late_choices, []
@@ -742,22 +746,22 @@ class GatewayMachine:
         now = self._now
         match message:
             case BeatAck():
-                self._attachments.note_beat_ack(message, now)
+                self._upstreams.note_beat_ack(message, now)
             case Attached():
-                self._attachments.note_heard(sender, now)
-                self._attachments.note_attached(message, now)
+                self._upstreams.note_heard(sender, now)
+                self._upstreams.note_attached(message, now)
             case Detached():
-                self._attachments.note_detached(message, now)
+                self._upstreams.note_detached(message, now)
             case Segment():
-                self._attachments.note_heard(sender, now)
+                self._upstreams.note_heard(sender, now)
                 self._on_segment(sender, message)
             case Broadcasts():
-                self._out.extend(self._broadcasting.hear(sender, message))
+                self._out.extend(self._broadcaster.hear(sender, message))
             case _:
                 pass  # Meant for a worker.
 
     def _on_segment(self, sender: NodeId, segment: Segment) -> None:
-        link = self._attachments.at(segment.shard)
+        link = self._upstreams.at(segment.shard)
         expected = (self._node, sender, segment.number)
         if link is None or (segment.receiver, link.node, link.number) != expected:
             return
@@ -767,18 +771,18 @@ class GatewayMachine:
             link.want_acknowledgement(self._flush_due())
         if changed is None:
             return
-        if changed.reach is not None and link.told_at is None:
-            link.told_at = self._now.instant
+        if changed.reach is not None and link.reach_received_at is None:
+            link.reach_received_at = self._now.instant
         if link.take_news_of_vector():
             for which, seen in enumerate(changed.vectors):
-                beyond = self._watching.rows_beyond(link.shard, which, seen)
-                link.witness(which, beyond, self._flush_due())
-        for view in self._watching.merge(link, changed, self._now):
-            self._holding.note_choice(view, self._now)
+                beyond = self._subscriptions.rows_beyond(link.shard, which, seen)
+                link.forward(which, beyond, self._flush_due())
+        for view in self._subscriptions.merge(link, changed, self._now):
+            self._registry.note_intent(view, self._now)
             self._dismiss(view)
         for row in changed.defeats:
-            link.note_beaten(row)
-            session = self._holding.note_defeat(row, self._now)
+            link.note_superseded(row)
+            session = self._registry.note_superseded(row, self._now)
             if session is None or session.connection is None:
                 continue
             if session.family is not None:
@@ -790,15 +794,15 @@ class GatewayMachine:
     def _note_taken(self, done: list[RequestId]) -> None:
         """A replica has what was asked for under these numbers of ours."""
         for request in done:
-            asked = self._choices.take(request)
+            asked = self._pending_acks.take(request)
             if isinstance(asked, tuple):
                 self._tell(asked[0], Ok(id=asked[1]))
             elif asked is not None:
-                self._acting.note_taken(asked)
+                self._commands.note_taken(asked)
 
     def _dismiss(self, view: TopicView | None) -> None:
         """Sessions of this user end that somebody kicked, here or elsewhere."""
-        found = [] if view is None else self._holding.take_dismissed(view, self._now)
+        found = [] if view is None else self._registry.apply_end_requests(view, self._now)
         for session, dismissal in found:
             if session.connection is not None:
                 words = dismissal.text or "this session was ended by an app server"
@@ -812,35 +816,35 @@ class GatewayMachine:
     ) -> None:
         match event:
             case QueryReceived():
-                self._polling.note_query(event, self._now)
+                self._queries.note_query(event, self._now)
             case QueryDropped():
-                self._polling.drop_query(event.request, self._now)
+                self._queries.drop_query(event.request, self._now)
             case ActRequested():
-                self._acting.note_act(event, self._now)
+                self._commands.note_command(event, self._now)
             case BroadcastPosted():
-                self._out.extend(self._broadcasting.post(event, self._now))
+                self._out.extend(self._broadcaster.post(event, self._now))
 
     def _on_drain(self, event: DrainRequested | DrainCancelled) -> None:
         if isinstance(event, DrainCancelled):
-            self._draining.end()
+            self._drain.end()
             return
         everybody, now = list(self._connections), self._now.instant
-        self._draining.begin(everybody, event.reason, spread_ms=event.spread_ms, now=now)
+        self._drain.begin(everybody, event.reason, spread_ms=event.spread_ms, now=now)
 
     def _send_away(self, connections: list[ConnectionId]) -> None:
         """The sessions go on elsewhere; until then they have their grace."""
-        reason = self._draining.reason or ""
+        reason = self._drain.reason or ""
         others = [url for name, url in self._gateways.items() if name != name_of(self._node)]
         # Who is sent away one after the other need not wait to come back one after the other.
         within_ms = 0
-        if not self._draining.spread_ms:
+        if not self._drain.spread_ms:
             knobs = self._knobs
             within_ms = min(knobs.reconnect_jitter_ms, knobs.grace_connection_ms * 2 // 3)
             if others:
                 # Few are taken in by the others as soon as they come.
                 within_ms = min(within_ms, len(connections) * 1_000 // RETURNS_PER_SECOND)
         jitter_ms = min(within_ms, RETURN_STEP_MS)
-        for retry_in_ms, group in returns(connections, within_ms=within_ms):
+        for retry_in_ms, group in reconnect_groups(connections, within_ms=within_ms):
             goaway = Goaway(
                 reason=reason, retry_in_ms=retry_in_ms, jitter_ms=jitter_ms, gateways=others
             )
@@ -852,54 +856,54 @@ class GatewayMachine:
 
     def _run_due(self) -> None:
         now = self._now
-        may_judge = not self._amnesty.holds(now.instant)
+        may_judge = not self._stall_guard.is_active(now.instant)
         if may_judge:
             self._carry_out_late_choices()
             self._run_leases()
         self._run_pacing()
-        away = [due for due in self._draining.take_due(now.instant) if due in self._connections]
+        away = [due for due in self._drain.take_due(now.instant) if due in self._connections]
         if away:
             self._send_away(away)
-        self._out.extend(self._attachments.take_beats(now, may_leave=may_judge))
-        lost = self._attachments.take_lost(now)
+        self._out.extend(self._upstreams.take_beats(now, may_leave=may_judge))
+        lost = self._upstreams.take_lost(now)
         if lost:
             self._attach(lost)
-        for link in self._attachments.take_reach_changes(now):
-            self._watching.doubt(link.shard, now)
-        for view in self._watching.take_ended_choices(now):
-            self._holding.note_choice(view, now)
-        told = self._watching.run_due(now)
+        for link in self._upstreams.take_reach_changes(now):
+            self._subscriptions.doubt(link.shard, now)
+        for view in self._subscriptions.take_expired_intents(now):
+            self._registry.note_intent(view, now)
+        told = self._subscriptions.run_due(now)
         self._out.extend(told)
-        for watcher in self._marks.take_due(told, now):
+        for watcher in self._stream_cursors.take_due(told, now):
             topics = self._connections[watcher].topics
             cursor = cursor_of(
-                topics, watcher, watching=self._watching, attachments=self._attachments
+                topics, watcher, subscriptions=self._subscriptions, upstreams=self._upstreams
             )
             mark = mark_for(watcher, cursor)
             if mark is not None:
                 self._out.append(mark)
-        self._out.extend(self._polling.run_due(now))
-        self._out.extend(self._acting.run_due(now))
-        self._out.extend(self._broadcasting.take_answers(now))
+        self._out.extend(self._queries.run_due(now))
+        self._out.extend(self._commands.run_due(now))
+        self._out.extend(self._broadcaster.take_answers(now))
         self._run_links()
 
     def _run_links(self) -> None:
         """What goes to replicas; most often nothing else is due."""
         now = self._now
-        going = self._attachments.take_messages(now)
-        for worker, broadcasts in self._broadcasting.take_due(now).items():
+        going = self._upstreams.take_messages(now)
+        for worker, broadcasts in self._broadcaster.take_due(now).items():
             going.setdefault(worker, []).extend(broadcasts)
         self._out.extend(Send(worker, messages) for worker, messages in going.items())
 
     def _run_pacing(self) -> None:
         now = self._now
-        for connection_id in self._pacing.take_lost(now.instant):
+        for connection_id in self._slow_consumers.take_lost(now.instant):
             self._close(connection_id, CloseCode.TOO_SLOW, "too slow to read")
-        for connection_id in self._pacing.take_recovered(now.instant):
+        for connection_id in self._slow_consumers.take_recovered(now.instant):
             self._take_step(connection_id, LagStep.WHOLE, 0)
-        for connection_id in self._pacing.take_due_states(now.instant):
+        for connection_id in self._slow_consumers.take_due_states(now.instant):
             for topic in self._connections[connection_id].topics:
-                self._watching.show(topic, connection_id, now)
+                self._subscriptions.refresh_paused(topic, connection_id, now)
 
     def _run_leases(self) -> None:
         now = self._now.instant
@@ -909,12 +913,12 @@ class GatewayMachine:
             words = "the token has expired: connect with a new one"
             self._refuse(connection_id, None, ErrorCode.TOKEN_EXPIRED, words)
             self._close(connection_id, CloseCode.UNAUTHORIZED, "token expired")
-        self._holding.run_due(self._now)
+        self._registry.run_due(self._now)
 
-    def _attach(self, links: list[ShardLink]) -> None:
+    def _attach(self, links: list[Upstream]) -> None:
         """Announces to new replicas all that this gateway holds in their shards."""
-        rows = self._holding.rows_of(links)
-        topics = self._watching.topics_of(rows)
+        rows = self._registry.rows_of(links)
+        topics = self._subscriptions.topics_of(rows)
         repeat_at = self._in(self._knobs.resend_ms)
         for link in links:
             held, (loaded, unloaded) = rows[link.shard], topics[link.shard]

@@ -6,10 +6,10 @@ from crdt import VersionVector
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
 
-__all__ = ["Waiting", "take_waiting", "wait_on"]
+__all__ = ["PendingSubscriber", "keep_pending", "take_pending"]
 
 
-class Waiting:
+class PendingSubscriber:
     """A subscriber that has not had its first frame."""
 
     __slots__ = ("counts", "cursor", "is_new", "once", "until", "warned")
@@ -36,9 +36,9 @@ class Waiting:
         self.warned = False
 
 
-def take_waiting(
-    all_waiting: dict[ConnectionId, Waiting], now: Instant | None
-) -> dict[ConnectionId, Waiting]:
+def take_pending(
+    all_waiting: dict[ConnectionId, PendingSubscriber], now: Instant | None
+) -> dict[ConnectionId, PendingSubscriber]:
     """Subscribers to be told something first: who has waited long enough by now, or else all."""
     taken = {
         connection: waiting
@@ -51,9 +51,12 @@ def take_waiting(
     return taken
 
 
-def wait_on(
-    all_waiting: dict[ConnectionId, Waiting], warned: dict[ConnectionId, Waiting], *, is_known: bool
-) -> dict[ConnectionId, Waiting]:
+def keep_pending(
+    all_waiting: dict[ConnectionId, PendingSubscriber],
+    warned: dict[ConnectionId, PendingSubscriber],
+    *,
+    is_known: bool,
+) -> dict[ConnectionId, PendingSubscriber]:
     """Let warned subscribers wait on without a second warning, and take the new ones out.
 
     Args:

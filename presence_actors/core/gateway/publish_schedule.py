@@ -18,10 +18,10 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.limits import CROWD_ENTRIES, CROWD_REST_MS
 from presence_actors.core.shared.lease import LeaseTable
 
-__all__ = ["Ticks"]
+__all__ = ["PublishSchedule"]
 
 
-class Ticks:
+class PublishSchedule:
     """The topics with something to tell, and when it is told."""
 
     def __init__(self, *, gather_ms: int, rest_ms: int) -> None:
@@ -59,7 +59,7 @@ class Ticks:
         """Nobody is to be told of it any more."""
         self._due.pop(topic, None)
 
-    def note_told(self, topic: Topic, entries: int, now: Instant) -> None:
+    def note_published(self, topic: Topic, entries: int, now: Instant) -> None:
         """So many entries that joined or left were just told of."""
         if entries >= CROWD_ENTRIES:
             self._resting.renew(topic, Instant(now + CROWD_REST_MS))

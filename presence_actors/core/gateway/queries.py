@@ -14,16 +14,16 @@ import msgspec
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Answer, TopicAnswer
 from presence_actors.core.events import QueryReceived
-from presence_actors.core.gateway.subscriptions import Watching
+from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.topic_view import TopicView, check_of
-from presence_actors.core.gateway.upstreams import Attachments
+from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import RequestId, Topic, user_topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.shared.cursors import mark_of, read_cursor, read_mark, write_cursor
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.vocabulary import Err, ErrorCode, Quality, StatusFrame, UserStatus
 
-__all__ = ["Polling"]
+__all__ = ["Queries"]
 
 Part = TypeVar("Part", TopicAnswer, StatusFrame)
 
@@ -40,12 +40,12 @@ class _Query:
         self.until = until
 
 
-class Polling:
+class Queries:
     """The queries that wait. Their number is bounded by the connections of the HTTP server."""
 
-    def __init__(self, watching: Watching, attachments: Attachments, knobs: Knobs) -> None:
-        self._watching = watching
-        self._attachments = attachments
+    def __init__(self, watching: Subscriptions, attachments: Upstreams, knobs: Knobs) -> None:
+        self._subscriptions = watching
+        self._upstreams = attachments
         self._knobs = knobs
         #: How long a worker or a zone can be silent before answers say so.
         self._shows_ms = knobs.unreachable_after_ms + knobs.gossip_idle_ms + knobs.flush_ms
@@ -67,7 +67,7 @@ class Polling:
         for topic in (*query.rooms, *query.users):
             if event.request not in self._by_topic.setdefault(topic, {}):
                 self._by_topic[topic][event.request] = None
-                self._watching.want(topic, now).pins += 1
+                self._subscriptions.want(topic, now).pins += 1
         self._waiting[event.request] = query
         self._fresh[event.request] = None
         self._fresh_at = now.instant
@@ -84,7 +84,7 @@ class Polling:
 
     def run_due(self, now: Now) -> list[Answer]:
         """Answers to those whose topics are known and have news, or who have waited long enough."""
-        ticked, ended = self._watching.take_ticked(), self._ends.take_expired(now.instant)
+        ticked, ended = self._subscriptions.take_ticked(), self._ends.take_expired(now.instant)
         if not (self._fresh or self._by_topic or ended):
             return []
         due, self._fresh, self._fresh_at = self._fresh, {}, None
@@ -106,14 +106,14 @@ class Polling:
         asked = query.asked
         if asked.max_staleness_ms is not None and asked.max_staleness_ms < self._shows_ms:
             return Answer(asked.request, [], [], refusal=self._too_new(asked.max_staleness_ms))
-        rooms = [self._watching.want(topic, now) for topic in query.rooms]
-        users = [self._watching.want(topic, now) for topic in query.users]
-        known = all(self._watching.is_settled(view) for view in (*rooms, *users))
+        rooms = [self._subscriptions.want(topic, now) for topic in query.rooms]
+        users = [self._subscriptions.want(topic, now) for topic in query.users]
+        known = all(self._subscriptions.is_settled(view) for view in (*rooms, *users))
         if not known and now.instant < query.known_by:
             self._ends.renew(asked.request, query.known_by)
             return None
         topics = [self._answer_topic(view, asked, now) for view in rooms]
-        statuses = [self._watching.status(view, now) for view in users]
+        statuses = [self._subscriptions.status(view, now) for view in users]
         cursor = f"~{mark_of(*statuses)}" if statuses else None
         oldest = None if asked.max_staleness_ms is None else now.wall - asked.max_staleness_ms
         statuses = [self._dated(status, view) for status, view in zip(statuses, users, strict=True)]
@@ -136,11 +136,11 @@ class Polling:
 
     def _aged(self, part: Part, view: TopicView) -> Part:
         """The same; while no replica of it can be heard, as of when the last one was."""
-        link = self._attachments.of(view.topic)
+        link = self._upstreams.of(view.topic)
         if link.lost_at is None:
             return part
         return msgspec.structs.replace(
-            part, as_of=min(link.heard_wall, part.as_of or link.heard_wall)
+            part, as_of=min(link.last_contact_wall, part.as_of or link.last_contact_wall)
         )
 
     def _dated(self, status: StatusFrame, view: TopicView) -> StatusFrame:
@@ -149,21 +149,21 @@ class Polling:
         Subscribers are told so only of whole zones, or each restart of a worker would tell them
         again of all who are offline.
         """
-        since = self._attachments.of(view.topic).silent_since
+        since = self._upstreams.of(view.topic).silent_since
         if status.status != UserStatus.OFFLINE or since is None:
             return status
         return msgspec.structs.replace(status, as_of=min(since, status.as_of or since))
 
     def _answer_topic(self, view: TopicView, asked: QueryReceived, now: Now) -> TopicAnswer:
         """A room: what changed since the cursor, or else a page of it."""
-        link = self._attachments.of(view.topic)
-        frame = self._watching.judge(view)
-        hidden, ours = view.hidden_leaves(), self._watching.told(view)
+        link = self._upstreams.of(view.topic)
+        frame = self._subscriptions.view_frame(view)
+        hidden, ours = view.invisible_leaves(), self._subscriptions.published_vector(view)
         mark = mark_of(frame, *hidden)
         # Who was not shown all there is goes on from nothing, or would never hear of the rest.
-        is_known = self._watching.is_known(view)
+        is_known = self._subscriptions.is_synced(view)
         seen = read_cursor(asked.cursor).get(link.shard)
-        resumed = self._watching.resumption(view, seen, now, checked=False)
+        resumed = self._subscriptions.resumption(view, seen, now, checked=False)
         answer = TopicAnswer(
             topic=view.name,
             quality=frame.quality,
@@ -207,9 +207,9 @@ class Polling:
             del others[request]
             if not others:
                 del self._by_topic[topic]
-            view = self._watching.want(topic, now)
+            view = self._subscriptions.want(topic, now)
             view.pins -= 1
-            self._watching.settle(view, now)
+            self._subscriptions.settle(view, now)
 
 
 def _is_news(asked: QueryReceived, topics: list[TopicAnswer], cursor: str | None) -> bool:

@@ -2,7 +2,7 @@
 
 After the end of all processes those that start anew know no user, and clients come back one after
 the other. Until each client has had its time, a user without an entry may be about to return: then
-absence of data is no absence (`ShardLink.vouches`).
+absence of data is no absence (`Upstream.is_synced`).
 
 A gateway expects such clients if the driver that starts it says so, or once a client names a
 session that is older than the memory of the replicas. In a new cluster neither is so, and an empty
@@ -16,10 +16,10 @@ from presence_actors.core.gateway.sessions import session_start
 from presence_actors.core.ids import SessionId
 from presence_actors.core.instants import Instant, Now, WallMs
 
-__all__ = ["Returning"]
+__all__ = ["RestartGrace"]
 
 
-class Returning:
+class RestartGrace:
     """What one gateway knows of clients that were here before its replicas.
 
     Args:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 
 from presence_actors.config import Knobs
 from presence_actors.core.gateway.topic_view import TopicView
-from presence_actors.core.gateway.upstreams import Attachments
+from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ShardId, Topic
 from presence_actors.core.instants import Instant, Now
 
@@ -16,10 +16,10 @@ __all__ = ["ResumedTopics"]
 class ResumedTopics:
     """Asks the replicas how far they have come: where nothing changes, they do not say."""
 
-    __slots__ = ("_attachments", "_knobs", "_topics", "due")
+    __slots__ = ("_knobs", "_topics", "_upstreams", "due")
 
-    def __init__(self, attachments: Attachments, knobs: Knobs) -> None:
-        self._attachments = attachments
+    def __init__(self, attachments: Upstreams, knobs: Knobs) -> None:
+        self._upstreams = attachments
         self._knobs = knobs
         self._topics: dict[Topic, None] = {}
         #: When to ask next.
@@ -49,7 +49,7 @@ class ResumedTopics:
             return
         ahead = [topic for topic in self._topics if views[topic].is_ahead]
         for topic in ahead:
-            self._attachments.of(topic).ask_seen(Instant(now.instant + self._knobs.flush_ms))
+            self._upstreams.of(topic).ask_seen(Instant(now.instant + self._knobs.flush_ms))
         self.due = self._next(now) if ahead else None
 
     def _next(self, now: Now) -> Instant:

@@ -21,19 +21,19 @@ from presence_actors.core.gateway.derived_sessions import (
     since_in,
     slot_to_move_to,
 )
-from presence_actors.core.gateway.intents import chosen_status, say_again
+from presence_actors.core.gateway.intents import effective_intent, say_again
 from presence_actors.core.gateway.sessions import (
     NOWHERE,
-    HeldEntry,
     Session,
+    SessionEntry,
     SessionKey,
     session_start,
     without,
 )
-from presence_actors.core.gateway.subscriptions import Watching
+from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.topic_view import TopicView
-from presence_actors.core.gateway.upstream import ShardLink
-from presence_actors.core.gateway.upstreams import Attachments
+from presence_actors.core.gateway.upstream import Upstream
+from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import (
     ConnectionId,
     NodeId,
@@ -46,7 +46,12 @@ from presence_actors.core.ids import (
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import DUE_AT_ONCE, ROOMS_PER_SESSION_MAX
 from presence_actors.core.messages import PRESENCE
-from presence_actors.core.shared.end_requests import Dismissal, dismissals_in, is_goodbye, meant_by
+from presence_actors.core.shared.end_requests import (
+    EndRequest,
+    end_requests_in,
+    is_goodbye,
+    matching_end_request,
+)
 from presence_actors.core.shared.lease import LeaseTable, first_end
 from presence_actors.core.values import (
     Device,
@@ -58,18 +63,18 @@ from presence_actors.core.values import (
 from presence_actors.core.vocabulary import Hello, Identity
 from presence_actors.errors import InvariantBroken
 
-__all__ = ["Holding"]
+__all__ = ["SessionRegistry"]
 
 
-class Holding:
+class SessionRegistry:
     """All sessions of one gateway, connected or in their grace."""
 
     def __init__(
-        self, node: NodeId, attachments: Attachments, watching: Watching, knobs: Knobs
+        self, node: NodeId, upstreams: Upstreams, subscriptions: Subscriptions, knobs: Knobs
     ) -> None:
         self._node = node
-        self._attachments = attachments
-        self._watching = watching
+        self._upstreams = upstreams
+        self._subscriptions = subscriptions
         self._knobs = knobs
         self._sessions: dict[SessionKey, Session] = {}
         #: {user's topic: sessions of that user here}.
@@ -94,7 +99,7 @@ class Holding:
         return iter(self._sessions.values())
 
     @property
-    def lingering(self) -> int:
+    def in_grace(self) -> int:
         """How many sessions are in their grace."""
         return len(self._lingering)
 
@@ -129,17 +134,17 @@ class Holding:
     def _begin(self, session: Session, hello: Hello, now: Now) -> Session:
         self._sessions[session.key] = session
         self._by_user.setdefault(session.topic, {})[session.key] = None
-        view = self._watching.want(session.topic, now)
+        view = self._subscriptions.want(session.topic, now)
         view.pins += 1
         self._note_hello(session, hello, now)
-        self.hold(session, session.topic, session.since, {}, now)
-        if self._watching.is_known(view):
-            self.note_choice(view, now)
+        self.set_entry(session, session.topic, session.since, {}, now)
+        if self._subscriptions.is_synced(view):
+            self.note_intent(view, now)
         else:
             self._unannounced.renew(session.key, self._in(self._knobs.snapshot_wait_ms, now))
         return session
 
-    def seat(self, guest: GuestConnected, now: Now) -> Session:
+    def admit_guest(self, guest: GuestConnected, now: Now) -> Session:
         """The session of a guest: one that it left in its grace here, else one in a free slot."""
         identity = guest.identity
         own = user_topic(identity.namespace, identity.user)
@@ -153,7 +158,7 @@ class Holding:
             # another gateway within the grace gets a second one, and is shown twice.
             taken = {name for name, session in here.items() if not session.replaced}
             name = free_slot(
-                self._watching.get(room),
+                self._subscriptions.get(room),
                 user=identity.user,
                 family=guest.family,
                 meta=guest.meta,
@@ -162,7 +167,7 @@ class Holding:
             left = here.get(name)
         else:
             name = left.session
-        row = row_in(self._watching.get(own), identity.user, name)
+        row = row_in(self._subscriptions.get(own), identity.user, name)
         known = None if row is None else epoch_resume(row.epoch)
         if left is None:
             resume = guest_resume(now.wall, known=known)
@@ -175,7 +180,7 @@ class Holding:
         session.connection = guest.connection
         return session
 
-    def carry(
+    def admit_http(
         self,
         identity: Identity,
         name: SessionId,
@@ -192,7 +197,7 @@ class Holding:
         )
         return self._begin(session, Hello(), now)
 
-    def renew_carried(self, session: Session, lease_ms: int, now: Now) -> None:
+    def renew_http(self, session: Session, lease_ms: int, now: Now) -> None:
         """A request carried the session on, from now on without a connection."""
         session.carried, session.posted = True, now.wall
         self._lingering.release(session.key)
@@ -203,13 +208,13 @@ class Holding:
         session.connection, session.carried = connection, False
         self._carried.release(session.key)
 
-    def carried_of(self, topic: Topic) -> int:
+    def count_http(self, topic: Topic) -> int:
         """How many sessions of a user requests carry here."""
         return sum(self._sessions[key].carried for key in self._by_user.get(topic, ()))
 
     def _adopt(self, lost: Session, guest: GuestConnected, resume: int, now: Now) -> Session:
         lost.family = guest.family
-        lost.doubt_rooms()
+        lost.unconfirm_rooms()
         self._unconfirmed.renew(lost.key, self._in(self._knobs.grace_connection_ms, now))
         self.resume(lost, Hello(resume=resume, device=guest.device), lost.status, now)
         return lost
@@ -235,13 +240,13 @@ class Holding:
         )
         return self._begin(session, Hello(), now)
 
-    def _move(self, session: Session, rooms: dict[Topic, HeldEntry], now: Now) -> Session:
+    def _move(self, session: Session, rooms: dict[Topic, SessionEntry], now: Now) -> Session:
         """A guest whose slot was taken elsewhere goes on in one that nobody holds."""
         identity = Identity(session.namespace, session.user)
         name, known = slot_to_move_to(
             session,
             rooms,
-            self._watching.get(session.topic),
+            self._subscriptions.get(session.topic),
             is_free=lambda name: (session.namespace, session.user, name) not in self._sessions,
         )
         moved = self._begin_guest(
@@ -255,7 +260,7 @@ class Holding:
         moved.since = session.since
         moved.status = session.status
         for topic, held in rooms.items():
-            self.hold(moved, topic, held.since, held.meta, now)
+            self.set_entry(moved, topic, held.since, held.meta, now)
         if session.unconfirmed:
             moved.unconfirmed = session.unconfirmed
             self._unconfirmed.renew(moved.key, self._unconfirmed.end_of(session.key) or now.instant)
@@ -276,18 +281,18 @@ class Holding:
         """A session comes back to us, perhaps from other gateways."""
         self._lingering.release(session.key)
         if hello.resume > session.resume + 1:
-            session.doubt_rooms()
+            session.unconfirm_rooms()
             self._unconfirmed.renew(session.key, self._in(self._knobs.grace_connection_ms, now))
-        before = (session.resume, session.shown, session.device, session.replaced)
+        before = (session.resume, session.effective_status, session.device, session.replaced)
         session.resume, session.status, session.device = hello.resume, status, hello.device
         session.replaced = False
         self._note_hello(session, hello, now)
         missing = session.topic not in session.entries
         if missing:
-            self.hold(session, session.topic, session.since, {}, now)
-        if missing or before != (hello.resume, session.shown, hello.device, False):
+            self.set_entry(session, session.topic, session.since, {}, now)
+        if missing or before != (hello.resume, session.effective_status, hello.device, False):
             self.rewrite(session, now)
-        self.note_choice(self._watching.want(session.topic, now), now)
+        self.note_intent(self._subscriptions.want(session.topic, now), now)
 
     def note_use(self, session: Session, now: Now, *, age_ms: int) -> None:
         """Somebody used the device so long ago."""
@@ -308,12 +313,12 @@ class Holding:
             self._used.renew(session.key, self._in(left_ms, now))
 
     def _set_idle(self, session: Session, *, idle: bool, now: Now) -> None:
-        before = session.shown
+        before = session.effective_status
         session.idle = idle
-        if session.shown != before:
+        if session.effective_status != before:
             self.rewrite(session, now)
 
-    def linger(self, session: Session, now: Now) -> None:
+    def start_grace(self, session: Session, now: Now) -> None:
         """Its connection is lost; it has the grace to come back."""
         until = self._in(self._knobs.grace_connection_ms, now)
         self._lingering.renew(session.key, until)
@@ -339,20 +344,22 @@ class Holding:
         del others[session.key]
         if not others:
             del self._by_user[session.topic]
-        view = self._watching.get(session.topic)
+        view = self._subscriptions.get(session.topic)
         if view is not None:
             view.pins -= 1
-            self._watching.settle(view, now)
+            self._subscriptions.settle(view, now)
 
     # Its entries.
 
-    def hold(self, session: Session, topic: Topic, since: WallMs, meta: Meta, now: Now) -> WallMs:
+    def set_entry(
+        self, session: Session, topic: Topic, since: WallMs, meta: Meta, now: Now
+    ) -> WallMs:
         """The session is in the topic with this meta; since when."""
-        number = self._attachments.of(topic).number
+        number = self._upstreams.of(topic).number
         if session.family is not None and topic not in session.entries:
-            known = since_in(self._watching.get(topic), session)
+            known = since_in(self._subscriptions.get(topic), session)
             since = since if known is None else known
-        held = session.hold(topic, attachment=number, since=since, meta=meta)
+        held = session.set_entry(topic, attachment=number, since=since, meta=meta)
         session.leaving = without(session.leaving, topic)
         self._write(session, topic, now)
         return held.since
@@ -360,14 +367,14 @@ class Holding:
     def rewrite(self, session: Session, now: Now) -> None:
         """Something changed that all entries of the session carry."""
         for topic in session.entries:
-            session.raise_epoch(topic, attachment=self._attachments.of(topic).number)
+            session.raise_epoch(topic, attachment=self._upstreams.of(topic).number)
             self._write(session, topic, now)
 
     def end_entry(self, session: Session, topic: Topic, reason: LeaveReason, now: Now) -> None:
         """The session is in the topic no longer."""
         if session.is_written(topic):
             row = session.end_row(topic, self._node, reason)
-            self._attachments.of(topic).write(row, self._flush_due(now))
+            self._upstreams.of(topic).write(row, self._flush_due(now))
         elif session.resume and not session.announced:
             session.leaving = {**session.leaving, topic: (session.entries[topic], reason)}
         session.drop(topic)
@@ -375,28 +382,28 @@ class Holding:
     def _announce(self, session: Session, now: Now) -> None:
         self._unannounced.release(session.key)
         session.announced = True
-        view = self._watching.get(session.topic)
-        session.sure = view is not None and self._watching.is_known(view)
-        session.choice = self._choice_of(session.topic, now)
+        view = self._subscriptions.get(session.topic)
+        session.sure = view is not None and self._subscriptions.is_synced(view)
+        session.intent = self._intent_of(session.topic, now)
         if session.family is not None:
             for topic, held in session.entries.items():
-                known = since_in(self._watching.get(topic), session)
+                known = since_in(self._subscriptions.get(topic), session)
                 held.since = held.since if known is None else min(held.since, known)
             session.since = session.entries[session.topic].since
         self.rewrite(session, now)
         leaving, session.leaving = session.leaving, NOWHERE
         for topic, (held, reason) in leaving.items():
             session.entries[topic] = held
-            session.raise_epoch(topic, attachment=self._attachments.of(topic).number)
+            session.raise_epoch(topic, attachment=self._upstreams.of(topic).number)
             self.end_entry(session, topic, reason, now)
 
     def _write(self, session: Session, topic: Topic, now: Now) -> None:
         if session.is_written(topic):
             self.changes += 1
             row = session.row(topic, self._node)
-            self._attachments.of(topic).write(row, self._flush_due(now))
+            self._upstreams.of(topic).write(row, self._flush_due(now))
 
-    def rows_of(self, links: Collection[ShardLink]) -> dict[ShardId, Iterator[Row]]:
+    def rows_of(self, links: Collection[Upstream]) -> dict[ShardId, Iterator[Row]]:
         """All that is held in these shards, under the numbers of the attempts to attach.
 
         In one go for all of them: what dies is a worker, with many shards. Rows are made when they
@@ -407,7 +414,7 @@ class Holding:
             if not session.announced:
                 continue
             for topic in session.entries:
-                shard = self._attachments.of(topic).shard
+                shard = self._upstreams.of(topic).shard
                 if shard in held and session.is_written(topic):
                     held[shard].append((session, topic))
         return {link.shard: self._rows_for(link.number, held[link.shard]) for link in links}
@@ -420,37 +427,37 @@ class Holding:
 
     # What the user chose.
 
-    def note_choice(self, view: TopicView, now: Now) -> None:
+    def note_intent(self, view: TopicView, now: Now) -> None:
         """The durable records of a user's topic are known, or others."""
-        if self._watching.is_known(view):
-            link = self._attachments.of(view.topic)
+        if self._subscriptions.is_synced(view):
+            link = self._upstreams.of(view.topic)
             for key in self._by_user.get(view.topic, ()):
                 say_again(self._sessions[key], view, link, now, self._knobs)
-            self.obey(view.topic, now)
+            self.apply_intent(view.topic, now)
 
-    def obey(self, own: Topic, now: Now) -> None:
+    def apply_intent(self, own: Topic, now: Now) -> None:
         """The user's entries carry the choice; an invisible user is in no room until it ends."""
-        choice = self._choice_of(own, now)
+        choice = self._intent_of(own, now)
         for key in self._by_user.get(own, ()):
             session = self._sessions[key]
             if not session.announced:
                 self._announce(session, now)
-            if session.choice == choice and session.sure:
+            if session.intent == choice and session.sure:
                 continue
-            if choice == IntentStatus.INVISIBLE != session.choice:
+            if choice == IntentStatus.INVISIBLE != session.intent:
                 for topic in session.rooms():
                     row = session.hiding_row(topic, self._node)
-                    self._attachments.of(topic).write(row, self._flush_due(now))
-            session.choice, session.sure = choice, True
+                    self._upstreams.of(topic).write(row, self._flush_due(now))
+            session.intent, session.sure = choice, True
             self.rewrite(session, now)
 
-    def take_dismissed(self, view: TopicView, now: Now) -> list[tuple[Session, Dismissal]]:
+    def apply_end_requests(self, view: TopicView, now: Now) -> list[tuple[Session, EndRequest]]:
         """Ends the user's sessions that somebody dismissed, wherever that was."""
-        dismissals = dismissals_in(view.rows[PRESENCE].values())
-        found: list[tuple[Session, Dismissal]] = []
+        dismissals = end_requests_in(view.rows[PRESENCE].values())
+        found: list[tuple[Session, EndRequest]] = []
         for key in list(self._by_user.get(view.topic, ())) if dismissals else ():
             session = self._sessions[key]
-            meant = meant_by(
+            meant = matching_end_request(
                 dismissals,
                 # Whoever named an entry may not have heard yet that it has ended.
                 [*session.entries, *session.ended],
@@ -463,13 +470,13 @@ class Holding:
                 found.append((session, meant))
         return found
 
-    def _choice_of(self, topic: Topic, now: Now) -> IntentStatus:
-        view, link = self._watching.get(topic), self._attachments.of(topic)
-        return chosen_status(view, link, now, self._knobs.drift_ms_max)
+    def _intent_of(self, topic: Topic, now: Now) -> IntentStatus:
+        view, link = self._subscriptions.get(topic), self._upstreams.of(topic)
+        return effective_intent(view, link, now, self._knobs.drift_ms_max)
 
     # Defence.
 
-    def note_defeat(self, row: Row, now: Now) -> Session | None:
+    def note_superseded(self, row: Row, now: Now) -> Session | None:
         """A row of ours was beaten by this one; the session, if it lives elsewhere now.
 
         What it has not announced there yet is kept for the grace, so that nobody sees it leave
@@ -488,7 +495,7 @@ class Holding:
         is_shared = session.carried or session.family is not None
         yields = row.live and is_shared and theirs == session.resume and row.holder > self._node
         if theirs == ours and not yields:
-            held.epoch = refuting_epoch(held.epoch, beaten=row.epoch)
+            held.epoch = refuting_epoch(held.epoch, superseded_by=row.epoch)
             self._write(session, topic, now)
             return None
         # Otherwise the client did this elsewhere before it came back to us.
@@ -504,11 +511,11 @@ class Holding:
             return moved or session
         if not lives_elsewhere:
             return None
-        if not session.entries or session.choice == IntentStatus.INVISIBLE:
+        if not session.entries or session.intent == IntentStatus.INVISIBLE:
             self._forget(session, now)
         elif not session.replaced:
             session.replaced = True
-            self.linger(session, now)
+            self.start_grace(session, now)
         return moved or session
 
     # What falls due.

@@ -27,7 +27,7 @@ from presence_actors.core.limits import (
     REQUESTS_REST_MS,
     ROOMS_PER_SESSION_MAX,
 )
-from presence_actors.core.shared.token_bucket import Allowance
+from presence_actors.core.shared.token_bucket import TokenBucket
 from presence_actors.core.values import (
     Device,
     EndValue,
@@ -44,10 +44,10 @@ from presence_actors.core.vocabulary import Identity, Intent, KeyRange, Set, Sub
 __all__ = [
     "NOWHERE",
     "Connection",
-    "HeldEntry",
     "Session",
+    "SessionEntry",
     "SessionKey",
-    "Wanted",
+    "Subscription",
     "merge_patch",
     "meta_size",
     "mint_session",
@@ -85,7 +85,7 @@ def mint_session(wall: WallMs, rng: Rng) -> SessionId:
     return SessionId(f"{wall:012x}-{rng.getrandbits(96):024x}")
 
 
-class Wanted(NamedTuple):
+class Subscription(NamedTuple):
     """What a client wants of a topic that it watches."""
 
     #: No more than how many are there.
@@ -102,19 +102,19 @@ class Connection:
         "bad_frames",
         "greeted",
         "identity",
-        "knows_counts",
         "lease_ms",
         "listening",
         "session",
+        "supports_counts",
         "topics",
     )
 
     def __init__(
-        self, identity: Identity, *, lease_ms: int | None, knows_counts: bool = True
+        self, identity: Identity, *, lease_ms: int | None, supports_counts: bool = True
     ) -> None:
         self.identity = identity
         #: Whether it understands how many are in a room, and not only who.
-        self.knows_counts = knows_counts
+        self.supports_counts = supports_counts
         #: How long it is believed in while it is silent; None if it only watches, and cannot speak.
         self.lease_ms = lease_ms
         #: The session it carries, once it said hello.
@@ -122,20 +122,20 @@ class Connection:
         #: When it said so.
         self.greeted: Now | None = None
         #: Topics it watches, and what it wants of each.
-        self.topics: dict[Topic, Wanted] = {}
+        self.topics: dict[Topic, Subscription] = {}
         #: Rooms in which it hears what others say.
         self.listening: dict[Topic, None] = {}
         self.bad_frames = 0
         #: What it may still ask for; most never ask for much.
-        self._requests: Allowance | None = None
+        self._requests: TokenBucket | None = None
 
-    def may_ask(self, now: Instant) -> bool:
+    def allow_request(self, now: Instant) -> bool:
         """Whether one more request is not too many."""
         if self._requests is None:
-            self._requests = Allowance(REQUESTS_PER_SECOND_MAX, rest_ms=REQUESTS_REST_MS)
+            self._requests = TokenBucket(REQUESTS_PER_SECOND_MAX, rest_ms=REQUESTS_REST_MS)
         return self._requests.take(1, now)
 
-    def says_again(self, message: object, now: Now, *, drift_ms_max: int) -> bool:
+    def is_restatement(self, message: object, now: Now, *, drift_ms_max: int) -> bool:
         """Whether it only repeats what did not begin just now, as on a new connection.
 
         What just began did so by our clock as it is now, or as it was at the hello if that was set
@@ -159,7 +159,7 @@ def without(known: Mapping[Topic, V], topic: Topic) -> Mapping[Topic, V]:
     return {one: value for one, value in known.items() if one != topic} or NOWHERE
 
 
-class HeldEntry:
+class SessionEntry:
     """One entry of a session: in a room, or in the user's own topic."""
 
     __slots__ = ("epoch", "meta", "since")
@@ -181,13 +181,13 @@ class Session:
     __slots__ = (
         "announced",
         "carried",
-        "choice",
         "connection",
         "device",
         "ended",
         "entries",
         "family",
         "idle",
+        "intent",
         "key",
         "leaving",
         "namespace",
@@ -228,13 +228,13 @@ class Session:
         self.device = device
         self.since = since
         self.connection: ConnectionId | None = None
-        self.entries: dict[Topic, HeldEntry] = {}
+        self.entries: dict[Topic, SessionEntry] = {}
         #: The epochs of entries that it has ended, for when it comes back there; the newest ones.
         self.ended: Mapping[Topic, int] = NOWHERE
         #: Whether nothing was done on the device for `auto_away_ms`.
         self.idle = False
         #: What the user chose to show on all devices, and whether that is known.
-        self.choice = IntentStatus.NONE
+        self.intent = IntentStatus.NONE
         self.sure = False
         #: What the client said at its hello of the user's last choice, and when that was; None once
         #: the cluster is known to know the choice.
@@ -242,7 +242,7 @@ class Session:
         #: Whether its entries may be written: not before the user's intent is known.
         self.announced = False
         #: What it left before it was announced, and why: a gateway before may hold it still.
-        self.leaving: Mapping[Topic, tuple[HeldEntry, LeaveReason]] = NOWHERE
+        self.leaving: Mapping[Topic, tuple[SessionEntry, LeaveReason]] = NOWHERE
         self.replaced = False
         #: Of a guest (core/gateway/derived_sessions.py): what its session id is derived from.
         self.family = family
@@ -254,7 +254,9 @@ class Session:
         #: them there, so until it says them again they keep the epoch that they had.
         self.unconfirmed: Mapping[Topic, None] = NOWHERE
 
-    def hold(self, topic: Topic, *, attachment: int, since: WallMs, meta: Meta) -> HeldEntry:
+    def set_entry(
+        self, topic: Topic, *, attachment: int, since: WallMs, meta: Meta
+    ) -> SessionEntry:
         """Puts an entry into `topic`, or changes it."""
         self.unconfirmed = without(self.unconfirmed, topic)
         held = self.entries.get(topic)
@@ -263,8 +265,8 @@ class Session:
             # Above what was ended, or the end, which may be on its way with it, would win.
             ended, self.ended = self.ended.get(topic), without(self.ended, topic)
             if ended is not None and ended >= epoch:
-                epoch = refuting_epoch(epoch, beaten=ended)
-            held = HeldEntry(epoch=epoch, since=since, meta=meta)
+                epoch = refuting_epoch(epoch, superseded_by=ended)
+            held = SessionEntry(epoch=epoch, since=since, meta=meta)
             self.entries[topic] = held
         else:
             held.epoch = max(held.epoch, epoch)
@@ -282,7 +284,7 @@ class Session:
         """Whether it posted after it had said goodbye elsewhere: an end of that time is over."""
         return self.carried and reason == LeaveReason.LEFT and until < self.posted
 
-    def doubt_rooms(self) -> None:
+    def unconfirm_rooms(self) -> None:
         """The client may have left any room elsewhere: it has to say them again."""
         self.unconfirmed = dict.fromkeys(self.rooms())
 
@@ -295,11 +297,11 @@ class Session:
 
     def is_written(self, topic: Topic) -> bool:
         """Whether replicas are told of its entry in this topic."""
-        hides = self.choice == IntentStatus.INVISIBLE
+        hides = self.intent == IntentStatus.INVISIBLE
         return self.announced and (topic == self.topic or not hides)
 
     @property
-    def shown(self) -> EntryStatus:
+    def effective_status(self) -> EntryStatus:
         """What the device shows: its status, or away while it is idle."""
         idle = self.idle and self.status == EntryStatus.ONLINE
         return EntryStatus.AWAY if idle else self.status
@@ -313,7 +315,7 @@ class Session:
             stamp=_NO_STAMP,
             origin=_NO_ORIGIN,
             epoch=held.epoch,
-            status=pack_status(self.shown, choice=self.choice, unsure=not self.sure),
+            status=pack_status(self.effective_status, choice=self.intent, unsure=not self.sure),
             holder=holder,
             value=encode_value(value),
         )
@@ -333,7 +335,7 @@ class Session:
     def hiding_row(self, topic: Topic, holder: NodeId) -> Row:
         """The end of an entry that the session keeps until its user is visible again."""
         row, held = self.end_row(topic, holder, LeaveReason.LEFT), self.entries[topic]
-        held.epoch = refuting_epoch(held.epoch, beaten=held.epoch)
+        held.epoch = refuting_epoch(held.epoch, superseded_by=held.epoch)
         return row
 
     def rooms(self) -> Iterator[Topic]:

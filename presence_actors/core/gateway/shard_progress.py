@@ -13,15 +13,24 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import PRESENCE, Changed
 from presence_actors.core.shared.cursors import without_dead
 
-__all__ = ["Seen"]
+__all__ = ["ShardProgress"]
 
 Key = tuple[str, str, str]
 
 
-class Seen:
+class ShardProgress:
     """Vectors of both maps, and where they promise too much."""
 
-    __slots__ = ("_behind", "_lapsed", "_more", "_number", "_partial", "before", "came", "vectors")
+    __slots__ = (
+        "_behind",
+        "_lapsed",
+        "_more",
+        "_number",
+        "_partial",
+        "before",
+        "received_keys",
+        "vectors",
+    )
 
     def __init__(self) -> None:
         self.vectors: tuple[VersionVector, VersionVector] = (VersionVector(), VersionVector())
@@ -35,7 +44,7 @@ class Seen:
         #: showed us to have seen, and it had not, we may lack there.
         self._partial: dict[Topic, int] = {}
         #: Keys of the rows that came last, in one part or in several, and whether more follow.
-        self.came: set[Key] = set()
+        self.received_keys: set[Key] = set()
         self._more = False
         #: {dead life of a worker that we have heard of, and the present replica has not: its last
         #: word}.
@@ -49,11 +58,11 @@ class Seen:
     def take(self, changed: Changed) -> None:
         """The present replica told this. Its vectors hold for us once the last part has come."""
         self.before = self.vectors[PRESENCE]
-        if not self._more and self.came:
-            self.came = set()
+        if not self._more and self.received_keys:
+            self.received_keys = set()
         self._more = changed.more
         if changed.more or changed.anew:
-            self.came.update(changed.rows.keys)
+            self.received_keys.update(changed.rows.keys)
         presence, durable = changed.vectors
         ours = (without_dead(self.vectors[0], presence), without_dead(self.vectors[1], durable))
         self._behind = not (presence.dominates(ours[0]) and durable.dominates(ours[1]))

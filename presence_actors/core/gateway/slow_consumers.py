@@ -28,7 +28,7 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.limits import LAG_BRIEF_MS, LAG_MEMORY_MS, LAG_MS_MAX, LAG_STATE_MS
 from presence_actors.core.shared.lease import LeaseTable
 
-__all__ = ["LagStep", "Pacing"]
+__all__ = ["LagStep", "SlowConsumers"]
 
 
 class LagStep(enum.StrEnum):
@@ -44,7 +44,7 @@ class LagStep(enum.StrEnum):
     WHOLE = "whole"
 
 
-class Pacing:
+class SlowConsumers:
     """Who is behind, who was, and who gets less than everything."""
 
     def __init__(self) -> None:
@@ -59,7 +59,7 @@ class Pacing:
         #: How often each step was taken, by its name; `closed` is the last one.
         self.taken: Counter[str] = Counter()
 
-    def is_held(self, connection: ConnectionId) -> bool:
+    def is_paused(self, connection: ConnectionId) -> bool:
         """Whether it is told nothing now."""
         return connection in self._held
 

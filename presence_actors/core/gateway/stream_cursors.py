@@ -10,14 +10,14 @@ from collections.abc import Iterable
 
 from crdt import VersionVector
 from presence_actors.core.effects import Deliver, Mark
-from presence_actors.core.gateway.subscriptions import Watching
-from presence_actors.core.gateway.upstreams import Attachments
+from presence_actors.core.gateway.subscriptions import Subscriptions
+from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ConnectionId, ShardId, Topic
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import EVENT_ID_CHARACTERS_MAX
 from presence_actors.core.shared.cursors import write_cursor
 
-__all__ = ["Marks", "cursor_of", "mark_for"]
+__all__ = ["StreamCursors", "cursor_of", "mark_for"]
 
 #: Least distance of two marks to one client: whoever resumes from an older one hears more twice.
 INTERVAL_MS = 1_000
@@ -27,8 +27,8 @@ def cursor_of(
     topics: Iterable[Topic],
     connection: ConnectionId,
     *,
-    watching: Watching,
-    attachments: Attachments,
+    subscriptions: Subscriptions,
+    upstreams: Upstreams,
 ) -> str:
     """What a subscriber of these topics has been told, once this tick's frames have come.
 
@@ -38,7 +38,7 @@ def cursor_of(
     beyond: dict[ShardId, VersionVector] = {}
     brought: dict[ShardId, VersionVector] = {}
     for topic in topics:
-        link, view = attachments.of(topic), watching.get(topic)
+        link, view = upstreams.of(topic), subscriptions.get(topic)
         if view is not None and view.user is not None:
             continue  # What users show comes whole in any case.
         if view is None or connection not in view.subscribers:
@@ -48,7 +48,7 @@ def cursor_of(
                 brought[link.shard] = cursor or VersionVector()
             continue
         ((_, elsewhere),) = view.by_seen([connection])
-        seen, before = watching.told(view), known.get(link.shard)
+        seen, before = subscriptions.published_vector(view), known.get(link.shard)
         known[link.shard] = seen if before is None or before is seen else before.meet(seen)
         if elsewhere is not None:
             beyond[link.shard] = beyond.get(link.shard, elsewhere).merge(elsewhere)
@@ -62,7 +62,7 @@ def mark_for(connection: ConnectionId, cursor: str) -> Mark | None:
     return Mark(connection, cursor) if len(cursor) <= EVENT_ID_CHARACTERS_MAX else None
 
 
-class Marks:
+class StreamCursors:
     """Who only watches, and when each was told a mark."""
 
     def __init__(self) -> None:

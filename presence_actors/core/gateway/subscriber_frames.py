@@ -13,28 +13,28 @@ import msgspec
 
 from crdt import VersionVector
 from presence_actors.core.effects import Deliver
-from presence_actors.core.gateway.pending_subscribers import Waiting
+from presence_actors.core.gateway.pending_subscribers import PendingSubscriber
 from presence_actors.core.gateway.topic_view import TopicView, check_of
-from presence_actors.core.gateway.upstream import ShardLink
+from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.vocabulary import Diff, Entry, KeyRange, Quality, ViewFrame
 
 __all__ = [
-    "cut_diff",
-    "cut_view",
+    "checksum_frames",
+    "diffs_by_cursor",
+    "filter_diff",
+    "filter_view",
     "first_counts",
+    "frames_for_resumed",
     "is_warned",
-    "tell_ahead",
-    "tell_checks",
-    "tell_counted",
-    "tell_news",
-    "tell_view",
+    "view_frames",
+    "view_frames_for_counts",
 ]
 
 
-def cut_diff(diff: Diff, keys: KeyRange | None) -> Diff:
+def filter_diff(diff: Diff, keys: KeyRange | None) -> Diff:
     """The part of a difference; all of it without a range."""
     if keys is None:
         return diff
@@ -46,7 +46,7 @@ def cut_diff(diff: Diff, keys: KeyRange | None) -> Diff:
     )
 
 
-def cut_view(
+def filter_view(
     frame: ViewFrame | None, keys: KeyRange | None, shown: Iterable[Entry]
 ) -> ViewFrame | None:
     """The part of a judgement: without entries in doubt that the subscriber does not see.
@@ -60,21 +60,21 @@ def cut_view(
     return msgspec.structs.replace(frame, unreachable=unreachable)
 
 
-def tell_parts(
+def diffs_by_range(
     view: TopicView, told: list[ConnectionId], diff: Diff
 ) -> Iterator[tuple[list[ConnectionId], Diff]]:
     """To each what of the difference it wants to see, if anything."""
     for group, keys in view.by_part(told):
-        part = cut_diff(diff, keys)
+        part = filter_diff(diff, keys)
         if part.joins or part.updates or part.leaves:
             yield group, part
 
 
-def tell_news(
+def diffs_by_cursor(
     view: TopicView, told: list[ConnectionId], diff: Diff, ours: VersionVector
 ) -> Iterator[tuple[list[ConnectionId], VersionVector | None, Diff]]:
     """To each the part that is news to it, and what it has seen then that we may not have."""
-    for everybody, part in tell_parts(view, told, diff):
+    for everybody, part in diffs_by_range(view, told, diff):
         for group, seen in view.by_seen(everybody):
             known = view.told_before(seen)
             news = part if not known else _without(part, known)
@@ -91,7 +91,7 @@ def _without(diff: Diff, refs: Collection[str]) -> Diff:
     )
 
 
-def tell_view(
+def view_frames(
     view: TopicView,
     told: list[ConnectionId],
     frame: ViewFrame,
@@ -100,12 +100,12 @@ def tell_view(
 ) -> Iterator[Deliver]:
     """To each the judgement, unless it is for what it sees the one of before."""
     for group, keys in view.by_part(told):
-        part = cut_view(frame, keys, view.shown.values())
-        if part is not None and part != cut_view(before, keys, view.shown.values()):
+        part = filter_view(frame, keys, view.shown.values())
+        if part is not None and part != filter_view(before, keys, view.shown.values()):
             yield Deliver(group, part)
 
 
-def tell_counted(
+def view_frames_for_counts(
     view: TopicView, frame: ViewFrame, *, before: ViewFrame | None
 ) -> Iterator[Deliver]:
     """To those who get counts the judgement without the entries, which they do not know."""
@@ -116,7 +116,9 @@ def tell_counted(
         yield Deliver(list(view.counted), brief)
 
 
-def first_counts(view: TopicView, fresh: dict[ConnectionId, Waiting]) -> Iterator[Deliver]:
+def first_counts(
+    view: TopicView, fresh: dict[ConnectionId, PendingSubscriber]
+) -> Iterator[Deliver]:
     """The first frame of new subscribers that want counts; they are fresh no more."""
     counting = [connection for connection, waiting in fresh.items() if waiting.counts]
     if not counting:
@@ -131,20 +133,24 @@ def first_counts(view: TopicView, fresh: dict[ConnectionId, Waiting]) -> Iterato
         view.counted[connection] = None
 
 
-def tell_ahead(view: TopicView, link: ShardLink, now: Now, wait_ms: int) -> Iterator[Deliver]:
+def frames_for_resumed(
+    view: TopicView, link: Upstream, now: Now, wait_ms: int
+) -> Iterator[Deliver]:
     """To those who may have seen more elsewhere what they lack, and to those who no longer may.
 
     Who has been here for so long does not wait for replicas of which there was no sign since.
     """
     if view.is_ahead:
         before = WallMs(now.wall - wait_ms)
-        ahead = view.take_unknown_leaves(link.seen.vectors[PRESENCE], link.given_up(before), before)
+        ahead = view.take_unknown_leaves(
+            link.progress.vectors[PRESENCE], link.given_up(before), before
+        )
         if ahead is not None:
-            yield from (Deliver(group, part) for group, part in tell_parts(view, *ahead))
-    yield from tell_checks(view)
+            yield from (Deliver(group, part) for group, part in diffs_by_range(view, *ahead))
+    yield from checksum_frames(view)
 
 
-def tell_checks(view: TopicView) -> Iterator[Deliver]:
+def checksum_frames(view: TopicView) -> Iterator[Deliver]:
     """To those who are no longer ahead what their pictures must be equal to."""
     for group, keys in view.by_part(view.take_settled()):
         shown = view.shown.values()

@@ -13,22 +13,26 @@ import msgspec
 from crdt import Row, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver
-from presence_actors.core.gateway.invisible_users import ChoiceEnds, HiddenUsers
-from presence_actors.core.gateway.pending_subscribers import Waiting, take_waiting, wait_on
-from presence_actors.core.gateway.publish_schedule import Ticks
+from presence_actors.core.gateway.invisible_users import IntentExpiry, InvisibleUsers
+from presence_actors.core.gateway.pending_subscribers import (
+    PendingSubscriber,
+    keep_pending,
+    take_pending,
+)
+from presence_actors.core.gateway.publish_schedule import PublishSchedule
 from presence_actors.core.gateway.resumed_topics import ResumedTopics
 from presence_actors.core.gateway.subscriber_frames import (
-    cut_diff,
+    diffs_by_cursor,
+    filter_diff,
     first_counts,
+    frames_for_resumed,
     is_warned,
-    tell_ahead,
-    tell_counted,
-    tell_news,
-    tell_view,
+    view_frames,
+    view_frames_for_counts,
 )
 from presence_actors.core.gateway.topic_view import TopicView
-from presence_actors.core.gateway.upstream import ShardLink
-from presence_actors.core.gateway.upstreams import Attachments
+from presence_actors.core.gateway.upstream import Upstream
+from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ConnectionId, NodeId, ShardId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed
@@ -38,35 +42,35 @@ from presence_actors.core.shared.cursors import (
     with_forgotten,
     write_cursor,
 )
-from presence_actors.core.shared.end_requests import is_dismissal
+from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.shared.lease import LeaseTable, first_end
 from presence_actors.core.shared.user_status import fold_user
 from presence_actors.core.vocabulary import Diff, KeyRange, Quality, StatusFrame, ViewFrame
 
-__all__ = ["Watching"]
+__all__ = ["Subscriptions"]
 
 _COUNT_INTERVAL_MS = 1_000
 
 
-class Watching:
+class Subscriptions:
     """All topics that this gateway wants, and who of its clients watches them."""
 
-    def __init__(self, node: NodeId, attachments: Attachments, knobs: Knobs) -> None:
+    def __init__(self, node: NodeId, upstreams: Upstreams, knobs: Knobs) -> None:
         self._node = node
-        self._attachments = attachments
+        self._upstreams = upstreams
         self._knobs = knobs
         self._views: dict[Topic, TopicView] = {}
-        self._ticks = Ticks(gather_ms=knobs.flush_ms, rest_ms=knobs.gateway_tick_ms)
+        self._schedule = PublishSchedule(gather_ms=knobs.flush_ms, rest_ms=knobs.gateway_tick_ms)
         #: {shard: topics with news of which more is to come}: nothing is told before that.
         self._late: dict[ShardId, dict[Topic, bool]] = {}
         #: Topics that had their tick since this was last asked for.
         self._ticked: dict[Topic, None] = {}
         #: Topics that nobody wants, until they are forgotten.
         self._unwanted: LeaseTable[Topic] = LeaseTable()
-        self._choices = ChoiceEnds()
+        self._intent_expiry = IntentExpiry()
         #: Users whom rooms leave out.
-        self._hidden = HiddenUsers()
-        self._resumed = ResumedTopics(attachments, knobs)
+        self._invisible = InvisibleUsers()
+        self._resumed = ResumedTopics(upstreams, knobs)
         #: Topics whose counts were told less than a second ago.
         self._counting: LeaseTable[Topic] = LeaseTable()
         #: Topics with subscribers that wait for them to load.
@@ -92,8 +96,8 @@ class Watching:
         for view in self._views.values():
             if view.shard in topics:
                 # A replica that may not vouch for absence, or was behind, has not told all.
-                is_partial = self._link(view).seen.is_partial(view.topic)
-                view.loaded, view.doubtful = self.is_known(view) and not is_partial, True
+                is_partial = self._link(view).progress.is_partial(view.topic)
+                view.loaded, view.doubtful = self.is_synced(view) and not is_partial, True
                 topics[view.shard][not view.loaded].append(view.topic)
         return topics
 
@@ -101,16 +105,16 @@ class Watching:
         """Whether what the view shows is what is known."""
         return view.loaded and not self._waits(view)
 
-    def is_known(self, view: TopicView) -> bool:
+    def is_synced(self, view: TopicView) -> bool:
         """Whether what the rows do not say is not so."""
         return view.loaded and self._link(view).reach.ready
 
-    def told(self, view: TopicView) -> VersionVector:
+    def published_vector(self, view: TopicView) -> VersionVector:
         """What of the shard the view shows: less than has come, while news wait for a tick."""
-        return view.told if self._waits(view) else self._link(view).seen.vectors[PRESENCE]
+        return view.told if self._waits(view) else self._link(view).progress.vectors[PRESENCE]
 
     def _waits(self, view: TopicView) -> bool:
-        return view.topic in self._ticks or view.topic in self._late.get(view.shard, ())
+        return view.topic in self._schedule or view.topic in self._late.get(view.shard, ())
 
     # Who wants what.
 
@@ -118,12 +122,12 @@ class Watching:
         """The view of a topic; asks for it if it is new. Call `settle` when done with it."""
         view = self._views.get(topic)
         if view is None:
-            link = self._attachments.of(topic)
+            link = self._upstreams.of(topic)
             view = TopicView(
                 topic,
                 link.shard,
                 outlasts_ms=self._knobs.outlasts_ms,
-                hidden=self._hidden.of(topic.partition("/")[0]),
+                invisible=self._invisible.of(topic.partition("/")[0]),
             )
             self._views[topic] = view
             link.watch(topic, Instant(now.instant + self._knobs.flush_ms))
@@ -149,7 +153,7 @@ class Watching:
         """
         view = self.want(topic, now)
         until = Instant(now.instant + self._knobs.snapshot_wait_ms)
-        waiting = Waiting(cursor, until, counts=counts, once=once, is_new=is_new)
+        waiting = PendingSubscriber(cursor, until, counts=counts, once=once, is_new=is_new)
         waiting.warned = is_warned(view, connection)
         view.drop(connection)
         view.waiting[connection] = waiting
@@ -160,7 +164,7 @@ class Watching:
         if view.loaded:
             self._touch(view, now)
 
-    def hold(self, topic: Topic, connection: ConnectionId, now: Now) -> None:
+    def pause(self, topic: Topic, connection: ConnectionId, now: Now) -> None:
         """The client is told nothing of the topic until it subscribes again."""
         view = self.want(topic, now)
         warned = is_warned(view, connection)
@@ -169,7 +173,7 @@ class Watching:
         if warned:
             view.warned[connection] = None
 
-    def show(self, topic: Topic, connection: ConnectionId, now: Now) -> None:
+    def refresh_paused(self, topic: Topic, connection: ConnectionId, now: Now) -> None:
         """Who is held gets the topic's state, if that has changed since the last one."""
         view = self.want(topic, now)
         if connection in view.held and view.held[connection] != view.changes:
@@ -189,7 +193,7 @@ class Watching:
 
     # News from the replicas.
 
-    def merge(self, link: ShardLink, changed: Changed, now: Now) -> list[TopicView]:
+    def merge(self, link: Upstream, changed: Changed, now: Now) -> list[TopicView]:
         """Takes the rows in; users' topics with other durable records or dismissals, or whole.
 
         Of what comes in parts nobody is told before the last of them: until then no cursor covers
@@ -206,13 +210,13 @@ class Watching:
                 if view is None or not view.merge(which, row):
                     continue
                 news[view.topic] = row.live and news.get(view.topic, True)
-                if which == DURABLE or is_dismissal(row):
+                if which == DURABLE or is_end_request(row):
                     choices[view.topic] = view
-                    self._choices.note(view, now)
+                    self._intent_expiry.note(view, now)
         for topic in changed.loaded:
             view = self._views.get(topic)
             if view is not None:
-                link.seen.note_loaded(topic, known=view.loaded and topic not in changed.anew)
+                link.progress.note_loaded(topic, known=view.loaded and topic not in changed.anew)
                 view.loaded = True
                 view.doubtful = True
                 news[topic] = False
@@ -226,7 +230,7 @@ class Watching:
         self._touch_resumed(link.shard, now)
         if changed.reach is not None:
             before = link.reach
-            link.hear(changed.reach)
+            link.note_reach(changed.reach)
             if link.reach != before:
                 self.doubt(link.shard, now)
             if link.reach.ready and not before.ready:
@@ -238,36 +242,36 @@ class Watching:
         return list(choices.values())
 
     def _note_hidden(
-        self, now: Now, link: ShardLink | None = None, records: Iterable[Row] = ()
+        self, now: Now, link: Upstream | None = None, records: Iterable[Row] = ()
     ) -> None:
         """Shows and leaves out the entries of users who became visible and hidden.
 
         All their topics wait for a tick as long as after a goodbye.
         """
         for row in records:
-            self._hidden.merge(row, now)
-        for view in self._hidden.take_changed(self._views, now):
+            self._invisible.merge(row, now)
+        for view in self._invisible.take_changed(self._views, now):
             is_news = link is not None and view.shard == link.shard
-            self._touch(view, now, link.seen.before if link and is_news else None)
+            self._touch(view, now, link.progress.before if link and is_news else None)
 
-    def _hold_back(self, link: ShardLink, topics: Collection[Topic]) -> None:
+    def _hold_back(self, link: Upstream, topics: Collection[Topic]) -> None:
         """News of these wait for a tick: until then they show what was known before."""
         for topic in topics:
-            if topic not in self._ticks:
-                self._views[topic].told = link.seen.before
+            if topic not in self._schedule:
+                self._views[topic].told = link.progress.before
 
     def _touch_all(self, news: dict[Topic, bool], now: Now) -> None:
         for topic, all_live in news.items():
             if topic in self._views:
-                self._ticks.add(topic, now.instant, soon=all_live)
+                self._schedule.add(topic, now.instant, soon=all_live)
 
     def _touch_resumed(self, shard: ShardId, now: Now) -> None:
         for view in self._resumed.take_news(self._views, shard):
             self._touch(view, now)
 
-    def _take_gone(self, link: ShardLink, changed: Changed, now: Now) -> None:
+    def _take_gone(self, link: Upstream, changed: Changed, now: Now) -> None:
         """Rows that went without an end."""
-        forgotten = link.seen.take_forgotten(WallMs(now.wall - self._knobs.horizon_ms))
+        forgotten = link.progress.take_forgotten(WallMs(now.wall - self._knobs.horizon_ms))
         held = [view for view in self._views.values() if forgotten and view.shard == link.shard]
         lesser = [view for view in held if view.forget_origins(forgotten)]
         for row in changed.gone:
@@ -276,10 +280,12 @@ class Watching:
                 lesser.append(view)
         for topic in changed.anew:
             if topic in self._views:
-                self._views[topic].begin_anew(link.seen.came, changed.vectors[PRESENCE])
+                self._views[topic].full_resync(
+                    link.progress.received_keys, changed.vectors[PRESENCE]
+                )
                 lesser.append(self._views[topic])
         for view in lesser:
-            self._touch(view, now, link.seen.before)
+            self._touch(view, now, link.progress.before)
 
     def rows_beyond(self, shard: ShardId, which: int, seen: VersionVector) -> Iterator[Row]:
         """What we have been shown of a shard that somebody with this vector has not seen.
@@ -287,9 +293,9 @@ class Watching:
         Without what we hold: that is announced anyway.
         """
         mine = self._node
-        for row in self._hidden.choices if which == DURABLE else ():
+        for row in self._invisible.intents if which == DURABLE else ():
             topic = Topic(row.key[0])
-            is_here = topic not in self._views and self._attachments.of(topic).shard == shard
+            is_here = topic not in self._views and self._upstreams.of(topic).shard == shard
             if is_here and not seen.covers(row.origin, row.stamp):
                 yield row
         for view in self._views.values():
@@ -306,22 +312,22 @@ class Watching:
 
     def _touch(self, view: TopicView, now: Now, told: VersionVector | None = None) -> None:
         if not self._waits(view):
-            view.told = self.told(view) if told is None else told
-        self._ticks.add(view.topic, now.instant)
+            view.told = self.published_vector(view) if told is None else told
+        self._schedule.add(view.topic, now.instant)
 
     # Ticks.
 
     def deadline(self) -> Instant | None:
         """The next tick, or when a table has something."""
-        ends = first_end(self._unwanted, self._choices, self._loading, self._counting)
-        others = (self._ticks.at, self._resumed.due, self._hidden.deadline(), ends)
+        ends = first_end(self._unwanted, self._intent_expiry, self._loading, self._counting)
+        others = (self._schedule.at, self._resumed.due, self._invisible.deadline(), ends)
         times = [at for at in others if at is not None]
         return min(times, default=None)
 
-    def take_ended_choices(self, now: Now) -> list[TopicView]:
+    def take_expired_intents(self, now: Now) -> list[TopicView]:
         """Users' topics whose choice may just have ended by itself, or holds again."""
         self._note_hidden(now)
-        ended = self._choices.take(self._views, now)
+        ended = self._intent_expiry.take(self._views, now)
         for view in ended:
             self._touch(view, now)
         return ended
@@ -333,18 +339,18 @@ class Watching:
             if not view.is_wanted:
                 del self._views[topic]
                 self._resumed.drop(topic)
-                self._ticks.drop(topic)
-                self._choices.release(topic)
+                self._schedule.drop(topic)
+                self._intent_expiry.release(topic)
                 self._loading.release(topic)
                 due = Instant(now.instant + self._knobs.flush_ms)
-                self._attachments.of(topic).unwatch(topic, due)
+                self._upstreams.of(topic).unwatch(topic, due)
         self._resumed.ask(self._views, now)
         for topic in self._counting.take_expired(now.instant):
             if topic in self._views:
                 self._touch(self._views[topic], now)
         for topic in self._loading.take_expired(now.instant):
-            self._ticks.hurry(topic, now.instant)
-        topics = self._ticks.take(now.instant)
+            self._schedule.hurry(topic, now.instant)
+        topics = self._schedule.take(now.instant)
         self._ticked.update(dict.fromkeys(topics))
         frames = [frame for topic in topics for frame in self._tick(self._views[topic], now)]
         self.frames += len(frames)
@@ -380,19 +386,19 @@ class Watching:
         diff = view.take_diff()
         if told and diff is not None:
             came_or_went = len(diff.joins) + len(diff.leaves)
-            self._ticks.note_told(view.topic, came_or_went, now.instant)
+            self._schedule.note_published(view.topic, came_or_went, now.instant)
         # With each of them: a cursor that is older than what its bearer has seen would have it told
         # again, and of a replica that is behind, in its older state.
-        ours = self._link(view).seen.vectors[PRESENCE]
-        for group, seen, part in [] if diff is None else tell_news(view, told, diff, ours):
+        ours = self._link(view).progress.vectors[PRESENCE]
+        for group, seen, part in [] if diff is None else diffs_by_cursor(view, told, diff, ours):
             cursor = self._cursor(view, seen, view.parts.get(group[0]))
             yield Deliver(group, msgspec.structs.replace(part, cursor=cursor))
-        yield from tell_ahead(view, self._link(view), now, self._knobs.unreachable_ms_max)
+        yield from frames_for_resumed(view, self._link(view), now, self._knobs.unreachable_ms_max)
         if view.doubtful or diff is not None or view.shown_view is None:
-            frame = self.judge(view)
+            frame = self.view_frame(view)
             if frame != view.shown_view:
-                yield from tell_view(view, told, frame, before=view.shown_view)
-                yield from tell_counted(view, frame, before=view.shown_view)
+                yield from view_frames(view, told, frame, before=view.shown_view)
+                yield from view_frames_for_counts(view, frame, before=view.shown_view)
             view.shown_view = frame
             view.doubtful = False
         yield from self._counts(view, now)
@@ -420,14 +426,14 @@ class Watching:
         if is_starting:
             if fresh:
                 yield Deliver(list(fresh), judged)
-            fresh = wait_on(view.waiting, fresh, is_known=self.is_known(view))
+            fresh = keep_pending(view.waiting, fresh, is_known=self.is_synced(view))
         if view.put_off(fresh):
             self._touch(view, now)
         if not fresh:
             return
         partial = judged.quality != Quality.COMPLETE
         hearers = [connection for connection, waiting in fresh.items() if partial or waiting.warned]
-        yield from tell_view(view, hearers, judged)
+        yield from view_frames(view, hearers, judged)
         newest = WallMs(now.wall + self._knobs.drift_ms_max)
         yield from first_counts(view, fresh)
         plain: list[ConnectionId] = []
@@ -438,11 +444,13 @@ class Watching:
                 plain.append(connection)
             else:
                 news, left = resumed
-                news = msgspec.structs.replace(news, leaves=[*news.leaves, *view.hidden_leaves()])
+                news = msgspec.structs.replace(
+                    news, leaves=[*news.leaves, *view.invisible_leaves()]
+                )
                 view.note_resumed(connection, left, newest, news.leaves, knows=seen or left)
                 self._resumed.note(view.topic, now)
                 after = self._cursor(view, left, keys)
-                news = msgspec.structs.replace(cut_diff(news, keys), cursor=after)
+                news = msgspec.structs.replace(filter_diff(news, keys), cursor=after)
                 yield Deliver([connection], news)
         for group, keys in view.by_part(plain):
             for part in view.snapshot(self._cursor(view, None, keys), keys):
@@ -463,7 +471,7 @@ class Watching:
         """
         if seen is None:
             return None
-        ours, span_ms = self.told(view), self._knobs.horizon_ms
+        ours, span_ms = self.published_vector(view), self._knobs.horizon_ms
         seen = with_forgotten(seen, ours, WallMs(now.wall - span_ms))
         if is_stale(seen, ours, wall=now.wall, horizon_ms=span_ms, checked=checked):
             return None
@@ -471,9 +479,9 @@ class Watching:
 
     def _take_waiting(
         self, view: TopicView, *, all_of_them: bool, now: Now
-    ) -> dict[ConnectionId, Waiting]:
+    ) -> dict[ConnectionId, PendingSubscriber]:
         """Subscribers to be told something first: all, or those who have waited long enough."""
-        taken = take_waiting(view.waiting, None if all_of_them else now.instant)
+        taken = take_pending(view.waiting, None if all_of_them else now.instant)
         ends = [waiting.until for waiting in view.waiting.values() if waiting.until is not None]
         if ends:
             self._loading.renew(view.topic, min(ends))
@@ -488,7 +496,7 @@ class Watching:
         user = view.user
         if user is None:
             raise TypeError(f"{view.topic} is no user's topic")
-        self._choices.note(view, now)
+        self._intent_expiry.note(view, now)
         entries, durable = view.user_rows()
         link = self._link(view)
         return fold_user(
@@ -496,29 +504,29 @@ class Watching:
             entries,
             durable,
             doubt=lambda row: self._doubt(link, row),
-            may_vouch=view.loaded and link.vouches and not link.cut_off,
+            is_synced=view.loaded and link.is_synced and not link.cut_off,
             silent_since=min(link.reach.zones.values(), default=None),
             wall=now.wall,
         )
 
-    def judge(self, view: TopicView) -> ViewFrame:
+    def view_frame(self, view: TopicView) -> ViewFrame:
         """How much of a room's truth can be seen from here."""
         link = self._link(view)
-        return view.judge(
+        return view.view_frame(
             (lambda row: self._doubt(link, row)) if link.has_doubts else None,
             link.silent(),
-            may_vouch=link.vouches,
+            is_synced=link.is_synced,
             silent_since=link.silent_since,
         )
 
-    def _doubt(self, link: ShardLink, row: Row) -> WallMs | None:
+    def _doubt(self, link: Upstream, row: Row) -> WallMs | None:
         return None if row.holder == self._node else link.doubt(row)
 
-    def _link(self, view: TopicView) -> ShardLink:
-        return self._attachments.of(view.topic)
+    def _link(self, view: TopicView) -> Upstream:
+        return self._upstreams.of(view.topic)
 
     def _cursor(self, view: TopicView, seen: VersionVector | None, keys: KeyRange | None) -> str:
         """Of somebody who has seen what we have, and this elsewhere, of these users."""
         link = self._link(view)
-        both = link.seen.vectors[PRESENCE].merge(seen or VersionVector())
+        both = link.progress.vectors[PRESENCE].merge(seen or VersionVector())
         return write_cursor({link.shard: both}, mark=mark_of_range(keys))

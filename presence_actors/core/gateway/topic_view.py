@@ -14,14 +14,19 @@ from typing import Final
 
 from crdt import Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX
-from presence_actors.core.gateway.pending_subscribers import Waiting
+from presence_actors.core.gateway.pending_subscribers import PendingSubscriber
 from presence_actors.core.gateway.snapshots import is_short, ranges_max, snapshot
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.refs import check_of, entry_of, entry_ref, leave_of
-from presence_actors.core.shared.cursors import after_news, beaten_since, whole_until, without_dead
+from presence_actors.core.shared.cursors import (
+    after_news,
+    superseded_since,
+    whole_until,
+    without_dead,
+)
 from presence_actors.core.values import IntentStatus
 from presence_actors.core.vocabulary import (
     Count,
@@ -55,7 +60,7 @@ class TopicView:
         "_dirty",
         "_dropped",
         "_ended",
-        "_hidden",
+        "_invisible",
         "_latest",
         "_outlasts_ms",
         "_removed",
@@ -84,11 +89,11 @@ class TopicView:
     )
 
     def __init__(
-        self, topic: Topic, shard: ShardId, *, outlasts_ms: int = 0, hidden: Users = _NOBODY
+        self, topic: Topic, shard: ShardId, *, outlasts_ms: int = 0, invisible: Users = _NOBODY
     ) -> None:
         self.topic = topic
         #: Users who chose to be invisible. Their entries are not shown, whoever holds them.
-        self._hidden = hidden
+        self._invisible = invisible
         self._outlasts_ms = outlasts_ms
         self.name = topic.partition("/")[2]
         self.shard = shard
@@ -127,7 +132,7 @@ class TopicView:
         self._latest: dict[str, Row] = {}
         #: Subscribers that have just ceased to be ahead.
         self._settled: list[ConnectionId] = []
-        self.waiting: dict[ConnectionId, Waiting] = {}
+        self.waiting: dict[ConnectionId, PendingSubscriber] = {}
         #: Sessions of this gateway that need the topic themselves.
         self.pins = 0
         self._dirty: dict[Key, None] = {}
@@ -161,7 +166,7 @@ class TopicView:
             or self.listeners
         )
 
-    def enter(self, shown: dict[ConnectionId, Waiting]) -> None:
+    def enter(self, shown: dict[ConnectionId, PendingSubscriber]) -> None:
         """These have had their first frame: from now on they hear of changes, or are held."""
         for connection, waiting in shown.items():
             if waiting.once:
@@ -234,7 +239,7 @@ class TopicView:
             self._forget(key)
         return bool(keys)
 
-    def begin_anew(self, came: set[Key], seen: VersionVector) -> None:
+    def full_resync(self, came: set[Key], seen: VersionVector) -> None:
         """Only these rows count, and those that whoever has seen this has not seen."""
         for key, row in list(self.rows[PRESENCE].items()):
             if key not in came and seen.covers(row.origin, row.stamp):
@@ -286,7 +291,7 @@ class TopicView:
             groups.setdefault(self.parts.get(connection), []).append(connection)
         return [(group, keys) for keys, group in groups.items()]
 
-    def put_off(self, fresh: dict[ConnectionId, Waiting]) -> bool:
+    def put_off(self, fresh: dict[ConnectionId, PendingSubscriber]) -> bool:
         """Has those wait on whose range of users is one too many for a turn; whether any do."""
         if not self.parts:
             return False
@@ -312,7 +317,7 @@ class TopicView:
                 if row is not None and not row.live and self._ahead:
                     leave = leave_of(key, row)
                     # A client that resumed since the user became invisible was told of this end.
-                    if key[1] not in self._hidden or leave.ref not in self._ended:
+                    if key[1] not in self._invisible or leave.ref not in self._ended:
                         self._unknown_leaves.append(leave)
                 continue
             if new is None:
@@ -347,7 +352,7 @@ class TopicView:
         if seen is None:
             return None
         fresh = (row for row in self._latest.values() if not seen.covers(row.origin, row.stamp))
-        oldest = min((beaten_since(row, self._outlasts_ms) for row in fresh), default=_LAST)
+        oldest = min((superseded_since(row, self._outlasts_ms) for row in fresh), default=_LAST)
         left = after_news(seen, ours, oldest)
         if left != seen:
             for connection in connections:
@@ -434,7 +439,7 @@ class TopicView:
                 leaves.append(leave_of(key, row))
             else:
                 continue
-            oldest = min(oldest, beaten_since(row, self._outlasts_ms))
+            oldest = min(oldest, superseded_since(row, self._outlasts_ms))
         is_long = not is_short(len(updates) + len(leaves), shown=len(self.shown))
         if is_long and ours.dominates(without_dead(seen, ours)):
             return None  # Who has seen more than we have would take it for gone.
@@ -447,18 +452,18 @@ class TopicView:
         self._dirty.update(dict.fromkeys(keys))
         return bool(keys)
 
-    def hidden_leaves(self) -> list[Leave]:
+    def invisible_leaves(self) -> list[Leave]:
         """Leaves of live entries of hidden users, sorted by ref.
 
         Their holder has yet to end them. A client that comes with a cursor may show them.
         """
-        rows = self.rows[PRESENCE].items() if self._hidden else ()
-        keys = (key for key, row in rows if row.live and key[1] in self._hidden)
+        rows = self.rows[PRESENCE].items() if self._invisible else ()
+        keys = (key for key, row in rows if row.live and key[1] in self._invisible)
         return sorted((leave_of(key, None) for key in keys), key=lambda leave: leave.ref)
 
     def _visible(self, row: Row | None, *, ref: str | None) -> Entry | None:
         """The entry that subscribers see of a row, if any; `ref`, if it is known."""
-        if row is None or not row.live or row.key[1] in self._hidden:
+        if row is None or not row.live or row.key[1] in self._invisible:
             return None
         entry = entry_of(row, ref=ref)
         return None if entry.intent == IntentStatus.INVISIBLE else entry
@@ -468,12 +473,12 @@ class TopicView:
         users = len({entry.key for entry in self.shown.values()})
         return Count(topic=self.name, users=users, devices=len(self.shown))
 
-    def judge(
+    def view_frame(
         self,
         doubt: Doubt | None,
         silent: list[str],
         *,
-        may_vouch: bool,
+        is_synced: bool,
         silent_since: WallMs | None = None,
     ) -> ViewFrame:
         """How much of the truth this view holds; `silent_since`: also of who is not in it.
@@ -488,7 +493,7 @@ class TopicView:
             if since is not None:
                 unreachable.append(entry.ref)
                 as_of.append(since)
-        if not (self.loaded and may_vouch):
+        if not (self.loaded and is_synced):
             quality = Quality.STARTING
         else:
             quality = Quality.PARTIAL if silent or unreachable else Quality.COMPLETE

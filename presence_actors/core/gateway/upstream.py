@@ -15,7 +15,7 @@ from typing import Final
 
 from crdt import Origin, Row, Rows, Stamp, epoch_resume
 from presence_actors.core.epochs import entry_epoch
-from presence_actors.core.gateway.shard_progress import Seen
+from presence_actors.core.gateway.shard_progress import ShardProgress
 from presence_actors.core.ids import (
     NodeId,
     NodeName,
@@ -38,10 +38,10 @@ from presence_actors.core.messages import (
     Segment,
 )
 from presence_actors.core.shared.cursors import outlived
-from presence_actors.core.shared.outbox import Gathering
+from presence_actors.core.shared.outbox import Outbox
 from presence_actors.core.shared.reliable_stream import ReceiveStream, SendStream
 
-__all__ = ["Alarm", "ShardLink"]
+__all__ = ["Alarm", "Upstream"]
 
 Key = tuple[str, str, str]
 #: Entries given up that are remembered, for each shard. Who forgets one may end, at a replica that
@@ -67,41 +67,41 @@ class Alarm:
             self.at = due
 
 
-class ShardLink:
+class Upstream:
     """The state of one attachment, and what waits for it."""
 
     __slots__ = (
         "_alarm",
         "_announcement",
         "_ask_seen",
-        "_beaten",
-        "_dismissals",
         "_due",
         "_durable",
+        "_end_requests",
+        "_forwarded",
         "_goes_on",
-        "_held",
         "_incoming",
         "_is_new",
         "_outgoing",
         "_repeat_attach_at",
         "_rows",
         "_sent",
+        "_superseded",
+        "_unannounced",
         "_unwatch",
         "_watch",
-        "_witnessed",
         "attached",
-        "awaits",
         "began",
         "candidates",
         "cut_off",
-        "heard_wall",
+        "in_restart_grace",
+        "last_contact_wall",
         "lost_at",
         "node",
         "number",
+        "progress",
         "reach",
-        "seen",
+        "reach_received_at",
         "shard",
-        "told_at",
         "waiting_requests",
         "worker",
     )
@@ -118,29 +118,29 @@ class ShardLink:
         self.number = 0
         self.attached = False
         #: When the present replica first said what it can hear: before, the last one's word holds.
-        self.told_at: Instant | None = None
-        self.seen = Seen()
+        self.reach_received_at: Instant | None = None
+        self.progress = ShardProgress()
         self.reach = _NOT_READY
         #: Since when no replica has told what it can hear of others, and when one was last heard.
         self.lost_at: Instant | None = now.instant
-        self.heard_wall: WallMs = now.wall
+        self.last_contact_wall: WallMs = now.wall
         #: Whether it has been lost for so long that its rows are in doubt.
         self.cut_off = False
         #: When the memory of the shard began, and whether clients may be on their way back that
         #: were here before that.
         self.began = WallMs(0)
-        self.awaits = False
-        self._rows = Gathering()
+        self.in_restart_grace = False
+        self._rows = Outbox()
         #: What is held here and still to be announced; None once the replica was told all of it.
-        self._held: Iterator[Row] | None = None
+        self._unannounced: Iterator[Row] | None = None
         #: Whether the last segment had no room for all that was due.
         self._goes_on = False
         self._durable: dict[Key, Row] = {}
-        self._dismissals: dict[Key, Row] = {}
+        self._end_requests: dict[Key, Row] = {}
         #: What beat entries that we gave up: the next replica may not have heard of it.
-        self._beaten: dict[Key, Row] = {}
+        self._superseded: dict[Key, Row] = {}
         #: Rows stamped elsewhere that the present replica lacks, and whether we have looked yet.
-        self._witnessed = (Gathering(), Gathering())
+        self._forwarded = (Outbox(), Outbox())
         self._is_new = False
         self._ask_seen = False
         self._watch: dict[Topic, None] = {}
@@ -156,15 +156,15 @@ class ShardLink:
         self.waiting_requests: list[tuple[int, RequestId]] = []
 
     @property
-    def vouches(self) -> bool:
+    def is_synced(self) -> bool:
         """Whether a user without an entry is away."""
-        return self.reach.ready and not self.awaits
+        return self.reach.ready and not self.in_restart_grace
 
     @property
     def silent_since(self) -> WallMs | None:
         """Since when the first of those cannot be heard who may know better; None if all can."""
         if self.cut_off:
-            return self.heard_wall
+            return self.last_contact_wall
         return min((*self.reach.zones.values(), *self.reach.origins.values()), default=None)
 
     def silent(self) -> list[str]:
@@ -184,7 +184,7 @@ class ShardLink:
         if self.worker is None:
             return []
         zone = zone_of(self.worker)
-        return outlived(self.seen.vectors[PRESENCE], before) + [
+        return outlived(self.progress.vectors[PRESENCE], before) + [
             Origin(origin)
             for origin, since in self.reach.origins.items()
             if since <= before and zone_of(origin) == zone
@@ -198,7 +198,7 @@ class ShardLink:
     def doubt(self, row: Row) -> WallMs | None:
         """The time of the last sign of a row whose home or holder cannot be heard."""
         if self.cut_off:
-            return self.heard_wall
+            return self.last_contact_wall
         reach = self.reach
         return reach.origins.get(NodeId(row.origin)) or reach.holders.get(NodeId(row.holder))
 
@@ -207,7 +207,7 @@ class ShardLink:
     def write(self, row: Row, due: Instant) -> None:
         """An entry changed."""
         self._rows.put(row)
-        self._beaten.pop(row.key, None)
+        self._superseded.pop(row.key, None)
         self._want(due)
 
     def write_durable(
@@ -222,9 +222,9 @@ class ShardLink:
             self.confirm(request, due)
         self._want(due)
 
-    def dismiss(self, row: Row, request: RequestId, due: Instant) -> None:
+    def request_end(self, row: Row, request: RequestId, due: Instant) -> None:
         """Sessions are to end, wherever they are held."""
-        self._dismissals[row.key] = row
+        self._end_requests[row.key] = row
         self.confirm(request, due)
 
     def confirm(self, request: RequestId, due: Instant) -> None:
@@ -232,19 +232,19 @@ class ShardLink:
         self.waiting_requests.append((0, request))
         self._want(due)
 
-    def witness(self, which: int, rows: Iterable[Row], due: Instant) -> None:
+    def forward(self, which: int, rows: Iterable[Row], due: Instant) -> None:
         """The replica has not seen these stamped rows, which we have from another one."""
         for row in rows:
-            self._witnessed[which].put(row)
-        if self._witnessed[which]:
+            self._forwarded[which].put(row)
+        if self._forwarded[which]:
             self._want(due)
 
-    def note_beaten(self, row: Row) -> None:
+    def note_superseded(self, row: Row) -> None:
         """A row that beat one of ours, as its home stamped it."""
-        self._beaten.pop(row.key, None)
-        self._beaten[row.key] = row
-        if len(self._beaten) > _BEATEN_MAX:
-            del self._beaten[next(iter(self._beaten))]
+        self._superseded.pop(row.key, None)
+        self._superseded[row.key] = row
+        if len(self._superseded) > _BEATEN_MAX:
+            del self._superseded[next(iter(self._superseded))]
 
     def take_news_of_vector(self) -> bool:
         """Whether this is the first that we hear of what the present replica has seen."""
@@ -293,7 +293,7 @@ class ShardLink:
         """The replica is lost: gather again what it has not acknowledged."""
         if self.lost_at is None:
             self.lost_at = now.instant
-        self.worker = self.node = self._repeat_attach_at = self.told_at = None
+        self.worker = self.node = self._repeat_attach_at = self.reach_received_at = None
         self.attached = False
         for _, operations in reversed(self._sent):
             for row in operations.rows:
@@ -301,7 +301,7 @@ class ShardLink:
             for row in operations.durable:
                 self._durable.setdefault(row.key, row)
             for row in operations.dismissals:
-                self._dismissals.setdefault(row.key, row)
+                self._end_requests.setdefault(row.key, row)
         self._sent = []
         if self._announcement is not None:
             # It was not answered: the ends in it may not have been heard of.
@@ -309,7 +309,7 @@ class ShardLink:
                 if not row.live:
                     self._rows.put_back(row)
             self._announcement = None
-        self._held = None
+        self._unannounced = None
         self.waiting_requests = [(0, request) for _, request in self.waiting_requests]
         self._want(now.instant)
 
@@ -319,8 +319,8 @@ class ShardLink:
         self.number += 1
         self.attached = False
         self._incoming, self._outgoing = ReceiveStream(), SendStream()
-        self._witnessed = (Gathering(), Gathering())
-        self.seen.begin(self.number)
+        self._forwarded = (Outbox(), Outbox())
+        self.progress.begin(self.number)
         self._goes_on = False
         self._is_new = True
 
@@ -347,13 +347,13 @@ class ShardLink:
         remaining = iter(held)
         rows = {row.key: row for row in islice(remaining, ROWS_PER_SEGMENT_MAX)}
         more = len(rows) == ROWS_PER_SEGMENT_MAX
-        gathered, self._rows = self._rows, Gathering()
+        gathered, self._rows = self._rows, Outbox()
         for row in gathered:
             if not row.live and row.key not in rows:
                 resume = epoch_resume(row.epoch)
                 moved = entry_epoch(resume=resume, attachment=self.number)
                 self._rows.put(row._replace(epoch=max(row.epoch, moved)))
-        self._held = remaining if more else None
+        self._unannounced = remaining if more else None
         if not more:
             rows.update((row.key, row) for row in self._rows.take(len(self._rows)))
         self._watch = dict.fromkeys(unloaded)
@@ -366,8 +366,8 @@ class ShardLink:
             number=self.number,
             rows=Rows.of(rows.values()),
             topics=topics,
-            cursors=self.seen.vectors,
-            beaten=Rows.of(row for key, row in self._beaten.items() if key not in rows),
+            cursors=self.progress.vectors,
+            beaten=Rows.of(row for key, row in self._superseded.items() if key not in rows),
             more=more,
         )
         return self._announcement
@@ -390,7 +390,7 @@ class ShardLink:
         self._announcement = self._repeat_attach_at = None
         self._want(now.instant)
 
-    def hear(self, reach: Reach) -> None:
+    def note_reach(self, reach: Reach) -> None:
         """The replica says what it can hear of others, and whether it may vouch for absence.
 
         Only this ends the time without a replica. What another one said before it does not hold
@@ -398,7 +398,7 @@ class ShardLink:
         """
         self.reach = reach
         self.lost_at = None
-        lives = (self.node or "", *self.seen.vectors[PRESENCE].origins())
+        lives = (self.node or "", *self.progress.vectors[PRESENCE].origins())
         self.began = WallMs(min(map(started_wall, lives)))
 
     # The stream.
@@ -436,7 +436,7 @@ class ShardLink:
         body = segment.body
         if not isinstance(body, Changed) or not self._incoming.accept(segment.sequence):
             return None, done
-        self.seen.take(body)
+        self.progress.take(body)
         return body, done
 
     def take_segments(self, sender: NodeId, now: Instant, *, repeat_ms: int) -> list[Segment]:
@@ -450,11 +450,11 @@ class ShardLink:
         ]
         if self._due is None or now < self._due:
             return segments
-        gathered = (self._rows, self._durable, self._watch, self._unwatch, *self._witnessed)
+        gathered = (self._rows, self._durable, self._watch, self._unwatch, *self._forwarded)
         # What waits for an answer may be in the announcement, and that is acknowledged by this.
         asked = any(number == 0 for number, _ in self.waiting_requests)
-        announcing = self._held is not None
-        news = any(gathered) or bool(self._dismissals) or self._ask_seen or asked or announcing
+        announcing = self._unannounced is not None
+        news = any(gathered) or bool(self._end_requests) or self._ask_seen or asked or announcing
         if not self._may_send or not news:
             if self._incoming.owes_acknowledgement:
                 segments.append(self._segment(sender, self._outgoing.last, None))
@@ -463,7 +463,7 @@ class ShardLink:
             return segments
         body = self._take_part(now)
         self._goes_on = (
-            bool(self._rows or self._watch) or any(self._witnessed) or self._held is not None
+            bool(self._rows or self._watch) or any(self._forwarded) or self._unannounced is not None
         )
         self._due = now if self._goes_on else None
         sequence = self._outgoing.push(body, repeat_at=repeat_at)
@@ -477,7 +477,7 @@ class ShardLink:
 
     def _take_part(self, now: Instant) -> Operations:
         """What goes next; of rows and topics no more than a replica takes in at once."""
-        announcing = self._held is not None
+        announcing = self._unannounced is not None
         rows = self._take_rows()
         watch = list(islice(self._watch, TOPICS_PER_SEGMENT_MAX))
         body = Operations(
@@ -485,31 +485,31 @@ class ShardLink:
             durable=Rows.of(self._durable.values()),
             watch=watch,
             unwatch=list(self._unwatch),
-            witnessed=Rows.of(self._witnessed[PRESENCE].take(ROWS_PER_SEGMENT_MAX)),
-            witnessed_durable=Rows.of(self._witnessed[DURABLE].take(ROWS_PER_SEGMENT_MAX)),
-            dismissals=Rows.of(self._dismissals.values()),
+            witnessed=Rows.of(self._forwarded[PRESENCE].take(ROWS_PER_SEGMENT_MAX)),
+            witnessed_durable=Rows.of(self._forwarded[DURABLE].take(ROWS_PER_SEGMENT_MAX)),
+            dismissals=Rows.of(self._end_requests.values()),
             ask_seen=self._ask_seen,
-            whole=announcing and self._held is None,
+            whole=announcing and self._unannounced is None,
             sent=now if self._durable else Instant(0),
         )
         for topic in watch:
             del self._watch[topic]
-        self._durable, self._unwatch, self._dismissals = {}, {}, {}
+        self._durable, self._unwatch, self._end_requests = {}, {}, {}
         self._ask_seen = False
         return body
 
     def _take_rows(self) -> list[Row]:
         """Changes go first, then what is still to be announced, and ends when all that lives is."""
-        if self._held is None:
+        if self._unannounced is None:
             return self._rows.take(ROWS_PER_SEGMENT_MAX)
         rows = self._rows.take_lives(ROWS_PER_SEGMENT_MAX)
-        for row in islice(self._held, ROWS_PER_SEGMENT_MAX - len(rows)):
+        for row in islice(self._unannounced, ROWS_PER_SEGMENT_MAX - len(rows)):
             self._rows.discard(row.key)
             rows.append(row)
         if len(rows) < ROWS_PER_SEGMENT_MAX:
             rows += self._rows.take(ROWS_PER_SEGMENT_MAX - len(rows))
             if not self._rows:
-                self._held = None
+                self._unannounced = None
         return rows
 
     def _segment(self, sender: NodeId, sequence: int, body: Operations | Changed | None) -> Segment:

@@ -16,8 +16,8 @@ from typing import Final
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Send
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.gateway.restart_grace import Returning
-from presence_actors.core.gateway.upstream import Alarm, ShardLink
+from presence_actors.core.gateway.restart_grace import RestartGrace
+from presence_actors.core.gateway.upstream import Alarm, Upstream
 from presence_actors.core.ids import (
     NodeId,
     NodeName,
@@ -32,7 +32,7 @@ from presence_actors.core.messages import Attached, Beat, BeatAck, Detached, Pee
 from presence_actors.core.shared.placement import replicas_of, shard_of
 from presence_actors.core.views import AttachmentView, ZoneView
 
-__all__ = ["Attachments"]
+__all__ = ["Upstreams"]
 
 #: After so small a part of a beat a silent worker is looked at again.
 _LOOKS_A_BEAT: Final = 4
@@ -41,11 +41,11 @@ _LOOKS_A_BEAT: Final = 4
 class _WorkerState:
     """What the gateway knows of a worker."""
 
-    __slots__ = ("heard", "node", "ready", "silent_before", "zones")
+    __slots__ = ("last_message_at", "node", "ready", "silent_before", "zones")
 
     def __init__(self) -> None:
         self.node: NodeId | None = None
-        self.heard: Instant | None = None
+        self.last_message_at: Instant | None = None
         #: Whether it was silent when it was looked at last.
         self.silent_before = False
         self.ready: frozenset[ShardId] = frozenset()
@@ -53,8 +53,8 @@ class _WorkerState:
         self.zones: dict[ZoneId, Instant | None] = {}
 
 
-class Attachments:
-    """One `ShardLink` per shard, and the workers they may lead to."""
+class Upstreams:
+    """One `Upstream` per shard, and the workers they may lead to."""
 
     def __init__(
         self,
@@ -74,24 +74,24 @@ class Attachments:
         self._alarm = Alarm()
         #: Until then nothing more goes to replicas: in busy times all shards gather for one tick.
         self._pause = now.instant
-        self._links = [ShardLink(ShardId(index), now, self._alarm) for index in range(shards)]
+        self._links = [Upstream(ShardId(index), now, self._alarm) for index in range(shards)]
         self._workers: dict[NodeName, _WorkerState] = {}
         #: When the workers are told of us next.
         self.next_beat = now.instant
         #: Clients that may be on their way back.
-        self.returning = Returning(now, knobs, ended=ended)
+        self.restart_grace = RestartGrace(now, knobs, ended=ended)
         #: Until then the best replica is waited for: not all gateways shall run to the first one
         #: that answers.
         self._patient_until = now.instant
 
-    def __iter__(self) -> Iterator[ShardLink]:
+    def __iter__(self) -> Iterator[Upstream]:
         return iter(self._links)
 
-    def of(self, topic: Topic) -> ShardLink:
+    def of(self, topic: Topic) -> Upstream:
         """The link to the shard that owns the topic."""
         return self._links[shard_of(topic, shards=len(self._links))]
 
-    def at(self, shard: ShardId) -> ShardLink | None:
+    def at(self, shard: ShardId) -> Upstream | None:
         """The link to a shard, if there is such a shard."""
         return self._links[shard] if 0 <= shard < len(self._links) else None
 
@@ -118,7 +118,7 @@ class Attachments:
                 number=link.number,
                 attached=link.attached,
                 ready=link.reach.ready,
-                since=link.told_at,
+                since=link.reach_received_at,
             )
             for link in self._links
         ]
@@ -184,15 +184,15 @@ class Attachments:
         if late and not self._is_silent(name, now):
             return
         if state.node != message.worker:
-            self._note_life(name, message.worker, now)
-        state.heard = now.instant
+            self._note_incarnation(name, message.worker, now)
+        state.last_message_at = now.instant
         state.ready = frozenset(message.ready)
         state.zones = {
             zone: None if lag_ms is None else Instant(now.instant - lag_ms)
             for zone, lag_ms in message.lags.items()
         }
 
-    def _note_life(self, name: NodeName, node: NodeId, now: Now) -> None:
+    def _note_incarnation(self, name: NodeName, node: NodeId, now: Now) -> None:
         """Another life of a worker answers, and knows nothing of what the last one was told."""
         self._workers[name].node = node
         for link in self._links:
@@ -203,9 +203,9 @@ class Attachments:
         """Something else came from a worker."""
         state = self._workers.get(name_of(node))
         if state is not None and state.node == node:
-            state.heard = now.instant
+            state.last_message_at = now.instant
 
-    def note_attached(self, message: Attached, now: Now) -> ShardLink | None:
+    def note_attached(self, message: Attached, now: Now) -> Upstream | None:
         """A replica took an announcement; the link, if it is the present one."""
         link = self.at(message.shard)
         if link is None or message.gateway != self._node:
@@ -221,7 +221,7 @@ class Attachments:
         if state is not None and state.node and is_newer(message.worker, state.node):
             # What its last life had caught up with this one has not, before it says so.
             state.ready = frozenset()
-            self._note_life(name_of(message.worker), message.worker, now)
+            self._note_incarnation(name_of(message.worker), message.worker, now)
         link = self.at(message.shard)
         if link is None or message.gateway != self._node:
             return
@@ -267,9 +267,9 @@ class Attachments:
             in_doubt = in_doubt or (state.silent_before and not was_silent)
         return silent, in_doubt
 
-    def take_lost(self, now: Now) -> list[ShardLink]:
+    def take_lost(self, now: Now) -> list[Upstream]:
         """Links that are without a replica and have just been given one to turn to."""
-        chosen: list[ShardLink] = []
+        chosen: list[Upstream] = []
         for link in self._links:
             if link.worker is not None:
                 self._note_contact(link, now)
@@ -282,17 +282,17 @@ class Attachments:
                 chosen.append(link)
         return chosen
 
-    def take_reach_changes(self, now: Now) -> list[ShardLink]:
+    def take_reach_changes(self, now: Now) -> list[Upstream]:
         """Links that have just been cut off for too long, or have just begun or ceased to vouch."""
-        changed: list[ShardLink] = []
+        changed: list[Upstream] = []
         for link in self._links:
             lost = (
                 link.lost_at is not None
                 and now.instant - link.lost_at >= self._knobs.unreachable_after_ms
             )
-            awaits = self.returning.are_expected(link.began, now)
-            if (lost, awaits) != (link.cut_off, link.awaits):
-                link.cut_off, link.awaits = lost, awaits
+            awaits = self.restart_grace.are_expected(link.began, now)
+            if (lost, awaits) != (link.cut_off, link.in_restart_grace):
+                link.cut_off, link.in_restart_grace = lost, awaits
                 changed.append(link)
         return changed
 
@@ -325,18 +325,18 @@ class Attachments:
             self._pause = Instant(now.instant + self._knobs.gateway_tick_ms)
         return going
 
-    def _best(self, link: ShardLink, now: Now) -> NodeName | None:
+    def _best(self, link: Upstream, now: Now) -> NodeName | None:
         if (
             link.candidates
             and now.instant < self._patient_until
-            and self._workers[link.candidates[0]].heard is None
+            and self._workers[link.candidates[0]].last_message_at is None
         ):
             return None
         alive = [name for name in link.candidates if not self._is_silent(name, now)]
         ready = [name for name in alive if link.shard in self._workers[name].ready]
         return next(iter(ready or alive), None)
 
-    def _is_worse(self, link: ShardLink, now: Now) -> bool:
+    def _is_worse(self, link: Upstream, now: Now) -> bool:
         """Whether another replica may vouch for absence and the present one may not."""
         best = self._best(link, now)
         return (
@@ -347,14 +347,14 @@ class Attachments:
         )
 
     def _is_silent(self, name: NodeName, now: Now) -> bool:
-        heard = self._workers[name].heard
+        heard = self._workers[name].last_message_at
         return heard is None or now.instant - heard >= self._knobs.peer_silence_ms
 
-    def _leave(self, link: ShardLink, now: Now) -> None:
+    def _leave(self, link: Upstream, now: Now) -> None:
         self._note_contact(link, now)
         link.detach(now)
 
-    def _note_contact(self, link: ShardLink, now: Now) -> None:
+    def _note_contact(self, link: Upstream, now: Now) -> None:
         state = None if link.worker is None else self._workers.get(link.worker)
-        if state is not None and state.heard is not None:
-            link.heard_wall = WallMs(now.wall - (now.instant - state.heard))
+        if state is not None and state.last_message_at is not None:
+            link.last_contact_wall = WallMs(now.wall - (now.instant - state.last_message_at))

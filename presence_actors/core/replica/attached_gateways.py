@@ -25,33 +25,33 @@ from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
     Changed,
-    HolderReport,
+    GatewayReport,
     Operations,
     Reach,
     Said,
     Segment,
 )
-from presence_actors.core.replica.gateway_liveness import GatewayLives
-from presence_actors.core.replica.merge_result import Audience
-from presence_actors.core.shared.outbox import Gathering
+from presence_actors.core.replica.gateway_liveness import GatewayIncarnations
+from presence_actors.core.replica.merge_result import Interest
+from presence_actors.core.shared.outbox import Outbox
 from presence_actors.core.shared.reliable_stream import ReceiveStream, SendStream
 from presence_actors.core.values import FOR_ALL
 
-__all__ = ["Attached", "Attachment", "Interest"]
+__all__ = ["AttachedGateway", "AttachedGateways", "TopicWatchers"]
 
 Key = tuple[str, str, str]
-_Gathered = tuple[Gathering, Gathering]
+_Gathered = tuple[Outbox, Outbox]
 _NO_VECTORS: Final = (VersionVector(), VersionVector())
 
 
-class Attachment:
+class AttachedGateway:
     """One gateway attached to one replica: its lease, its set of entries, its stream."""
 
     __slots__ = (
-        "_anew",
         "_asked",
         "_defeats",
         "_due",
+        "_full_resync",
         "_goes_on",
         "_gone",
         "_loaded",
@@ -59,25 +59,25 @@ class Attachment:
         "_pending",
         "_proof",
         "_reach",
-        "beaten",
         "cursors",
         "gateway",
-        "heard",
         "incoming",
         "keys",
-        "known",
+        "last_message_at",
         "number",
         "outgoing",
+        "resumed_topics",
         "silent_at",
         "silent_since",
+        "superseded",
         "topics",
         "whole",
     )
 
-    def __init__(self, gateway: NodeId, number: int, heard: Instant) -> None:
+    def __init__(self, gateway: NodeId, number: int, last_message_at: Instant) -> None:
         self.gateway = gateway
         self.number = number
-        self.heard = heard
+        self.last_message_at = last_message_at
         #: When its lease ran out and the wall time it was last heard; None while it beats.
         self.silent_at: Instant | None = None
         self.silent_since: WallMs | None = None
@@ -87,21 +87,21 @@ class Attachment:
         self.keys: dict[Key, None] = {}
         self.whole = True
         #: What beat entries that the gateway gave up: where we still have one, it has not ended.
-        self.beaten: dict[Key, Row] = {}
+        self.superseded: dict[Key, Row] = {}
         self.topics: dict[Topic, None] = {}
         #: Topics that it knew when it came, up to these cursors, and that we have not looked at.
-        self.known: dict[Topic, None] = {}
+        self.resumed_topics: dict[Topic, None] = {}
         self.cursors = _NO_VECTORS
         self.incoming = ReceiveStream()
         self.outgoing: SendStream[Operations | Changed] = SendStream()
         #: Per map: the newest version of each row that is to be told.
-        self._pending: _Gathered = (Gathering(), Gathering())
+        self._pending: _Gathered = (Outbox(), Outbox())
         #: {topic that the gateway knows nothing of yet: its rows, per map}.
         self._opening: dict[Topic, _Gathered] = {}
         self._defeats: dict[Key, Row] = {}
         self._loaded: dict[Topic, None] = {}
         #: Loaded topics of which all that the gateway had before counts no more.
-        self._anew: dict[Topic, None] = {}
+        self._full_resync: dict[Topic, None] = {}
         #: Live rows that were forgotten without an end.
         self._gone: dict[Key, Row] = {}
         self._reach: Reach | None = None
@@ -114,7 +114,7 @@ class Attachment:
 
     def renew(self, now: Now) -> None:
         """The gateway was heard."""
-        self.heard = now.instant
+        self.last_message_at = now.instant
         self.silent_at = self.silent_since = None
 
     def ask_back(self, due: Instant) -> None:
@@ -139,9 +139,9 @@ class Attachment:
 
     def note_silence(self, now: Now, *, lease_ms: int) -> None:
         """The lease runs out if the gateway has been silent for too long."""
-        silence = now.instant - self.heard
+        silence = now.instant - self.last_message_at
         if self.silent_at is None and silence >= lease_ms:
-            self.silent_at = Instant(self.heard + lease_ms)
+            self.silent_at = Instant(self.last_message_at + lease_ms)
             self.silent_since = WallMs(now.wall - silence)
 
     # What is to be told.
@@ -174,34 +174,39 @@ class Attachment:
         cursors: tuple[VersionVector, VersionVector],
         due: Instant,
         *,
-        anew: bool = False,
+        full_resync: bool = False,
     ) -> None:
         """What the gateway lacks of a topic, and that it is complete then.
 
         With `anew` all that it had before counts no more: it may have missed ends that nobody
         remembers.
         """
-        if anew:
-            self._anew[topic] = None
-        if anew or any(cursors):
+        if full_resync:
+            self._full_resync[topic] = None
+        if full_resync or any(cursors):
             self._loaded[topic] = None
         else:
-            self._opening[topic] = (Gathering(), Gathering())
+            self._opening[topic] = (Outbox(), Outbox())
         for which in (PRESENCE, DURABLE):
             for row in maps[which].topic_rows(topic, beyond=cursors[which]):
                 self.gather(which, row, due)
         self._want(due)
 
-    def take_known(self) -> list[Topic]:
+    def take_resumed_topics(self) -> list[Topic]:
         """Some of the topics that it knew when it came, to be looked at now."""
-        taken = list(islice(self.known, TOPICS_PER_SEGMENT_MAX))
+        taken = list(islice(self.resumed_topics, TOPICS_PER_SEGMENT_MAX))
         for topic in taken:
-            del self.known[topic]
+            del self.resumed_topics[topic]
         return taken
 
-    def wants_known(self, now: Instant) -> bool:
+    def wants_resumed_topics(self, now: Instant) -> bool:
         """Whether there are more of these, and a segment has room for them now."""
-        return bool(self.known) and self._due is not None and now >= self._due and self._may_send
+        return (
+            bool(self.resumed_topics)
+            and self._due is not None
+            and now >= self._due
+            and self._may_send
+        )
 
     def gather_seen(self, due: Instant) -> None:
         """What the replica has seen, which goes with everything."""
@@ -272,7 +277,7 @@ class Attachment:
         rows = self._pending[PRESENCE].take(ROWS_PER_SEGMENT_MAX)
         durable = self._pending[DURABLE].take(ROWS_PER_SEGMENT_MAX)
         rest = any(self._pending)
-        more = rest or bool(self.known)
+        more = rest or bool(self.resumed_topics)
         opened = self._take_opening(rows, durable)
         defeats, self._defeats, self._asked = self._defeats, {}, False
         body = Changed(
@@ -283,11 +288,11 @@ class Attachment:
             defeats=Rows.of(defeats.values()),
             reach=None if more else self._reach,
             gone=Rows.of(() if more else self._gone.values()),
-            anew=[] if rest else list(self._anew),
+            anew=[] if rest else list(self._full_resync),
             more=more,
         )
         if not rest:
-            self._loaded, self._anew = {}, {}
+            self._loaded, self._full_resync = {}, {}
         if not more:
             self._gone, self._reach = {}, None
         return body
@@ -314,7 +319,7 @@ class Attachment:
         return bool(
             any(self._pending)
             or self._opening
-            or self.known
+            or self.resumed_topics
             or self._defeats
             or self._loaded
             or self._gone
@@ -329,7 +334,7 @@ class Attachment:
         return Segment(shard, sender, self.gateway, self.number, sequence, ack, body)
 
 
-class Interest:
+class TopicWatchers:
     """{topic: gateways that watch it}, in the order in which they came."""
 
     __slots__ = ("_watchers",)
@@ -360,21 +365,21 @@ class Interest:
         return list(self._watchers.get(Topic(topic), ()))
 
 
-class Attached:
+class AttachedGateways:
     """All gateways attached to one replica: who beats, who watches what, who has a newer life."""
 
     def __init__(self, knobs: Knobs) -> None:
         self._knobs = knobs
-        self._attachments: dict[NodeId, Attachment] = {}
-        self._interest = Interest()
-        self._lives = GatewayLives()
+        self._attachments: dict[NodeId, AttachedGateway] = {}
+        self._watchers = TopicWatchers()
+        self._lives = GatewayIncarnations()
         #: What `audience` said last, until somebody comes, goes, watches or forgets.
-        self._audience: Audience | None = None
+        self._interest: Interest | None = None
 
-    def __iter__(self) -> Iterator[Attachment]:
+    def __iter__(self) -> Iterator[AttachedGateway]:
         return iter(list(self._attachments.values()))
 
-    def get(self, gateway: str) -> Attachment | None:
+    def get(self, gateway: str) -> AttachedGateway | None:
         """The attachment of this life of a gateway."""
         return self._attachments.get(NodeId(gateway))
 
@@ -389,9 +394,9 @@ class Attached:
     @property
     def topics_watched(self) -> int:
         """How many topics somebody watches."""
-        return len(self._interest)
+        return len(self._watchers)
 
-    def note_life(self, gateway: NodeId, now: Now) -> None:
+    def note_incarnation(self, gateway: NodeId, now: Now) -> None:
         """A life of a gateway was heard of."""
         self._lives.note(gateway, now.instant)
 
@@ -400,11 +405,11 @@ class Attached:
         died = self._lives.died(gateway)
         return died is not None and now.instant - died >= for_ms
 
-    def add(self, gateway: NodeId, number: int, now: Now) -> Attachment:
+    def add(self, gateway: NodeId, number: int, now: Now) -> AttachedGateway:
         """A new attachment, in the place of an older one of the same life."""
         self.remove(gateway)
-        attachment = Attachment(gateway, number, now.instant)
-        self._audience = None
+        attachment = AttachedGateway(gateway, number, now.instant)
+        self._interest = None
         self._attachments[gateway] = attachment
         return attachment
 
@@ -412,36 +417,36 @@ class Attached:
         """The attachment is over."""
         attachment = self._attachments.pop(gateway, None)
         if attachment is not None:
-            self._audience = None
+            self._interest = None
             for topic in attachment.topics:
-                self._interest.discard(topic, gateway)
+                self._watchers.discard(topic, gateway)
 
-    def watch(self, attachment: Attachment, topic: Topic) -> None:
+    def watch(self, attachment: AttachedGateway, topic: Topic) -> None:
         """The gateway wants to hear of the topic."""
-        self._audience = None
-        self._interest.add(topic, attachment.gateway)
+        self._interest = None
+        self._watchers.add(topic, attachment.gateway)
         attachment.topics[topic] = None
 
-    def unwatch(self, attachment: Attachment, topic: Topic) -> None:
+    def unwatch(self, attachment: AttachedGateway, topic: Topic) -> None:
         """It no longer does."""
-        self._audience = None
-        attachment.known.pop(topic, None)
-        self._interest.discard(topic, attachment.gateway)
+        self._interest = None
+        attachment.resumed_topics.pop(topic, None)
+        self._watchers.discard(topic, attachment.gateway)
         attachment.topics.pop(topic, None)
 
-    def watchers_of(self, topic: str) -> list[Attachment]:
+    def watchers_of(self, topic: str) -> list[AttachedGateway]:
         """Who wants to hear of the topic."""
-        return [self._attachments[gateway] for gateway in self._interest.of(topic)]
+        return [self._attachments[gateway] for gateway in self._watchers.of(topic)]
 
-    def audience(self, hasher: KeyHasher) -> Audience:
+    def interest(self, hasher: KeyHasher) -> Interest:
         """For whom rows are picked out of a batch."""
-        if self._audience is None:
-            topics = np.array([hasher.topic_word(topic) for topic in self._interest], np.uint64)
+        if self._interest is None:
+            topics = np.array([hasher.topic_word(topic) for topic in self._watchers], np.uint64)
             topics.sort()
-            self._audience = Audience(topics, frozenset([FOR_ALL, *self._attachments]))
-        return self._audience
+            self._interest = Interest(topics, frozenset([FOR_ALL, *self._attachments]))
+        return self._interest
 
-    def hearers_of(self, said: list[Said], *, besides: NodeId) -> dict[NodeId, list[Said]]:
+    def recipients_of(self, said: list[Said], *, besides: NodeId) -> dict[NodeId, list[Said]]:
         """To which gateways what is said in rooms goes, but for those that are silent."""
         heard: dict[NodeId, list[Said]] = {}
         for one in said:
@@ -450,10 +455,10 @@ class Attached:
                     heard.setdefault(watcher.gateway, []).append(one)
         return heard
 
-    def reports(self) -> list[HolderReport]:
+    def reports(self) -> list[GatewayReport]:
         """What we know of our gateways, for the other replicas, sorted."""
         return [
-            HolderReport(gateway, attachment.silent_since)
+            GatewayReport(gateway, attachment.silent_since)
             for gateway, attachment in sorted(self._attachments.items())
         ]
 

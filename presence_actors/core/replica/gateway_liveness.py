@@ -13,12 +13,12 @@ from collections.abc import Iterable
 
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, is_newer, name_of, zone_of
 from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.messages import HolderReport
+from presence_actors.core.messages import GatewayReport
 
-__all__ = ["GatewayLives", "HolderBook"]
+__all__ = ["GatewayIncarnations", "GatewayReports"]
 
 
-class HolderBook:
+class GatewayReports:
     """What the replicas of a shard say of gateways; the newest report of each replica counts."""
 
     __slots__ = ("_living", "_relays", "_reports", "_said", "_strange")
@@ -27,7 +27,7 @@ class HolderBook:
         #: {reporting replica: {gateway: silent since, or None while it beats}}
         self._reports: dict[NodeName, dict[NodeId, WallMs | None]] = {}
         #: The same as it was said.
-        self._said: dict[NodeName, list[HolderReport]] = {}
+        self._said: dict[NodeName, list[GatewayReport]] = {}
         self._living: list[NodeName] = []
         self._strange: list[ZoneId] = []
         self._relays: dict[ZoneId, NodeName] = {}
@@ -60,7 +60,7 @@ class HolderBook:
             self._strange
         )
 
-    def note(self, reporter: NodeName, reports: list[HolderReport]) -> bool:
+    def note(self, reporter: NodeName, reports: list[GatewayReport]) -> bool:
         """Replaces what `reporter` said before; whether that was anything else."""
         if self._said.get(reporter) == reports:
             return False
@@ -104,7 +104,7 @@ class HolderBook:
             if gateway not in beating and zone_of(gateway) not in unclear
         }
 
-    def summary(self, reporters: Iterable[NodeName]) -> list[HolderReport]:
+    def summary(self, reporters: Iterable[NodeName]) -> list[GatewayReport]:
         """What these replicas say, in one voice: a gateway beats if one of them hears it.
 
         Only of gateways of their own zone, and nothing of one that may beat at another replica.
@@ -118,12 +118,12 @@ class HolderBook:
                 known[gateway] = None if since is None or before is None else max(since, before)
         unclear = self._unclear()
         return [
-            HolderReport(gateway, since)
+            GatewayReport(gateway, since)
             for gateway, since in sorted(known.items())
             if since is None or zone_of(gateway) not in unclear
         ]
 
-    def passed_on(self, zones: Iterable[ZoneId]) -> list[HolderReport]:
+    def passed_on(self, zones: Iterable[ZoneId]) -> list[GatewayReport]:
         """What the replicas of these zones say of their gateways, for those who do not hear it."""
         return [
             report
@@ -136,7 +136,7 @@ class HolderBook:
         return sorted({gateway: None for report in self._reports.values() for gateway in report})
 
 
-class GatewayLives:
+class GatewayIncarnations:
     """The newest life of each gateway; an older one is known to be dead."""
 
     __slots__ = ("_newest",)

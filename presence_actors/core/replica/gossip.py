@@ -18,13 +18,13 @@ from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
+    GatewayReport,
     GossipAck,
     GossipDelta,
     GossipPromise,
-    HolderReport,
 )
-from presence_actors.core.replica.gateway_liveness import HolderBook
-from presence_actors.core.replica.transfer import Flow, believed_of
+from presence_actors.core.replica.gateway_liveness import GatewayReports
+from presence_actors.core.replica.transfer import Transfer, believed_of
 
 __all__ = ["Gossip", "Peer"]
 
@@ -32,12 +32,21 @@ __all__ = ["Gossip", "Peer"]
 class Peer:
     """Another replica of the same shard."""
 
-    __slots__ = ("asked", "bridges", "flows", "heard", "hears_us", "is_eager", "node", "ready")
+    __slots__ = (
+        "asked",
+        "bridges",
+        "hears_us",
+        "is_eager",
+        "last_message_at",
+        "node",
+        "ready",
+        "transfers",
+    )
 
     def __init__(self) -> None:
         #: Its present life; None before it was heard.
         self.node: NodeId | None = None
-        self.heard: Instant | None = None
+        self.last_message_at: Instant | None = None
         #: Whether what it said last was no greeting: a link may be cut in one direction only.
         self.hears_us = False
         self.ready = False
@@ -48,20 +57,20 @@ class Peer:
         self.asked: Instant | None = None
         #: Whether it has just answered a delta, and may lack more.
         self.is_eager = False
-        self.flows = (Flow(), Flow())
+        self.transfers = (Transfer(), Transfer())
 
     def note(self, node: NodeId, now: Instant, *, ready: bool) -> None:
         """It was heard; a new life knows nothing of what the old one was told."""
         if node != self.node:
             self.node = node
-            presence, durable = self.flows
-            self.flows = (Flow(presence.transfer), Flow(durable.transfer))
-        self.heard = now
+            presence, durable = self.transfers
+            self.transfers = (Transfer(presence.number), Transfer(durable.number))
+        self.last_message_at = now
         self.ready = ready
 
     def is_silent(self, now: Instant, after_ms: int) -> bool:
         """Whether nothing was heard of it for `after_ms`, or ever."""
-        return self.heard is None or now - self.heard >= after_ms
+        return self.last_message_at is None or now - self.last_message_at >= after_ms
 
 
 class Gossip:
@@ -158,8 +167,8 @@ class Gossip:
         peer = self._peers.get(name_of(message.sender))
         if peer is None or message.sender != peer.node or message.receiver != self._node:
             return
-        peer.heard = now.instant
-        flow = peer.flows[message.map]
+        peer.last_message_at = now.instant
+        flow = peer.transfers[message.map]
         lapsed = flow.note_seen(message.seen, Origin(message.sender))
         if not message.accepted:
             flow.note_refusal(message.transfer)
@@ -196,7 +205,7 @@ class Gossip:
         """Who of the others here speaks to each of these zones, where somebody does."""
         return {zone: names[0] for zone in zones if (names := self._speakers(zone, now))}
 
-    def abroad(self, book: HolderBook) -> list[HolderReport]:
+    def abroad(self, book: GatewayReports) -> list[GatewayReport]:
         """What other zones are told of gateways: what all of ours hear."""
         return book.summary([name_of(self._node), *(name for name, _ in self._near)])
 
@@ -240,17 +249,17 @@ class Gossip:
             if peer.is_silent(now.instant, self._silence_ms)
         ]
 
-    def all_started_anew(self) -> bool:
+    def all_restarted(self) -> bool:
         """Whether every peer of our zone was heard and none may vouch for absence, or none is."""
-        return all(peer.heard is not None and not peer.ready for _, peer in self._near)
+        return all(peer.last_message_at is not None and not peer.ready for _, peer in self._near)
 
     def round(
         self,
         maps: tuple[LWWMap, LWWMap],
         withheld: tuple[VersionVector, VersionVector],
         clock: Stamp,
-        holders: list[HolderReport],
-        book: HolderBook,
+        holders: list[GatewayReport],
+        book: GatewayReports,
         now: Now,
         *,
         idle: bool,
@@ -275,7 +284,7 @@ class Gossip:
             urgent = zone_of(name) == self._zone or peer.is_eager
             peer.is_eager = False
             deltas: list[GossipDelta] = []
-            for which, (flow, source) in enumerate(zip(peer.flows, maps, strict=True)):
+            for which, (flow, source) in enumerate(zip(peer.transfers, maps, strict=True)):
                 waits = quiet or not urgent or flow.is_outdated or not flow.lags(source)
                 if waits and not idle:
                     continue

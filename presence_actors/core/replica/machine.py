@@ -46,32 +46,32 @@ from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
     Attach,
+    Attached,
     Beat,
     Broadcasts,
     Detached,
+    GatewayReport,
     GossipAck,
     GossipDelta,
     GossipPromise,
-    HolderReport,
     Operations,
     PeerMessage,
     Reach,
     Segment,
 )
-from presence_actors.core.messages import Attached as AttachedMessage
-from presence_actors.core.replica.attached_gateways import Attached, Attachment
-from presence_actors.core.replica.gateway_liveness import HolderBook
+from presence_actors.core.replica.attached_gateways import AttachedGateway, AttachedGateways
+from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.gossip import Gossip, Peer
-from presence_actors.core.replica.merge_result import MergedBatch, all_rows, news_of
-from presence_actors.core.replica.notifications import Notices
-from presence_actors.core.replica.orphans import Leftovers
+from presence_actors.core.replica.merge_result import MergedBatch, all_rows, merge_result_of
+from presence_actors.core.replica.notifications import Notifications
+from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.replica.store import ShardStore
-from presence_actors.core.replica.transfer import Flow
-from presence_actors.core.replica.unsure_rows import settled
-from presence_actors.core.replica.user_records import choices, records_of_last_seen
-from presence_actors.core.shared.end_requests import dismissal_of
+from presence_actors.core.replica.transfer import Transfer
+from presence_actors.core.replica.unsure_rows import resolve_unsure
+from presence_actors.core.replica.user_records import intent_records, records_of_last_seen
+from presence_actors.core.shared.end_requests import end_request_of
 from presence_actors.core.shared.placement import replicas_of
-from presence_actors.core.shared.stall_guard import Amnesty
+from presence_actors.core.shared.stall_guard import StallGuard
 from presence_actors.core.values import (
     FOR_ALL,
     EndValue,
@@ -111,15 +111,15 @@ class ReplicaMachine:
         self._hasher = hasher
         self._store = ShardStore(node, horizon=knobs.horizon, hasher=hasher)
         #: What app servers are told; None if they are told nothing.
-        self._notices = Notices(shard, self._store, knobs) if speaks else None
+        self._notifications = Notifications(shard, self._store, knobs) if speaks else None
         self._gossip = Gossip(node, shard, knobs, now)
-        self._attached = Attached(knobs)
-        self._holders = HolderBook()
-        self._leftovers = Leftovers(
+        self._attached = AttachedGateways(knobs)
+        self._reports = GatewayReports()
+        self._orphans = Orphans(
             node,
             self._store,
             attached=self._attached,
-            holders=self._holders,
+            reports=self._reports,
             knobs=knobs,
             started=now.wall,
         )
@@ -127,7 +127,9 @@ class ReplicaMachine:
         #: The other zones, and those that an operator has given up.
         self._zones: list[ZoneId] = []
         self._retired: list[ZoneId] = []
-        self._amnesty = Amnesty(now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms)
+        self._stall_guard = StallGuard(
+            now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms
+        )
         self._started = now.instant
         #: {key: value of its end}: entries that no gateway knows, while our clock may not stamp.
         self._owed: dict[tuple[str, str, str], bytes] = {}
@@ -142,7 +144,7 @@ class ReplicaMachine:
     def handle(self, event: ReplicaEvent, now: Now) -> list[ReplicaEffect]:
         """Takes in one event; what is to be done about it."""
         self._now = now
-        self._amnesty.note(due=self._gossip.next_round, now=now.instant)
+        self._stall_guard.note(due=self._gossip.next_round, now=now.instant)
         match event:
             case MessagesReceived(sender=sender, messages=messages):
                 for message in messages:
@@ -150,8 +152,8 @@ class ReplicaMachine:
             case ClusterChanged():
                 self._on_cluster(event)
             case NoticeAnswered():
-                if self._notices is not None:
-                    self._notices.note_answer(event, self._now)
+                if self._notifications is not None:
+                    self._notifications.note_answer(event, self._now)
             case DeadlineReached():
                 pass
         self._due = self._run_due()
@@ -186,7 +188,7 @@ class ReplicaMachine:
             digest=presence.digest_of_live().hex(),
             origins=len(presence.vector),
             deltas_refused=self._store.deltas_refused,
-            notices=None if self._notices is None else self._notices.inspect(),
+            notices=None if self._notifications is None else self._notifications.inspect(),
         )
 
     def peers(self, now: Now) -> list[PeerLag]:
@@ -196,7 +198,7 @@ class ReplicaMachine:
                 name=name,
                 node=peer.node,
                 ready=peer.ready,
-                lag_ms=self._store.word_age_ms(name, now),
+                lag_ms=self._store.last_message_age_ms(name, now),
             )
             for name, peer in self._gossip
         ]
@@ -232,12 +234,12 @@ class ReplicaMachine:
         """What it tells its peers that it has seen of a map."""
         return self._store.believed(which, now)
 
-    def reports_to(self, zone: ZoneId, now: Now) -> tuple[list[HolderReport], tuple[ZoneId, ...]]:
+    def reports_to(self, zone: ZoneId, now: Now) -> tuple[list[GatewayReport], tuple[ZoneId, ...]]:
         """What it tells its peers in a zone of gateways, and to which other zones it speaks."""
         bridges = self._gossip.bridges(now)
         if zone != zone_of(self._node):
-            return self._gossip.abroad(self._holders), bridges
-        return [*self._attached.reports(), *self._holders.passed_on(bridges)], bridges
+            return self._gossip.abroad(self._reports), bridges
+        return [*self._attached.reports(), *self._reports.passed_on(bridges)], bridges
 
     # Events.
 
@@ -254,7 +256,7 @@ class ReplicaMachine:
         self._gossip.note_peers((name for name in names if name != mine), self._now)
         self._zones = sorted(event.zones)
         self._retired = event.retired
-        self._holders.keep_only(names)
+        self._reports.keep_only(names)
 
     def _on_message(self, sender: NodeId, message: PeerMessage) -> None:
         match message:
@@ -285,9 +287,9 @@ class ReplicaMachine:
         )
         if peer is None or message.receiver not in (None, self._node):
             return
-        if self._holders.note(name_of(message.sender), message.holders):
+        if self._reports.note(name_of(message.sender), message.holders):
             for report in message.holders:
-                self._attached.note_life(report.gateway, self._now)
+                self._attached.note_incarnation(report.gateway, self._now)
         if isinstance(message, GossipDelta):
             self._take_delta(peer, message)
         else:
@@ -295,7 +297,7 @@ class ReplicaMachine:
                 self._take_delta(peer, message.of(which))
 
     def _take_delta(self, peer: Peer, message: GossipDelta) -> None:
-        flow = peer.flows[message.map]
+        flow = peer.transfers[message.map]
         flow.note_seen(message.seen, Origin(message.sender))
         refused_before = self._store.deltas_refused
         changes = self._store.merge(
@@ -304,7 +306,7 @@ class ReplicaMachine:
             self._now,
             told=message.seen,
             stretch=message.stretch,
-            renewal=flow.renewal if message.receiver is not None else None,
+            renewal=flow.resync if message.receiver is not None else None,
         )
         if self._store.deltas_refused > refused_before:
             self._report_refusal(flow, message.sender)
@@ -327,7 +329,7 @@ class ReplicaMachine:
         if message.ready and accepted and message.receiver is not None:
             self._note_synchronised(peer, message)
 
-    def _report_refusal(self, flow: Flow, sender: NodeId) -> None:
+    def _report_refusal(self, flow: Transfer, sender: NodeId) -> None:
         """Tell of it when it begins; the peer repeats what we refuse."""
         error = self._store.refusal
         if error is None or flow.refused is type(error):
@@ -341,20 +343,20 @@ class ReplicaMachine:
             return
         if not self._store.maps[message.map].vector.dominates(message.seen):
             return
-        peer.flows[message.map].synchronised = True
-        if all(flow.synchronised for flow in peer.flows):
+        peer.transfers[message.map].synchronised = True
+        if all(flow.synchronised for flow in peer.transfers):
             self._become_ready()
 
     def _become_ready(self) -> None:
         self._ready_at = self._now.instant
-        if self._notices is not None:
-            self._notices.note_all(self._now)
+        if self._notifications is not None:
+            self._notifications.note_all(self._now)
         self._gossip.want_round(self._now)
 
     # Gateways.
 
     def _on_beat(self, message: Beat) -> None:
-        self._attached.note_life(message.gateway, self._now)
+        self._attached.note_incarnation(message.gateway, self._now)
         number = message.attachments.get(self._shard)
         attachment = self._attached.get(message.gateway)
         if number is None or self._is_stale(attachment, number):
@@ -366,19 +368,19 @@ class ReplicaMachine:
         else:
             self._renew(attachment)
 
-    def _renew(self, attachment: Attachment) -> None:
+    def _renew(self, attachment: AttachedGateway) -> None:
         """Its gateway was heard."""
-        if self._now.instant - attachment.heard >= self._knobs.peer_silence_ms:
+        if self._now.instant - attachment.last_message_at >= self._knobs.peer_silence_ms:
             attachment.ask_back(self._flush_due())
         attachment.renew(self._now)
 
-    def _is_stale(self, attachment: Attachment | None, number: int) -> bool:
+    def _is_stale(self, attachment: AttachedGateway | None, number: int) -> bool:
         """Whether a message speaks of an attachment that a later one has replaced."""
         return attachment is not None and attachment.number > number
 
     def _on_attach(self, message: Attach) -> None:
         gateway = message.gateway
-        self._attached.note_life(gateway, self._now)
+        self._attached.note_incarnation(gateway, self._now)
         held = self._attached.get(gateway)
         if self._is_stale(held, message.number) or not self._store.is_clock_usable(self._now):
             return
@@ -391,9 +393,7 @@ class ReplicaMachine:
             self._take_announcement(message)
         else:
             self._renew(held)
-        self._send(
-            name_of(gateway), AttachedMessage(self._shard, self._node, gateway, message.number)
-        )
+        self._send(name_of(gateway), Attached(self._shard, self._node, gateway, message.number))
 
     def _has_moved_on(self, message: Attach) -> bool:
         """Whether the announcement is so late that the gateway has attached elsewhere since.
@@ -411,11 +411,14 @@ class ReplicaMachine:
         """
         attachment = self._attached.add(message.gateway, message.number, self._now)
         attachment.whole = not message.more
-        attachment.cursors, attachment.known = message.cursors, dict.fromkeys(message.topics)
+        attachment.cursors, attachment.resumed_topics = (
+            message.cursors,
+            dict.fromkeys(message.topics),
+        )
         for row in message.rows:
             if row.live:
                 attachment.keys[row.key] = None
-        attachment.beaten = {row.key: row for row in message.beaten}
+        attachment.superseded = {row.key: row for row in message.beaten}
         self._write_entries(attachment, message.rows)
         if attachment.whole:
             self._end_unknown(attachment)
@@ -426,26 +429,26 @@ class ReplicaMachine:
         self._look_up_known(attachment)
         attachment.gather_reach(self._reach, due)
 
-    def _end_unknown(self, attachment: Attachment) -> None:
+    def _end_unknown(self, attachment: AttachedGateway) -> None:
         """The gateway has told all that it holds: what is said to be its own besides has ended."""
         held = self._store.presence.holder_rows(attachment.gateway)
         self._end_unheld([(row, attachment) for row in held if row.key not in attachment.keys])
 
-    def _end_unheld(self, rows: Sequence[tuple[Row, Attachment]]) -> None:
+    def _end_unheld(self, rows: Sequence[tuple[Row, AttachedGateway]]) -> None:
         """Ends entries that their gateways do not know, but for those that went on elsewhere.
 
         Where nothing is known of an entry, what beat it does not count: it may be long over, and
         nobody be left who knows that.
         """
-        later = [holder.beaten[row.key] for row, holder in rows if row.key in holder.beaten]
+        later = [holder.superseded[row.key] for row, holder in rows if row.key in holder.superseded]
         if later:
-            self._take_witnessed(PRESENCE, Rows.of(later))
+            self._take_forwarded(PRESENCE, Rows.of(later))
         # It may have been refused, or be older.
         held = self._store.presence.get
         ended = [row for row, _ in rows if not later or held(row.key) == row]
         self._end(ended, _LEFT)
 
-    def _look_up_known(self, attachment: Attachment) -> None:
+    def _look_up_known(self, attachment: AttachedGateway) -> None:
         """What the gateway lacks of topics that it knew when it came, of some at a time.
 
         It hears of their changes from here on, and not before: they could be later than what it
@@ -455,9 +458,9 @@ class ReplicaMachine:
         stale = self._store.is_stale(seen, self._now)
         cursors = (VersionVector() if stale else seen, choices_seen)
         due = self._flush_due()
-        for topic in attachment.take_known():
+        for topic in attachment.take_resumed_topics():
             self._attached.watch(attachment, topic)
-            attachment.gather_topic(topic, self._store.maps, cursors, due, anew=stale)
+            attachment.gather_topic(topic, self._store.maps, cursors, due, full_resync=stale)
 
     def _on_segment(self, sender: NodeId, message: Segment) -> None:
         attachment = self._attached.get(sender)
@@ -488,13 +491,13 @@ class ReplicaMachine:
         age_ms = self._now.instant - self._started
         return not self.is_ready and age_ms < self._knobs.startup_grace_ms
 
-    def _operate(self, attachment: Attachment, body: Operations) -> None:
+    def _operate(self, attachment: AttachedGateway, body: Operations) -> None:
         if len(body.witnessed):
-            self._take_witnessed(PRESENCE, body.witnessed)
+            self._take_forwarded(PRESENCE, body.witnessed)
         if len(body.witnessed_durable):
-            self._take_witnessed(DURABLE, body.witnessed_durable)
+            self._take_forwarded(DURABLE, body.witnessed_durable)
         # Before the entries: nobody has seen a device that comes with the choice to hide it.
-        chosen = choices(
+        chosen = intent_records(
             self._store.maps,
             body.durable,
             sent=body.sent,
@@ -517,12 +520,12 @@ class ReplicaMachine:
             attachment.whole = True
             self._end_unknown(attachment)
 
-    def _take_witnessed(self, which: int, rows: Rows) -> None:
+    def _take_forwarded(self, which: int, rows: Rows) -> None:
         """Rows alone: what else their home wrote, the gateway cannot know."""
         if which == PRESENCE:
-            recent = [row for row in rows if not self._store.is_too_old_to_witness(row, self._now)]
+            recent = [row for row in rows if not self._store.is_too_old_to_forward(row, self._now)]
             rows = Rows.of(recent)
-        changes = self._store.witness(which, rows, self._now)
+        changes = self._store.merge_forwarded(which, rows, self._now)
         if changes is not None:
             self._tell(which, changes)
 
@@ -538,12 +541,12 @@ class ReplicaMachine:
                 self._send(name, message)
         elif name_of(sender) not in names:
             return
-        for gateway, said in self._attached.hearers_of(message.said, besides=sender).items():
+        for gateway, said in self._attached.recipients_of(message.said, besides=sender).items():
             self._send(name_of(gateway), Broadcasts(self._shard, said))
 
     # Writing.
 
-    def _write_entries(self, attachment: Attachment, rows: Rows) -> None:
+    def _write_entries(self, attachment: AttachedGateway, rows: Rows) -> None:
         """Stamps what the holder wrote; refuses what came too late, and says what beat it."""
         presence = self._store.presence
         accepted: list[Row] = []
@@ -560,7 +563,7 @@ class ReplicaMachine:
                 if row.live:
                     attachment.gather_defeat(held, self._flush_due())
                 continue
-            written = settled(row, held)
+            written = resolve_unsure(row, held)
             if written is None:
                 attachment.keys.pop(row.key, None)
             elif held is not None and not held.live and not row.live:
@@ -607,7 +610,7 @@ class ReplicaMachine:
     def _kicked(self, row: Row) -> bytes | None:
         """The end of an entry whose holder cannot carry out the kick that means it."""
         since = decode_entry(row.value).since
-        kick = dismissal_of(self._store.presence.get, row, since=since)
+        kick = end_request_of(self._store.presence.get, row, since=since)
         if kick is None or kick.reason != LeaveReason.KICKED:
             return None
         return encode_value(EndValue(LeaveReason.KICKED))
@@ -633,15 +636,15 @@ class ReplicaMachine:
         if changes is NO_CHANGES:
             return  # A promise, as most deltas are.
         batched = isinstance(changes, MergedBatch)
-        news = news_of(changes, self._attached.audience(self._hasher) if batched else None)
+        news = merge_result_of(changes, self._attached.interest(self._hasher) if batched else None)
         if news.gone:
             self._tell_gone(news.gone)
         if news.count == 0:
             return
-        if self._notices is not None:
-            self._notices.note(which, all_rows(changes), self._now)
+        if self._notifications is not None:
+            self._notifications.note(which, all_rows(changes), self._now)
         due = self._flush_due()
-        orphans: list[tuple[Row, Attachment]] = []
+        orphans: list[tuple[Row, AttachedGateway]] = []
         for row, previous_holder in zip(news.rows, news.losers, strict=True):
             for_all = which == DURABLE and row.holder == FOR_ALL
             for watcher in self._attached if for_all else self._attached.watchers_of(row.key[0]):
@@ -684,16 +687,16 @@ class ReplicaMachine:
         if now.instant >= self._gossip.next_round:
             self._round()
         looks: Instant | None = None
-        if self._notices is not None:
-            self._out += self._notices.run_due(
+        if self._notifications is not None:
+            self._out += self._notifications.run_due(
                 now,
                 reach=self._reach,
-                may_vouch=self.is_ready,
+                is_synced=self.is_ready,
                 speaks=self._gossip.is_bridge(now),
             )
             if self._store.is_clock_usable(now):
-                self._write(DURABLE, self._notices.take_told())
-            looks = self._notices.deadline()
+                self._write(DURABLE, self._notifications.take_records())
+            looks = self._notifications.deadline()
         earliest = min(self._gossip.next_round, self._next_forgetting)
         if looks is not None and looks < earliest:
             earliest = looks
@@ -704,7 +707,7 @@ class ReplicaMachine:
             if now.instant < instant:
                 earliest = min(earliest, instant)
                 continue
-            if attachment.wants_known(now.instant):
+            if attachment.wants_resumed_topics(now.instant):
                 self._look_up_known(attachment)
             segments = attachment.take_segments(
                 self._shard,
@@ -732,14 +735,14 @@ class ReplicaMachine:
         idle = self._gossip.is_idle_round(self._now)
         if idle:
             self._store.promise(self._now)
-            if not self._amnesty.holds(self._now.instant):
+            if not self._stall_guard.is_active(self._now.instant):
                 self._sweep()
         messages = self._gossip.round(
             self._store.maps,
             (self._store.withheld(PRESENCE, self._now), self._store.withheld(DURABLE, self._now)),
             self._store.clock.last,
             self._attached.reports(),
-            self._holders,
+            self._reports,
             self._now,
             idle=idle,
             ready=self.is_ready,
@@ -750,30 +753,30 @@ class ReplicaMachine:
     def _sweep(self) -> None:
         """Leases of gateways, leftovers of our old lives, and who can be heard."""
         for name in self._gossip.silent_peers(self._now):
-            self._holders.forget(name)
+            self._reports.forget(name)
         may_stamp = self._store.is_clock_usable(self._now)
         if may_stamp:
-            lives = self._leftovers.has_gone_on
+            lives = self._orphans.has_gone_on
             for gateway in self._attached.take_given_up(self._now, lives=lives):
-                self._end(self._leftovers.of_gateway(gateway), _GATEWAY_LOST)
+                self._end(self._orphans.of_gateway(gateway), _GATEWAY_LOST)
             self._pay_owed()
             self._end_leftovers()
         old_enough = self._now.instant - self._started >= self._knobs.startup_grace_ms
         told = old_enough and self._attached.are_whole
-        if not self.is_ready and told and self._gossip.all_started_anew():
+        if not self.is_ready and told and self._gossip.all_restarted():
             # All replicas have started together: the gateways' announcements are the truth.
             self._become_ready()
-        self._holders.note(name_of(self._node), self._attached.reports())
+        self._reports.note(name_of(self._node), self._attached.reports())
         peers = self._gossip.known()
         bridges = self._gossip.bridges(self._now)
         far = [zone for zone in self._zones if zone not in bridges]
         relays = self._gossip.relays(far, self._now)
-        self._holders.expect(
-            self._leftovers.living(peers, self._now),
+        self._reports.expect(
+            self._orphans.living(peers, self._now),
             strange=[zone for zone in far if zone not in relays],
             relays=relays,
         )
-        reach = self._leftovers.reach(
+        reach = self._orphans.reach(
             self._now,
             ready=self.is_ready,
             peers=peers,
@@ -790,10 +793,10 @@ class ReplicaMachine:
         """Entries of old lives of this worker; those of retired zones one replica sees to."""
         if self._ready_at is not None:
             ready_for_ms = self._now.instant - self._ready_at
-            old = self._leftovers.of_old_lives(self._now, ready_for_ms=ready_for_ms)
+            old = self._orphans.of_old_incarnations(self._now, ready_for_ms=ready_for_ms)
             self._end(old, _GATEWAY_LOST)
         if self._retired and self._gossip.is_bridge(self._now):
-            self._end(self._leftovers.of_zones(self._retired, self._now), _RETIRED)
+            self._end(self._orphans.of_zones(self._retired, self._now), _RETIRED)
 
     # Small things.
 

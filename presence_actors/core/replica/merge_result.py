@@ -14,10 +14,10 @@ from numpy.typing import NDArray
 
 from crdt import Changes, LWWMap, Merged, PackedRows, Row, Rows
 
-__all__ = ["Audience", "MergedBatch", "News", "all_rows", "news_of"]
+__all__ = ["Interest", "MergeResult", "MergedBatch", "all_rows", "merge_result_of"]
 
 
-class Audience(NamedTuple):
+class Interest(NamedTuple):
     """For whom a replica picks rows out of a batch."""
 
     #: The hashes of the topics that somebody watches, ascending.
@@ -48,7 +48,7 @@ class MergedBatch:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class News:
+class MergeResult:
     """What changed, as far as gateways may care."""
 
     #: How many rows changed in all.
@@ -60,7 +60,7 @@ class News:
     gone: list[Row]
 
 
-def news_of(changes: Changes | MergedBatch, audience: Audience | None) -> News:
+def merge_result_of(changes: Changes | MergedBatch, audience: Interest | None) -> MergeResult:
     """What is to be told of these changes; of a batch only to this audience."""
     if isinstance(changes, Changes):
         losers = [
@@ -68,11 +68,11 @@ def news_of(changes: Changes | MergedBatch, audience: Audience | None) -> News:
             for previous in changes.previous
         ]
         gone = [row for row in changes.dropped if row.live] if len(changes.dropped) else []
-        return News(len(changes), changes.rows, losers, gone)
+        return MergeResult(len(changes), changes.rows, losers, gone)
     merged, replaced = changes.merged, changes.merged.replaced
     gone = [] if merged.dropped is None else [row for row in merged.dropped if row.live]
     if replaced is None or audience is None:
-        return News(len(merged), Rows.empty(), [], gone)
+        return MergeResult(len(merged), Rows.empty(), [], gone)
     rows, places = changes.rows, merged.places
     wanted = _contained(rows.keys[:, 0].take(places), audience.topics)
     held = _among(rows.holders, audience.gateways).take(rows.holder_of.take(places))
@@ -81,7 +81,7 @@ def news_of(changes: Changes | MergedBatch, audience: Audience | None) -> News:
     wanted |= lost & (replaced.statuses > 0)
     chosen = np.flatnonzero(wanted)
     holder_of = np.where(replaced.statuses > 0, replaced.holder_of, -1).take(chosen)
-    return News(
+    return MergeResult(
         count=len(merged),
         rows=changes.map.rows_at(merged.rows.take(chosen)),
         losers=[replaced.holders[place] if place >= 0 else "" for place in holder_of.tolist()],

@@ -53,7 +53,7 @@ from presence_actors.core.values import INTENT_KEY, decode_intent
 from presence_actors.core.views import DeadNotice, NoticesView
 from presence_actors.core.vocabulary import UserStatus
 
-__all__ = ["DISPUTED", "TOLD_KEY", "Notices", "Told", "decode_told"]
+__all__ = ["DISPUTED", "TOLD_KEY", "Notifications", "NotifiedValue", "decode_notified"]
 
 #: A user: its topic, and its name.
 Key = tuple[str, str]
@@ -73,7 +73,7 @@ _CERTAIN = (UserStatus.ONLINE, UserStatus.AWAY, UserStatus.DND, UserStatus.OFFLI
 ANNOUNCED, TAKEN, DISPUTED = range(3)
 
 
-class Told(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class NotifiedValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The last notice of a user."""
 
     status: str
@@ -84,10 +84,10 @@ class Told(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 _ENCODER = msgspec.msgpack.Encoder()
-_DECODER = msgspec.msgpack.Decoder(Told)
+_DECODER = msgspec.msgpack.Decoder(NotifiedValue)
 
 
-def decode_told(row: Row) -> Told:
+def decode_notified(row: Row) -> NotifiedValue:
     """What a record says that app servers were told."""
     return _DECODER.decode(row.value)
 
@@ -105,7 +105,7 @@ class _Flight:
         self.is_waiting = False
 
 
-class Notices:
+class Notifications:
     """What one replica has to tell, or would have."""
 
     def __init__(self, shard: ShardId, store: ShardStore, knobs: Knobs) -> None:
@@ -187,7 +187,7 @@ class Notices:
 
     def _note_told(self, key: Key, row: Row, now: Now) -> None:
         number, status = self._spoken.get(key, (0, ""))
-        told = decode_told(row)
+        told = decode_notified(row)
         if number == epoch_resume(row.epoch) and status != told.status and told.state != DISPUTED:
             # Two spoke at once, each behind a cut: which of them was heard last is not known.
             self._record(key, number, msgspec.structs.replace(told, state=DISPUTED))
@@ -211,20 +211,20 @@ class Notices:
         ends = (self._looks.deadline(), self._ends.deadline(), self._retries.deadline())
         return min((end for end in ends if end is not None), default=None)
 
-    def run_due(self, now: Now, *, reach: Reach, may_vouch: bool, speaks: bool) -> list[Notify]:
+    def run_due(self, now: Now, *, reach: Reach, is_synced: bool, speaks: bool) -> list[Notify]:
         """What to tell now.
 
         Args:
             now: The time.
             reach: Who cannot be heard.
-            may_vouch: Whether absence means absence here.
+            is_synced: Whether absence means absence here.
             speaks: Whether it is on us to tell.
         """
         for key in self._take_ended(now):
             self._look(key, now)
         speaks = speaks and not self._is_over
         out: list[Notify] = []
-        shown = partial(self._shown, reach=reach, now=now, may_vouch=may_vouch)
+        shown = partial(self._shown, reach=reach, now=now, is_synced=is_synced)
         for key in self._retries.take_expired(now.instant):
             out += self._run_retry(key, shown, now, speaks=speaks)
         room = NOTICES_FLYING_MAX - len(self._flights)
@@ -288,12 +288,12 @@ class Notices:
                 self._note_end(key, row, now)
         return ended
 
-    def take_told(self) -> list[Row]:
+    def take_records(self) -> list[Row]:
         """Records of what was told, to be written."""
         told, self._told = self._told, {}
         return list(told.values())
 
-    def _shown(self, key: Key, *, reach: Reach, now: Now, may_vouch: bool) -> UserStatus | None:
+    def _shown(self, key: Key, *, reach: Reach, now: Now, is_synced: bool) -> UserStatus | None:
         """What the user shows, if that is certain."""
 
         def doubt(row: Row) -> WallMs | None:
@@ -305,16 +305,16 @@ class Notices:
             self._store.presence.topic_rows(topic),
             self._store.durable.topic_rows(topic),
             doubt=doubt,
-            may_vouch=may_vouch,
+            is_synced=is_synced,
             wall=now.wall,
         )
-        return frame.status if may_vouch and frame.status in _CERTAIN else None
+        return frame.status if is_synced and frame.status in _CERTAIN else None
 
-    def _last_told(self, key: Key) -> tuple[Told, int]:
+    def _last_told(self, key: Key) -> tuple[NotifiedValue, int]:
         row = self._store.durable.get((*key, TOLD_KEY))
         if row is None:
-            return Told(UserStatus.OFFLINE), 0
-        return decode_told(row), epoch_resume(row.epoch)
+            return NotifiedValue(UserStatus.OFFLINE), 0
+        return decode_notified(row), epoch_resume(row.epoch)
 
     def _changed_at(self, key: Key) -> WallMs:
         """The time of the newest thing that is known of a user."""
@@ -334,7 +334,7 @@ class Notices:
             at = self._changed_at(key)
             number = max(number, self._spoken.get(key, (0, ""))[0]) + 1
             number = max(number, at // _MS_PER_SECOND)
-            told = Told(status, ANNOUNCED, told.status, at)
+            told = NotifiedValue(status, ANNOUNCED, told.status, at)
         self._spoken[key] = (number, status)
         self._record(key, number, told)
         said = "\x00".join((topic, user, str(number), status))
@@ -393,10 +393,10 @@ class Notices:
         del self._flights[key]
         self._retries.release(key)
         notify = flight.notify
-        told = Told(notify.status, TAKEN, notify.previous, notify.at)
+        told = NotifiedValue(notify.status, TAKEN, notify.previous, notify.at)
         self._record(key, notify.number, told)
 
-    def _record(self, key: Key, number: int, told: Told) -> None:
+    def _record(self, key: Key, number: int, told: NotifiedValue) -> None:
         row = Row(
             key=(*key, TOLD_KEY),
             stamp=Stamp(0),

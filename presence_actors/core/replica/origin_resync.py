@@ -20,26 +20,26 @@ from numpy.typing import NDArray
 from crdt import Origin, PackedDelta, PackedRows, VersionVector
 from presence_actors.core.instants import Instant
 
-__all__ = ["NOTHING_REPLACED", "Renewal", "Replacing"]
+__all__ = ["NOTHING_REPLACED", "OriginResync", "ResyncPlan"]
 
 _NO_KEYS: Final = np.empty((0, 2), dtype=np.uint64)
 
 
-class Replacing(NamedTuple):
+class ResyncPlan(NamedTuple):
     """What is replaced by a part, as `LWWMap.apply` takes it."""
 
-    anew: VersionVector = VersionVector()
+    full_resync: VersionVector = VersionVector()
     whole: Sequence[Origin] = ()
     kept: NDArray[np.uint64] | None = None
 
 
-NOTHING_REPLACED: Final = Replacing()
+NOTHING_REPLACED: Final = ResyncPlan()
 
 
-class Renewal:
+class OriginResync:
     """What has come so far from one life of a peer, of one map.
 
-    >>> renewal, origins, now = Renewal(), [Origin("a/w0/1")], Instant(0)
+    >>> renewal, origins, now = OriginResync(), [Origin("a/w0/1")], Instant(0)
     >>> [renewal.continues(after, origins, now, expires_ms=9) for after in (5, 0)]
     [False, True]
     """

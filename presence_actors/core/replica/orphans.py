@@ -13,14 +13,14 @@ from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, is_newer, name_of, zone_of
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import Reach
-from presence_actors.core.replica.attached_gateways import Attached
-from presence_actors.core.replica.gateway_liveness import HolderBook
+from presence_actors.core.replica.attached_gateways import AttachedGateways
+from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.store import ShardStore
 
-__all__ = ["Leftovers"]
+__all__ = ["Orphans"]
 
 
-class Leftovers:
+class Orphans:
     """What one replica sees of others that are gone or cannot be heard.
 
     Args:
@@ -39,8 +39,8 @@ class Leftovers:
         node: NodeId,
         store: ShardStore,
         *,
-        attached: Attached,
-        holders: HolderBook,
+        attached: AttachedGateways,
+        reports: GatewayReports,
         knobs: Knobs,
         started: WallMs,
     ) -> None:
@@ -48,7 +48,7 @@ class Leftovers:
         self._origin: Final = Origin(node)
         self._store: Final = store
         self._attached: Final = attached
-        self._holders: Final = holders
+        self._holders: Final = reports
         self._knobs: Final = knobs
         self._started: Final = started
 
@@ -65,7 +65,7 @@ class Leftovers:
         """
         return self._holders.is_beating(gateway) and bool(self.of_gateway(gateway))
 
-    def of_old_lives(self, now: Now, *, ready_for_ms: int) -> list[Row]:
+    def of_old_incarnations(self, now: Now, *, ready_for_ms: int) -> list[Row]:
         """Entries stamped by an old life of this worker that no gateway announced again."""
         grace_ms, most_ms = self._knobs.grace_gateway_ms, self._knobs.unreachable_ms_max
         if ready_for_ms < grace_ms:

@@ -37,7 +37,7 @@ from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import DROPPED_ROWS_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica.merge_result import MergedBatch
-from presence_actors.core.replica.origin_resync import NOTHING_REPLACED, Renewal, Replacing
+from presence_actors.core.replica.origin_resync import NOTHING_REPLACED, OriginResync, ResyncPlan
 from presence_actors.core.shared.cursors import is_stale, lives_on
 from presence_actors.errors import InvariantBroken
 
@@ -180,7 +180,7 @@ class ShardStore:
             cursor, self.presence.vector, wall=now.wall, horizon_ms=self._horizon.horizon_ms
         )
 
-    def is_too_old_to_witness(self, row: Row, now: Now) -> bool:
+    def is_too_old_to_forward(self, row: Row, now: Now) -> bool:
         """Whether the end of a row that somebody shows us may have been forgotten here."""
         return row.stamp <= self._horizon.over_at(now.wall)
 
@@ -317,7 +317,7 @@ class ShardStore:
                 silent[zone] = WallMs(max(map(stamp_wall, words.values()), default=since))
         return silent
 
-    def word_age_ms(self, name: NodeName, now: Now) -> int | None:
+    def last_message_age_ms(self, name: NodeName, now: Now) -> int | None:
         """How old what we know of a replica's writes may be; None if it was never heard.
 
         Its latest life counts; the word may have come by way of others.
@@ -352,7 +352,7 @@ class ShardStore:
         )
         return self._apply(which, delta, now)
 
-    def witness(self, which: int, rows: Rows, now: Now) -> Changes | None:
+    def merge_forwarded(self, which: int, rows: Rows, now: Now) -> Changes | None:
         """Takes in rows alone, without what else their home wrote; None if they were refused."""
         bare = Delta.nothing(Stamp(0))
         try:
@@ -371,7 +371,7 @@ class ShardStore:
         *,
         told: VersionVector = _NOBODY,
         stretch: tuple[int, int] = (0, 0),
-        renewal: Renewal | None = None,
+        renewal: OriginResync | None = None,
     ) -> Changes | MergedBatch | None:
         """Takes in what a peer sent; None if it was refused: nothing has changed then.
 
@@ -410,7 +410,7 @@ class ShardStore:
             new = delta.new
             whole = [origin for origin in anew if origin in new and new[origin] >= vector[origin]]
             kept = None if renewal is None else renewal.kept(stretch[0], whole)
-            replacing = Replacing(VersionVector({o: told[o] for o in anew}), whole, kept)
+            replacing = ResyncPlan(VersionVector({o: told[o] for o in anew}), whole, kept)
             lost = _NO_PLACES
             changes: Changes | MergedBatch
             if len(delta.rows) > PLAIN_ROWS_MAX:
@@ -453,7 +453,7 @@ class ShardStore:
             self._heard.note(before, new, instant_ms=now.instant, wall_ms=now.wall)
 
     def _apply(
-        self, which: int, delta: Delta, now: Now, replacing: Replacing = NOTHING_REPLACED
+        self, which: int, delta: Delta, now: Now, replacing: ResyncPlan = NOTHING_REPLACED
     ) -> Changes:
         source = self.maps[which]
         before = source.vector
@@ -474,7 +474,7 @@ class ShardStore:
         which: int,
         delta: PackedDelta,
         now: Now,
-        renewal: Renewal | None,
+        renewal: OriginResync | None,
         stretch: tuple[int, int],
     ) -> Changes:
         """`_apply` of no rows, as most deltas have."""
@@ -487,7 +487,7 @@ class ShardStore:
         return changes
 
     def _apply_batch(
-        self, which: int, delta: PackedDelta, now: Now, replacing: Replacing
+        self, which: int, delta: PackedDelta, now: Now, replacing: ResyncPlan
     ) -> MergedBatch:
         """`_apply` of many rows, none of which costs a Python object unless somebody waits."""
         source = self.maps[which]

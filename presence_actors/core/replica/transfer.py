@@ -21,9 +21,9 @@ from crdt import CrdtError, LWWMap, Origin, PackedDelta, Stamp, VersionVector
 from crdt.merging import HAD_NONE, Had
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import GOSSIP_ROWS_MAX
-from presence_actors.core.replica.origin_resync import Renewal
+from presence_actors.core.replica.origin_resync import OriginResync
 
-__all__ = ["Flow", "believed_of"]
+__all__ = ["Transfer", "believed_of"]
 
 #: Transfers whose late answer still counts.
 _UNANSWERED_MAX: Final = 16
@@ -34,7 +34,7 @@ def believed_of(source: LWWMap, withheld: VersionVector) -> VersionVector:
     return source.vector.without(withheld.origins()) if withheld else source.vector
 
 
-class Flow:
+class Transfer:
     """What one life of a peer has of one of our maps."""
 
     __slots__ = (
@@ -47,13 +47,13 @@ class Flow:
         "_withheld",
         "acked",
         "is_outdated",
+        "number",
         "refused",
-        "renewal",
+        "resync",
         "synchronised",
-        "transfer",
     )
 
-    def __init__(self, transfer: int = 0) -> None:
+    def __init__(self, number: int = 0) -> None:
         #: What the peer says it has seen; None before it said anything.
         self.acked: VersionVector | None = None
         #: Whether the peer fell silent since: others may have told it what it lacked.
@@ -62,7 +62,7 @@ class Flow:
         self.synchronised = False
         #: The number of the newest delta that wants an answer. None of ours is ever given out
         #: twice: two lives of a peer may take turns, and late answers of the first come again.
-        self.transfer = transfer
+        self.number = number
         #: The peer has every row of our log up to here.
         self._after = 0
         #: What the peer has all the same, until we have looked through our log again. If we begin
@@ -83,7 +83,7 @@ class Flow:
         #: For what the last delta of the peer was refused, if it was.
         self.refused: type[CrdtError] | None = None
         #: What came of origins that are replaced as a whole.
-        self.renewal = Renewal()
+        self.resync = OriginResync()
 
     def note_seen(self, seen: VersionVector, teller: Origin) -> bool:
         """The peer, which writes under this name, told what it has seen; whether some has lapsed.
@@ -198,9 +198,9 @@ class Flow:
             self._after = self._known = reached
             self._had = HAD_NONE
             return delta, 0, (after, reached)
-        self.transfer += 1
+        self.number += 1
         self._awaits, self._repeat_at = True, repeat_at
-        self._reached[self.transfer] = reached, complete
+        self._reached[self.number] = reached, complete
         if len(self._reached) > _UNANSWERED_MAX:
             del self._reached[min(self._reached)]
-        return delta, self.transfer, (after, reached)
+        return delta, self.number, (after, reached)

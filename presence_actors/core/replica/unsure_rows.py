@@ -8,13 +8,13 @@ from presence_actors.core.values import (
     decode_end,
     encode_value,
     is_unsure,
-    with_choice_of,
+    with_intent_of,
 )
 
-__all__ = ["settled"]
+__all__ = ["resolve_unsure"]
 
 
-def settled(row: Row, held: Row | None) -> Row | None:
+def resolve_unsure(row: Row, held: Row | None) -> Row | None:
     """What a replica writes of a row from its holder; None for nothing.
 
     A gateway that does not know the user's choice marks its rows as unsure. These replace or end a
@@ -25,7 +25,7 @@ def settled(row: Row, held: Row | None) -> Row | None:
             return row
         if held is None or not held.live:
             return None
-        return row._replace(status=with_choice_of(row.status, held.status))
+        return row._replace(status=with_intent_of(row.status, held.status))
     end = decode_end(row.value)
     if not end.unsure:
         return row

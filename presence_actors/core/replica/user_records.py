@@ -22,7 +22,7 @@ from presence_actors.core.values import (
     encode_value,
 )
 
-__all__ = ["choices", "is_late", "records_of_last_seen", "said_again"]
+__all__ = ["intent_records", "is_late", "records_of_last_seen", "said_again"]
 
 
 def is_late(row: Row, held: Row | None, *, sent: Instant, wall: WallMs, drift_ms_max: int) -> bool:
@@ -61,7 +61,7 @@ def said_again(row: Row) -> WallMs | None:
     return decode_intent(row.value).made if row.key[2] == INTENT_KEY else None
 
 
-def choices(
+def intent_records(
     maps: tuple[LWWMap, LWWMap], rows: Rows, *, sent: Instant, wall: WallMs, drift_ms_max: int
 ) -> list[Row]:
     """What users chose, with the epochs that decide between concurrent choices.

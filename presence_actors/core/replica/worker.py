@@ -47,9 +47,9 @@ from presence_actors.core.messages import (
     ZoneReport,
 )
 from presence_actors.core.replica.machine import ReplicaMachine
-from presence_actors.core.replica.zones import ZoneBook
+from presence_actors.core.replica.zones import ZoneDirectory
 from presence_actors.core.shared.placement import replicas_of
-from presence_actors.core.shared.token_bucket import Allowance, size_of
+from presence_actors.core.shared.token_bucket import TokenBucket, size_of
 from presence_actors.core.views import WorkerView, zone_lags
 
 __all__ = ["WorkerMachine"]
@@ -84,10 +84,10 @@ class WorkerMachine:
         self._deadlines: dict[ShardId, Instant] = {}
         self._now = now
         self._cluster = ClusterChanged([])
-        self._zones = ZoneBook(node)
+        self._zones = ZoneDirectory(node)
         self._dialled: dict[NodeName, tuple[str, int]] = {}
         #: What clients say may take no more than this of the link to each node.
-        self._room_for: dict[NodeName, Allowance] = {}
+        self._room_for: dict[NodeName, TokenBucket] = {}
 
     def handle(self, event: WorkerEvent, now: Now) -> list[WorkerEffect]:
         """Takes in one event; one `Send` per node that is to hear something."""
@@ -156,7 +156,7 @@ class WorkerMachine:
             return True
         allowance = self._room_for.get(to)
         if allowance is None:
-            allowance = self._room_for[to] = Allowance(PASSED_ON_BYTES_PER_SECOND_MAX)
+            allowance = self._room_for[to] = TokenBucket(PASSED_ON_BYTES_PER_SECOND_MAX)
         return allowance.take(size_of(message.said), self._now.instant)
 
     def _spread(self, reports: list[ZoneReport], bearer: NodeId, batch: _Batch) -> None:

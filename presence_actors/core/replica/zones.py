@@ -17,10 +17,10 @@ from presence_actors.core.events import ClusterChanged, Worker
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
 from presence_actors.core.messages import ZoneReport
 
-__all__ = ["ZoneBook"]
+__all__ = ["ZoneDirectory"]
 
 
-class ZoneBook:
+class ZoneDirectory:
     """The newest report of each zone, our own among them."""
 
     def __init__(self, node: NodeId) -> None:

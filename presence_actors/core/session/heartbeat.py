@@ -16,13 +16,13 @@ from presence_actors.core.chance import Rng
 from presence_actors.core.instants import Instant
 from presence_actors.core.vocabulary import Ping
 
-__all__ = ["Beating"]
+__all__ = ["Heartbeat"]
 
 #: A gateway has so long to answer, or a quarter of the lease if that is less.
 _ANSWER_MS_MAX: Final = 5_000
 
 
-class Beating:
+class Heartbeat:
     """Times the heartbeats of one connection after the other.
 
     Args:
@@ -36,8 +36,8 @@ class Beating:
         self.lease_ms = lease_ms
         self._rng = rng
         #: When the gateway spoke last.
-        self.heard_at = Instant(0)
-        self._said_at = Instant(0)
+        self.received_at = Instant(0)
+        self._sent_at = Instant(0)
         self._wait_ms = heartbeat_ms
         #: Set by a question, cleared by the next frame of the gateway.
         self._asked_at: Instant | None = None
@@ -47,13 +47,13 @@ class Beating:
         """How long the gateway has to answer."""
         return min(_ANSWER_MS_MAX, self.lease_ms // 4)
 
-    def note_heard(self, now: Instant) -> None:
+    def note_received(self, now: Instant) -> None:
         """The gateway said something."""
-        self.heard_at, self._asked_at = now, None
+        self.received_at, self._asked_at = now, None
 
-    def note_said(self, now: Instant) -> None:
+    def note_sent(self, now: Instant) -> None:
         """The client said something."""
-        self._said_at = now
+        self._sent_at = now
         self._wait_ms = max(1, int(self.heartbeat_ms * (0.8 + 0.2 * self._rng.random())))
 
     def deadline(self) -> Instant:
@@ -64,8 +64,8 @@ class Beating:
 
     @property
     def _beat_at(self) -> Instant:
-        heard_at = self.heard_at if self._asked_at is None else self._said_at
-        return Instant(min(self._said_at, heard_at) + self._wait_ms)
+        heard_at = self.received_at if self._asked_at is None else self._sent_at
+        return Instant(min(self._sent_at, heard_at) + self._wait_ms)
 
     def is_unanswered(self, now: Instant) -> bool:
         """Whether the gateway was asked, and has not answered in time."""
@@ -75,7 +75,7 @@ class Beating:
         """The heartbeat that is due, if one is."""
         if now < self._beat_at:
             return None
-        if now - self.heard_at < self.heartbeat_ms // 2:
+        if now - self.received_at < self.heartbeat_ms // 2:
             return Ping(quiet=True)
         return self.ask(now)
 

@@ -50,12 +50,12 @@ from presence_actors.core.events import (
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import RESUME_MAX
-from presence_actors.core.session.heartbeat import Beating
-from presence_actors.core.session.presence_state import Watched
-from presence_actors.core.session.public_state import SessionState
-from presence_actors.core.session.reconnect import Reconnecting
-from presence_actors.core.session.requests import REQUESTS_PENDING_MAX, Orders
-from presence_actors.core.session.token_refresh import Renewal
+from presence_actors.core.session.heartbeat import Heartbeat
+from presence_actors.core.session.presence_state import PresenceState
+from presence_actors.core.session.public_state import PublicState
+from presence_actors.core.session.reconnect import ReconnectPolicy
+from presence_actors.core.session.requests import REQUESTS_PENDING_MAX, Requests
+from presence_actors.core.session.token_refresh import TokenRefresh
 from presence_actors.core.views import Phase, SessionView
 from presence_actors.core.vocabulary import (
     Bye,
@@ -104,7 +104,7 @@ _FATAL: Final = {
 }
 
 
-class SessionMachine(SessionState):
+class SessionMachine(PublicState):
     """Decides for one client; a driver opens the sockets and carries the frames.
 
     Topics are spelt in full (``room:lobby``). After `CloseConnection` the driver reports nothing
@@ -129,11 +129,11 @@ class SessionMachine(SessionState):
         rng: Rng,
         status: str = "online",
     ) -> None:
-        self._gateways = Reconnecting(urls, knobs, rng)
+        self._gateways = ReconnectPolicy(urls, knobs, rng)
         self._token = token
         self._device = device
         self._rng = rng
-        super().__init__(Orders(status), Watched())
+        super().__init__(Requests(status), PresenceState())
 
         self._phase = Phase.WAITING
         #: Whether a connection is open whose gateway does not answer.
@@ -143,8 +143,8 @@ class SessionMachine(SessionState):
         self._greeting_ms = 0
         #: When to say again what was refused for now.
         self._again_at: Instant | None = None
-        self._renewal = Renewal(rng, is_possible=token is None)
-        self._beating = Beating(knobs.heartbeat_ms, knobs.client_lease_ms, rng)
+        self._token_refresh = TokenRefresh(rng, is_possible=token is None)
+        self._heartbeat = Heartbeat(knobs.heartbeat_ms, knobs.client_lease_ms, rng)
         #: When the application last said something: nobody else knows whether the device is used.
         self._used_at: Instant | None = None
         #: When to tell that what is known is old, unless a gateway confirms it before.
@@ -196,17 +196,19 @@ class SessionMachine(SessionState):
             return None
         due = [self._next_at]
         if self._phase is Phase.STANDING:
-            due = [self._beating.deadline(), *filter(None, [self._renewal.due_at])]
+            due = [self._heartbeat.deadline(), *filter(None, [self._token_refresh.due_at])]
         return min([*due, *filter(None, (self._again_at, self._show_old_at))])
 
     def check(self) -> None:
         """Raise if the machine finds itself wrong."""
-        if self._orders.pending > REQUESTS_PENDING_MAX:
-            raise InvariantBroken(f"{self._orders.pending} requests are pending")
+        if self._requests.pending > REQUESTS_PENDING_MAX:
+            raise InvariantBroken(f"{self._requests.pending} requests are pending")
         if self._phase is Phase.STANDING and self._session is None:
             raise InvariantBroken("a session stands without a name")
-        if self._phase is Phase.ENDED and self._orders.pending:
-            raise InvariantBroken(f"{self._orders.pending} requests wait for a session that ended")
+        if self._phase is Phase.ENDED and self._requests.pending:
+            raise InvariantBroken(
+                f"{self._requests.pending} requests wait for a session that ended"
+            )
         if self._has_fallback and self._phase in (Phase.STANDING, Phase.ENDED):
             raise InvariantBroken(f"a fallback is open, and the session is {self._phase.value}")
 
@@ -220,11 +222,11 @@ class SessionMachine(SessionState):
             user=self._user,
             resume=self._resume,
             attempts=self._gateways.attempts,
-            rooms=self._orders.rooms,
-            topics=len(self._watched.topics),
-            users=len(self._watched.users),
-            entries=self._watched.entries_count(),
-            pending=self._orders.pending,
+            rooms=self._requests.rooms,
+            topics=len(self._presence.topics),
+            users=len(self._presence.users),
+            entries=self._presence.entries_count(),
+            pending=self._requests.pending,
             rtt_ms=self._rtt_ms,
         )
 
@@ -247,7 +249,7 @@ class SessionMachine(SessionState):
             return []
         self._phase = Phase.GREETING
         self._next_at = Instant(now.instant + self._greeting_ms)
-        self._status_told = self._orders.status
+        self._status_told = self._requests.status
         if self._resume >= RESUME_MAX:
             self._session, self._resume = None, 0
         if self._session is not None:
@@ -262,7 +264,7 @@ class SessionMachine(SessionState):
                     device=self._device,
                     status=self._status_told,
                     idle_ms=now.instant - self._used_at,
-                    intent=self._orders.intent(now.instant),
+                    intent=self._requests.intent(now.instant),
                 )
             )
         ]
@@ -285,7 +287,7 @@ class SessionMachine(SessionState):
         if code == _TOO_BIG:
             # Said again, it would end the next connection, too.
             words = words if self._error or lost.reason else "a frame was too big for the gateway"
-            effects = self._orders.fail_said(ErrorCode.TOO_BIG, words, self._watched)
+            effects = self._requests.fail_sent(ErrorCode.TOO_BIG, words, self._presence)
         drained = code == CloseCode.DRAIN or self._goaway is not None
         return [*effects, *self._lose(now, words, drained=drained)]
 
@@ -310,45 +312,48 @@ class SessionMachine(SessionState):
         """The connection, or the attempt, is over: arrange for the next one."""
         stood = self._phase is Phase.STANDING
         wait_ms = self._gateways.wait_ms(self._goaway, self._error, drained=drained)
-        self._gateways.turn()
+        self._gateways.advance()
         self._phase = Phase.WAITING
         self._next_at = Instant(now.instant + wait_ms)
         self._again_at = None
         self._goaway = None
         self._error = None
         if self._has_fallback:
-            return [Say(message=self._beating.ask(now.instant))]
+            return [Say(message=self._heartbeat.ask(now.instant))]
         self._lapse()
         if not stood:
             return []
         # The application is told at once, but users need not see a short interruption.
-        if self._watched.topics:
-            self._show_old_at = Instant(now.instant + self._beating.answer_ms)
+        if self._presence.topics:
+            self._show_old_at = Instant(now.instant + self._heartbeat.answer_ms)
         return [Tell(event=InterruptionHappened(reason=reason, retry_ms=wait_ms))]
 
     def _lapse(self) -> None:
         """No connection is left on which anything could be answered."""
-        self._orders.lapse()
-        self._watched.lapse()
+        self._requests.lapse()
+        self._presence.lapse()
         self._age()
 
     def _age(self) -> None:
         if self._server_ahead_ms is not None:
-            heard_ms = WallMs(self._beating.heard_at + self._server_ahead_ms)
-            self._watched.age(heard_ms, self._gateway)
+            heard_ms = WallMs(self._heartbeat.received_at + self._server_ahead_ms)
+            self._presence.mark_stale(heard_ms, self._gateway)
 
     def _doubt(self, now: Now) -> list[SessionEffect]:
         """The gateway does not answer: tell since when, and try another one unless it speaks."""
-        answer_ms = self._beating.answer_ms
+        answer_ms = self._heartbeat.answer_ms
         reason = f"{self._gateways.url} did not answer within {answer_ms} ms"
         # A busy gateway must not send all its clients to the next one at the same moment.
         wait_ms = answer_ms + int(self._rng.random() * answer_ms)
-        self._gateways.turn()
+        self._gateways.advance()
         self._phase, self._has_fallback = Phase.WAITING, True
         self._again_at = None
         self._next_at = Instant(now.instant + wait_ms)
         self._age()
-        events = [InterruptionHappened(reason=reason, retry_ms=wait_ms), *self._watched.tell_old()]
+        events = [
+            InterruptionHappened(reason=reason, retry_ms=wait_ms),
+            *self._presence.stale_view_events(),
+        ]
         return [Tell(event=event) for event in events]
 
     def _fall_back(self, now: Now) -> list[SessionEffect]:
@@ -358,10 +363,10 @@ class SessionMachine(SessionState):
             reason = f"{self._welcome_url} answers again"
             effects.append(CloseConnection(code=_GIVEN_UP, reason=reason))
         self._phase, self._has_fallback = Phase.STANDING, False
-        self._gateways.stand(self._welcome_url)
-        events = [WelcomeHappened(gateway=self._gateway, resumed=True), *self._watched.renew()]
+        self._gateways.note_connected(self._welcome_url)
+        events = [WelcomeHappened(gateway=self._gateway, resumed=True), *self._presence.renew()]
         effects.extend(Tell(event=event) for event in events)
-        return [*effects, *self._saying(self._orders.say_unsaid(), now)]
+        return [*effects, *self._saying(self._requests.send_unsent(), now)]
 
     def _give_up(self, now: Now, reason: str) -> list[SessionEffect]:
         """Close a connection from which nothing good comes any more, and arrange the next."""
@@ -374,7 +379,7 @@ class SessionMachine(SessionState):
         ended = SessionEnded(code=code, reason=reason)
         return [
             *[CloseConnection(code=code, reason=said or reason)] * count,
-            *self._orders.end(f"the session has ended: {reason}"),
+            *self._requests.end(f"the session has ended: {reason}"),
             Tell(event=ended),
         ]
 
@@ -387,7 +392,7 @@ class SessionMachine(SessionState):
     def _on_deadline(self, now: Now) -> list[SessionEffect]:
         if self._show_old_at is not None and now.instant >= self._show_old_at:
             self._show_old_at = None
-            return [Tell(event=event) for event in self._watched.tell_old()]
+            return [Tell(event=event) for event in self._presence.stale_view_events()]
         if self._phase is Phase.WAITING and now.instant >= self._next_at:
             self._phase = Phase.CONNECTING
             self._greeting_ms = self._gateways.begin()
@@ -400,15 +405,15 @@ class SessionMachine(SessionState):
             return self._give_up(now, f"{self._gateways.url} gave no welcome in time")
         if self._phase is not Phase.STANDING:
             return []
-        if self._beating.is_unanswered(now.instant):
+        if self._heartbeat.is_unanswered(now.instant):
             return self._doubt(now)
         effects: list[SessionEffect] = []
         if self._again_at is not None and now.instant >= self._again_at:
             self._again_at = None
-            effects.extend(self._orders.say_unsaid())
-        if self._renewal.take_due(now.instant):
+            effects.extend(self._requests.send_unsent())
+        if self._token_refresh.take_due(now.instant):
             effects.append(Say(message=Hello(session=self._session, resume=self._resume)))
-        ping = self._beating.take_due(now.instant)
+        ping = self._heartbeat.take_due(now.instant)
         if ping is not None:
             effects.append(Say(message=ping))
         return self._saying(effects, now)
@@ -416,7 +421,7 @@ class SessionMachine(SessionState):
     def _saying(self, effects: list[SessionEffect], now: Now) -> list[SessionEffect]:
         """These effects; if any is a frame, the next beat has time again."""
         if any(isinstance(effect, Say) for effect in effects):
-            self._beating.note_said(now.instant)
+            self._heartbeat.note_sent(now.instant)
         return effects
 
     # --- frames ---------------------------------------------------------------------------------
@@ -424,7 +429,7 @@ class SessionMachine(SessionState):
     def _on_message(self, message: ServerMessage, now: Now) -> list[SessionEffect]:
         if self._phase not in (Phase.GREETING, Phase.STANDING):
             return []
-        self._beating.note_heard(now.instant)
+        self._heartbeat.note_received(now.instant)
         match message:
             case Welcome():
                 return self._on_welcome(message, now)
@@ -449,15 +454,15 @@ class SessionMachine(SessionState):
     def _on_picture(
         self, message: Snap | Diff | Count | Lag | StatusFrame | ViewFrame, now: Now
     ) -> list[SessionEffect]:
-        if isinstance(message, Snap) and self._watched.is_torn(message):
+        if isinstance(message, Snap) and self._presence.is_torn(message):
             return self._give_up(now, f"{self._gateways.url} left out a part of {message.topic}")
-        effects: list[SessionEffect] = [Tell(event=event) for event in self._watched.take(message)]
-        if isinstance(message, Diff) and self._watched.is_wrong(message):
-            effects.extend(self._orders.look_again(message.topic, self._watched))
+        effects: list[SessionEffect] = [Tell(event=event) for event in self._presence.take(message)]
+        if isinstance(message, Diff) and self._presence.is_wrong(message):
+            effects.extend(self._requests.resubscribe(message.topic, self._presence))
         return self._saying(effects, now)
 
     def _on_welcome(self, welcome: Welcome, now: Now) -> list[SessionEffect]:
-        self._renewal.note(welcome.token_ms, now.instant)
+        self._token_refresh.note(welcome.token_ms, now.instant)
         if self._phase is not Phase.GREETING:
             return []
         resumed = self._session == welcome.session
@@ -474,16 +479,16 @@ class SessionMachine(SessionState):
         self._user = welcome.user
         self._resume = max(self._resume, welcome.resume) if resumed else welcome.resume
         self._welcomed_as = self._resume
-        self._beating.heartbeat_ms = welcome.heartbeat_ms
-        self._beating.lease_ms = welcome.lease_ms
+        self._heartbeat.heartbeat_ms = welcome.heartbeat_ms
+        self._heartbeat.lease_ms = welcome.lease_ms
         self._gateways.grace_ms = welcome.grace_ms
         self._server_ahead_ms = welcome.server_ms - now.instant
         self._gateways.learn(welcome.gateways)
         self._welcome_url = self._gateways.url
-        self._gateways.stand(self._welcome_url)
-        self._beating.note_said(now.instant)
-        restated = self._orders.restate(
-            self._watched,
+        self._gateways.note_connected(self._welcome_url)
+        self._heartbeat.note_sent(now.instant)
+        restated = self._requests.restate(
+            self._presence,
             resumed=resumed,
             # Who was used since the hello says its status once more, which is a use.
             status_told=self._status_told if self._used_at == self._use_told else "",
@@ -495,7 +500,7 @@ class SessionMachine(SessionState):
         return [*closed, told, *self._saying(restated, now)]
 
     def _on_answer(self, answer: Ok | Err, now: Now) -> list[SessionEffect]:
-        effects, again_ms = self._orders.answer(answer, self._watched)
+        effects, again_ms = self._requests.answer(answer, self._presence)
         if again_ms is not None:
             again_at = Instant(now.instant + max(again_ms, _AGAIN_MS))
             self._again_at = min(again_at, self._again_at or again_at)
@@ -529,10 +534,10 @@ class SessionMachine(SessionState):
                 return [Resolve(request=asked.request, answer=error)]
             case order:
                 ahead_ms = self._server_ahead_ms
-                effects = self._orders.take(
+                effects = self._requests.take(
                     asked.request,
                     order,
-                    self._watched,
+                    self._presence,
                     connected=self._phase is Phase.STANDING
                     or (self._has_fallback and self._phase is not Phase.GREETING),
                     now=None if ahead_ms is None else WallMs(now.instant + ahead_ms),

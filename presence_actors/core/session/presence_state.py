@@ -43,7 +43,7 @@ from presence_actors.core.vocabulary import (
     ViewFrame,
 )
 
-__all__ = ["REASON_UNKNOWN", "Watched"]
+__all__ = ["REASON_UNKNOWN", "PresenceState"]
 
 #: The reason of a leave that a snapshot shows by leaving an entry out: it went while this client
 #: was not connected, and nobody says why.
@@ -71,7 +71,7 @@ class _Picture:
     asked: int | None = None
 
 
-class Watched:
+class PresenceState:
     """The rooms and users that are watched, and what is known of them."""
 
     def __init__(self) -> None:
@@ -213,7 +213,7 @@ class Watched:
             picture.asked = None
         self._views_heard.clear()
 
-    def age(self, since: WallMs, gateway: str) -> None:
+    def mark_stale(self, since: WallMs, gateway: str) -> None:
         """This gateway confirms nothing any more: what is known is of that time, or older."""
         for topic in self._pictures:
             view = ViewFrame(
@@ -227,7 +227,7 @@ class Watched:
         for user in self._statuses:
             self._old_users.setdefault(user, since)
 
-    def tell_old(self) -> list[Presence]:
+    def stale_view_events(self) -> list[Presence]:
         """Which pictures are old."""
         return [event for topic, view in self._old.items() for event in self._tell(topic, view)]
 

@@ -13,7 +13,7 @@ from presence_actors.config import Knobs
 from presence_actors.core.chance import Rng
 from presence_actors.core.vocabulary import Err, Goaway
 
-__all__ = ["Reconnecting"]
+__all__ = ["ReconnectPolicy"]
 
 #: The first wait after a loss is at most this, and a tenth of the grace.
 _QUICK_MS_MAX: Final = 1_000
@@ -25,7 +25,7 @@ _GREETING_MS_LIMIT: Final = 20_000
 _GATEWAYS_MAX: Final = 64
 
 
-class Reconnecting:
+class ReconnectPolicy:
     """The known gateways and the attempts to reach one.
 
     Args:
@@ -58,12 +58,12 @@ class Reconnecting:
         known = [*self._learnt, *urls] if more else urls
         self._learnt = list(dict.fromkeys(known))[:_GATEWAYS_MAX]
 
-    def turn(self) -> None:
+    def advance(self) -> None:
         """Go on to the next gateway."""
         urls = self.urls
         self.url = urls[(urls.index(self.url) + 1) % len(urls)]
 
-    def stand(self, url: str) -> None:
+    def note_connected(self, url: str) -> None:
         """A connection to this gateway stands: all others are fresh again."""
         self.url, self.attempts = url, 0
 

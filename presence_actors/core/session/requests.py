@@ -24,7 +24,7 @@ from presence_actors.core.effects import (
 from presence_actors.core.ids import RequestId
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import ROOMS_PER_SESSION_MAX
-from presence_actors.core.session.presence_state import Watched
+from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.values import Meta
 from presence_actors.core.vocabulary import (
     Err,
@@ -39,7 +39,7 @@ from presence_actors.core.vocabulary import (
     Unsub,
 )
 
-__all__ = ["REQUESTS_PENDING_MAX", "Order", "Orders", "in_parts", "merge_patch"]
+__all__ = ["REQUESTS_PENDING_MAX", "Order", "Requests", "in_parts", "merge_patch"]
 
 Order = Set | Patch | Unset | Sub | Unsub | Intent
 
@@ -87,7 +87,7 @@ class _Room:
     since: WallMs | None = None
 
 
-class Orders:
+class Requests:
     """The standing orders and the pending requests of one session."""
 
     def __init__(self, status: str) -> None:
@@ -138,7 +138,7 @@ class Orders:
         self,
         request: RequestId,
         message: Order,
-        watched: Watched,
+        watched: PresenceState,
         *,
         connected: bool,
         now: WallMs | None = None,
@@ -173,7 +173,9 @@ class Orders:
             effects.append(self._say(identifier, flight))
         return effects
 
-    def answer(self, answer: Ok | Err, watched: Watched) -> tuple[list[SessionEffect], int | None]:
+    def answer(
+        self, answer: Ok | Err, watched: PresenceState
+    ) -> tuple[list[SessionEffect], int | None]:
         """What an answer means; and, if it only means "not now", in how many ms to say it again."""
         flight = self._flights.get(answer.id) if isinstance(answer.id, int) else None
         if flight is None or not flight.said:
@@ -217,12 +219,12 @@ class Orders:
             case _:
                 return []
 
-    def say_unsaid(self) -> list[SessionEffect]:
+    def send_unsent(self) -> list[SessionEffect]:
         """Say what was put off."""
         self._puts_off = False
         return [self._say(key, flight) for key, flight in self._flights.items() if not flight.said]
 
-    def look_again(self, topic: str, watched: Watched) -> list[SessionEffect]:
+    def resubscribe(self, topic: str, watched: PresenceState) -> list[SessionEffect]:
         """Have the gateway tell anew all that is wanted of a room."""
         flight = _Flight(Sub(topics=[topic], keys=watched.keys(topic)), [], standing=True)
         return [self._say(self._launch(flight), flight)]
@@ -235,7 +237,7 @@ class Orders:
 
     def restate(
         self,
-        watched: Watched,
+        watched: PresenceState,
         *,
         resumed: bool,
         status_told: str,
@@ -278,9 +280,11 @@ class Orders:
             made = intents[-1].at
             message = msgspec.structs.replace(intents[-1].message, age_ms=at - made)
             self._launch(_Flight(message, requests, at=made))
-        return [*resolves, *self.say_unsaid()]
+        return [*resolves, *self.send_unsent()]
 
-    def fail_said(self, code: ErrorCode, message: str, watched: Watched) -> list[SessionEffect]:
+    def fail_sent(
+        self, code: ErrorCode, message: str, watched: PresenceState
+    ) -> list[SessionEffect]:
         """Give up what was said without an answer: one of these is what ended the connection."""
         effects: list[SessionEffect] = []
         for key, flight in list(self._flights.items()):
@@ -306,7 +310,7 @@ class Orders:
 
     # --- what an answer changes -----------------------------------------------------------------
 
-    def _settle(self, flight: _Flight, answer: Ok | Err, watched: Watched) -> list[Presence]:
+    def _settle(self, flight: _Flight, answer: Ok | Err, watched: PresenceState) -> list[Presence]:
         message = flight.message
         if isinstance(message, Set) and isinstance(answer, Ok):
             self._status = message.status or self._status
@@ -367,7 +371,7 @@ class Orders:
 
     # --- saying again ---------------------------------------------------------------------------
 
-    def _done_by_restating(self, flight: _Flight, watched: Watched) -> Ok | Err | None:
+    def _done_by_restating(self, flight: _Flight, watched: PresenceState) -> Ok | Err | None:
         """The answer to a request that needs no more saying; None if it does."""
         match flight.message:
             case Unsub():
@@ -421,7 +425,7 @@ class Orders:
         flight.repeated, flight.message = True, unset
         self._launch(flight)
 
-    def _restate_subs(self, watched: Watched, before: dict[int, _Flight]) -> None:
+    def _restate_subs(self, watched: PresenceState, before: dict[int, _Flight]) -> None:
         topics, users = set(watched.topics), set(watched.users)
         for flight in before.values():
             message = flight.message
@@ -448,7 +452,7 @@ class Orders:
 
     # --- small parts ----------------------------------------------------------------------------
 
-    def _refusal(self, message: Order, watched: Watched) -> Err | None:
+    def _refusal(self, message: Order, watched: PresenceState) -> Err | None:
         """Why a request cannot even be asked, or None."""
         if self.pending >= REQUESTS_PENDING_MAX:
             return Err(
@@ -506,7 +510,7 @@ def merge_patch(target: Meta, patch: Meta) -> Meta:
     return merged
 
 
-def _still_watched(message: Sub, watched: Watched) -> Sub | None:
+def _still_watched(message: Sub, watched: PresenceState) -> Sub | None:
     topics = [topic for topic in message.topics if topic in watched.topics]
     users = [user for user in message.users if user in watched.users]
     if not (topics or users):

@@ -11,13 +11,13 @@ from typing import Final
 from presence_actors.core.chance import Rng
 from presence_actors.core.instants import Instant
 
-__all__ = ["Renewal"]
+__all__ = ["TokenRefresh"]
 
 #: With less time left it is too late: the next connection shows a new token.
 _REST_MS_MIN: Final = 500
 
 
-class Renewal:
+class TokenRefresh:
     """Times the renewals of one session.
 
     Args:

@@ -34,7 +34,6 @@ from presence_actors.core.vocabulary import KeyRange
 
 __all__ = [
     "after_news",
-    "beaten_since",
     "is_stale",
     "lives_on",
     "mark_of",
@@ -42,6 +41,7 @@ __all__ = [
     "outlived",
     "read_cursor",
     "read_mark",
+    "superseded_since",
     "whole_until",
     "with_forgotten",
     "without_dead",
@@ -204,7 +204,7 @@ def after_news(seen: VersionVector, ours: VersionVector, oldest: Stamp) -> Versi
     return seen.without(newer).merge(before).merge(ours.meet(seen))
 
 
-def beaten_since(row: Row, outlasts_ms: int) -> Stamp:
+def superseded_since(row: Row, outlasts_ms: int) -> Stamp:
     """From when on there may be a version that beats this row.
 
     Who is cut off ends somebody up to `outlasts_ms` after that device went on elsewhere.

@@ -33,20 +33,20 @@ from presence_actors.core.refs import entry_ref
 from presence_actors.core.values import LeaveReason, decode_end
 
 __all__ = [
-    "Dismissal",
-    "dismissal_of",
-    "dismissal_row",
-    "dismissals_in",
-    "is_dismissal",
+    "EndRequest",
+    "end_request_of",
+    "end_request_row",
+    "end_requests_in",
+    "is_end_request",
     "is_goodbye",
-    "meant_by",
+    "matching_end_request",
 ]
 
 #: No id of a session has a control character (`wire.identifiers`).
 _MARK: Final = "\x1fdismissed"
 
 
-class Dismissal(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class EndRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The value of such a row; its beginning is that of an `EndValue`."""
 
     reason: str
@@ -60,10 +60,10 @@ class Dismissal(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
-_DECODER: Final = msgspec.msgpack.Decoder(Dismissal)
+_DECODER: Final = msgspec.msgpack.Decoder(EndRequest)
 
 
-def dismissal_row(
+def end_request_row(
     topic: Topic,
     user: UserId,
     *,
@@ -74,7 +74,7 @@ def dismissal_row(
 ) -> Row:
     """The dismissal as an unstamped row."""
     key = _MARK if ref is None else f"{_MARK}/{ref}"
-    value = Dismissal(reason, unsure=False, until=until, ref=ref, text=text)
+    value = EndRequest(reason, unsure=False, until=until, ref=ref, text=text)
     return Row(
         key=(topic, user, key),
         stamp=Stamp(0),
@@ -86,19 +86,19 @@ def dismissal_row(
     )
 
 
-def is_dismissal(row: Row) -> bool:
+def is_end_request(row: Row) -> bool:
     """Whether this is one."""
     return row.key[2].startswith(_MARK)
 
 
-def dismissals_in(rows: Iterable[Row]) -> list[Dismissal]:
+def end_requests_in(rows: Iterable[Row]) -> list[EndRequest]:
     """Those among the rows of a user's topic."""
-    return [_DECODER.decode(row.value) for row in rows if is_dismissal(row)]
+    return [_DECODER.decode(row.value) for row in rows if is_end_request(row)]
 
 
-def dismissal_of(
+def end_request_of(
     get: Callable[[tuple[str, str, str]], Row | None], row: Row, *, since: WallMs
-) -> Dismissal | None:
+) -> EndRequest | None:
     """The one that means the session of an entry in its user's own topic.
 
     Args:
@@ -116,14 +116,14 @@ def dismissal_of(
     return None
 
 
-def meant_by(
-    dismissals: Iterable[Dismissal],
+def matching_end_request(
+    dismissals: Iterable[EndRequest],
     topics: Iterable[Topic],
     user: UserId,
     session: SessionId,
     *,
     since: WallMs,
-) -> Dismissal | None:
+) -> EndRequest | None:
     """The first of these that means a session which began then and is in these topics."""
     refs: set[str] | None = None
     for dismissal in dismissals:

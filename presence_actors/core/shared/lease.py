@@ -92,7 +92,7 @@ class LeaseTable(Generic[K]):
                 expired.append(key)
         return expired
 
-    def put_right(self, now: Instant) -> None:
+    def prune(self, now: Instant) -> None:
         """Lets nothing stand at or before `now` that was renewed to later."""
         heap = self._heap
         while heap and heap[0][0] <= now:

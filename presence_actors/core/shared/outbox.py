@@ -12,12 +12,12 @@ from itertools import islice
 
 from crdt import Row
 
-__all__ = ["Gathering"]
+__all__ = ["Outbox"]
 
 Key = tuple[str, str, str]
 
 
-class Gathering:
+class Outbox:
     """The newest version of each row that waits."""
 
     __slots__ = ("_ends", "_lives")

@@ -9,15 +9,15 @@ from __future__ import annotations
 
 from presence_actors.core.instants import Instant
 
-__all__ = ["Amnesty"]
+__all__ = ["StallGuard"]
 
 
-class Amnesty:
+class StallGuard:
     """Whether this machine has just woken up.
 
-    >>> amnesty = Amnesty(Instant(0), stall_ms=1_000, span_ms=500)
-    >>> amnesty.note(due=Instant(100), now=Instant(1_100))
-    >>> amnesty.holds(Instant(1_599)), amnesty.holds(Instant(1_600))
+    >>> guard = StallGuard(Instant(0), stall_ms=1_000, span_ms=500)
+    >>> guard.note(due=Instant(100), now=Instant(1_100))
+    >>> guard.is_active(Instant(1_599)), guard.is_active(Instant(1_600))
     (True, False)
     """
 
@@ -34,6 +34,6 @@ class Amnesty:
         if due is not None and now - due >= self._stall_ms:
             self.until = Instant(now + self._span_ms)
 
-    def holds(self, now: Instant) -> bool:
+    def is_active(self, now: Instant) -> bool:
         """Whether it is too early to judge."""
         return now < self.until

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Said
 
-__all__ = ["Allowance", "size_of"]
+__all__ = ["TokenBucket", "size_of"]
 
 #: What one broadcast costs besides its texts: a frame, an entry in a list.
 _OVERHEAD_BYTES = 32
@@ -23,7 +23,7 @@ def size_of(said: Iterable[Said]) -> int:
     return sum(_OVERHEAD_BYTES + len(one.topic) + len(one.event) + len(one.payload) for one in said)
 
 
-class Allowance:
+class TokenBucket:
     """What may still be spent.
 
     Args:

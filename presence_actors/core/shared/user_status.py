@@ -33,12 +33,12 @@ from presence_actors.core.values import (
     decode_entry,
     decode_intent,
     decode_last_seen,
-    entry_choice,
+    entry_intent,
     entry_status,
 )
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
 
-__all__ = ["end_of_choice", "ends_by_itself", "fold_user", "goodbye_of", "intent_of"]
+__all__ = ["fold_user", "goodbye_of", "has_expiry", "intent_expiry", "intent_of"]
 
 _NO_INTENT = IntentValue("", "", "", None)
 
@@ -52,14 +52,14 @@ def intent_of(durable: Iterable[Row], wall: WallMs) -> IntentValue:
     return _NO_INTENT
 
 
-def end_of_choice(durable: Iterable[Row], wall: WallMs) -> WallMs | None:
+def intent_expiry(durable: Iterable[Row], wall: WallMs) -> WallMs | None:
     """When the next part of what the user chose ends by itself, if any does."""
     intent = intent_of(durable, wall)
     ends = [intent.until, None if intent.instead is None else intent.instead.until]
     return min((end for end in ends if end is not None and end > wall), default=None)
 
 
-def ends_by_itself(durable: Iterable[Row]) -> bool:
+def has_expiry(durable: Iterable[Row]) -> bool:
     """Whether the user's choice has an end, be it over or not."""
     choices = (row for row in durable if row.key[2] == INTENT_KEY and row.live)
     return any(decode_intent(row.value).until is not None for row in choices)
@@ -71,7 +71,7 @@ def fold_user(
     durable: Iterable[Row],
     *,
     doubt: Callable[[Row], WallMs | None],
-    may_vouch: bool,
+    is_synced: bool,
     wall: WallMs,
     silent_since: WallMs | None = None,
 ) -> StatusFrame:
@@ -82,7 +82,7 @@ def fold_user(
         entries: The rows of the user's topic, removed ones among them.
         durable: The user's intent and last-seen records.
         doubt: For a row whose home or holder cannot be heard, the time of the last sign.
-        may_vouch: Whether absence of entries means absence of the user.
+        is_synced: Whether absence of entries means absence of the user.
         wall: Now, for choices that end.
         silent_since: If a whole zone cannot be heard, since when: the user may be there.
     """
@@ -92,7 +92,7 @@ def fold_user(
     visible = [
         row
         for row in entries
-        if row.live and not hides and entry_choice(row.status) != IntentStatus.INVISIBLE
+        if row.live and not hides and entry_intent(row.status) != IntentStatus.INVISIBLE
     ]
     doubts = [doubt(row) for row in visible]
     heard = [row for row, as_of in zip(visible, doubts, strict=True) if as_of is None]
@@ -103,7 +103,7 @@ def fold_user(
     if visible:
         as_of = max(as_of for as_of in doubts if as_of is not None)
         return _present(user, UserStatus.UNREACHABLE, visible, intent, as_of=as_of)
-    if not may_vouch:
+    if not is_synced:
         return StatusFrame(user=user, status=UserStatus.UNKNOWN)
     shown = _gone(records, intent)
     is_over = shown.until is not None and shown.until <= wall

@@ -14,12 +14,12 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-__all__ = ["RetrySlots"]
+__all__ = ["AdmissionRate"]
 
 _MS_PER_S: Final = 1_000
 
 
-class RetrySlots:
+class AdmissionRate:
     """A bucket of tokens, and a queue of moments for those who found it empty.
 
     Args:
@@ -28,7 +28,7 @@ class RetrySlots:
         wait_ms_max: The latest moment that is given; beyond, the queue begins again at its start.
             A client that were told to wait for longer would take it for a refusal.
 
-    >>> slots = RetrySlots(per_s=10, burst=2, wait_ms_max=60_000)
+    >>> slots = AdmissionRate(per_s=10, burst=2, wait_ms_max=60_000)
     >>> [slots.take(0) for _ in range(5)], slots.take(1_000)
     ([0, 0, 100, 200, 300], 0)
     """
@@ -57,7 +57,7 @@ class RetrySlots:
 
         It has a token of that moment, so whoever comes in the meantime stands behind it.
 
-        >>> slots = RetrySlots(per_s=10, burst=1, wait_ms_max=60_000)
+        >>> slots = AdmissionRate(per_s=10, burst=1, wait_ms_max=60_000)
         >>> [slots.reserve(0, wait_ms_max=200) for _ in range(4)], slots.take(0), slots.take(300)
         ([0, 100, 200, None], 300, 0)
         """

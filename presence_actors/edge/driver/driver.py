@@ -16,11 +16,11 @@ from typing import Final, assert_never
 
 import msgspec
 
-from presence_actors.core.commands import Act
+from presence_actors.core.commands import Command
 from presence_actors.core.effects import (
-    Acted,
     Answer,
     CloseClient,
+    CommandResult,
     Deliver,
     GatewayEffect,
     Mark,
@@ -59,17 +59,17 @@ from presence_actors.core.vocabulary import (
     Sub,
 )
 from presence_actors.edge.auth.tokens import TokenRefused, TokenVerifier
-from presence_actors.edge.driver.admission_rate import RetrySlots
+from presence_actors.edge.driver.admission_rate import AdmissionRate
 from presence_actors.edge.driver.client import Client
 from presence_actors.edge.driver.connection import Adapter, Conn, Dialog
-from presence_actors.edge.driver.fair_queue import Turnstile
-from presence_actors.edge.driver.heartbeat_batch import Heartbeats
+from presence_actors.edge.driver.fair_queue import FairQueue
+from presence_actors.edge.driver.heartbeat_batch import HeartbeatBatch
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.driver.machine_interface import GatewayLike, GatewayState
-from presence_actors.edge.driver.pending_requests import Asked, Polls
-from presence_actors.edge.driver.slow_readers import Laggards
-from presence_actors.edge.driver.unauthenticated import Strangers
-from presence_actors.edge.driver.write_queue import Flushes
+from presence_actors.edge.driver.pending_requests import PendingRequests, QueryOptions
+from presence_actors.edge.driver.slow_readers import SlowReaders
+from presence_actors.edge.driver.unauthenticated import UnauthenticatedClients
+from presence_actors.edge.driver.write_queue import WriteQueue
 from presence_actors.runtime.clock import Clock
 from presence_actors.runtime.host import MachineHost
 from presence_actors.wire.event_stream import mark_event
@@ -79,7 +79,7 @@ from presence_actors.wire.turns import Introduction, Turn
 
 __all__ = ["GatewayDriver"]
 
-_PLAINLY: Final = Asked()
+_PLAINLY: Final = QueryOptions()
 
 
 class GatewayDriver:
@@ -123,23 +123,23 @@ class GatewayDriver:
         )
         self._clients: dict[ConnectionId, Client] = {}
         #: Whoever comes or goes, one after the other, between those who stay.
-        self.turnstile = Turnstile(self.limits.arrivals_per_turn)
-        self._strangers = Strangers(self.turnstile, self._hear)
+        self.fair_queue = FairQueue(self.limits.arrivals_per_turn)
+        self._strangers = UnauthenticatedClients(self.fair_queue, self._hear)
         #: Who comes in during a storm, and when the others come again.
-        self.slots = RetrySlots(
+        self.admission_rate = AdmissionRate(
             per_s=self.limits.admissions_per_s,
             burst=self.limits.admissions_burst,
             wait_ms_max=self.limits.retry_ms_max,
         )
-        self._polls = Polls()
+        self._polls = PendingRequests()
         self._ids = itertools.count(1)
-        self._laggards = Laggards(self.host.post)
+        self._slow_readers = SlowReaders(self.host.post)
         #: Whether new connections are refused before they are ones.
         self._drained = False
         #: What happened, by name: for /v1/stats and metrics.
         self.counts: Counter[str] = Counter()
-        self._heartbeats = Heartbeats(self.host.post, self.counts)
-        self._flushes = Flushes(self.counts, rings=rings)
+        self._heartbeats = HeartbeatBatch(self.host.post, self.counts)
+        self._flushes = WriteQueue(self.counts, rings=rings)
 
     # --- what the server calls ------------------------------------------------------------------
 
@@ -184,7 +184,7 @@ class GatewayDriver:
     def reserve(self) -> int | None:
         """For how many ms a stock client waits for its connection; None: it would be too long."""
         now_ms = asyncio.get_running_loop().time() * 1_000
-        wait_ms = self.slots.reserve(now_ms, wait_ms_max=self.limits.upgrade_wait_ms_max)
+        wait_ms = self.admission_rate.reserve(now_ms, wait_ms_max=self.limits.upgrade_wait_ms_max)
         if wait_ms:
             self.counts["kept_waiting"] += 1
         return wait_ms
@@ -277,10 +277,10 @@ class GatewayDriver:
         if client.dialog is not None:
             client.dialog.closed()
         if client.known:
-            self.turnstile.add(partial(self._report_gone, client, orderly=orderly))
+            self.fair_queue.add(partial(self._report_gone, client, orderly=orderly))
 
     async def query(
-        self, namespace: str, topics: list[str], users: list[UserId], asked: Asked = _PLAINLY
+        self, namespace: str, topics: list[str], users: list[UserId], asked: QueryOptions = _PLAINLY
     ) -> Answer:
         """Who is in these rooms, and what these users show.
 
@@ -309,14 +309,14 @@ class GatewayDriver:
             limits=self.limits,
         )
 
-    async def act(self, namespace: Namespace, act: Act) -> Acted:
+    async def command(self, namespace: Namespace, act: Command) -> CommandResult:
         """Have this done; the answer says that a replica has it, or why it was refused.
 
         Raises:
             Unavailable: Too many ask, or no answer in time: then it may still happen.
         """
         return await self._polls.ask(
-            Acted,
+            CommandResult,
             lambda request: self.host.post(ActRequested(request, namespace, act)),
             stopped=self.host.stopped,
             limits=self.limits,
@@ -341,7 +341,7 @@ class GatewayDriver:
                 self._write(client, Goaway(reason=reason))
             if not client.leaving:
                 self._close(client, CloseCode.DRAIN, reason)
-        self._laggards.stop()
+        self._slow_readers.stop()
         self._flushes.close()
         self.host.close()
         self._polls.stop(reason)
@@ -361,7 +361,11 @@ class GatewayDriver:
 
     def _greet(self, client: Client, hello: Hello) -> None:
         """Let a client in. A later hello shows a newer token; if refused, it changes nothing."""
-        wait_ms = 0 if client.known else self.slots.take(asyncio.get_running_loop().time() * 1_000)
+        wait_ms = (
+            0
+            if client.known
+            else self.admission_rate.take(asyncio.get_running_loop().time() * 1_000)
+        )
         if wait_ms:
             self._turn_away(client, wait_ms)
             return
@@ -495,7 +499,7 @@ class GatewayDriver:
                 client = self._clients.get(effect.connection)
                 if client is not None:
                     self._close(client, effect.code, effect.reason)
-            case Answer() | Acted():
+            case Answer() | CommandResult():
                 self._polls.answered(effect)
             case _:
                 assert_never(effect)
@@ -505,7 +509,7 @@ class GatewayDriver:
         clients, encoded = self._clients, dict[Adapter, bytes]()
         if isinstance(effect.message, Snap):
             shown = (clients.get(connection) for connection in effect.connections)
-            self._laggards.excuse(shown, self.limits)
+            self._slow_readers.excuse(shown, self.limits)
         last, data, binary = None, b"", False
         for connection in effect.connections:
             client = clients.get(connection)
@@ -556,7 +560,7 @@ class GatewayDriver:
         if not client.dirty:
             # Asked once a turn: what one turn has to say may be more, a large room's snapshot, say.
             waits = client.conn.is_backed_up or client.excused is not None
-            if waits and self._laggards.is_too_slow(client, self.limits):
+            if waits and self._slow_readers.is_too_slow(client, self.limits):
                 self.counts["too_slow"] += 1
                 self._part(client, CloseCode.TOO_SLOW, "too slow to read")
                 return

@@ -16,13 +16,13 @@ from collections.abc import Callable
 from time import perf_counter
 from typing import Final
 
-__all__ = ["Turnstile"]
+__all__ = ["FairQueue"]
 
 #: Of the time between two turns, what newcomers may take before the rest of them wait again.
 _SHARE: Final = 0.25
 
 
-class Turnstile:
+class FairQueue:
     """So many go through in one turn of the loop, at once as long as nobody waits.
 
     Args:

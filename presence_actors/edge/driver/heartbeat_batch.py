@@ -13,10 +13,10 @@ from collections.abc import Callable
 from presence_actors.core.events import HeartbeatsReceived
 from presence_actors.core.ids import ConnectionId
 
-__all__ = ["Heartbeats"]
+__all__ = ["HeartbeatBatch"]
 
 
-class Heartbeats:
+class HeartbeatBatch:
     """Gathers them until the next turn.
 
     Args:

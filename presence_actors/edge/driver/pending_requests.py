@@ -10,20 +10,20 @@ from typing import TypeVar
 
 import msgspec
 
-from presence_actors.core.effects import Acted, Answer
+from presence_actors.core.effects import Answer, CommandResult
 from presence_actors.core.ids import RequestId
 from presence_actors.core.limits import QUERY_ENTRIES_MAX
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.errors import GatewayBusy, Unavailable
 
-__all__ = ["Asked", "Polls"]
+__all__ = ["PendingRequests", "QueryOptions"]
 
 _RETRY_MS = 1_000
 
-Kind = TypeVar("Kind", Answer, Acted)
+Kind = TypeVar("Kind", Answer, CommandResult)
 
 
-class Asked(msgspec.Struct, frozen=True, kw_only=True):
+class QueryOptions(msgspec.Struct, frozen=True, kw_only=True):
     """How a poll wants its answer."""
 
     cursor: str | None = None
@@ -33,11 +33,11 @@ class Asked(msgspec.Struct, frozen=True, kw_only=True):
     after: str = ""
 
 
-class Polls:
+class PendingRequests:
     """Who waits for which answer."""
 
     def __init__(self) -> None:
-        self._waiting: dict[RequestId, asyncio.Future[Answer | Acted]] = {}
+        self._waiting: dict[RequestId, asyncio.Future[Answer | CommandResult]] = {}
         self._ids = itertools.count(1)
         #: How many wait: for what is known, and for news.
         self._counts = Counter[bool]()
@@ -76,7 +76,7 @@ class Polls:
                 retry_after_ms=_RETRY_MS,
             )
         request = RequestId(next(self._ids))
-        answer: asyncio.Future[Answer | Acted] = asyncio.get_running_loop().create_future()
+        answer: asyncio.Future[Answer | CommandResult] = asyncio.get_running_loop().create_future()
         self._waiting[request] = answer
         self._counts[wait_ms > 0] += 1
         try:
@@ -96,7 +96,7 @@ class Polls:
             raise TypeError(answered)
         return answered
 
-    def answered(self, answer: Answer | Acted) -> None:
+    def answered(self, answer: Answer | CommandResult) -> None:
         """An answer has come; one that comes too late is dropped."""
         waiting = self._waiting.get(answer.request)
         if waiting is not None and not waiting.done():

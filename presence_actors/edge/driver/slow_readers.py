@@ -16,10 +16,10 @@ from presence_actors.core.ids import ConnectionId
 from presence_actors.edge.driver.client import Client
 from presence_actors.edge.driver.limits import EdgeLimits
 
-__all__ = ["Laggards"]
+__all__ = ["SlowReaders"]
 
 
-class Laggards:
+class SlowReaders:
     """Looks at what waits in the sockets, and tells the machine, which decides what follows.
 
     Args:

@@ -9,25 +9,25 @@ from functools import partial
 from typing import Final
 
 from presence_actors.edge.driver.client import Client
-from presence_actors.edge.driver.fair_queue import Turnstile
+from presence_actors.edge.driver.fair_queue import FairQueue
 from presence_actors.edge.driver.limits import EdgeLimits
 
-__all__ = ["Strangers"]
+__all__ = ["UnauthenticatedClients"]
 
 #: Frames of one of them that wait for its turn. Beyond: its turn is now.
 _UNHEARD_MAX: Final = 16
 
 
-class Strangers:
+class UnauthenticatedClients:
     """Who is connected and not known yet.
 
     Args:
-        turnstile: Gives each his turn.
+        fair_queue: Gives each his turn.
         hear: Takes a frame when it is its turn.
     """
 
-    def __init__(self, turnstile: Turnstile, hear: Callable[[Client, str | bytes], None]) -> None:
-        self._turnstile = turnstile
+    def __init__(self, fair_queue: FairQueue, hear: Callable[[Client, str | bytes], None]) -> None:
+        self._fair_queue = fair_queue
         self._hear = hear
         self._per_address: Counter[str] = Counter()
 
@@ -77,7 +77,7 @@ class Strangers:
                 self._hear_all(client)
         else:
             client.unheard = [frame]
-            self._turnstile.add(partial(self._hear_all, client))
+            self._fair_queue.add(partial(self._hear_all, client))
 
     def _hear_all(self, client: Client) -> None:
         frames, client.unheard = client.unheard, None

@@ -11,7 +11,7 @@ from typing import Final
 from presence_actors.edge.driver.client import Client
 from presence_actors.edge.driver.io_uring import ARENA_BYTES, SendRing, find_ring
 
-__all__ = ["Flushes"]
+__all__ = ["WriteQueue"]
 
 _log = logging.getLogger(__name__)
 
@@ -25,7 +25,7 @@ _TURN_S: Final = 0.004
 _RING_FROM: Final = 8
 
 
-class Flushes:
+class WriteQueue:
     """Writes to each of them once, in the turns that follow, in slices.
 
     Args:

@@ -17,7 +17,7 @@ from presence_actors.edge.http.responses import failure
 from presence_actors.errors import Unavailable
 from presence_actors.wire.refusals import FrameRefused
 
-__all__ = ["EVENTS", "TOKEN", "Door"]
+__all__ = ["EVENTS", "TOKEN", "Authorizer"]
 
 Handler = Callable[[web.Request, Identity], Awaitable[web.StreamResponse]]
 Guarded = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -43,7 +43,7 @@ _ADDRESS_TOKEN_S_MAX: Final = 3_600
 _DRIFT_S: Final = 60
 
 
-class Door:
+class Authorizer:
     """Lets requests in to handlers.
 
     Args:

@@ -13,17 +13,17 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from presence_actors.core.commands import Act, Choose, Kick, Publish, Withdraw
-from presence_actors.core.effects import Acted
+from presence_actors.core.commands import Choose, Command, Kick, Publish, Withdraw
+from presence_actors.core.effects import CommandResult
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import CARRIED_LEASE_MS_MIN, CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import ErrorCode, Identity, Intent
 from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.http.authorization import Door
+from presence_actors.edge.http.authorization import Authorizer
 from presence_actors.edge.http.parameters import body_in_time, only, segment
-from presence_actors.edge.http.rate_limit import Rates
+from presence_actors.edge.http.rate_limit import RateLimiter
 from presence_actors.edge.http.responses import answer, failure
 from presence_actors.errors import GatewayBusy
 from presence_actors.runtime.clock import Clock, SystemClock
@@ -42,7 +42,7 @@ from presence_actors.wire.requests import (
     session_named,
 )
 
-__all__ = ["ActsApi", "Carried", "Chosen", "Ended", "Kicked"]
+__all__ = ["Carried", "Chosen", "CommandsApi", "Ended", "Kicked"]
 
 #: Of one user's devices together. Beyond: 429.
 _BEATS_PER_SECOND: Final = 2
@@ -88,7 +88,7 @@ class Ended(msgspec.Struct, frozen=True):
     session: str
 
 
-class ActsApi:
+class CommandsApi:
     """The routes that change something.
 
     Args:
@@ -101,7 +101,7 @@ class ActsApi:
     def __init__(
         self,
         driver: GatewayDriver,
-        door: Door,
+        door: Authorizer,
         *,
         beat_ms: int,
         clock: Clock | None = None,
@@ -112,7 +112,7 @@ class ActsApi:
         #: How long a device is believed in that does not say how long.
         self._lease_ms = max(_BEATS_MISSED * beat_ms, CARRIED_LEASE_MS_MIN)
         self._clock: Clock = clock if clock is not None else SystemClock()
-        self._rates = Rates(per_second=_BEATS_PER_SECOND, burst=_BEATS_BURST)
+        self._rates = RateLimiter(per_second=_BEATS_PER_SECOND, burst=_BEATS_BURST)
 
     def routes(self) -> list[web.RouteDef]:
         """All of them."""
@@ -193,12 +193,12 @@ class ActsApi:
     # What they share.
 
     async def _act(
-        self, identity: Identity, act: Act, shown: Callable[[Acted], object]
+        self, identity: Identity, act: Command, shown: Callable[[CommandResult], object]
     ) -> web.Response:
         full = self._driver.refusal("") if isinstance(act, Publish) else None
         if full is not None:
             raise GatewayBusy(what=full, where="", retry_after_ms=_RETRY_MS)
-        acted = await self._driver.act(identity.namespace, act)
+        acted = await self._driver.command(identity.namespace, act)
         refusal = acted.refusal
         if refusal is None:
             return answer(shown(acted))
@@ -207,7 +207,7 @@ class ActsApi:
         status = 409 if refusal.code is ErrorCode.KICKED else 400
         return failure(status, refusal.code, refusal.message)
 
-    def _carried(self, user: UserId, session: str, lease_ms: int, acted: Acted) -> Carried:
+    def _carried(self, user: UserId, session: str, lease_ms: int, acted: CommandResult) -> Carried:
         beat_ms = min(lease_ms // 2, self._beat_ms)
         return Carried(user, session, acted.at or WallMs(0), lease_ms, beat_ms)
 

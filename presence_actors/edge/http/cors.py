@@ -9,13 +9,13 @@ from aiohttp import web
 from presence_actors.edge.auth.origins import origin_allowed
 from presence_actors.edge.http.responses import failure
 
-__all__ = ["Origins"]
+__all__ = ["CorsPolicy"]
 
 _PREFLIGHT_S = 600
 _ALLOW_ORIGIN = "Access-Control-Allow-Origin"
 
 
-class Origins:
+class CorsPolicy:
     """Which pages may ask.
 
     Args:

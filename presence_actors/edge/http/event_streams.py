@@ -128,7 +128,7 @@ class EventStreams:
         if _MEDIA_TYPE not in request.headers.get("Accept", ""):
             raise Unavailable(what=why, where="", retry_after_ms=_BUSY_RETRY_MS)
         now_ms = asyncio.get_running_loop().time() * 1_000
-        retry_ms = _BUSY_RETRY_MS + self._driver.slots.give(now_ms)
+        retry_ms = _BUSY_RETRY_MS + self._driver.admission_rate.give(now_ms)
         return web.Response(body=put_off(retry_ms, CloseCode.BUSY, why), headers=_HEADERS)
 
     async def _until_over(self, conn: EventConn) -> None:

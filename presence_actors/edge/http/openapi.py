@@ -201,7 +201,7 @@ def _reading() -> list[Operation]:
     return [*asked, *(_preflight(operation.path) for operation in asked)]
 
 
-def _acting() -> list[Operation]:
+def _commands() -> list[Operation]:
     reason = (("reason", "Why, in words for the user.", False),)
     kicked = ("These sessions end.", Kicked)
     return [
@@ -270,7 +270,7 @@ def _acting() -> list[Operation]:
     ]
 
 
-def _polling() -> list[Operation]:
+def _long_polling() -> list[Operation]:
     """Phoenix's way without a socket."""
     path, foreign = "/socket/longpoll", (_FOREIGN, Failure)
     return [
@@ -402,7 +402,7 @@ def _open() -> list[Operation]:
 
 def operations() -> list[Operation]:
     """All that may be asked of this server."""
-    return [*_reading(), *_acting(), *_sockets(), *_polling(), *_speaking(), *_open()]
+    return [*_reading(), *_commands(), *_sockets(), *_long_polling(), *_speaking(), *_open()]
 
 
 def document() -> dict[str, object]:

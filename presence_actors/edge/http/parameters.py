@@ -15,18 +15,18 @@ from multidict import MultiMapping
 from presence_actors.core.ids import UserId
 from presence_actors.core.limits import QUERY_ENTRIES_MAX, QUERY_TOPICS_MAX
 from presence_actors.core.vocabulary import ErrorCode
-from presence_actors.edge.driver.pending_requests import Asked
+from presence_actors.edge.driver.pending_requests import QueryOptions
 from presence_actors.wire.identifiers import identifier
 from presence_actors.wire.native_messages import CURSOR_CHARACTERS_MAX
 from presence_actors.wire.refusals import FrameRefused
 from presence_actors.wire.requests import is_ref, span_of
 
 __all__ = [
-    "asked_of",
     "body_in_time",
     "cursor_of",
     "named_in",
     "only",
+    "query_options_of",
     "segment",
     "users_of",
 ]
@@ -37,7 +37,9 @@ WAIT_MS_MAX: Final = 55_000
 _BODY_S: Final = 10
 
 
-def asked_of(query: MultiMapping[str], *, paged: bool, beside: tuple[str, ...] = ()) -> Asked:
+def query_options_of(
+    query: MultiMapping[str], *, paged: bool, beside: tuple[str, ...] = ()
+) -> QueryOptions:
     """How a poll wants its answer.
 
     Args:
@@ -67,7 +69,7 @@ def asked_of(query: MultiMapping[str], *, paged: bool, beside: tuple[str, ...] =
             ErrorCode.BAD_FRAME, 'page is no page of ours; give what "next" of an answer says'
         )
     stale = values.get("max_staleness")
-    return Asked(
+    return QueryOptions(
         cursor=cursor,
         wait_ms=0 if "wait" not in values else _duration("wait", values["wait"], most=WAIT_MS_MAX),
         max_staleness_ms=None if stale is None else _duration("max_staleness", stale),

@@ -5,16 +5,16 @@ A bucket is only a time: that at which it would be full again (the generic cell 
 
 from __future__ import annotations
 
-__all__ = ["Rates"]
+__all__ = ["RateLimiter"]
 
 #: Shorter waits are errors of floating point, which would refuse the last of a burst.
 _ROUNDING_S = 1e-6
 
 
-class Rates:
+class RateLimiter:
     """Buckets by name.
 
-    >>> rates = Rates(per_second=2, burst=2)
+    >>> rates = RateLimiter(per_second=2, burst=2)
     >>> [rates.wait_s("alice", now) for now in (0.0, 0.0, 0.0, 0.5)]
     [0.0, 0.0, 0.5, 0.0]
 

@@ -14,12 +14,12 @@ from presence_actors.core.effects import Answer
 from presence_actors.core.ids import UserId
 from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.driver.pending_requests import Asked
-from presence_actors.edge.http.authorization import EVENTS, Door
-from presence_actors.edge.http.cors import Origins
+from presence_actors.edge.driver.pending_requests import QueryOptions
+from presence_actors.edge.http.authorization import EVENTS, Authorizer
+from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.event_streams import EventStreams
 from presence_actors.edge.http.openapi import document
-from presence_actors.edge.http.parameters import asked_of, segment, users_of
+from presence_actors.edge.http.parameters import query_options_of, segment, users_of
 from presence_actors.edge.http.responses import HEADERS, answer, encode, failure
 from presence_actors.errors import Unavailable
 from presence_actors.wire.identifiers import room_topic
@@ -78,8 +78,8 @@ class RestApi:
     def __init__(
         self,
         driver: GatewayDriver,
-        door: Door,
-        origins: Origins,
+        door: Authorizer,
+        origins: CorsPolicy,
         *,
         gateway_name: str,
         beat_ms: int,
@@ -128,7 +128,7 @@ class RestApi:
         return answer(document())
 
     async def _query(
-        self, identity: Identity, topics: list[str], users: list[UserId], asked: Asked
+        self, identity: Identity, topics: list[str], users: list[UserId], asked: QueryOptions
     ) -> Answer:
         answered = await self._driver.query(identity.namespace, topics, users, asked)
         if answered.refusal is not None:
@@ -137,7 +137,7 @@ class RestApi:
 
     async def _topic(self, request: web.Request, identity: Identity) -> web.Response:
         topic = room_topic(request.match_info["topic"])
-        asked = asked_of(request.query, paged=True)
+        asked = query_options_of(request.query, paged=True)
         answered = await self._query(identity, [topic], [], asked)
         if not answered.topics:
             raise Unavailable(what="no answer", where=topic, retry_after_ms=1_000)
@@ -148,7 +148,7 @@ class RestApi:
         return _unless_known(request, room, tag if asked.cursor is None else None)
 
     async def _users(self, request: web.Request, identity: Identity) -> web.Response:
-        asked = asked_of(request.query, paged=False, beside=("ids",))
+        asked = query_options_of(request.query, paged=False, beside=("ids",))
         users = users_of(request)
         answered = await self._query(identity, [], users, asked)
         if answered.stale:

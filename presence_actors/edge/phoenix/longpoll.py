@@ -33,7 +33,7 @@ from presence_actors.core.ids import ConnectionId, Namespace, UserId
 from presence_actors.core.vocabulary import ErrorCode, Identity, Ping
 from presence_actors.edge.driver.connection import WholeConn
 from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.http.cors import Origins
+from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.parameters import body_in_time
 from presence_actors.edge.http.responses import answer
 from presence_actors.edge.phoenix.endpoint import PhoenixEndpoint
@@ -148,7 +148,9 @@ class LongPoll:
         origins: Which pages may ask.
     """
 
-    def __init__(self, driver: GatewayDriver, endpoint: PhoenixEndpoint, origins: Origins) -> None:
+    def __init__(
+        self, driver: GatewayDriver, endpoint: PhoenixEndpoint, origins: CorsPolicy
+    ) -> None:
         self._driver = driver
         self._endpoint = endpoint
         self._origins = origins

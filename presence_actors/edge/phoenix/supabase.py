@@ -15,9 +15,9 @@ from presence_actors.edge.auth.origins import bearer
 from presence_actors.edge.auth.tokens import TokenRefused, TokenVerifier
 from presence_actors.edge.driver.connection import Dialog
 from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.http.cors import Origins
+from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.parameters import body_in_time, segment
-from presence_actors.edge.http.rate_limit import Rates
+from presence_actors.edge.http.rate_limit import RateLimiter
 from presence_actors.edge.http.responses import encode, failure
 from presence_actors.wire.phoenix_frames import Spoken, Version
 from presence_actors.wire.phoenix_presence import Rooms
@@ -87,10 +87,12 @@ class SupabaseApi:
         origins: Which pages may ask.
     """
 
-    def __init__(self, driver: GatewayDriver, origins: Origins) -> None:
+    def __init__(self, driver: GatewayDriver, origins: CorsPolicy) -> None:
         self._driver = driver
         self._origins = origins
-        self._rates = Rates(per_second=BROADCASTS_PER_SECOND_MAX, burst=BROADCASTS_PER_SECOND_MAX)
+        self._rates = RateLimiter(
+            per_second=BROADCASTS_PER_SECOND_MAX, burst=BROADCASTS_PER_SECOND_MAX
+        )
 
     def routes(self) -> list[web.RouteDef]:
         """What to serve."""

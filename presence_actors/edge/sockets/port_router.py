@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, cast
 
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
-from presence_actors.edge.driver.fair_queue import Turnstile
+from presence_actors.edge.driver.fair_queue import FairQueue
 from presence_actors.edge.sockets.proxies import FORWARDED_FOR, Proxies
 from presence_actors.edge.sockets.request_head import (
     SocketRequest,
@@ -24,7 +24,7 @@ from presence_actors.edge.sockets.request_head import (
 )
 from presence_actors.edge.sockets.upgrade import Admitted, Judge
 
-__all__ = ["FrontDoor"]
+__all__ = ["PortRouter"]
 
 #: The head of a first request comes in within this. Beyond: the connection is cut off.
 _HEAD_MS: Final = 10_000
@@ -33,14 +33,14 @@ _HEAD_MS: Final = 10_000
 TakeSocket = Callable[[asyncio.Transport, str, bytes, Admitted], None]
 
 
-class FrontDoor:
+class PortRouter:
     """Makes the protocol of each connection that is accepted.
 
     Args:
         judges: Decides about the requests for sockets, by path.
         take_socket: Takes over a connection whose request was admitted.
         http: Makes the protocol that serves everything else.
-        turnstile: Gives each request for a socket its turn.
+        fair_queue: Gives each request for a socket its turn.
         proxies: Those that may speak for others.
         head_ms: How long the first request may take to come in.
     """
@@ -51,14 +51,14 @@ class FrontDoor:
         *,
         take_socket: TakeSocket,
         http: Callable[[], asyncio.Protocol],
-        turnstile: Turnstile,
+        fair_queue: FairQueue,
         proxies: Proxies,
         head_ms: int = _HEAD_MS,
     ) -> None:
         self.judges = judges
         self.take_socket = take_socket
         self.http = http
-        self.turnstile = turnstile
+        self.fair_queue = fair_queue
         self.proxies = proxies
         self.head_ms = head_ms
         #: Connections whose first request has not come in yet.
@@ -85,7 +85,7 @@ class _Arrival(asyncio.BufferedProtocol):
 
     __slots__ = ("_data", "_door", "_is_whole", "_timer", "_transport")
 
-    def __init__(self, door: FrontDoor) -> None:
+    def __init__(self, door: PortRouter) -> None:
         self._door = door
         self._data = b""
         #: Whether the head of a request for a socket is here, and waits for its turn.
@@ -116,7 +116,7 @@ class _Arrival(asyncio.BufferedProtocol):
             if may_be_upgrade(data):
                 self._is_whole = True
                 self._stop_timer()
-                self._door.turnstile.add(self._decide)
+                self._door.fair_queue.add(self._decide)
             else:
                 self._hand_to_http()
         elif not may_be_request(data):

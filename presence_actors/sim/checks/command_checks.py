@@ -12,7 +12,7 @@ from typing import Final
 from crdt import Row, epoch_resume
 from presence_actors.core.effects import LeaveHappened, Notify, SessionEnded
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.replica.notifications import DISPUTED, TOLD_KEY, decode_told
+from presence_actors.core.replica.notifications import DISPUTED, TOLD_KEY, decode_notified
 from presence_actors.core.values import IntentStatus
 from presence_actors.core.vocabulary import CloseCode, Intent
 from presence_actors.sim.checks.end_checks import is_elsewhere
@@ -246,7 +246,7 @@ def _knows_of(record: Row, notify: Notify) -> bool:
 
     Two lives of a worker may tell different things under the same number.
     """
-    number, told = epoch_resume(record.epoch), decode_told(record)
+    number, told = epoch_resume(record.epoch), decode_notified(record)
     if number == notify.number and told.status != notify.status:
         return told.state == DISPUTED
     return number >= notify.number

@@ -198,7 +198,7 @@ def _fold(scene: Scene, replica: ReplicaMachine, user: str) -> StatusFrame | Non
     if any(stamp_wall(row.stamp) > wall - _SETTLES_MS for row in (*entries, *records)):
         return None  # Whose device was not used becomes away at any time.
     shown = fold_user(
-        UserId(user), entries, records, doubt=lambda _: None, may_vouch=True, wall=wall
+        UserId(user), entries, records, doubt=lambda _: None, is_synced=True, wall=wall
     )
     return _bare(shown)
 
@@ -248,15 +248,15 @@ def _stayed(life: Life) -> bool:
 
 def i5_who_left_has_no_entry(scene: Scene) -> Iterator[str]:
     """No resurrection: who said goodbye, or left a room, is nowhere."""
-    yield from _leftovers(scene, goodbye=True)
+    yield from _orphans(scene, goodbye=True)
 
 
 def i8_no_ghost_is_left(scene: Scene) -> Iterator[str]:
     """Who vanished is gone."""
-    yield from _leftovers(scene, goodbye=False)
+    yield from _orphans(scene, goodbye=False)
 
 
-def _leftovers(scene: Scene, *, goodbye: bool) -> Iterator[str]:
+def _orphans(scene: Scene, *, goodbye: bool) -> Iterator[str]:
     by_session = {str(life.session): life for life in scene.history.lives}
     for group in scene.by_shard(core=True):
         for name, replica in group:

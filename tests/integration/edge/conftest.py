@@ -7,7 +7,7 @@ import pytest
 import uvloop
 
 from presence_actors.config import SocketLibrary
-from presence_actors.edge.http.rate_limit import Rates
+from presence_actors.edge.http.rate_limit import RateLimiter
 from tests.integration.edge.scripted import SOCKETS, Play, Story
 
 
@@ -23,9 +23,9 @@ def sockets(request: pytest.FixtureRequest) -> Iterator[SocketLibrary]:
 @pytest.fixture
 def no_refill(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody may ask again by having waited: on a slow machine a request takes as long as that."""
-    wait_s = Rates.wait_s
+    wait_s = RateLimiter.wait_s
     monkeypatch.setattr(
-        Rates,
+        RateLimiter,
         "wait_s",
         lambda rates, name, _now, *, count=1: wait_s(rates, name, 0.0, count=count),
     )

@@ -11,7 +11,7 @@ import jwt
 import msgspec
 
 from presence_actors.config import SocketLibrary
-from presence_actors.core.effects import Acted, Answer, Deliver, GatewayEffect, TopicAnswer
+from presence_actors.core.effects import Answer, CommandResult, Deliver, GatewayEffect, TopicAnswer
 from presence_actors.core.events import (
     ActRequested,
     ClientConnected,
@@ -106,7 +106,7 @@ class ScriptedMachine:
             case QueryReceived():
                 return [] if self.mute else [_answer_to(event, stale=self.stale)]
             case ActRequested(request=request):
-                return [] if self.mute else [Acted(request, now.wall, self.refusal)]
+                return [] if self.mute else [CommandResult(request, now.wall, self.refusal)]
         return []
 
     def deadline(self) -> Instant | None:

@@ -9,7 +9,7 @@ import pytest
 from presence_actors.core.events import ClientConnected, ClientDisconnected
 from presence_actors.core.vocabulary import Hello
 from presence_actors.edge.driver import driver
-from presence_actors.edge.driver.fair_queue import Turnstile
+from presence_actors.edge.driver.fair_queue import FairQueue
 from presence_actors.edge.driver.limits import EdgeLimits
 from tests.integration.edge.raw_socket import RawSocket, upgrade
 from tests.integration.edge.scripted import Gateway, Play
@@ -154,10 +154,10 @@ def test_whoever_is_connected_is_served_between_those_who_come(
 ) -> None:
     """Fifty say hello in the same moment; before 2026-11-24 all were greeted first.
 
-    Time stands still for the turnstile: after a long turn it lets more than one through, and on a
+    Time stands still for the fair_queue: after a long turn it lets more than one through, and on a
     slow machine one turn may be long enough for fifty.
     """
-    monkeypatch.setattr(driver, "Turnstile", partial(Turnstile, clock=lambda: 0.0))
+    monkeypatch.setattr(driver, "FairQueue", partial(FairQueue, clock=lambda: 0.0))
 
     async def story() -> None:
         async with Gateway(limits=EdgeLimits(arrivals_per_turn=1)) as gateway:

@@ -123,8 +123,8 @@ class Crowd:
             news = self.natives[name].heard[self.marks[name] :]
             entries = (getattr(event, "entry", None) for event in news)
             return {str(entry.key) for entry in entries if entry is not None}
-        news_of = self._heard(name)[self.marks[name] :]
-        return {told["key"] for told in news_of if told["event"] in ("join", "leave")}
+        merge_result_of = self._heard(name)[self.marks[name] :]
+        return {told["key"] for told in merge_result_of if told["event"] in ("join", "leave")}
 
     def never_missed(self, name: str, key: str) -> bool:
         """Whether, as far as somebody was told since the mark, the key never was without a meta."""

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Any, Self, TypeVar
 
 from presence_actors.actors.cluster import Cluster
-from presence_actors.actors.cluster_process import ClusterApart
+from presence_actors.actors.cluster_process import ClusterProcess
 from presence_actors.client import PresenceClient, connect
 from presence_actors.client.events import Event, Join, Leave, Update
 from presence_actors.edge.auth.tokens import mint
@@ -75,7 +75,7 @@ class Native:
 class Party:
     """The clients of one test; each test has a namespace of its own."""
 
-    def __init__(self, cluster: Cluster | ClusterApart | SmallCluster, name: str) -> None:
+    def __init__(self, cluster: Cluster | ClusterProcess | SmallCluster, name: str) -> None:
         self._cluster = cluster
         self._name = name
         self._stack = AsyncExitStack()

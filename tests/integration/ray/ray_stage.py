@@ -13,7 +13,7 @@ from typing import Self
 
 from presence_actors.actors import drain, local_ray
 from presence_actors.actors.cluster import Cluster
-from presence_actors.actors.cluster_process import ClusterApart
+from presence_actors.actors.cluster_process import ClusterProcess
 from presence_actors.actors.directory import Inspection
 from presence_actors.actors.state_folder import StateFolder
 from presence_actors.client import PresenceClient, connect
@@ -105,7 +105,7 @@ class RayStage:
         cluster: Cluster,
         token_key: bytes,
         namespace: str,
-        others: Mapping[str, tuple[ClusterApart, Path]] | None = None,
+        others: Mapping[str, tuple[ClusterProcess, Path]] | None = None,
     ) -> None:
         self._cluster = cluster
         self._others = dict(others or {})
@@ -234,11 +234,11 @@ class RayStage:
         configs = [self._cluster.config, *(cluster.config for cluster, _ in self._others.values())]
         return sum(config.workers for config in configs)
 
-    def _zone(self, zone: str) -> Cluster | ClusterApart:
+    def _zone(self, zone: str) -> Cluster | ClusterProcess:
         return self._cluster if zone == self._cluster.config.zone else self._others[zone][0]
 
     async def _workers(self) -> list[WorkerView]:
-        clusters: list[Cluster | ClusterApart] = [self._cluster]
+        clusters: list[Cluster | ClusterProcess] = [self._cluster]
         clusters += [cluster for cluster, _ in self._others.values()]
         # All at the same moment: what is compared must be of the same age.
         looks = [asyncio.to_thread(cluster.inspect) for cluster in clusters]

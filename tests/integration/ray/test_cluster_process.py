@@ -1,4 +1,4 @@
-"""`ClusterApart`: a cluster that a process of its own holds, for somebody who holds another one."""
+"""`ClusterProcess` runs a second cluster in a process of its own."""
 
 import os
 import subprocess
@@ -8,7 +8,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from presence_actors.actors.cluster_process import ClusterApart
+from presence_actors.actors.cluster_process import ClusterProcess
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import ConfigError, Unavailable, UsageError
 from tests.integration.free_ports import first_of_free_ports
@@ -21,12 +21,12 @@ _MARK = "PRESENCE_TEST_OF_A_CLUSTER_APART"
 _HOLDER = """
 import sys
 from pathlib import Path
-from presence_actors.actors.cluster_process import ClusterApart
+from presence_actors.actors.cluster_process import ClusterProcess
 from presence_actors.config import ClusterConfig
 
 if __name__ == "__main__":
     config = ClusterConfig(port=int(sys.argv[2]), workers=1, replicas=1, gateways=1, shards=2)
-    cluster = ClusterApart.start(config, state_dir=Path(sys.argv[1]))
+    cluster = ClusterProcess.start(config, state_dir=Path(sys.argv[1]))
     print(*cluster.gateway_urls, flush=True)
     sys.stdin.read()
 """
@@ -47,16 +47,16 @@ def marked(value: str) -> list[psutil.Process]:
 def test_a_refusal_crosses_between_the_processes(tmp_path: Path) -> None:
     """With its data, as if there were one process."""
     with pytest.raises(ConfigError) as refused:
-        ClusterApart.start(ClusterConfig(shards=0), state_dir=tmp_path / "a")
+        ClusterProcess.start(ClusterConfig(shards=0), state_dir=tmp_path / "a")
     assert refused.value.knob == "shards"
     joining = ClusterConfig(zone="b", join=["127.0.0.1:1"])
     with pytest.raises(UsageError, match="--secret-file"):
-        ClusterApart.start(joining, state_dir=tmp_path / "b")
+        ClusterProcess.start(joining, state_dir=tmp_path / "b")
 
 
 def test_a_cluster_whose_holder_has_ended_is_unavailable() -> None:
     """Not silent, and not for ever."""
-    cluster = ClusterApart(ClusterConfig())
+    cluster = ClusterProcess(ClusterConfig())
     cluster._process.kill()
     with pytest.raises(Unavailable, match="the process that holds it has ended"):
         cluster.inspect()

@@ -182,7 +182,7 @@ class Killing:
         machine = victim.person.client.machine
         await self._until("another gateway is ready", self._has_refuge)
         old = self._place(victim)
-        assert machine._watched.cursor(f"room:{_ROOM}") is not None
+        assert machine._presence.cursor(f"room:{_ROOM}") is not None
         await asyncio.to_thread(self._cluster.kill_gateway, old, hard=True)
         await self._stage.until(
             "it is back, elsewhere",

@@ -42,8 +42,8 @@ def test_an_attachment_beyond_the_limit_is_refused() -> None:
 def test_a_refutation_beats_both_and_keeps_resumption_and_attachment() -> None:
     """It speaks for the same client under the same attachment, only louder."""
     mine = entry_epoch(resume=3, attachment=7)
-    beaten = refuting_epoch(mine, beaten=mine)
-    again = refuting_epoch(mine, beaten=beaten)
+    beaten = refuting_epoch(mine, superseded_by=mine)
+    again = refuting_epoch(mine, superseded_by=beaten)
     assert mine < beaten < again
     assert attachment_of(again) == 7
     assert epoch_resume(again) == 3
@@ -53,7 +53,7 @@ def test_a_refutation_of_something_older_still_exceeds_what_the_holder_wrote() -
     """Equal epochs would let the stamps decide."""
     mine = entry_epoch(resume=3, attachment=7)
     older = entry_epoch(resume=3, attachment=2)
-    assert refuting_epoch(mine, beaten=older) == mine + 1
+    assert refuting_epoch(mine, superseded_by=older) == mine + 1
 
 
 def test_attachments_do_not_change_whose_attempt_it_is() -> None:

@@ -18,7 +18,7 @@ from presence_actors.core.values import (
     decode_intent,
     decode_last_seen,
     encode_value,
-    entry_choice,
+    entry_intent,
     entry_status,
     is_unsure,
     pack_status,
@@ -55,7 +55,7 @@ def test_a_status_byte_is_live_and_keeps_its_parts(status: EntryStatus, choice: 
     for unsure in (False, True):
         packed = pack_status(status, choice=choice, unsure=unsure)
         assert 0 < packed < 256
-        assert (entry_status(packed), entry_choice(packed)) == (status, choice)
+        assert (entry_status(packed), entry_intent(packed)) == (status, choice)
         assert is_unsure(packed) is unsure
 
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from presence_actors.core.commands import Publish, carried_session
+from presence_actors.core.commands import Publish, http_session_id
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import ErrorCode, Intent
@@ -45,7 +45,7 @@ def chosen(**fields: Any) -> Intent:
 
 def test_a_heartbeat_needs_no_more_than_the_name_of_its_device() -> None:
     """Everything else has a default."""
-    assert beat() == Publish(ALICE, carried_session("door"), "online", "web", {}, 60_000)
+    assert beat() == Publish(ALICE, http_session_id("door"), "online", "web", {}, 60_000)
 
 
 def test_a_heartbeat_says_all_that_the_device_shows() -> None:
@@ -55,7 +55,7 @@ def test_a_heartbeat_says_all_that_the_device_shows() -> None:
     )
     assert asked == Publish(
         ALICE,
-        carried_session("door"),
+        http_session_id("door"),
         "dnd",
         "door",
         {"room:lobby": {"a": 1}, "room:yard": {}},

@@ -35,7 +35,7 @@ from presence_actors.core.messages import (
     Reach,
     Segment,
 )
-from presence_actors.core.replica.unsure_rows import settled
+from presence_actors.core.replica.unsure_rows import resolve_unsure
 from presence_actors.core.vocabulary import (
     ClientMessage,
     Err,
@@ -139,7 +139,7 @@ class Replica:
         return self.says(*rows, durable=durable, loaded=loaded)
 
     def _settled(self, rows: Iterable[Row]) -> list[Row]:
-        found = (settled(row, self.rows.get(row.key)) for row in rows)
+        found = (resolve_unsure(row, self.rows.get(row.key)) for row in rows)
         return [row for row in found if row is not None]
 
     def stamped(self, row: Row, *, durable: bool = False) -> Row:

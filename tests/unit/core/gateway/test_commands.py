@@ -4,32 +4,32 @@ from __future__ import annotations
 
 import pytest
 
-from presence_actors.core.commands import Act, Choose, Kick, Publish, Withdraw, carried_session
-from presence_actors.core.effects import Acted, GatewayEffect
+from presence_actors.core.commands import Choose, Command, Kick, Publish, Withdraw, http_session_id
+from presence_actors.core.effects import CommandResult, GatewayEffect
 from presence_actors.core.events import ActRequested
 from presence_actors.core.ids import Namespace, RequestId, SessionId, UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.limits import ACTS_WAITING_MAX, CARRIED_PER_USER_MAX, RESUME_MAX
-from presence_actors.core.shared.end_requests import is_dismissal
+from presence_actors.core.limits import COMMANDS_PENDING_MAX, HTTP_SESSIONS_PER_USER_MAX, RESUME_MAX
+from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.values import LeaveReason, decode_end, decode_entry, decode_intent
 from presence_actors.core.vocabulary import ErrorCode, Intent
 from tests.unit.core.builders import LOBBY, WALL
 from tests.unit.core.gateway.gateway_stage import KNOBS, Stage
 
 ALICE = UserId("alice")
-DOOR = carried_session("door")
+DOOR = http_session_id("door")
 OWN_DOOR = ("default/user:alice", "alice", DOOR)
 LOBBY_DOOR = (LOBBY, "alice", DOOR)
 
 
-def asks(stage: Stage, act: Act, *, request: int = 1) -> list[GatewayEffect]:
+def asks(stage: Stage, act: Command, *, request: int = 1) -> list[GatewayEffect]:
     """Somebody wants this done."""
     return stage.happens(ActRequested(RequestId(request), Namespace("default"), act))
 
 
-def acted(effects: list[GatewayEffect]) -> list[Acted]:
+def acted(effects: list[GatewayEffect]) -> list[CommandResult]:
     """The answers among the effects."""
-    return [effect for effect in effects if isinstance(effect, Acted)]
+    return [effect for effect in effects if isinstance(effect, CommandResult)]
 
 
 def posts(*, meta: object = 1, session: SessionId = DOOR, lease_ms: int = 60_000) -> Publish:
@@ -49,7 +49,7 @@ def test_a_choice_is_answered_when_a_replica_has_it() -> None:
     """Not earlier: `ok` means that it survives this gateway."""
     stage = Stage()
     assert acted(asks(stage, Choose(ALICE, Intent(status="dnd")))) == []
-    assert acted(stage.ticks()) == [Acted(RequestId(1), WallMs(WALL + stage.at - 50))]
+    assert acted(stage.ticks()) == [CommandResult(RequestId(1), WallMs(WALL + stage.at - 50))]
     (row,) = stage.replica.chosen
     assert (row.key, decode_intent(row.value).status) == (
         ("default/user:alice", "alice", "intent"),
@@ -64,12 +64,12 @@ def test_a_kick_becomes_a_dismissal_and_ends_the_session_when_it_comes_back() ->
     asks(stage, Kick(ALICE, text="enough"))
     effects = stage.ticks()
     assert [answer.refusal for answer in acted(effects)] == [None]
-    (dismissal,) = [row for row in stage.replica.rows.values() if is_dismissal(row)]
+    (dismissal,) = [row for row in stage.replica.rows.values() if is_end_request(row)]
     assert not dismissal.live
     effects += stage.ticks()
     own = stage.replica.heard["default/user:alice", "alice", "s1"]
     assert decode_end(own.value).reason == LeaveReason.KICKED
-    told = [effect for effect in effects if not isinstance(effect, Acted)]
+    told = [effect for effect in effects if not isinstance(effect, CommandResult)]
     assert [type(effect).__name__ for effect in told][-2:] == ["Deliver", "CloseClient"]
     assert stage.machine.inspect().sessions == 0
 
@@ -158,30 +158,30 @@ def test_a_device_that_withdraws_is_gone_at_once() -> None:
     written = len(stage.replica.written)
     effects = asks(stage, Withdraw(ALICE, DOOR), request=3)
     assert [answer.refusal for answer in acted(effects + stage.ticks())] == [None]
-    assert all(is_dismissal(row) for row in stage.replica.written[written:])
+    assert all(is_end_request(row) for row in stage.replica.written[written:])
 
 
 def test_devices_of_one_user_have_a_limit() -> None:
     """Beyond it the next one is refused; those that are here go on."""
     stage = Stage()
-    for number in range(CARRIED_PER_USER_MAX):
-        asks(stage, posts(session=carried_session(str(number))), request=number)
+    for number in range(HTTP_SESSIONS_PER_USER_MAX):
+        asks(stage, posts(session=http_session_id(str(number))), request=number)
         stage.ticks()
-    effects = asks(stage, posts(session=carried_session("more")), request=777)
+    effects = asks(stage, posts(session=http_session_id("more")), request=777)
     assert refusal(effects + stage.ticks()) is ErrorCode.TOO_MANY
-    (answer,) = acted(asks(stage, posts(session=carried_session("0")), request=778))
+    (answer,) = acted(asks(stage, posts(session=http_session_id("0")), request=778))
     assert answer.refusal is None
 
 
 @pytest.mark.parametrize("act", [Kick(ALICE), Choose(ALICE, Intent(status="dnd"))])
-def test_acts_that_wait_for_a_replica_have_a_limit(act: Act) -> None:
+def test_acts_that_wait_for_a_replica_have_a_limit(act: Command) -> None:
     """A gateway that is cut off does not gather acts without end."""
     stage = Stage()
     for replica in stage.replicas.values():
         replica.is_there = False
-    for number in range(ACTS_WAITING_MAX):
+    for number in range(COMMANDS_PENDING_MAX):
         asks(stage, act, request=number)
-    assert refusal(asks(stage, act, request=ACTS_WAITING_MAX)) is ErrorCode.UNAVAILABLE
+    assert refusal(asks(stage, act, request=COMMANDS_PENDING_MAX)) is ErrorCode.UNAVAILABLE
 
 
 def test_a_connection_takes_over_a_session_that_posts_carried() -> None:

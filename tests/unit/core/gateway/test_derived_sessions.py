@@ -79,7 +79,7 @@ def lost(
         family=family,
     )
     if meta is not None:
-        session.hold(ROOM, attachment=1, since=WallMs(1), meta=meta)
+        session.set_entry(ROOM, attachment=1, since=WallMs(1), meta=meta)
     return session
 
 

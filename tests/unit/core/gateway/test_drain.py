@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from presence_actors.core.effects import Deliver, GatewayEffect
 from presence_actors.core.events import ClusterChanged, DrainRequested
-from presence_actors.core.gateway.drain import RETURN_STEP_MS, Draining, returns
+from presence_actors.core.gateway.drain import RETURN_STEP_MS, Drain, reconnect_groups
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Worker
@@ -16,7 +16,7 @@ from tests.unit.core.gateway.gateway_stage import KNOBS, Stage
 def test_clients_go_evenly_over_the_spread_and_each_once() -> None:
     """1,000 over two seconds: never more than one step's share at a time."""
     everybody = [ConnectionId(number) for number in range(1_000)]
-    draining = Draining()
+    draining = Drain()
     draining.begin(everybody, "deploy", spread_ms=2_000, now=Instant(100))
     gone: list[ConnectionId] = []
     while (deadline := draining.deadline()) is not None:
@@ -31,7 +31,7 @@ def test_clients_go_evenly_over_the_spread_and_each_once() -> None:
 
 def test_without_a_spread_all_go_at_once() -> None:
     """As when the process is about to end."""
-    draining = Draining()
+    draining = Drain()
     both = [ConnectionId(1), ConnectionId(2)]
     draining.begin(both, "stop", spread_ms=0, now=Instant(7))
     assert draining.take_due(Instant(6)) == []
@@ -41,7 +41,7 @@ def test_without_a_spread_all_go_at_once() -> None:
 
 def test_who_has_not_gone_when_it_is_called_off_stays() -> None:
     """And the gateway takes clients in again."""
-    draining = Draining()
+    draining = Drain()
     draining.begin([ConnectionId(1), ConnectionId(2)], "no", spread_ms=1_000, now=Instant(0))
     assert draining.take_due(Instant(0)) == [ConnectionId(1)]
     draining.end()
@@ -52,7 +52,7 @@ def test_who_has_not_gone_when_it_is_called_off_stays() -> None:
 
 def test_an_empty_gateway_can_be_drained() -> None:
     """It takes nobody in from then on."""
-    draining = Draining()
+    draining = Drain()
     draining.begin([], "deploy", spread_ms=1_000, now=Instant(0))
     assert draining.deadline() is None
     assert draining.reason == "deploy"
@@ -61,7 +61,7 @@ def test_an_empty_gateway_can_be_drained() -> None:
 def test_those_who_lose_a_gateway_together_come_back_evenly_and_in_time() -> None:
     """Each once, in order, and never more in a step than its share."""
     everybody = [ConnectionId(number) for number in range(1_000)]
-    groups = list(returns(everybody, within_ms=10_000))
+    groups = list(reconnect_groups(everybody, within_ms=10_000))
     assert [one for _, group in groups for one in group] == everybody
     assert [at for at, _ in groups] == list(range(0, 10_000, RETURN_STEP_MS))
     assert {len(group) for _, group in groups} == {5}
@@ -70,8 +70,8 @@ def test_those_who_lose_a_gateway_together_come_back_evenly_and_in_time() -> Non
 def test_without_time_all_come_back_at_once_and_of_nobody_nobody_does() -> None:
     """A grace may be shorter than a step."""
     both = [ConnectionId(1), ConnectionId(2)]
-    assert list(returns(both, within_ms=0)) == [(0, both)]
-    assert list(returns([], within_ms=10_000)) == []
+    assert list(reconnect_groups(both, within_ms=0)) == [(0, both)]
+    assert list(reconnect_groups([], within_ms=10_000)) == []
 
 
 def slots(effects: list[GatewayEffect]) -> dict[int, int]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdt import Row, Rows
-from presence_actors.core.gateway.intents import Choices, intent_row, intent_trouble
+from presence_actors.core.gateway.intents import PendingAcks, intent_error, intent_row
 from presence_actors.core.ids import ConnectionId, RequestId, Topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.values import IntentValue, decode_intent
@@ -18,12 +18,12 @@ ALICE = Topic("default/user:alice")
 @pytest.mark.parametrize("word", ["", "online", "away", "dnd", "invisible"])
 def test_each_known_choice_is_fine(word: str) -> None:
     """An empty one takes the choice back."""
-    assert intent_trouble(Intent(status=word)) is None
+    assert intent_error(Intent(status=word)) is None
 
 
 def test_an_unknown_choice_is_refused_with_the_known_ones() -> None:
     """The sentence names what was said and what may be said."""
-    trouble = intent_trouble(Intent(status="hidden"))
+    trouble = intent_error(Intent(status="hidden"))
     assert trouble == (
         "intent 'hidden' must be one of online, away, dnd, invisible, or empty for none"
     )
@@ -49,7 +49,7 @@ def test_online_is_another_word_for_no_choice() -> None:
 
 def test_each_asker_is_answered_once_under_its_own_id() -> None:
     """Numbers of ours are never used twice."""
-    choices = Choices()
+    choices = PendingAcks()
     first = choices.ask(ConnectionId(1), "x")
     second = choices.ask(ConnectionId(2), 7)
     assert first is not None
@@ -62,13 +62,13 @@ def test_each_asker_is_answered_once_under_its_own_id() -> None:
 
 def test_who_wants_no_answer_gets_none() -> None:
     """Nothing is remembered."""
-    assert Choices().ask(ConnectionId(1), None) is None
-    assert Choices().take(RequestId(1)) is None
+    assert PendingAcks().ask(ConnectionId(1), None) is None
+    assert PendingAcks().take(RequestId(1)) is None
 
 
 def test_who_is_gone_is_forgotten() -> None:
     """Only that one."""
-    choices = Choices()
+    choices = PendingAcks()
     first = choices.ask(ConnectionId(1), 1)
     second = choices.ask(ConnectionId(2), 1)
     assert first is not None
@@ -80,7 +80,7 @@ def test_who_is_gone_is_forgotten() -> None:
 
 def test_a_part_of_an_act_is_under_a_number_of_its_own() -> None:
     """No client that goes takes it along."""
-    choices = Choices()
+    choices = PendingAcks()
     asked = choices.ask(ConnectionId(1), "x")
     first, second = choices.ask_for(RequestId(7)), choices.ask_for(RequestId(7))
     assert len({asked, first, second}) == 3

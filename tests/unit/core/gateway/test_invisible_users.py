@@ -1,7 +1,7 @@
 """Users who chose to be invisible, as a gateway knows them."""
 
 from crdt import Row
-from presence_actors.core.gateway.invisible_users import HiddenUsers
+from presence_actors.core.gateway.invisible_users import InvisibleUsers
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.values import FOR_ALL
@@ -14,8 +14,8 @@ def invisible(user: str) -> Row:
 
 def test_searches_for_entries_have_a_rest_between_them() -> None:
     """Each looks at all entries of the gateway: many choices must not keep it busy."""
-    hidden = HiddenUsers()
-    room = TopicView(LOBBY, SHARD, hidden=hidden.of("default"))
+    hidden = InvisibleUsers()
+    room = TopicView(LOBBY, SHARD, invisible=hidden.of("default"))
     for user in ("alice", "bob", "carol"):
         room.merge(PRESENCE, entry(user))
     views = {LOBBY: room}

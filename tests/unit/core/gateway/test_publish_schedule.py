@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdt import Row
-from presence_actors.core.gateway.publish_schedule import Ticks
+from presence_actors.core.gateway.publish_schedule import PublishSchedule
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import CROWD_ENTRIES, CROWD_REST_MS
@@ -18,9 +18,9 @@ GATHER_MS = 5
 REST_MS = 20
 
 
-def new_ticks() -> Ticks:
+def new_ticks() -> PublishSchedule:
     """Ticks as by default."""
-    return Ticks(gather_ms=GATHER_MS, rest_ms=REST_MS)
+    return PublishSchedule(gather_ms=GATHER_MS, rest_ms=REST_MS)
 
 
 def test_topics_with_news_are_told_of_together_after_a_moment() -> None:
@@ -76,7 +76,7 @@ def test_a_gateway_that_is_late_gathers_longer() -> None:
 def test_who_has_waited_long_enough_does_not_wait_for_a_busy_room() -> None:
     """It would not know why nothing comes."""
     ticks = new_ticks()
-    ticks.note_told(LOBBY, CROWD_ENTRIES, Instant(0))
+    ticks.note_published(LOBBY, CROWD_ENTRIES, Instant(0))
     ticks.add(LOBBY, Instant(1))
     assert (ticks.take(Instant(GATHER_MS + 1)), ticks.at) == ([], CROWD_REST_MS)
     ticks.hurry(LOBBY, Instant(50))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from presence_actors.config import Knobs
-from presence_actors.core.gateway.restart_grace import Returning
+from presence_actors.core.gateway.restart_grace import RestartGrace
 from presence_actors.core.ids import SessionId
 from presence_actors.core.instants import Instant, Now, WallMs
 
@@ -35,7 +35,7 @@ NEW = SessionId(f"{START + 1_000:012x}-00ff")
 def test_clients_are_expected_that_are_older_than_the_memory_of_replicas(
     ended, session, began, after_ms, expected
 ):
-    returning = Returning(
+    returning = RestartGrace(
         Now(Instant(0), WallMs(START)),
         KNOBS,
         ended=None if ended is None else WallMs(START + ended),

@@ -10,10 +10,10 @@ from presence_actors.config import Knobs
 from presence_actors.core.effects import CloseClient
 from presence_actors.core.epochs import entry_epoch, refuting_epoch
 from presence_actors.core.events import DeadlineReached
-from presence_actors.core.gateway.session_registry import Holding
+from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.sessions import mint_session
-from presence_actors.core.gateway.subscriptions import Watching
-from presence_actors.core.gateway.upstreams import Attachments
+from presence_actors.core.gateway.subscriptions import Subscriptions
+from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import Namespace, SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import DUE_AT_ONCE
@@ -23,7 +23,7 @@ from presence_actors.core.values import (
     EntryStatus,
     decode_end,
     decode_entry,
-    entry_choice,
+    entry_intent,
     entry_status,
 )
 from presence_actors.core.vocabulary import (
@@ -64,7 +64,7 @@ def last_row(stage: Stage, topic: str = LOBBY) -> Row:
 
 def shows(stage: Stage) -> tuple[str, bool]:
     """What Alice's own entry says of her choice, and whether she is in the lobby."""
-    return entry_choice(last_row(stage, OWN).status), last_row(stage).live
+    return entry_intent(last_row(stage, OWN).status), last_row(stage).live
 
 
 def refused(code: ErrorCode, message: str, request: int | None = None) -> Err:
@@ -212,7 +212,7 @@ def test_a_choice_that_has_ended_already_hides_nobody(left_ms: int, hidden: bool
     alice = stage.enters()
     stage.says(alice, Intent(id=1, status="invisible", until=WALL + stage.at + left_ms))
     stage.ticks()
-    written = [entry_choice(row.status) for row in stage.replica.written]
+    written = [entry_intent(row.status) for row in stage.replica.written]
     assert written == ["", *(["invisible"] if hidden else [])]
 
 
@@ -242,7 +242,7 @@ def test_an_entry_carries_what_its_user_chose_beside_the_devices_status() -> Non
     stage.says(alice, Intent(status="dnd"))
     stage.ticks()
     row = last_row(stage)
-    assert (entry_status(row.status), entry_choice(row.status)) == (EntryStatus.ONLINE, "dnd")
+    assert (entry_status(row.status), entry_intent(row.status)) == (EntryStatus.ONLINE, "dnd")
 
 
 # ----------------------------------------------------------------------- before the choice is known
@@ -274,7 +274,7 @@ def test_a_choice_in_a_hello_counts_where_the_cluster_has_forgotten_it(
     stage.says(stage.connects(), Hello(session=S1, intent=said))
     stage.ticks()
     rows = [row for row in stage.replica.written if row.key[0] == OWN]
-    assert [entry_choice(row.status) for row in rows] == [expected]
+    assert [entry_intent(row.status) for row in rows] == [expected]
     assert len(stage.replica.chosen) == (known is None)
 
 
@@ -324,7 +324,7 @@ def test_who_is_known_to_be_invisible_enters_hidden() -> None:
     stage.replica.stamped(intent("alice", status="invisible"), durable=True)
     stage.enters()
     (row,) = stage.replica.written
-    assert entry_choice(row.status) == "invisible"
+    assert entry_intent(row.status) == "invisible"
     assert not told_row(stage).status & UNSURE
 
 
@@ -354,7 +354,7 @@ def test_a_choice_that_is_on_its_way_counts_for_a_second_device() -> None:
     stage.says(stage.connects(), Hello(session=SessionId("s2")))
     stage.replica.is_there = True
     stage.passes(KNOBS.resend_ms)
-    assert entry_choice(stage.replica.rows[OWN, "alice", "s2"].status) == "invisible"
+    assert entry_intent(stage.replica.rows[OWN, "alice", "s2"].status) == "invisible"
 
 
 def test_a_session_that_ends_before_it_was_announced_leaves_nothing_behind() -> None:
@@ -395,7 +395,7 @@ def test_a_row_that_was_beaten_under_our_own_resumption_is_refuted() -> None:
     assert stage.hears(stage.replica.says(defeats=[ended])) == []
     stage.ticks()
     row = last_row(stage, OWN)
-    assert (row.live, row.epoch) == (True, refuting_epoch(ended.epoch, beaten=ended.epoch))
+    assert (row.live, row.epoch) == (True, refuting_epoch(ended.epoch, superseded_by=ended.epoch))
 
 
 @pytest.mark.parametrize(
@@ -542,19 +542,19 @@ def test_a_session_without_connection_and_without_grace_is_a_contradiction() -> 
     """It would live for ever."""
     stage = Stage(Knobs(grace_connection_ms=10))
     stage.loses(stage.enters())
-    (session,) = stage.machine._holding
-    stage.machine._holding._lingering.release(session.key)
+    (session,) = stage.machine._registry
+    stage.machine._registry._lingering.release(session.key)
     with pytest.raises(InvariantBroken, match="lives without a lease"):
         stage.machine.check()
 
 
 def test_a_replica_is_told_what_is_held_in_its_shard_and_nothing_else() -> None:
     """The user's topic and a room live in different shards."""
-    attachments = Attachments(G0, host="", shards=8, replicas=1, knobs=KNOBS, now=at(0))
-    holding = Holding(G0, attachments, Watching(G0, attachments, KNOBS), KNOBS)
+    attachments = Upstreams(G0, host="", shards=8, replicas=1, knobs=KNOBS, now=at(0))
+    holding = SessionRegistry(G0, attachments, Subscriptions(G0, attachments, KNOBS), KNOBS)
     identity = Identity(Namespace("default"), UserId("alice"))
     session = holding.admit(identity, Hello(), S1, EntryStatus.ONLINE, at(0))
-    holding.hold(session, LOBBY, WallMs(WALL), {}, at(0))
+    holding.set_entry(session, LOBBY, WallMs(WALL), {}, at(0))
     holding.run_due(at(KNOBS.snapshot_wait_ms))
     rows = holding.rows_of(list(attachments))
     found = {row.key[0]: link.shard for link in attachments for row in rows[link.shard]}

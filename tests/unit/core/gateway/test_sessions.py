@@ -60,11 +60,11 @@ def test_what_began_a_while_ago_is_only_said_again(since: int | None, *, again: 
     """By our clock, which may have been set since, or by one that is ahead (seed 5638)."""
     connection = Connection(Identity(Namespace("default"), user("alice")), lease_ms=None)
     message = Set(topic="room:lobby", since=None if since is None else WallMs(since))
-    assert not connection.says_again(message, at(0), drift_ms_max=20)
+    assert not connection.is_restatement(message, at(0), drift_ms_max=20)
     connection.greeted = Now(Instant(7), WallMs(1_000))
     now = Now(Instant(17), WallMs(50))
-    assert connection.says_again(message, now, drift_ms_max=20) is again
-    assert not connection.says_again(Unset(topic="room:lobby"), now, drift_ms_max=20)
+    assert connection.is_restatement(message, now, drift_ms_max=20) is again
+    assert not connection.is_restatement(Unset(topic="room:lobby"), now, drift_ms_max=20)
 
 
 @pytest.mark.parametrize(
@@ -92,8 +92,8 @@ def test_no_name_of_a_session_is_an_error(text: str) -> None:
 def test_a_session_has_a_name_a_topic_and_rooms() -> None:
     """Its own topic is no room."""
     found = alice()
-    found.hold(OWN, attachment=1, since=SINCE, meta={})
-    found.hold(LOBBY, attachment=1, since=SINCE, meta={})
+    found.set_entry(OWN, attachment=1, since=SINCE, meta={})
+    found.set_entry(LOBBY, attachment=1, since=SINCE, meta={})
     assert found.key == ("default", "alice", "s1")
     assert found.topic == OWN
     assert list(found.rooms()) == [LOBBY]
@@ -103,7 +103,7 @@ def test_an_entry_is_a_row_of_its_holder_without_a_stamp() -> None:
     """The replica stamps it."""
     found = alice(resume=2)
     found.sure = True
-    found.hold(LOBBY, attachment=3, since=SINCE, meta={"a": 1})
+    found.set_entry(LOBBY, attachment=3, since=SINCE, meta={"a": 1})
     row = found.row(LOBBY, G0)
     assert (row.key, row.stamp, row.origin, row.holder) == ((LOBBY, "alice", "s1"), 0, "", G0)
     assert row.epoch == entry_epoch(resume=2, attachment=3)
@@ -115,7 +115,7 @@ def test_an_entry_is_a_row_of_its_holder_without_a_stamp() -> None:
 def test_an_end_carries_the_epoch_of_its_entry_and_a_reason() -> None:
     """Never more: only the holder raises it."""
     found = alice(resume=1)
-    found.hold(LOBBY, attachment=3, since=SINCE, meta={})
+    found.set_entry(LOBBY, attachment=3, since=SINCE, meta={})
     row = found.end_row(LOBBY, G0, LeaveReason.TIMEOUT)
     assert (row.live, row.epoch) == (False, found.row(LOBBY, G0).epoch)
     assert decode_end(row.value).reason == "timeout"
@@ -124,8 +124,8 @@ def test_an_end_carries_the_epoch_of_its_entry_and_a_reason() -> None:
 def test_holding_again_changes_the_meta_and_not_the_beginning() -> None:
     """Nor does it lower the epoch."""
     found = alice()
-    found.hold(LOBBY, attachment=5, since=SINCE, meta={"a": 1})
-    held = found.hold(LOBBY, attachment=4, since=WallMs(99), meta={"b": 2})
+    found.set_entry(LOBBY, attachment=5, since=SINCE, meta={"a": 1})
+    held = found.set_entry(LOBBY, attachment=4, since=WallMs(99), meta={"b": 2})
     assert (held.since, held.meta) == (SINCE, {"b": 2})
     assert attachment_of(held.epoch) == 5
 
@@ -138,13 +138,13 @@ def test_an_entry_that_comes_back_is_above_what_was_ended() -> None:
     to be invisible among them, were lost.
     """
     found = alice()
-    found.hold(LOBBY, attachment=1, since=SINCE, meta={})
+    found.set_entry(LOBBY, attachment=1, since=SINCE, meta={})
     found.entries[LOBBY].epoch += 2
     raised = found.entries[LOBBY].epoch
     found.drop(LOBBY)
-    assert found.hold(LOBBY, attachment=1, since=SINCE, meta={}).epoch > raised
+    assert found.set_entry(LOBBY, attachment=1, since=SINCE, meta={}).epoch > raised
     found.drop(LOBBY)
-    assert found.hold(LOBBY, attachment=9, since=SINCE, meta={}).epoch == entry_epoch(
+    assert found.set_entry(LOBBY, attachment=9, since=SINCE, meta={}).epoch == entry_epoch(
         resume=found.resume, attachment=9
     )
 
@@ -154,7 +154,7 @@ def test_only_so_many_ended_entries_are_remembered() -> None:
     found = alice()
     for number in range(ROOMS_PER_SESSION_MAX + 1):
         topic = Topic(f"default/room:{number}")
-        found.hold(topic, attachment=1, since=SINCE, meta={})
+        found.set_entry(topic, attachment=1, since=SINCE, meta={})
         found.drop(topic)
     assert len(found.ended) == ROOMS_PER_SESSION_MAX
     assert Topic("default/room:0") not in found.ended
@@ -163,7 +163,7 @@ def test_only_so_many_ended_entries_are_remembered() -> None:
 def test_a_new_attachment_or_resumption_raises_the_epoch() -> None:
     """So that it beats what was written before."""
     found = alice()
-    found.hold(LOBBY, attachment=1, since=SINCE, meta={})
+    found.set_entry(LOBBY, attachment=1, since=SINCE, meta={})
     first = found.entries[LOBBY].epoch
     found.raise_epoch(LOBBY, attachment=2)
     second = found.entries[LOBBY].epoch
@@ -176,7 +176,7 @@ def test_a_new_attachment_or_resumption_raises_the_epoch() -> None:
 def test_what_a_replaced_session_keeps_stays_under_its_old_resumption() -> None:
     """The client is elsewhere, with a greater one."""
     found = alice()
-    found.hold(LOBBY, attachment=1, since=SINCE, meta={})
+    found.set_entry(LOBBY, attachment=1, since=SINCE, meta={})
     found.resume = 3
     found.replaced = True
     found.raise_epoch(LOBBY, attachment=2)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from crdt import Origin, Row, Rows, VersionVector
 from crdt.hlc import stamp_wall
-from presence_actors.core.gateway.shard_progress import Seen
+from presence_actors.core.gateway.shard_progress import ShardProgress
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Changed
@@ -30,9 +30,9 @@ def news(
     return Changed(Rows.of(rows), EMPTY, (seen, seen), [], EMPTY, None, anew=topics, more=more)
 
 
-def taken(*told: Changed) -> Seen:
+def taken(*told: Changed) -> ShardProgress:
     """The first replica has told all this."""
-    seen = Seen()
+    seen = ShardProgress()
     seen.begin(1)
     for changed in told:
         seen.take(changed)
@@ -51,12 +51,12 @@ def test_the_keys_of_all_parts_count_together() -> None:
     """Until the first of the next ones, or another replica speaks."""
     alice, bob, carol = (entry(user) for user in ("alice", "bob", "carol"))
     seen = taken(news(rows=(alice,), more=True), news(rows=(bob,), anew=True))
-    assert seen.came == {alice.key, bob.key}
+    assert seen.received_keys == {alice.key, bob.key}
     seen.take(news(rows=(carol,), more=True))
-    assert seen.came == {carol.key}
+    assert seen.received_keys == {carol.key}
     seen.begin(2)
     seen.take(news(rows=(bob,), anew=True))
-    assert seen.came == {bob.key}
+    assert seen.received_keys == {bob.key}
 
 
 def test_a_topic_from_a_replica_that_is_behind_is_partial_until_that_has_caught_up() -> None:

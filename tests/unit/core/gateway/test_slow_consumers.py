@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from presence_actors.core.gateway.slow_consumers import LagStep, Pacing
+from presence_actors.core.gateway.slow_consumers import LagStep, SlowConsumers
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import LAG_BRIEF_MS, LAG_MEMORY_MS, LAG_MS_MAX, LAG_STATE_MS
@@ -14,11 +14,11 @@ THEN = 2 * LAG_BRIEF_MS
 
 def test_the_first_lag_costs_a_snapshot_the_second_all_but_the_counts_and_the_third_all() -> None:
     """Each step is counted."""
-    pacing = Pacing()
+    pacing = SlowConsumers()
     assert pacing.note_lag(SLOW, Instant(0))
-    assert pacing.is_held(SLOW)
+    assert pacing.is_paused(SLOW)
     assert pacing.note_caught_up(SLOW, Instant(1_700)) == (LagStep.SNAPSHOT, 1_700)
-    assert not pacing.is_held(SLOW)
+    assert not pacing.is_paused(SLOW)
     assert pacing.note_lag(SLOW, Instant(5_000))
     assert pacing.note_caught_up(SLOW, Instant(6_000)) == (LagStep.COUNTS, 1_000)
     assert pacing.is_counting(SLOW)
@@ -28,7 +28,7 @@ def test_the_first_lag_costs_a_snapshot_the_second_all_but_the_counts_and_the_th
 
 def test_a_lag_long_ago_is_forgotten() -> None:
     """Everybody is slow once."""
-    pacing = Pacing()
+    pacing = SlowConsumers()
     pacing.note_lag(SLOW, Instant(0))
     pacing.note_caught_up(SLOW, Instant(LAG_BRIEF_MS))
     later = Instant(LAG_BRIEF_MS + LAG_MEMORY_MS)
@@ -40,7 +40,7 @@ def test_a_lag_long_ago_is_forgotten() -> None:
 
 def test_a_brief_lag_costs_a_snapshot_and_is_not_held_against_anybody() -> None:
     """However often; but it does not make a long one before it forgotten."""
-    pacing = Pacing()
+    pacing = SlowConsumers()
     for at in range(0, 10_000, 1_000):
         pacing.note_lag(SLOW, Instant(at))
         found = pacing.note_caught_up(SLOW, Instant(at + LAG_BRIEF_MS - 1))
@@ -56,7 +56,7 @@ def test_a_brief_lag_costs_a_snapshot_and_is_not_held_against_anybody() -> None:
 
 def test_who_keeps_up_with_the_counts_gets_everything_again() -> None:
     """After a minute, once."""
-    pacing = Pacing()
+    pacing = SlowConsumers()
     for at in (0, 1_000):
         pacing.note_lag(SLOW, Instant(at))
         pacing.note_caught_up(SLOW, Instant(at + LAG_BRIEF_MS))
@@ -69,7 +69,7 @@ def test_who_keeps_up_with_the_counts_gets_everything_again() -> None:
 
 def test_who_does_not_catch_up_in_time_is_lost() -> None:
     """However often it is said to be behind."""
-    pacing = Pacing()
+    pacing = SlowConsumers()
     pacing.note_lag(SLOW, Instant(0))
     pacing.note_lag(SLOW, Instant(LAG_MS_MAX - 1))
     assert pacing.deadline() == LAG_MS_MAX
@@ -80,20 +80,20 @@ def test_who_does_not_catch_up_in_time_is_lost() -> None:
 
 def test_who_is_gone_is_forgotten_and_catching_up_without_lag_means_nothing() -> None:
     """No deadline is left behind."""
-    pacing = Pacing()
+    pacing = SlowConsumers()
     assert pacing.note_caught_up(SLOW, Instant(0)) is None
     for at in (0, 1_000):
         pacing.note_lag(SLOW, Instant(at))
         pacing.note_caught_up(SLOW, Instant(at + LAG_BRIEF_MS))
     assert pacing.is_counting(SLOW)
     pacing.forget(SLOW)
-    assert (pacing.is_held(SLOW), pacing.is_counting(SLOW)) == (False, False)
+    assert (pacing.is_paused(SLOW), pacing.is_counting(SLOW)) == (False, False)
     assert pacing.deadline() is None
 
 
-def sparse() -> Pacing:
+def sparse() -> SlowConsumers:
     """One who knows no counts and was behind twice, the second time until `THEN`."""
-    pacing = Pacing()
+    pacing = SlowConsumers()
     for at in (0, LAG_BRIEF_MS):
         pacing.note_lag(SLOW, Instant(at))
         found = pacing.note_caught_up(SLOW, Instant(at + LAG_BRIEF_MS), knows_counts=False)

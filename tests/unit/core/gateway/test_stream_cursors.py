@@ -5,7 +5,7 @@ from __future__ import annotations
 from crdt import Origin, Stamp, VersionVector
 from presence_actors.core.effects import CloseClient, Deliver, GatewayEffect, Mark
 from presence_actors.core.events import ClientConnected, ClientSent
-from presence_actors.core.gateway.stream_cursors import INTERVAL_MS, Marks, mark_for
+from presence_actors.core.gateway.stream_cursors import INTERVAL_MS, StreamCursors, mark_for
 from presence_actors.core.ids import ConnectionId, Namespace, UserId
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.limits import EVENT_ID_CHARACTERS_MAX
@@ -122,7 +122,7 @@ def test_a_mark_that_fits_into_no_header_is_not_told() -> None:
 
 def test_nobody_else_is_told_marks() -> None:
     """Who speaks the native protocol finds cursors in its frames."""
-    marks_of = Marks()
+    marks_of = StreamCursors()
     frame = Deliver([ConnectionId(1)], Pong(t=None, server_ms=WallMs(WALL)))
     assert marks_of.take_due([frame], at(0)) == []
     marks_of.note_watcher(WATCHER)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from crdt import VersionVector
 from presence_actors.core.effects import Deliver
-from presence_actors.core.gateway.pending_subscribers import Waiting
+from presence_actors.core.gateway.pending_subscribers import PendingSubscriber
 from presence_actors.core.gateway.subscriber_frames import (
-    cut_diff,
-    cut_view,
+    checksum_frames,
+    diffs_by_range,
+    filter_diff,
+    filter_view,
     is_warned,
-    tell_checks,
-    tell_parts,
 )
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, UserId
@@ -49,8 +49,8 @@ def test_a_difference_is_cut_to_who_is_in_the_range() -> None:
         resumed=True,
         cursor="c",
     )
-    assert cut_diff(diff, None) is diff
-    assert cut_diff(diff, B_TO_D) == Diff(
+    assert filter_diff(diff, None) is diff
+    assert filter_diff(diff, B_TO_D) == Diff(
         topic="room:hall",
         joins=[entry("2", "bob")],
         updates=[entry("3", "carol")],
@@ -61,19 +61,19 @@ def test_a_difference_is_cut_to_who_is_in_the_range() -> None:
     view = TopicView(Topic("default/room:hall"), ShardId(0))
     whole, some, none = (ConnectionId(number) for number in (1, 2, 3))
     view.parts = {some: B_TO_D, none: KeyRange(start="e", end="f")}
-    told = list(tell_parts(view, [whole, some, none], diff))
-    assert told == [([whole], diff), ([some], cut_diff(diff, B_TO_D))]
+    told = list(diffs_by_range(view, [whole, some, none], diff))
+    assert told == [([whole], diff), ([some], filter_diff(diff, B_TO_D))]
 
 
 def test_a_judgement_names_the_doubtful_of_the_range_only() -> None:
     """Who sees none of them still hears that the view is partial."""
     shown = [entry("1", "alice"), entry("2", "bob")]
     frame = ViewFrame(scope="room:hall", quality=Quality.PARTIAL, unreachable=["1", "2"])
-    assert cut_view(frame, None, shown) is frame
-    cut = cut_view(frame, B_TO_D, shown)
+    assert filter_view(frame, None, shown) is frame
+    cut = filter_view(frame, B_TO_D, shown)
     assert cut is not None
     assert (cut.quality, cut.unreachable) == (Quality.PARTIAL, ["2"])
-    assert cut_view(None, B_TO_D, shown) is None
+    assert filter_view(None, B_TO_D, shown) is None
 
 
 def test_a_check_is_of_the_picture_of_the_range() -> None:
@@ -86,11 +86,11 @@ def test_a_check_is_of_the_picture_of_the_range() -> None:
     for connection in (whole, some):
         view.note_resumed(connection, VersionVector(), WallMs(0))
     view.take_unknown_leaves(VersionVector())
-    assert list(tell_checks(view)) == [
+    assert list(checksum_frames(view)) == [
         Deliver([whole], Diff(topic="room:hall", check="a0")),
         Deliver([some], Diff(topic="room:hall", check="1")),
     ]
-    assert list(tell_checks(view)) == []
+    assert list(checksum_frames(view)) == []
 
 
 def test_who_was_told_that_a_view_is_not_complete_is_warned_until_it_hears_that_it_is() -> None:
@@ -102,6 +102,6 @@ def test_who_was_told_that_a_view_is_not_complete_is_warned_until_it_hears_that_
     assert is_warned(view, carol)
     view.shown_view = ViewFrame(scope="room:hall", quality=Quality.COMPLETE)
     assert not is_warned(view, carol)
-    view.waiting[carol] = Waiting(None, Instant(1))
+    view.waiting[carol] = PendingSubscriber(None, Instant(1))
     view.waiting[carol].warned = True
     assert is_warned(view, carol)

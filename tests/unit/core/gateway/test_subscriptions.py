@@ -529,7 +529,7 @@ def test_a_status_is_asked_of_users_only() -> None:
     """A room has none."""
     stage = Stage()
     watcher(stage)
-    room = stage.machine._watching.get(LOBBY)
+    room = stage.machine._subscriptions.get(LOBBY)
     assert room is not None
     with pytest.raises(TypeError, match="is no user's topic"):
-        stage.machine._watching.status(room, at(stage.at))
+        stage.machine._subscriptions.status(room, at(stage.at))

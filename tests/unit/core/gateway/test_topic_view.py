@@ -7,7 +7,7 @@ import pytest
 from crdt import Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX
 from presence_actors.core.gateway import topic_view as module
-from presence_actors.core.gateway.pending_subscribers import Waiting
+from presence_actors.core.gateway.pending_subscribers import PendingSubscriber
 from presence_actors.core.gateway.topic_view import TopicView, entry_ref
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant, WallMs
@@ -33,7 +33,7 @@ CLIENT = ConnectionId(1)
 
 def view(*rows: Row, hidden: dict[str, None] | None = None) -> TopicView:
     """The lobby, loaded, with these rows told."""
-    found = TopicView(LOBBY, SHARD, hidden={} if hidden is None else hidden)
+    found = TopicView(LOBBY, SHARD, invisible={} if hidden is None else hidden)
     found.loaded = True
     for row in rows:
         found.merge(PRESENCE, row)
@@ -69,7 +69,7 @@ def test_a_topic_is_wanted_by_subscribers_by_who_waits_and_by_sessions() -> None
     found.pins = 1
     wanted.append(found.is_wanted)
     found.pins = 0
-    found.waiting[CLIENT] = Waiting(None, Instant(5))
+    found.waiting[CLIENT] = PendingSubscriber(None, Instant(5))
     wanted.append(found.is_wanted)
     found.subscribers[CLIENT] = None
     found.drop(CLIENT)
@@ -135,14 +135,14 @@ def test_hidden_users_are_left_out_whatever_their_entries_say() -> None:
     hidden["alice"] = None
     assert found.mark_users(hidden)
     assert found.take_diff() == Diff(topic="room:lobby", leaves=[left(alice)])
-    assert found.hidden_leaves() == [left(alice)]
+    assert found.invisible_leaves() == [left(alice)]
     found.merge(PRESENCE, entry("alice", written=2, meta={"n": 1}))
     assert found.take_diff() is None
     del hidden["alice"]
     assert found.mark_users(["alice"])
     again = shown(alice, meta={"n": 1})
     assert found.take_diff() == Diff(topic="room:lobby", joins=[again])
-    assert found.hidden_leaves() == []
+    assert found.invisible_leaves() == []
 
 
 def test_an_entry_that_is_marked_as_hidden_is_left_out() -> None:
@@ -417,12 +417,12 @@ def test_a_view_is_complete_only_if_loaded_vouched_for_and_without_doubt() -> No
     """The worst of the three decides."""
     found = view(entry("alice"))
 
-    def quality(*, may_vouch: bool = True, silent: list[str] | None = None) -> Quality:
-        return found.judge(lambda _: None, silent or [], may_vouch=may_vouch).quality
+    def quality(*, is_synced: bool = True, silent: list[str] | None = None) -> Quality:
+        return found.view_frame(lambda _: None, silent or [], is_synced=is_synced).quality
 
     assert quality() == Quality.COMPLETE
     assert quality(silent=["a/w1"]) == Quality.PARTIAL
-    assert quality(may_vouch=False, silent=["a/w1"]) == Quality.STARTING
+    assert quality(is_synced=False, silent=["a/w1"]) == Quality.STARTING
     found.loaded = False
     assert quality() == Quality.STARTING
 
@@ -431,8 +431,8 @@ def test_entries_in_doubt_are_named_with_the_oldest_last_sign() -> None:
     """Those shown only."""
     alice, bob = entry("alice", origin=W1), entry("bob")
     found = view(alice, bob, entry("carol", origin=W1), hidden={"carol": None})
-    frame = found.judge(
-        lambda row: WallMs(7) if row.origin == Origin(W1) else None, [], may_vouch=True
+    frame = found.view_frame(
+        lambda row: WallMs(7) if row.origin == Origin(W1) else None, [], is_synced=True
     )
     assert (frame.quality, frame.unreachable, frame.as_of) == (
         Quality.PARTIAL,
@@ -444,7 +444,7 @@ def test_entries_in_doubt_are_named_with_the_oldest_last_sign() -> None:
 def test_a_room_without_anybody_in_doubt_says_since_when_a_zone_is_silent() -> None:
     """Who came there meanwhile cannot be known."""
     found = view(entry("alice"))
-    frame = found.judge(lambda _: None, ["b"], may_vouch=True, silent_since=WallMs(7))
+    frame = found.view_frame(lambda _: None, ["b"], is_synced=True, silent_since=WallMs(7))
     assert (frame.quality, frame.unreachable, frame.as_of) == (Quality.PARTIAL, [], 7)
 
 
@@ -486,7 +486,7 @@ def test_a_view_that_begins_anew_keeps_what_came_and_what_the_replica_has_not_se
     stays, new, ended = entry("alice"), entry("bob", written=50), entry("carol")
     found = view(stays, new, ended)
     found.take_diff()
-    found.begin_anew({stays.key}, VersionVector({ended.origin: stamp(40)}))
+    found.full_resync({stays.key}, VersionVector({ended.origin: stamp(40)}))
     diff = found.take_diff()
     assert diff is not None
     assert [leave.key for leave in diff.leaves] == ["carol"]

@@ -85,7 +85,7 @@ def test_a_dismissal_goes_out_and_is_answered_when_a_replica_has_it() -> None:
     """Beside a row of the same key, which it does not replace."""
     link = attached_link()
     link.write(ALICE, Instant(5))
-    link.dismiss(unstamped(end(entry("alice"), written=2)), RequestId(7), Instant(5))
+    link.request_end(unstamped(end(entry("alice"), written=2)), RequestId(7), Instant(5))
     (body,) = bodies(sent(link, 5))
     assert body.rows == Rows.of([ALICE])
     assert body.dismissals == Rows.of([unstamped(end(entry("alice"), written=2))])
@@ -96,7 +96,7 @@ def test_a_dismissal_goes_out_and_is_answered_when_a_replica_has_it() -> None:
 def test_a_dismissal_that_the_old_replica_did_not_acknowledge_goes_to_the_next() -> None:
     """And its answer waits for that one."""
     link = attached_link()
-    link.dismiss(unstamped(end(entry("alice"), written=2)), RequestId(7), Instant(5))
+    link.request_end(unstamped(end(entry("alice"), written=2)), RequestId(7), Instant(5))
     assert len(bodies(sent(link, 5))) == 1
     link.detach(at(10))
     link.choose(name(W1), W1)
@@ -172,11 +172,15 @@ def test_news_are_taken_in_their_order_and_once() -> None:
     link = attached_link()
     first, second = changed(entry("alice"), upto=1), changed(entry("bob"), upto=2)
     assert received(link, sequence=2, body=second) == (None, [])
-    assert link.seen.vectors[0].get(Origin(W0)) == 0
+    assert link.progress.vectors[0].get(Origin(W0)) == 0
     assert received(link, sequence=1, body=first) == (first, [])
     assert received(link, sequence=2, body=second) == (second, [])
     assert received(link, sequence=1, body=first) == (None, [])
-    assert link.seen.vectors[0] == link.seen.vectors[1] == VersionVector({Origin(W0): stamp(2)})
+    assert (
+        link.progress.vectors[0]
+        == link.progress.vectors[1]
+        == VersionVector({Origin(W0): stamp(2)})
+    )
 
 
 def test_what_came_in_is_acknowledged_without_news_of_our_own() -> None:
@@ -272,8 +276,8 @@ def test_an_announcement_has_what_beat_entries_that_were_given_up() -> None:
     """But not what the gateway holds again, nor what it has written over since."""
     link = lost_link()
     elsewhere = ALICE._replace(stamp=Stamp(99), origin=Origin(W1), epoch=77, holder="a/g9/1")
-    link.note_beaten(elsewhere)
-    link.note_beaten(elsewhere._replace(key=BOB.key))
+    link.note_superseded(elsewhere)
+    link.note_superseded(elsewhere._replace(key=BOB.key))
     link.choose(name(W0), W0)
     attach = link.attach(G0, [BOB], [], [], Instant(RESEND))
     assert list(attach.beaten) == [elsewhere]
@@ -289,7 +293,7 @@ def test_of_entries_given_up_a_bounded_number_is_remembered() -> None:
     """The newest ones."""
     link = lost_link()
     for number in range(4_100):
-        link.note_beaten(ALICE._replace(key=(*ALICE.key[:2], f"s{number}")))
+        link.note_superseded(ALICE._replace(key=(*ALICE.key[:2], f"s{number}")))
     link.choose(name(W0), W0)
     kept = list(link.attach(G0, [], [], [], Instant(RESEND)).beaten)
     assert [row.key[2] for row in (kept[0], kept[-1])] == ["s4", "s4099"]
@@ -317,7 +321,7 @@ def test_each_attempt_has_a_greater_number_and_fresh_streams() -> None:
     link.detach(at(10))
     link.choose(name(W1), W1)
     attach = link.attach(G0, [ALICE], [], [], Instant(RESEND))
-    assert (attach.number, attach.cursors) == (2, link.seen.vectors)
+    assert (attach.number, attach.cursors) == (2, link.progress.vectors)
     link.note_attached(at(11))
     link.write(BOB, Instant(12))
     assert [(segment.receiver, segment.sequence, segment.ack) for segment in sent(link, 12)] == [
@@ -384,7 +388,7 @@ def test_a_link_is_lost_until_its_replica_has_said_what_it_can_hear() -> None:
     link.choose(name(W1), W1)
     link.note_attached(at(20))
     assert (link.attached, link.lost_at) == (True, 10)
-    link.hear(NOT_READY)
+    link.note_reach(NOT_READY)
     assert (link.reach, link.lost_at) == (NOT_READY, None)
 
 
@@ -394,7 +398,7 @@ def test_the_silent_are_zones_and_replicas_of_other_ones_and_all_while_it_is_cut
     far, near = NodeId("b/w0/1"), NodeId("a/w9/1")
     silent = WallMs(7)
     origins = {far: silent, near: silent}
-    link.hear(Reach(ready=True, origins=origins, holders={}, zones={ZoneId("b"): silent}))
+    link.note_reach(Reach(ready=True, origins=origins, holders={}, zones={ZoneId("b"): silent}))
     assert link.silent() == ["b", "a/w9"]
     link.candidates, link.cut_off = [name(W1), name(W0)], True
     assert link.silent() == ["a/w0", "a/w1", "a/w9", "b"]
@@ -405,11 +409,15 @@ def test_a_row_is_in_doubt_since_its_home_its_holder_or_the_replica_was_heard_la
     link = attached_link()
     row = entry("alice")
     assert link.doubt(row) is None
-    link.hear(Reach(ready=True, origins={}, holders={NodeId(row.holder): WallMs(5)}, zones={}))
+    link.note_reach(
+        Reach(ready=True, origins={}, holders={NodeId(row.holder): WallMs(5)}, zones={})
+    )
     assert link.doubt(row) == 5
-    link.hear(Reach(ready=True, origins={NodeId(row.origin): WallMs(6)}, holders={}, zones={}))
+    link.note_reach(
+        Reach(ready=True, origins={NodeId(row.origin): WallMs(6)}, holders={}, zones={})
+    )
     assert link.doubt(row) == 6
-    link.cut_off, link.heard_wall = True, WallMs(9)
+    link.cut_off, link.last_contact_wall = True, WallMs(9)
     assert link.doubt(row) == 9
 
 

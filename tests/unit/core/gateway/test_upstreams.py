@@ -7,8 +7,8 @@ import pytest
 from crdt import Rows
 from presence_actors.core.effects import Send
 from presence_actors.core.events import ClusterChanged, Worker
-from presence_actors.core.gateway.upstream import ShardLink
-from presence_actors.core.gateway.upstreams import Attachments
+from presence_actors.core.gateway.upstream import Upstream
+from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import (
@@ -37,7 +37,7 @@ class Trial:
     def __init__(self, gateway: NodeId = G0, *, host: str = "", shards: int = 1) -> None:
         self.gateway = gateway
         self.at = 0
-        self.attachments = Attachments(
+        self.attachments = Upstreams(
             gateway, host=host, shards=shards, replicas=2, knobs=KNOBS, now=at(0)
         )
         self.cluster({"a/w0": "h0", "a/w1": "h1"})
@@ -67,7 +67,7 @@ class Trial:
             shards = [ShardId(0), ShardId(1)] if node in ready else []
             self.attachments.note_beat_ack(BeatAck(node, shards), at(self.at))
 
-    def attached(self, **fields: object) -> ShardLink | None:
+    def attached(self, **fields: object) -> Upstream | None:
         """The replica that was chosen takes the announcement; some field may be off."""
         link = self.link
         true = {"shard": SHARD, "worker": link.node, "gateway": self.gateway, "number": link.number}
@@ -80,7 +80,7 @@ class Trial:
         return self.attachments.take_messages(at(instant))
 
     @property
-    def link(self) -> ShardLink:
+    def link(self) -> Upstream:
         """The first link."""
         return next(iter(self.attachments))
 
@@ -402,7 +402,7 @@ def test_a_link_is_cut_off_when_it_has_been_lost_for_too_long() -> None:
     The last sign is that of its last replica.
     """
     trial = standing()
-    trial.link.hear(ALL_HEARD)
+    trial.link.note_reach(ALL_HEARD)
     trial.runs(BEAT)
     trial.at = BEAT
     trial.acks(W0)
@@ -413,7 +413,7 @@ def test_a_link_is_cut_off_when_it_has_been_lost_for_too_long() -> None:
     assert trial.attachments.take_reach_changes(at(lost + after - 1)) == []
     assert trial.attachments.take_reach_changes(at(lost + after)) == [trial.link]
     assert trial.link.cut_off
-    assert trial.link.heard_wall <= WALL + BEAT
+    assert trial.link.last_contact_wall <= WALL + BEAT
     assert trial.attachments.take_reach_changes(at(lost + after + 1)) == []
     trial.at = lost + after + 2
     trial.acks(W0)
@@ -421,7 +421,7 @@ def test_a_link_is_cut_off_when_it_has_been_lost_for_too_long() -> None:
     assert trial.attachments.take_reach_changes(at(trial.at)) == []
     trial.attached()
     assert trial.attachments.take_reach_changes(at(trial.at)) == []
-    trial.link.hear(NOT_READY)
+    trial.link.note_reach(NOT_READY)
     assert trial.attachments.take_reach_changes(at(trial.at)) == [trial.link]
     assert not trial.link.cut_off
 
@@ -432,7 +432,7 @@ def test_the_last_sign_of_a_replica_is_kept_by_the_wall_clock() -> None:
     trial.at = 300
     trial.acks(W0)
     trial.runs(BEAT)
-    assert trial.link.heard_wall == WALL + 300
+    assert trial.link.last_contact_wall == WALL + 300
 
 
 def test_a_topic_is_asked_for_at_the_link_of_its_shard() -> None:
@@ -455,10 +455,10 @@ def test_all_shards_must_be_attached_to_ready_replicas_for_the_gateway_to_be_rea
     trial.runs(0)
     trial.attached()
     first, second = trial.attachments
-    first.hear(ALL_HEARD)
+    first.note_reach(ALL_HEARD)
     trial.attached(shard=ShardId(1), number=second.number)
     before = trial.attachments.is_ready
-    second.hear(ALL_HEARD)
+    second.note_reach(ALL_HEARD)
     assert [before, trial.attachments.is_ready] == [False, True]
     assert trial.attachments.inspect() == [
         AttachmentView(ShardId(shard), name(W0), W0, 1, attached=True, ready=True)
@@ -513,7 +513,7 @@ def test_a_gateway_whose_links_stand_has_nothing_due_before_its_deadline() -> No
     """A lost link wants to be looked at with each event: any may bring a replica to turn to."""
     trial = standing()
     settled = [trial.attachments.is_settled]
-    trial.link.hear(ALL_HEARD)
+    trial.link.note_reach(ALL_HEARD)
     settled.append(trial.attachments.is_settled)
     trial.looks_twice(BEAT + SILENCE)
     settled.append(trial.attachments.is_settled)

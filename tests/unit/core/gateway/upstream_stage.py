@@ -6,7 +6,7 @@ from typing import Final
 
 from crdt import Origin, Row, Rows, Stamp, VersionVector, epoch_resume
 from presence_actors.core.epochs import entry_epoch
-from presence_actors.core.gateway.upstream import ShardLink
+from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.ids import RequestId
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Changed, Operations, Segment
@@ -31,12 +31,12 @@ __all__ = [
 RESEND: Final = 500
 
 
-def lost_link() -> ShardLink:
+def lost_link() -> Upstream:
     """A link that was just made."""
-    return ShardLink(SHARD, at(0))
+    return Upstream(SHARD, at(0))
 
 
-def attaching_link(*held: Row) -> ShardLink:
+def attaching_link(*held: Row) -> Upstream:
     """A link that has announced itself to W0 and waits for the answer."""
     link = lost_link()
     link.choose(name(W0), W0)
@@ -44,16 +44,16 @@ def attaching_link(*held: Row) -> ShardLink:
     return link
 
 
-def attached_link() -> ShardLink:
+def attached_link() -> Upstream:
     """A link that is attached to W0 since instant 0 and has nothing to say."""
     link = attaching_link()
     link.note_attached(at(0))
-    link.hear(NOT_READY)
+    link.note_reach(NOT_READY)
     assert sent(link, 0) == []
     return link
 
 
-def sent(link: ShardLink, instant: int) -> list[Segment]:
+def sent(link: Upstream, instant: int) -> list[Segment]:
     """What goes out at an instant."""
     return link.take_segments(G0, Instant(instant), repeat_ms=RESEND)
 
@@ -91,7 +91,7 @@ def moved(row: Row, attachment: int) -> Row:
 
 
 def received(
-    link: ShardLink, *, sequence: int = 0, ack: int = 0, body: Changed | None = None
+    link: Upstream, *, sequence: int = 0, ack: int = 0, body: Changed | None = None
 ) -> tuple[Changed | None, list[RequestId]]:
     """What a segment of the replica brings."""
     segment = Segment(SHARD, W0, G0, link.number, sequence, ack, body)

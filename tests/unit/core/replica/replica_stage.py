@@ -22,8 +22,8 @@ from presence_actors.core.messages import (
     Beat,
     Changed,
     Detached,
+    GatewayReport,
     GossipDelta,
-    HolderReport,
     Operations,
     PeerMessage,
     Segment,
@@ -181,7 +181,7 @@ def gossip(
     transfer: int = 1,
     seen: VersionVector = NOTHING,
     ready: bool = True,
-    holders: Sequence[HolderReport] = (),
+    holders: Sequence[GatewayReport] = (),
 ) -> GossipDelta:
     """What a peer sends."""
     return GossipDelta(

@@ -9,9 +9,13 @@ from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, Topic, user_topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import SEGMENTS_UNACKNOWLEDGED_MAX
-from presence_actors.core.messages import DURABLE, PRESENCE, Changed, HolderReport, Reach, Segment
+from presence_actors.core.messages import DURABLE, PRESENCE, Changed, GatewayReport, Reach, Segment
 from presence_actors.core.replica import attached_gateways
-from presence_actors.core.replica.attached_gateways import Attached, Attachment, Interest
+from presence_actors.core.replica.attached_gateways import (
+    AttachedGateway,
+    AttachedGateways,
+    TopicWatchers,
+)
 from tests.unit.core.builders import (
     G0,
     G1,
@@ -36,12 +40,12 @@ ALICE = user_topic("default", "alice")
 REACH = Reach(ready=True, origins={}, holders={}, zones={})
 
 
-def attachment() -> Attachment:
+def attachment() -> AttachedGateway:
     """The third attachment of a gateway that was heard at 0."""
-    return Attachment(G0, 3, Instant(0))
+    return AttachedGateway(G0, 3, Instant(0))
 
 
-def take(attached: Attachment, now: int) -> list[Segment]:
+def take(attached: AttachedGateway, now: int) -> list[Segment]:
     """What is sent now; unacknowledged segments are repeated after 500 ms."""
     return attached.take_segments(SHARD, W0, VECTORS, Instant(now), repeat_ms=500)
 
@@ -166,7 +170,7 @@ def test_what_is_not_acknowledged_is_repeated_to_a_gateway_that_beats() -> None:
 # --- one attachment: much in parts
 
 
-def parts(told: Attachment) -> list[Changed]:
+def parts(told: AttachedGateway) -> list[Changed]:
     """Everything that is due at once, the gateway being quick."""
     found: list[Changed] = []
     while (due := told.deadline()) is not None and due <= 0:
@@ -249,7 +253,7 @@ def test_a_gateway_that_is_heard_again_is_silent_no_more() -> None:
     told = attachment()
     told.note_silence(at(LEASE_MS), lease_ms=LEASE_MS)
     told.renew(at(LEASE_MS))
-    assert (told.silent_at, told.silent_since, told.heard) == (None, None, LEASE_MS)
+    assert (told.silent_at, told.silent_since, told.last_message_at) == (None, None, LEASE_MS)
 
 
 # --- interest
@@ -257,7 +261,7 @@ def test_a_gateway_that_is_heard_again_is_silent_no_more() -> None:
 
 def test_watchers_come_in_the_order_in_which_they_came() -> None:
     """Each once, however often it asks."""
-    interest = Interest()
+    interest = TopicWatchers()
     for gateway in (G1, G0, G1):
         interest.add(LOBBY, gateway)
     assert interest.of(LOBBY) == [G1, G0]
@@ -266,7 +270,7 @@ def test_watchers_come_in_the_order_in_which_they_came() -> None:
 
 def test_a_topic_without_watchers_is_forgotten() -> None:
     """Rooms come and go; to discard what is not there does no harm."""
-    interest = Interest()
+    interest = TopicWatchers()
     interest.add(LOBBY, G0)
     interest.add(LOBBY, G1)
     interest.discard(LOBBY, G0)
@@ -281,7 +285,7 @@ def test_a_topic_without_watchers_is_forgotten() -> None:
 
 def test_a_change_concerns_those_that_watch_its_topic() -> None:
     """Until they no longer do."""
-    attached = Attached(KNOBS)
+    attached = AttachedGateways(KNOBS)
     first, second = attached.add(G0, 1, at(0)), attached.add(G1, 1, at(0))
     attached.watch(first, LOBBY)
     attached.watch(second, LOBBY)
@@ -296,7 +300,7 @@ def test_a_change_concerns_those_that_watch_its_topic() -> None:
 
 def test_a_new_attachment_inherits_nothing_of_the_one_in_whose_place_it_comes() -> None:
     """It announces again what it holds and watches."""
-    attached = Attached(KNOBS)
+    attached = AttachedGateways(KNOBS)
     old = attached.add(G0, 1, at(0))
     attached.watch(old, LOBBY)
     new = attached.add(G0, 2, at(5))
@@ -307,7 +311,7 @@ def test_a_new_attachment_inherits_nothing_of_the_one_in_whose_place_it_comes() 
 
 def test_a_gateway_that_is_removed_watches_nothing() -> None:
     """One that is not attached may be removed, too."""
-    attached = Attached(KNOBS)
+    attached = AttachedGateways(KNOBS)
     attached.watch(attached.add(G0, 1, at(0)), LOBBY)
     attached.remove(G0)
     attached.remove(G0)
@@ -317,11 +321,11 @@ def test_a_gateway_that_is_removed_watches_nothing() -> None:
 
 def test_reports_say_of_each_gateway_since_when_it_is_silent() -> None:
     """Sorted, and None for those that beat."""
-    attached = Attached(KNOBS)
+    attached = AttachedGateways(KNOBS)
     attached.add(G1, 1, at(LEASE_MS))
     attached.add(G0, 1, at(0))
     attached.take_given_up(at(LEASE_MS), lives=_gone)
-    assert attached.reports() == [HolderReport(G0, at(0).wall), HolderReport(G1, None)]
+    assert attached.reports() == [GatewayReport(G0, at(0).wall), GatewayReport(G1, None)]
 
 
 def _gone(_gateway: NodeId) -> bool:
@@ -331,7 +335,7 @@ def _gone(_gateway: NodeId) -> bool:
 
 def test_a_silent_gateway_that_beats_elsewhere_has_its_time_again() -> None:
     """Unless a newer life of it was heard of: then what beats there is an old word."""
-    attached = Attached(KNOBS)
+    attached = AttachedGateways(KNOBS)
     attached.add(G0, 1, at(0))
     span, elsewhere = KNOBS.unreachable_ms_max, {G0}
     lives = elsewhere.__contains__
@@ -340,13 +344,13 @@ def test_a_silent_gateway_that_beats_elsewhere_has_its_time_again() -> None:
     elsewhere.clear()
     assert attached.take_given_up(at(LEASE_MS + 2 * span - 1), lives=lives) == []
     elsewhere.add(G0)
-    attached.note_life(life("a/g0", 2), at(0))
+    attached.note_incarnation(life("a/g0", 2), at(0))
     assert attached.take_given_up(at(LEASE_MS + 2 * span), lives=lives) == [G0]
 
 
 def test_a_silent_gateway_is_given_up_only_after_the_longest_wait() -> None:
     """Counted from the end of its lease, and once; it is no longer attached then."""
-    attached = Attached(KNOBS)
+    attached = AttachedGateways(KNOBS)
     attached.add(G0, 1, at(0))
     until = LEASE_MS + KNOBS.unreachable_ms_max
     given_up = [
@@ -359,10 +363,10 @@ def test_a_silent_gateway_is_given_up_only_after_the_longest_wait() -> None:
 
 def test_a_gateway_of_which_a_newer_life_was_heard_is_given_up_after_its_grace() -> None:
     """It is known to be dead; its sessions have had their grace by then."""
-    attached = Attached(KNOBS)
+    attached = AttachedGateways(KNOBS)
     attached.add(G0, 1, at(0))
-    attached.note_life(G0, at(0))
-    attached.note_life(life("a/g0", 2), at(0))
+    attached.note_incarnation(G0, at(0))
+    attached.note_incarnation(life("a/g0", 2), at(0))
     until = LEASE_MS + KNOBS.grace_gateway_ms
     assert attached.is_dead(G0, at(0))
     assert [
@@ -376,9 +380,9 @@ def test_a_gateway_of_which_a_newer_life_was_heard_is_given_up_after_its_grace()
 
 def test_a_gateway_that_beats_is_not_given_up_even_if_a_newer_life_was_heard() -> None:
     """Its clock may be behind; its own word counts for more."""
-    attached = Attached(KNOBS)
+    attached = AttachedGateways(KNOBS)
     beating = attached.add(G0, 1, at(0))
-    attached.note_life(life("a/g0", 2), at(0))
+    attached.note_incarnation(life("a/g0", 2), at(0))
     for now in range(0, 200_000, LEASE_MS - 1):
         beating.renew(at(now))
         assert attached.take_given_up(at(now), lives=_gone) == []

@@ -10,12 +10,12 @@ from presence_actors.core.ids import NodeId, NodeName, ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import (
     PRESENCE,
+    GatewayReport,
     GossipAck,
     GossipDelta,
     GossipPromise,
-    HolderReport,
 )
-from presence_actors.core.replica.gateway_liveness import HolderBook
+from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.gossip import Gossip
 from tests.unit.core.builders import G0, G1, NOTHING, SHARD, W1, W2, at, entry, map_of, stamp
 
@@ -44,13 +44,13 @@ def idle_round(
     gossip: Gossip,
     ms: int,
     *rows: Row,
-    holders: Sequence[HolderReport] = (),
-    book: HolderBook | None = None,
+    holders: Sequence[GatewayReport] = (),
+    book: GatewayReports | None = None,
     idle: bool = True,
 ) -> list[tuple[NodeName, GossipDelta | GossipPromise]]:
     """What an idle round says, and to whom."""
     maps = (map_of(*rows), map_of())
-    known = book or HolderBook()
+    known = book or GatewayReports()
     return gossip.round(
         maps,
         (VersionVector(), VersionVector()),
@@ -74,15 +74,15 @@ def test_a_bridge_speaks_of_the_gateways_of_its_whole_zone_and_at_home_of_those_
     At home nobody else hears what the other zone says of its gateways.
     """
     gossip = between_zones("a/w0", "a/w1", "a/w2", "b/w0", "c/w0")
-    ours = [HolderReport(G0, WallMs(10))]
-    book = HolderBook()
+    ours = [GatewayReport(G0, WallMs(10))]
+    book = GatewayReports()
     book.note(NodeName("a/w0"), ours)
-    book.note(NodeName("a/w1"), [HolderReport(G0, None), HolderReport(G1, WallMs(20))])
-    theirs = [HolderReport(NodeId("b/g0/01"), None)]
+    book.note(NodeName("a/w1"), [GatewayReport(G0, None), GatewayReport(G1, WallMs(20))])
+    theirs = [GatewayReport(NodeId("b/g0/01"), None)]
     book.note(NodeName("b/w0"), theirs)
     said = {str(to): one.holders for to, one in idle_round(gossip, 0, holders=ours, book=book)}
     assert said["a/w1"] == said["a/w2"] == [*ours, *theirs]
-    assert said["b/w0"] == said["c/w0"] == [HolderReport(G0, None), HolderReport(G1, WallMs(20))]
+    assert said["b/w0"] == said["c/w0"] == [GatewayReport(G0, None), GatewayReport(G1, WallMs(20))]
 
 
 def test_what_another_zone_refused_is_made_anew_at_once() -> None:
@@ -94,7 +94,7 @@ def test_what_another_zone_refused_is_made_anew_at_once() -> None:
     here, there = NodeId("a/w0/01"), NodeId("b/w0/01")
     gossip = between_zones("a/w0", "b/w0")
     (peer,) = [peer for _, peer in gossip if peer.node == there]
-    for flow in peer.flows:
+    for flow in peer.transfers:
         flow.note_seen(VersionVector.at(Origin(W2), stamp(3)), Origin(there))
     news = entry(origin=W1, written=5)
     first = next(delta for to, delta in idle_round(gossip, 0, news) if to == "b/w0")
@@ -191,7 +191,7 @@ def test_a_bridge_speaks_to_the_first_that_it_hears_of_each_other_zone() -> None
 def test_peers_of_other_zones_do_not_decide_whether_all_have_started_together() -> None:
     """A zone that is cut off from all others must be able to start."""
     gossip = between_zones("a/w0")
-    assert not gossip.all_started_anew()
+    assert not gossip.all_restarted()
     for peer in ("a/w1", "a/w2"):
         assert gossip.heed(NodeId(f"{peer}/01"), at(0), ready=False) is not None
-    assert gossip.all_started_anew()
+    assert gossip.all_restarted()

@@ -16,7 +16,7 @@ from presence_actors.core.messages import (
     GossipPromise,
     PeerMessage,
 )
-from presence_actors.core.replica.gateway_liveness import HolderBook
+from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.gossip import Gossip, Peer
 from tests.unit.core.builders import (
     NOTHING,
@@ -42,12 +42,12 @@ def test_a_new_life_of_a_peer_knows_nothing_of_what_the_old_one_was_told() -> No
     """Echoes of its own rows among it."""
     peer = Peer()
     peer.note(W1, Instant(5), ready=True)
-    peer.flows[PRESENCE].note_seen(VersionVector({Origin(W1): Stamp(9)}), PEER)
+    peer.transfers[PRESENCE].note_seen(VersionVector({Origin(W1): Stamp(9)}), PEER)
     peer.note(W1, Instant(6), ready=True)
-    assert peer.flows[PRESENCE].acked is not None
+    assert peer.transfers[PRESENCE].acked is not None
     peer.note(life("a/w1", 2), Instant(7), ready=False)
-    assert peer.flows[PRESENCE].acked is None
-    assert (peer.ready, peer.heard) == (False, 7)
+    assert peer.transfers[PRESENCE].acked is None
+    assert (peer.ready, peer.last_message_at) == (False, 7)
 
 
 def test_a_late_answer_to_what_was_told_before_another_life_spoke_counts_nothing() -> None:
@@ -61,8 +61,8 @@ def test_a_late_answer_to_what_was_told_before_another_life_spoke_counts_nothing
     def tell() -> tuple[int, int]:
         """Tells the new life, of which we have just heard; the number, and how many rows."""
         peer.note(life("a/w1", 2), Instant(5), ready=True)
-        peer.flows[PRESENCE].note_seen(VersionVector({PEER: Stamp(9)}), PEER)
-        told = peer.flows[PRESENCE].next_delta(
+        peer.transfers[PRESENCE].note_seen(VersionVector({PEER: Stamp(9)}), PEER)
+        told = peer.transfers[PRESENCE].next_delta(
             source,
             VersionVector(),
             clock=CLOCK,
@@ -79,8 +79,8 @@ def test_a_late_answer_to_what_was_told_before_another_life_spoke_counts_nothing
     peer.note(W1, Instant(6), ready=True)
     again = tell()
     assert first[1] == again[1] > 0
-    assert not peer.flows[PRESENCE].note_answer(first[0], accepted=True)
-    assert peer.flows[PRESENCE].note_answer(again[0], accepted=True)
+    assert not peer.transfers[PRESENCE].note_answer(first[0], accepted=True)
+    assert peer.transfers[PRESENCE].note_answer(again[0], accepted=True)
 
 
 def test_a_peer_is_silent_before_it_was_heard_and_after_a_while() -> None:
@@ -112,7 +112,7 @@ class Replica:
                 (NOTHING, NOTHING),
                 CLOCK,
                 [],
-                HolderBook(),
+                GatewayReports(),
                 at(now),
                 idle=idle,
                 ready=True,
@@ -123,7 +123,7 @@ class Replica:
         """The peer speaks, and knows nothing."""
         peer = self.gossip.heed(node, at(now), ready=True)
         assert peer is not None
-        for flow in peer.flows:
+        for flow in peer.transfers:
             flow.note_seen(NOTHING, PEER)
         return peer
 
@@ -154,7 +154,7 @@ def test_two_maps_that_only_promise_do_so_in_one_message() -> None:
     replica = Replica()
     vector = replica.maps[PRESENCE].vector
     peer = replica.hear(W1, 0)
-    peer.flows[PRESENCE].note_seen(vector, PEER)
+    peer.transfers[PRESENCE].note_seen(vector, PEER)
     ((_, promise),) = [one for one in replica.round(0, idle=True) if one[0] == "a/w1"]
     assert isinstance(promise, GossipPromise)
     assert (promise.receiver, promise.bases, promise.seen) == (
@@ -197,7 +197,7 @@ def test_a_greeting_of_one_map_goes_apart_from_a_promise_of_the_other() -> None:
     replica = Replica()
     peer = replica.gossip.heed(W1, at(0), ready=True)
     assert peer is not None
-    peer.flows[PRESENCE].note_seen(replica.maps[PRESENCE].vector, PEER)
+    peer.transfers[PRESENCE].note_seen(replica.maps[PRESENCE].vector, PEER)
     said = [one for to, one in replica.round(0, idle=True) if to == "a/w1"]
     assert [(one.map, one.receiver) for one in said if isinstance(one, GossipDelta)] == [
         (PRESENCE, W1),
@@ -230,9 +230,9 @@ def test_who_was_silent_gets_at_once_only_what_it_still_lacks() -> None:
     silent = KNOBS.peer_silence_ms
     assert [to for to, _ in replica.round(silent, idle=True)] == ["a/w1", "a/w2"]
     assert replica.gossip.heed(W1, at(silent + 1), ready=True) is peer
-    peer.flows[DURABLE].note_seen(NOTHING, PEER)
+    peer.transfers[DURABLE].note_seen(NOTHING, PEER)
     assert replica.round(silent + 1) == []
-    peer.flows[PRESENCE].note_seen(NOTHING, PEER)
+    peer.transfers[PRESENCE].note_seen(NOTHING, PEER)
     ((_, message),) = replica.round(silent + 1)
     assert isinstance(message, GossipDelta)
     assert (message.map, len(message.delta.rows)) == (PRESENCE, 5)
@@ -305,14 +305,14 @@ def test_who_is_no_replica_any_more_is_forgotten_and_who_stays_is_kept() -> None
 def test_all_started_anew_only_if_each_was_heard_and_none_may_vouch() -> None:
     """Or if there is nobody else."""
     replica = Replica()
-    assert not replica.gossip.all_started_anew()
+    assert not replica.gossip.all_restarted()
     replica.gossip.heed(W1, at(0), ready=False)
     replica.gossip.heed(W2, at(0), ready=False)
-    anew = [replica.gossip.all_started_anew()]
+    anew = [replica.gossip.all_restarted()]
     replica.gossip.heed(W2, at(0), ready=True)
-    anew.append(replica.gossip.all_started_anew())
+    anew.append(replica.gossip.all_restarted())
     replica.gossip.note_peers([], at(0))
-    anew.append(replica.gossip.all_started_anew())
+    anew.append(replica.gossip.all_restarted())
     assert anew == [True, False, True]
 
 

@@ -15,9 +15,9 @@ from presence_actors.core.messages import (
     Beat,
     Broadcasts,
     Changed,
+    GatewayReport,
     GossipAck,
     GossipDelta,
-    HolderReport,
     Reach,
     Segment,
 )
@@ -301,7 +301,7 @@ def left_behind(*, first: bool = True, origin: NodeId = W0) -> Stage:
 
 def hear_of(stage: Stage, instant: int, *, silent_since: int | None = None) -> None:
     """Time passes, and every half second W1 says that G0 beats, or since when it is silent."""
-    report = HolderReport(G0, None if silent_since is None else at(silent_since).wall)
+    report = GatewayReport(G0, None if silent_since is None else at(silent_since).wall)
     while stage.at < instant:
         stage.hears(W1, gossip(receiver=W0_LATER, transfer=0, holders=[report]))
         stage.passes(min(stage.at + 500, instant))
@@ -323,7 +323,7 @@ def test_an_entry_of_an_old_life_ends_after_the_grace_if_its_gateway_started_ane
 def test_a_newer_life_of_a_gateway_may_be_known_by_hearsay() -> None:
     """A peer reports it, and it never came here."""
     stage = left_behind()
-    report = HolderReport(G0_LATER, None)
+    report = GatewayReport(G0_LATER, None)
     stage.hears(W1, gossip(receiver=W0_LATER, transfer=0, holders=[report]))
     stage.passes(KNOBS.grace_gateway_ms + KNOBS.gossip_idle_ms)
     assert stage.ended(HOME)
@@ -403,7 +403,7 @@ def test_a_peer_that_is_not_there_vouches_for_no_gateway(*, leaves: bool) -> Non
     other = life("a/g1")
     stage.hears(G0, attach())
     stage.hears(other, attach(gateway=other))
-    stage.hears(W1, gossip(transfer=0, holders=[HolderReport(other, None)]))
+    stage.hears(W1, gossip(transfer=0, holders=[GatewayReport(other, None)]))
     if leaves:
         stage.happens(ClusterChanged([Worker(name_of(W0), "host")]))
     found = reaches(stage, KNOBS.gateway_lease_ms + KNOBS.grace_gateway_ms + 500)
@@ -473,7 +473,7 @@ def test_a_picture_shows_what_is_here_and_who_was_heard() -> None:
     view = stage.machine.inspect()
     assert (view.shard, view.ready, view.deltas_refused) == (SHARD, True, 1)
     assert (view.entries, view.rows, view.durable, view.topics_watched) == (2, 3, 1, 1)
-    assert view.gateways == [HolderReport(G0, None)]
+    assert view.gateways == [GatewayReport(G0, None)]
     assert view.peers == [
         PeerLag(name=name_of(W1), node=W1, ready=True, lag_ms=200),
         PeerLag(name=name_of(W2), node=None, ready=False, lag_ms=None),

@@ -5,7 +5,13 @@ from __future__ import annotations
 import numpy as np
 
 from crdt import REMOVED, Changes, LWWMap, Origin, Row, Rows
-from presence_actors.core.replica.merge_result import Audience, MergedBatch, News, all_rows, news_of
+from presence_actors.core.replica.merge_result import (
+    Interest,
+    MergedBatch,
+    MergeResult,
+    all_rows,
+    merge_result_of,
+)
 from tests.unit.core.builders import (
     G0,
     G1,
@@ -38,13 +44,13 @@ def merged(held: LWWMap, *rows: Row) -> MergedBatch:
     return MergedBatch(held, delta.rows, changes)
 
 
-def audience(*topics: str, gateways: tuple[str, ...] = ()) -> Audience:
+def audience(*topics: str, gateways: tuple[str, ...] = ()) -> Interest:
     """Who watches these topics, and who is attached."""
     words = np.array(sorted(map(HASHER.topic_word, topics)), dtype=np.uint64)
-    return Audience(words, frozenset(gateways))
+    return Interest(words, frozenset(gateways))
 
 
-def told(news: News) -> list[tuple[Row, str]]:
+def told(news: MergeResult) -> list[tuple[Row, str]]:
     """The rows, each with who lost a live one by it."""
     return list(zip(news.rows, news.losers, strict=True))
 
@@ -60,11 +66,11 @@ def test_of_a_batch_only_what_somebody_waits_for_is_told() -> None:
         in_hall("erin", origin=W2, written=9, holder=STRANGER),
     ]
     changes = merged(map_of(*old), *batch)
-    news = news_of(changes, audience(LOBBY, gateways=(G0,)))
+    news = merge_result_of(changes, audience(LOBBY, gateways=(G0,)))
     assert news.count == 5
     assert told(news) == [(batch[0], ""), (batch[1], G0), (batch[3], "")]
     assert news.gone == []
-    assert told(news_of(changes, audience())) == []
+    assert told(merge_result_of(changes, audience())) == []
 
 
 def test_an_end_that_was_beaten_cost_nobody_a_row() -> None:
@@ -72,8 +78,8 @@ def test_an_end_that_was_beaten_cost_nobody_a_row() -> None:
     gone = in_hall("bob", holder=G0, origin=W1)
     held = map_of(gone, end(gone, written=2))
     batch = [in_hall("bob", origin=W2, written=6, resume=1, holder=STRANGER)]
-    assert told(news_of(merged(held, *batch), audience(gateways=(G0,)))) == []
-    assert told(news_of(merged(held, end(batch[0], written=9)), audience(HALL))) == [
+    assert told(merge_result_of(merged(held, *batch), audience(gateways=(G0,)))) == []
+    assert told(merge_result_of(merged(held, end(batch[0], written=9)), audience(HALL))) == [
         (end(batch[0], written=9), STRANGER)
     ]
 
@@ -83,7 +89,7 @@ def test_plain_changes_are_told_as_they_are() -> None:
     old = entry("bob", holder=G0, origin=W1)
     held = map_of(old)
     new = entry("bob", origin=W2, written=6, resume=1, holder=G1)
-    news = news_of(held.apply(delta_of(new), wall_ms=1 << 40), None)
+    news = merge_result_of(held.apply(delta_of(new), wall_ms=1 << 40), None)
     assert (news.count, told(news), news.gone) == (1, [(new, G0)], [])
 
 

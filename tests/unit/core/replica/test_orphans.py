@@ -6,10 +6,10 @@ from crdt import Row, Rows
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, ZoneId, name_of
 from presence_actors.core.instants import WallMs
-from presence_actors.core.messages import PRESENCE, HolderReport
-from presence_actors.core.replica.attached_gateways import Attached
-from presence_actors.core.replica.gateway_liveness import HolderBook
-from presence_actors.core.replica.orphans import Leftovers
+from presence_actors.core.messages import PRESENCE, GatewayReport
+from presence_actors.core.replica.attached_gateways import AttachedGateways
+from presence_actors.core.replica.gateway_liveness import GatewayReports
+from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.replica.store import ShardStore
 from tests.unit.core.builders import G0, G1, HASHER, W0, W1, WALL, at, entry, life, packed_of
 
@@ -29,19 +29,19 @@ class Scene:
     def __init__(self) -> None:
         self.store = ShardStore(LATER, horizon=KNOBS.horizon, hasher=HASHER)
         self.store.merge(PRESENCE, packed_of(OURS, OLD, THEIRS, ABROAD), at(10))
-        self.attached, self.holders = Attached(KNOBS), HolderBook()
-        self.leftovers = Leftovers(
+        self.attached, self.holders = AttachedGateways(KNOBS), GatewayReports()
+        self.leftovers = Orphans(
             LATER,
             self.store,
             attached=self.attached,
-            holders=self.holders,
+            reports=self.holders,
             knobs=KNOBS,
             started=WallMs(WALL),
         )
 
     def old(self, ready_for_ms: int) -> list[Row]:
         """What is left of old lives, so long after the readiness of this one."""
-        return self.leftovers.of_old_lives(at(10), ready_for_ms=ready_for_ms)
+        return self.leftovers.of_old_incarnations(at(10), ready_for_ms=ready_for_ms)
 
 
 def test_of_a_gateway_that_is_given_up_only_our_own_entries_are_ours_to_end() -> None:
@@ -56,7 +56,7 @@ def test_what_an_old_life_left_ends_when_its_gateway_is_known_dead_and_the_grace
     scene = Scene()
     assert scene.old(KNOBS.unreachable_ms_max - 1) == []
     assert scene.old(KNOBS.unreachable_ms_max) == [OLD]
-    scene.attached.note_life(NodeId(life("a/g0", 2)), at(10 - KNOBS.grace_gateway_ms))
+    scene.attached.note_incarnation(NodeId(life("a/g0", 2)), at(10 - KNOBS.grace_gateway_ms))
     assert scene.old(KNOBS.grace_gateway_ms - 1) == []
     assert scene.old(KNOBS.grace_gateway_ms) == [OLD]
 
@@ -64,7 +64,7 @@ def test_what_an_old_life_left_ends_when_its_gateway_is_known_dead_and_the_grace
 def test_clients_of_a_gateway_that_has_just_died_have_their_grace() -> None:
     """An old life of the worker may have served it until then, unheard by this one (seed 8359)."""
     scene = Scene()
-    scene.attached.note_life(NodeId(life("a/g0", 2)), at(11 - KNOBS.grace_gateway_ms))
+    scene.attached.note_incarnation(NodeId(life("a/g0", 2)), at(11 - KNOBS.grace_gateway_ms))
     assert scene.old(KNOBS.unreachable_ms_max - 1) == []
 
 
@@ -75,11 +75,11 @@ def test_what_a_later_life_left_counts_from_its_own_end() -> None:
     scene.store.merge(PRESENCE, packed_of(later), at(10))
 
     def ended(now: int) -> list[Row]:
-        return scene.leftovers.of_old_lives(at(now), ready_for_ms=KNOBS.horizon_ms)
+        return scene.leftovers.of_old_incarnations(at(now), ready_for_ms=KNOBS.horizon_ms)
 
     most_ms = KNOBS.unreachable_ms_max
     assert [ended(now) for now in (10, 9 + most_ms, 10 + most_ms)] == [[OLD], [OLD], [OLD, later]]
-    scene.attached.note_life(NodeId(life("a/g0", 2)), at(0))
+    scene.attached.note_incarnation(NodeId(life("a/g0", 2)), at(0))
     grace_ms = KNOBS.grace_gateway_ms
     assert [ended(now) for now in (9 + grace_ms, 10 + grace_ms)] == [[OLD], [OLD, later]]
 
@@ -88,10 +88,10 @@ def test_a_later_life_of_which_a_gateway_has_told_is_not_over_since_it_was_never
     """Its gateway has turned to the old life that runs on, and shows what it has (seed 827)."""
     scene = Scene()
     later = entry("erin", origin=life("a/w0", 3), holder=G0, written=9)
-    scene.store.witness(PRESENCE, Rows.of([later]), at(10))
+    scene.store.merge_forwarded(PRESENCE, Rows.of([later]), at(10))
 
     def ended(now: int) -> list[Row]:
-        return scene.leftovers.of_old_lives(at(now), ready_for_ms=KNOBS.horizon_ms)
+        return scene.leftovers.of_old_incarnations(at(now), ready_for_ms=KNOBS.horizon_ms)
 
     most_ms = KNOBS.unreachable_ms_max
     assert [ended(now) for now in (10, 8 + most_ms, 9 + most_ms)] == [[OLD], [OLD], [OLD, later]]
@@ -100,7 +100,7 @@ def test_a_later_life_of_which_a_gateway_has_told_is_not_over_since_it_was_never
 def test_what_an_old_life_left_stays_while_anybody_hears_its_gateway() -> None:
     """It may be attached there."""
     scene = Scene()
-    scene.holders.note(name_of(W1), [HolderReport(G0, None)])
+    scene.holders.note(name_of(W1), [GatewayReport(G0, None)])
     assert scene.old(KNOBS.unreachable_ms_max) == []
 
 
@@ -119,7 +119,7 @@ def test_who_cannot_be_heard_is_told_apart_from_who_can() -> None:
     assert scene.leftovers.living([W1, FAR], at(10)) == [name_of(W1)]
     first = scene.leftovers.reach(at(10), ready=True, peers=[W1], zones=[ZoneId("b")])
     assert (first.ready, first.origins, first.holders, first.zones) == (True, {}, {}, {})
-    scene.holders.note(name_of(W1), [HolderReport(G1, WallMs(WALL))])
+    scene.holders.note(name_of(W1), [GatewayReport(G1, WallMs(WALL))])
     silent = at(
         10 + max(KNOBS.unreachable_after_ms, KNOBS.gateway_lease_ms + KNOBS.grace_gateway_ms)
     )

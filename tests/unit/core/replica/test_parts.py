@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdt import Origin, Row, Rows
-from presence_actors.core.gateway.upstream import ShardLink
+from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.ids import Topic, name_of, user_topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import PARTS_UNACKNOWLEDGED_MAX, ROWS_PER_SEGMENT_MAX
@@ -37,7 +37,7 @@ def crowd(count: int) -> list[Row]:
     return [unstamped(entry(f"user-{number:04}")) for number in range(count)]
 
 
-def parts(link: ShardLink, instant: int) -> list[Operations]:
+def parts(link: Upstream, instant: int) -> list[Operations]:
     """Everything that follows an announcement, the replica being quick."""
     found: list[Operations] = []
     while (due := link.deadline()) is not None and due <= instant:

@@ -21,8 +21,8 @@ from presence_actors.config import Knobs
 from presence_actors.core.ids import name_of
 from presence_actors.core.limits import DROPPED_ROWS_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.replica.merge_result import Audience, MergedBatch, news_of
-from presence_actors.core.replica.origin_resync import Renewal
+from presence_actors.core.replica.merge_result import Interest, MergedBatch, merge_result_of
+from presence_actors.core.replica.origin_resync import OriginResync
 from presence_actors.core.replica.store import PLAIN_ROWS_MAX, ShardStore
 from presence_actors.errors import InvariantBroken
 from tests.unit.core.builders import (
@@ -231,10 +231,10 @@ def test_a_promise_makes_silence_tell() -> None:
 def test_the_age_of_a_word_is_counted_by_wall_clocks_and_never_negative() -> None:
     """Nobody was heard: no age. A word from a clock ahead of ours has age 0."""
     mine = store()
-    assert mine.word_age_ms(name_of(W1), at(0)) is None
+    assert mine.last_message_age_ms(name_of(W1), at(0)) is None
     mine.merge(PRESENCE, packed_of(entry(origin=W1, written=100)), at(0))
-    assert mine.word_age_ms(name_of(W1), at(0)) == 0
-    assert mine.word_age_ms(name_of(W1), at(350)) == 250
+    assert mine.last_message_age_ms(name_of(W1), at(0)) == 0
+    assert mine.last_message_age_ms(name_of(W1), at(350)) == 250
 
 
 # --- invariants
@@ -329,7 +329,7 @@ def test_an_end_that_a_dead_life_wrote_unheard_is_forgotten_by_its_own_stamp() -
     """A gateway showed it; a replica that was away for less than the horizon may lack it."""
     mine, late = store(), 50
     mine.merge(PRESENCE, packed_of(entry(origin=W1, written=0)), at(0))
-    mine.witness(PRESENCE, Rows.of([end(entry(origin=W1), written=late)]), at(late))
+    mine.merge_forwarded(PRESENCE, Rows.of([end(entry(origin=W1), written=late)]), at(late))
     newer = packed_of(entry("bob", origin=life(name_of(W1), 9), written=900))
     mine.merge(PRESENCE, newer, at(900))
     for after, rows in ((-1, 2), (0, 1)):
@@ -408,7 +408,7 @@ def test_an_origin_without_a_component_counts_from_what_its_first_teller_had_hea
 def test_what_a_gateway_shows_of_an_origin_counts_from_its_stamp() -> None:
     """Nobody has said that he heard it later."""
     mine = store()
-    mine.witness(PRESENCE, Rows.of([NEW_ROW]), at(50))
+    mine.merge_forwarded(PRESENCE, Rows.of([NEW_ROW]), at(50))
     assert mine.beyond(PRESENCE, at(4 + HOUR)) == []
     assert mine.beyond(PRESENCE, at(5 + HOUR)) == [HERS]
 
@@ -416,7 +416,7 @@ def test_what_a_gateway_shows_of_an_origin_counts_from_its_stamp() -> None:
 def test_of_who_was_shown_by_gateways_peers_are_told_what_is_within_the_horizon() -> None:
     """One old row does not hold back those who came of late; of who was heard all waits."""
     mine, late = store(), at(10 + HOUR)
-    mine.witness(PRESENCE, Rows.of([OLD_ROW, NEW_ROW]), at(50))
+    mine.merge_forwarded(PRESENCE, Rows.of([OLD_ROW, NEW_ROW]), at(50))
     assert mine.withheld(PRESENCE, at(60)) == VersionVector()
     withheld = mine.withheld(PRESENCE, late)
     assert [withheld.covers(HERS, stamp(ms)) for ms in (10, 11)] == [True, False]
@@ -427,7 +427,7 @@ def test_of_who_was_shown_by_gateways_peers_are_told_what_is_within_the_horizon(
 def test_of_a_dead_origin_that_gateways_showed_each_row_is_forgotten_by_its_own_stamp() -> None:
     """Who came a moment ago does not leave because somebody else has been there for long."""
     mine = store()
-    mine.witness(PRESENCE, Rows.of([OLD_ROW, NEW_ROW]), at(50))
+    mine.merge_forwarded(PRESENCE, Rows.of([OLD_ROW, NEW_ROW]), at(50))
     newer = packed_of(entry("carol", origin=life(name_of(W1), 9), written=60))
     mine.merge(PRESENCE, newer, at(60))
     for late, left in ((-1, ["alice", "bob", "carol"]), (0, ["bob", "carol"]), (5, ["carol"])):
@@ -452,7 +452,7 @@ def test_a_first_part_of_what_is_to_be_replaced_drops_nothing() -> None:
     mine = with_a_part()
     late = 100 + HOUR
     told = VersionVector({HERS: stamp(late)})
-    changes = mine.merge(PRESENCE, part_of(NEW_ROW), at(late), told=told, renewal=Renewal())
+    changes = mine.merge(PRESENCE, part_of(NEW_ROW), at(late), told=told, renewal=OriginResync())
     assert isinstance(changes, Changes)
     assert len(changes.dropped) == 0
     assert [row.key[1] for row in mine.presence.live_rows()] == ["alice", "bob"]
@@ -479,7 +479,7 @@ def test_who_was_away_for_longer_than_the_horizon_gets_all_in_parts_few_or_many_
         entry("user50", origin=W2, written=500, resume=1),
     ]
     told = VersionVector({HERS: stamp(HOUR), Origin(W2): stamp(HOUR)})
-    renewal = Renewal()
+    renewal = OriginResync()
     gone: list[str] = []
     for after in range(0, len(theirs), per_part):
         rows = theirs[after : after + per_part]
@@ -489,7 +489,7 @@ def test_who_was_away_for_longer_than_the_horizon_gets_all_in_parts_few_or_many_
             stretch = (after, after + len(rows))
             changes = mine.merge(PRESENCE, part, late, told=told, stretch=stretch, renewal=renewal)
             assert isinstance(changes, MergedBatch if len(rows) > PLAIN_ROWS_MAX else Changes)
-            news = news_of(changes, Audience(np.empty(0, dtype=np.uint64), frozenset()))
+            news = merge_result_of(changes, Interest(np.empty(0, dtype=np.uint64), frozenset()))
             gone += [row.key[1] for row in news.gone]
             assert is_last or not gone
             mine.check()
@@ -512,7 +512,7 @@ def test_a_dead_origin_without_a_component_is_forgotten_after_the_horizon() -> N
 
 def test_a_life_that_was_taken_for_dead_by_its_clock_is_told_anew_once_that_is_right() -> None:
     """Its rows were left out, and nobody would send them again; found by seed 8836."""
-    mine, renewal, late = store(), Renewal(), at(2 * HOUR)
+    mine, renewal, late = store(), OriginResync(), at(2 * HOUR)
     newer = VersionVector({Origin(life(name_of(W1), 9)): stamp(2 * HOUR)})
     mine.merge(PRESENCE, packed_of(new=newer), late)
 

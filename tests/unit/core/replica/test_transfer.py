@@ -7,7 +7,7 @@ import pytest
 from crdt import LWWMap, Origin, PackedDelta, VersionVector
 from presence_actors.core.instants import Instant
 from presence_actors.core.replica import transfer as module
-from presence_actors.core.replica.transfer import Flow
+from presence_actors.core.replica.transfer import Transfer
 from tests.unit.core.builders import (
     NOTHING,
     W1,
@@ -25,7 +25,7 @@ PEER = Origin(W2)
 PEOPLE = [entry(f"user{number}", written=number + 1) for number in range(5)]
 
 
-def step(flow: Flow, source: LWWMap, now: int = 0) -> tuple[PackedDelta, int] | None:
+def step(flow: Transfer, source: LWWMap, now: int = 0) -> tuple[PackedDelta, int] | None:
     """What the flow would send now."""
     found = flow.next_delta(
         source,
@@ -39,7 +39,7 @@ def step(flow: Flow, source: LWWMap, now: int = 0) -> tuple[PackedDelta, int] | 
     return None if found is None else found[:2]
 
 
-def sent(flow: Flow, source: LWWMap, now: int = 0) -> tuple[PackedDelta, int]:
+def sent(flow: Transfer, source: LWWMap, now: int = 0) -> tuple[PackedDelta, int]:
     """What the flow sends now."""
     found = step(flow, source, now)
     assert found is not None
@@ -52,9 +52,9 @@ def users(delta: PackedDelta) -> list[str]:
 
 
 @pytest.fixture
-def flow() -> Flow:
+def flow() -> Transfer:
     """Towards a peer that knows nothing."""
-    found = Flow()
+    found = Transfer()
     found.note_seen(NOTHING, PEER)
     return found
 
@@ -69,12 +69,12 @@ def _small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_a_peer_of_which_nothing_is_known_is_greeted_without_rows() -> None:
     """What it lacks cannot be said yet."""
-    delta, transfer = sent(Flow(), map_of(*PEOPLE))
+    delta, transfer = sent(Transfer(), map_of(*PEOPLE))
     assert (len(delta.rows), delta.base, delta.new, transfer) == (0, NOTHING, NOTHING, 0)
     assert delta.clock == CLOCK
 
 
-def test_a_peer_gets_what_it_has_not_seen(flow: Flow) -> None:
+def test_a_peer_gets_what_it_has_not_seen(flow: Transfer) -> None:
     """Up to our vector, from its own."""
     source = map_of(*PEOPLE)
     seen = VersionVector({PEOPLE[0].origin: stamp(3)})
@@ -88,7 +88,7 @@ def test_a_peer_gets_what_it_has_not_seen(flow: Flow) -> None:
     )
 
 
-def test_the_next_delta_waits_for_the_answer_but_not_for_ever(flow: Flow) -> None:
+def test_the_next_delta_waits_for_the_answer_but_not_for_ever(flow: Transfer) -> None:
     """Without an answer it is repeated, under a new number."""
     source = map_of(*PEOPLE)
     sent(flow, source)
@@ -97,7 +97,7 @@ def test_the_next_delta_waits_for_the_answer_but_not_for_ever(flow: Flow) -> Non
     assert (len(delta.rows), transfer) == (5, 2)
 
 
-def test_after_the_answer_only_what_changed_since_is_sent(flow: Flow) -> None:
+def test_after_the_answer_only_what_changed_since_is_sent(flow: Transfer) -> None:
     """And while nothing did, a promise that wants no answer."""
     source = map_of(*PEOPLE)
     _, transfer = sent(flow, source)
@@ -112,7 +112,7 @@ def test_after_the_answer_only_what_changed_since_is_sent(flow: Flow) -> None:
     assert users(sent(flow, source)[0]) == ["carol"]
 
 
-def test_an_answer_to_nothing_is_no_answer(flow: Flow) -> None:
+def test_an_answer_to_nothing_is_no_answer(flow: Transfer) -> None:
     """Neither to what was never sent nor to what was answered before."""
     source = map_of(*PEOPLE)
     assert not flow.note_answer(1, accepted=True)
@@ -122,7 +122,7 @@ def test_an_answer_to_nothing_is_no_answer(flow: Flow) -> None:
     assert not flow.note_answer(1, accepted=True)
 
 
-def test_a_refused_delta_is_made_again(flow: Flow) -> None:
+def test_a_refused_delta_is_made_again(flow: Transfer) -> None:
     """From what the peer says that it has seen."""
     source = map_of(*PEOPLE)
     _, transfer = sent(flow, source)
@@ -133,7 +133,7 @@ def test_a_refused_delta_is_made_again(flow: Flow) -> None:
 
 
 @pytest.mark.usefixtures("_small_parts")
-def test_all_parts_but_the_last_leave_the_vector_where_it_is(flow: Flow) -> None:
+def test_all_parts_but_the_last_leave_the_vector_where_it_is(flow: Transfer) -> None:
     """A receiver of some of them must not claim the others."""
     source = map_of(*PEOPLE)
     told: list[str] = []
@@ -149,7 +149,7 @@ def test_all_parts_but_the_last_leave_the_vector_where_it_is(flow: Flow) -> None
 
 
 @pytest.mark.usefixtures("_small_parts")
-def test_a_row_that_changes_between_parts_comes_in_a_later_one(flow: Flow) -> None:
+def test_a_row_that_changes_between_parts_comes_in_a_later_one(flow: Transfer) -> None:
     """The newest version of it only, and before the vector that covers it."""
     source = map_of(*PEOPLE)
     first, transfer = sent(flow, source)
@@ -167,7 +167,7 @@ def test_a_row_that_changes_between_parts_comes_in_a_later_one(flow: Flow) -> No
 
 
 @pytest.mark.usefixtures("_small_parts")
-def test_parts_get_on_even_if_each_answer_comes_after_the_repetition(flow: Flow) -> None:
+def test_parts_get_on_even_if_each_answer_comes_after_the_repetition(flow: Transfer) -> None:
     """A late answer to an earlier copy counts, or a slow link would stay at the first part."""
     source = map_of(*PEOPLE)
     told: list[list[str]] = []
@@ -192,7 +192,7 @@ def change(source: LWWMap, user: str, written: int) -> None:
     source.apply(delta_of(entry(user, written=written), base=source.vector), wall_ms=WALL)
 
 
-def test_full_keys_are_left_out_once_a_peer_got_a_transfer_to_its_end(flow: Flow) -> None:
+def test_full_keys_are_left_out_once_a_peer_got_a_transfer_to_its_end(flow: Transfer) -> None:
     """It knows every entry by its hash then; of one that is new the key goes along."""
     source = crowd(2_000)
     delta, transfer = sent(flow, source)
@@ -204,7 +204,7 @@ def test_full_keys_are_left_out_once_a_peer_got_a_transfer_to_its_end(flow: Flow
     assert [key and key[1] for key in keys_of(sent(flow, source)[0])] == [None, "carol"]
 
 
-def test_a_peer_that_refuses_gets_all_keys_again(flow: Flow) -> None:
+def test_a_peer_that_refuses_gets_all_keys_again(flow: Transfer) -> None:
     """It may have forgotten an entry that it knew."""
     source = crowd(2_000)
     _, transfer = sent(flow, source)
@@ -219,7 +219,7 @@ def test_a_peer_that_refuses_gets_all_keys_again(flow: Flow) -> None:
 
 
 def test_an_entry_that_changed_late_has_its_key_in_the_part_that_brings_it(
-    flow: Flow, monkeypatch: pytest.MonkeyPatch
+    flow: Transfer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It came before the end of the first part, but was not in it: the peer does not know it.
 
@@ -236,7 +236,7 @@ def test_an_entry_that_changed_late_has_its_key_in_the_part_that_brings_it(
     assert None not in keys_of(second)
 
 
-def test_unanswered_transfers_are_bounded(flow: Flow) -> None:
+def test_unanswered_transfers_are_bounded(flow: Transfer) -> None:
     """The oldest are forgotten."""
     source = map_of(*PEOPLE)
     for round_ in range(100):
@@ -246,7 +246,7 @@ def test_unanswered_transfers_are_bounded(flow: Flow) -> None:
     assert flow.note_answer(100, accepted=True)
 
 
-def test_a_flow_that_broke_off_begins_at_once(flow: Flow) -> None:
+def test_a_flow_that_broke_off_begins_at_once(flow: Transfer) -> None:
     """Without waiting for the answer that was due."""
     source = map_of(*PEOPLE)
     sent(flow, source)
@@ -254,14 +254,14 @@ def test_a_flow_that_broke_off_begins_at_once(flow: Flow) -> None:
     assert len(sent(flow, source, 1)[0].rows) == 5
 
 
-def test_what_a_peer_has_seen_never_shrinks(flow: Flow) -> None:
+def test_what_a_peer_has_seen_never_shrinks(flow: Transfer) -> None:
     """An old message says less than a new one."""
     flow.note_seen(VersionVector({PEOPLE[0].origin: stamp(3)}), PEER)
     flow.note_seen(VersionVector({PEOPLE[0].origin: stamp(1)}), PEER)
     assert flow.acked == VersionVector({PEOPLE[0].origin: stamp(3)})
 
 
-def test_a_word_that_a_later_one_has_overtaken_says_nothing_more(flow: Flow) -> None:
+def test_a_word_that_a_later_one_has_overtaken_says_nothing_more(flow: Transfer) -> None:
     """Else what the peer had yet to count then would all be sent to it again."""
     own, other = VersionVector({PEER: stamp(3)}), PEOPLE[0].origin
     later = own.with_component(other, stamp(3))
@@ -276,7 +276,7 @@ def test_a_word_that_a_later_one_has_overtaken_says_nothing_more(flow: Flow) -> 
 # A peer.
 
 
-def test_a_peer_that_no_longer_counts_an_origin_gets_again_what_is_of_it(flow: Flow) -> None:
+def test_a_peer_that_no_longer_counts_an_origin_gets_again_what_is_of_it(flow: Transfer) -> None:
     """It has kept the rest, also if it refuses for that reason; what it refuses later, it lacks."""
     theirs = entry("zoe", origin=W1)
     source = map_of(*PEOPLE, theirs)
@@ -295,7 +295,7 @@ def test_a_peer_that_no_longer_counts_an_origin_gets_again_what_is_of_it(flow: F
 
 @pytest.mark.usefixtures("_small_parts")
 def test_of_who_may_be_replaced_as_a_whole_all_comes_again_with_what_is_looked_for(
-    flow: Flow,
+    flow: Transfer,
 ) -> None:
     """The peer holds rows of earlier parts, and takes what is not told from now on for gone."""
     theirs = entry("zoe", origin=W1)

@@ -7,7 +7,7 @@ from typing import Final
 
 from crdt import Row, Rows, Stamp, epoch_resume
 from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.replica.user_records import choices, records_of_last_seen
+from presence_actors.core.replica.user_records import intent_records, records_of_last_seen
 from presence_actors.core.values import (
     LAST_SEEN_KEY,
     LastSeenValue,
@@ -26,7 +26,7 @@ def turns(held: list[Row], *chosen: Row) -> list[int]:
 
 def written(held: list[Row], chosen: Iterable[Row], *, sent: int = 0) -> list[Row]:
     """What becomes of choices that come in at `WALL`."""
-    return choices(
+    return intent_records(
         (map_of(), map_of(*held)),
         Rows.of(chosen),
         sent=Instant(sent),

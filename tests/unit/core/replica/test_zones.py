@@ -7,7 +7,7 @@ import pytest
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId
 from presence_actors.core.messages import Worker, ZoneReport
-from presence_actors.core.replica.zones import ZoneBook
+from presence_actors.core.replica.zones import ZoneDirectory
 
 A, B, C = ZoneId("a"), ZoneId("b"), ZoneId("c")
 
@@ -20,9 +20,9 @@ def workers_of(zone: str, *ports: int) -> list[Worker]:
     ]
 
 
-def book_of(node: str, *reports: ZoneReport, retired: tuple[ZoneId, ...] = ()) -> ZoneBook:
+def book_of(node: str, *reports: ZoneReport, retired: tuple[ZoneId, ...] = ()) -> ZoneDirectory:
     """The book of a worker whose own zone has two, and that was told this."""
-    book = ZoneBook(NodeId(node))
+    book = ZoneDirectory(NodeId(node))
     zone = node.partition("/")[0]
     book.note_cluster(ClusterChanged(workers_of(zone, 1, 2), version=1, retired=list(retired)))
     for report in reports:
@@ -61,7 +61,7 @@ def test_our_own_zone_is_told_with_all_others() -> None:
 
 def test_an_unchanged_cluster_is_no_news() -> None:
     """A directory is told again and again."""
-    book = ZoneBook(NodeId("a/w0/01"))
+    book = ZoneDirectory(NodeId("a/w0/01"))
     event = ClusterChanged(workers_of("a", 1), version=7)
     assert book.note_cluster(event)
     assert not book.note_cluster(event)
@@ -108,7 +108,7 @@ def test_a_new_life_knows_the_zones_that_were_known_before() -> None:
     """From the directory; what it hears itself is newer, and counts in either order."""
     newer = ZoneReport(B, 6, workers_of("b", 29, 22))
     event = ClusterChanged(workers_of("a", 1, 2), version=1, reports=[OF_B, OF_C])
-    book = ZoneBook(NodeId("a/w0/02"))
+    book = ZoneDirectory(NodeId("a/w0/02"))
     book.note_cluster(event)
     assert [zone for zone, _ in book.others()] == [B, C]
     assert book.reports_of_others() == [OF_B, OF_C]

@@ -10,24 +10,24 @@ import pytest
 from presence_actors.core.events import HeartbeatsReceived
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
-from presence_actors.core.session.heartbeat import Beating
+from presence_actors.core.session.heartbeat import Heartbeat
 from presence_actors.core.vocabulary import Ping
 from tests.unit.core.gateway.gateway_stage import KNOBS, Stage, closed
 
 
-def moments(beating: Beating, *, until: int, answers_ms: int = 30) -> list[tuple[int, Ping]]:
+def moments(beating: Heartbeat, *, until: int, answers_ms: int = 30) -> list[tuple[int, Ping]]:
     """What a client says beside a gateway that says nothing unless it is asked."""
     said: list[tuple[int, Ping]] = []
-    beating.note_heard(now := Instant(0))
-    beating.note_said(now)
+    beating.note_received(now := Instant(0))
+    beating.note_sent(now)
     while (now := beating.deadline()) < until:
         assert not beating.is_unanswered(now)
         ping = beating.take_due(now)
         assert ping is not None
         said.append((now, ping))
-        beating.note_said(now)
+        beating.note_sent(now)
         if not ping.quiet:
-            beating.note_heard(Instant(now + answers_ms))
+            beating.note_received(Instant(now + answers_ms))
     return said
 
 
@@ -37,7 +37,7 @@ def test_a_silent_gateway_is_asked_once_in_a_heartbeat(
     seed: int, heartbeat_ms: int, lease_ms: int
 ) -> None:
     """Not more often: thousands of idle clients do so."""
-    beating = Beating(heartbeat_ms, lease_ms, random.Random(seed))
+    beating = Heartbeat(heartbeat_ms, lease_ms, random.Random(seed))
     said = moments(beating, until=10 * lease_ms, answers_ms=heartbeat_ms // 100)
     assert not any(ping.quiet for _, ping in said)
     waits = [later - before for (before, _), (later, _) in itertools.pairwise([(0, None), *said])]
@@ -47,12 +47,12 @@ def test_a_silent_gateway_is_asked_once_in_a_heartbeat(
 
 def test_a_gateway_that_speaks_is_not_asked() -> None:
     """Until it has been silent for half a heartbeat when the next one is due."""
-    beating = Beating(25_000, 60_000, random.Random(1))
-    beating.note_said(Instant(0))
-    beating.note_heard(Instant(15_000))
+    beating = Heartbeat(25_000, 60_000, random.Random(1))
+    beating.note_sent(Instant(0))
+    beating.note_received(Instant(15_000))
     quiet_at = beating.deadline()
     assert beating.take_due(quiet_at) == Ping(quiet=True)
-    beating.note_said(quiet_at)
+    beating.note_sent(quiet_at)
     asked_at = beating.deadline()
     assert asked_at <= 15_000 + 25_000
     assert beating.take_due(asked_at) == Ping(t=asked_at)
@@ -60,9 +60,9 @@ def test_a_gateway_that_speaks_is_not_asked() -> None:
 
 def test_silence_says_nothing_about_a_gateway_that_was_not_asked() -> None:
     """As after a pause of the client; then the gateway has 5 s to answer."""
-    beating = Beating(25_000, 60_000, random.Random(1))
-    beating.note_heard(Instant(0))
-    beating.note_said(late := Instant(500_000))
+    beating = Heartbeat(25_000, 60_000, random.Random(1))
+    beating.note_received(Instant(0))
+    beating.note_sent(late := Instant(500_000))
     assert not beating.is_unanswered(late)
     assert beating.deadline() <= late
     assert beating.take_due(late) == Ping(t=late)

@@ -17,7 +17,7 @@ from presence_actors.core.effects import (
 )
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.session.presence_state import Watched
+from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.vocabulary import (
     Diff,
     Entry,
@@ -44,9 +44,9 @@ def entry(ref: str, version: int = 0) -> Entry:
     )
 
 
-def watched() -> Watched:
+def watched() -> PresenceState:
     """One room and one user are watched."""
-    found = Watched()
+    found = PresenceState()
     found.add([ROOM], ["bob"])
     return found
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from presence_actors.core.effects import RefusalHappened, Resolve, Say, Tell
 from presence_actors.core.ids import RequestId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.session.presence_state import Watched
-from presence_actors.core.session.requests import Orders, merge_patch
+from presence_actors.core.session.presence_state import PresenceState
+from presence_actors.core.session.requests import Requests, merge_patch
 from presence_actors.core.values import Meta
 from presence_actors.core.vocabulary import (
     Diff,
@@ -27,7 +27,7 @@ SINCE = WallMs(9)
 NOW = WallMs(70)
 
 
-def restated(orders: Orders, watched: Watched) -> list[object]:
+def restated(orders: Requests, watched: PresenceState) -> list[object]:
     """What is done on a new connection of the same session."""
     orders.lapse()
     return list(orders.restate(watched, resumed=True, status_told=orders.status, now=NOW))
@@ -35,7 +35,7 @@ def restated(orders: Orders, watched: Watched) -> list[object]:
 
 def test_a_room_that_is_refused_after_a_reconnect_is_told_to_the_application() -> None:
     """Nobody waits for an answer, so it comes as an event, and the room is given up."""
-    orders, watched = Orders("online"), Watched()
+    orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Set(topic="room:a", meta={}), watched, connected=True)
     orders.answer(Ok(id=1, since=SINCE), watched)
     assert restated(orders, watched) == [Say(Set(id=2, topic="room:a", meta={}, since=SINCE))]
@@ -47,7 +47,7 @@ def test_a_room_that_is_refused_after_a_reconnect_is_told_to_the_application() -
 
 def test_a_wish_that_is_refused_after_a_reconnect_leaves_the_room_as_it_was() -> None:
     """Whoever asked for it is told; what held before is said again, with what was asked since."""
-    orders, watched = Orders("online"), Watched()
+    orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Set(topic="room:a", meta={"n": 1}), watched, connected=True)
     orders.answer(Ok(id=1, since=SINCE), watched)
     orders.lapse()
@@ -68,7 +68,7 @@ def test_a_wish_that_is_refused_after_a_reconnect_leaves_the_room_as_it_was() ->
 
 def test_a_subscription_that_is_refused_after_a_reconnect_is_told_for_each_name() -> None:
     """Rooms and users by their topics."""
-    orders, watched = Orders("online"), Watched()
+    orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Sub(topics=["room:a"]), watched, connected=True)
     orders.take(RequestId(2), Sub(users=["bob"]), watched, connected=True)
     orders.answer(Ok(id=1), watched)
@@ -85,7 +85,7 @@ def test_a_subscription_that_is_refused_after_a_reconnect_is_told_for_each_name(
 
 def test_a_refused_subscription_leaves_what_was_watched_before() -> None:
     """Only what the refused request added is dropped."""
-    orders, watched = Orders("online"), Watched()
+    orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Sub(topics=["room:a"]), watched, connected=True)
     orders.take(RequestId(2), Sub(topics=["room:a", "room:b"]), watched, connected=True)
     orders.answer(Err(id=2, code=ErrorCode.FORBIDDEN, message="no"), watched)
@@ -94,7 +94,7 @@ def test_a_refused_subscription_leaves_what_was_watched_before() -> None:
 
 def test_a_room_left_and_joined_again_between_connections_is_only_joined() -> None:
     """The leave would undo the join if it were said after it."""
-    orders, watched = Orders("online"), Watched()
+    orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Set(topic="room:a", meta={"n": 1}), watched, connected=True)
     orders.answer(Ok(id=1, since=SINCE), watched)
     orders.lapse()
@@ -108,7 +108,7 @@ def test_a_room_left_and_joined_again_between_connections_is_only_joined() -> No
 
 def test_a_room_left_between_connections_is_left_by_a_session_that_is_new() -> None:
     """It is in no room: what the gateway then refuses is what was wanted."""
-    orders, watched = Orders("online"), Watched()
+    orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Set(topic="room:a", meta={}), watched, connected=True)
     orders.answer(Ok(id=1, since=SINCE), watched)
     orders.lapse()
@@ -121,7 +121,7 @@ def test_a_room_left_between_connections_is_left_by_a_session_that_is_new() -> N
 
 def test_what_is_watched_and_unwatched_between_connections_is_not_said() -> None:
     """Both requests are answered: a new connection watches only what it asks for."""
-    orders, watched = Orders("online"), Watched()
+    orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Sub(users=["bob"]), watched, connected=False)
     orders.take(RequestId(2), Unsub(users=["bob"]), watched, connected=False)
     assert restated(orders, watched) == [
@@ -132,7 +132,7 @@ def test_what_is_watched_and_unwatched_between_connections_is_not_said() -> None
 
 def test_many_names_are_said_in_frames_of_a_bounded_size() -> None:
     """A frame with all of them would be refused as too big."""
-    orders, watched = Orders("online"), Watched()
+    orders, watched = Requests("online"), PresenceState()
     names = [f"user {number}" for number in range(120)]
     for start in range(0, 120, 40):
         batch = Sub(users=names[start : start + 40])
@@ -145,7 +145,7 @@ def test_many_names_are_said_in_frames_of_a_bounded_size() -> None:
 
 def test_a_new_session_does_not_carry_the_begin_of_the_old_one() -> None:
     """Others saw the old one go."""
-    orders, watched = Orders("online"), Watched()
+    orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Set(topic="room:a", meta={}), watched, connected=True)
     orders.answer(Ok(id=1, since=SINCE), watched)
     orders.lapse()
@@ -156,7 +156,7 @@ def test_a_new_session_does_not_carry_the_begin_of_the_old_one() -> None:
 
 def test_an_answer_that_nobody_waits_for_changes_nothing() -> None:
     """An id never used, and one of the connection before."""
-    orders, watched = Orders("online"), Watched()
+    orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Set(status="away"), watched, connected=True)
     orders.lapse()
     assert orders.answer(Ok(id=1), watched) == ([], None)
@@ -166,7 +166,7 @@ def test_an_answer_that_nobody_waits_for_changes_nothing() -> None:
 
 def test_what_cannot_be_asked_is_refused_before_it_is_said() -> None:
     """A room that was not joined, one room too many."""
-    orders, watched = Orders("online"), Watched()
+    orders, watched = Requests("online"), PresenceState()
     (refused,) = orders.take(RequestId(1), Patch(topic="room:a", meta={}), watched, connected=True)
     assert isinstance(refused, Resolve)
     assert isinstance(refused.answer, Err)
@@ -210,14 +210,14 @@ def test_a_picture_that_is_wrong_is_asked_for_anew_as_a_whole() -> None:
 
 def test_what_was_put_off_is_said_before_what_was_asked_since() -> None:
     """Else the older of two wishes would hold in the end."""
-    orders, watched = Orders("online"), Watched()
+    orders, watched = Requests("online"), PresenceState()
     first, second = KeyRange(end="c"), KeyRange(start="z")
     orders.take(RequestId(1), Sub(topics=["room:a"], keys=first), watched, connected=True)
     refused = Err(id=1, code=ErrorCode.RATE_LIMITED, message="slowly", retry_after_ms=2_000)
     assert orders.answer(refused, watched) == ([], 2_000)
     again = Sub(topics=["room:a"], keys=second)
     assert orders.take(RequestId(2), again, watched, connected=True) == []
-    assert orders.say_unsaid() == [
+    assert orders.send_unsent() == [
         Say(Sub(id=1, topics=["room:a"], keys=first)),
         Say(Sub(id=2, topics=["room:a"], keys=second)),
     ]
@@ -225,9 +225,9 @@ def test_what_was_put_off_is_said_before_what_was_asked_since() -> None:
 
 def test_a_room_that_was_given_up_is_not_asked_for_again() -> None:
     """The refusal comes after it: nobody would watch what is told then."""
-    orders, watched = Orders("online"), Watched()
+    orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Sub(topics=["room:a"]), watched, connected=True)
     orders.take(RequestId(2), Unsub(topics=["room:a"]), watched, connected=True)
     orders.answer(Err(id=1, code=ErrorCode.RATE_LIMITED, message="", retry_after_ms=9), watched)
     orders.answer(Ok(id=2), watched)
-    assert orders.say_unsaid() == []
+    assert orders.send_unsent() == []

@@ -7,10 +7,10 @@ from presence_actors.core.gateway.topic_view import entry_ref
 from presence_actors.core.ids import ConnectionId, SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.shared.end_requests import (
-    dismissal_row,
-    dismissals_in,
-    is_dismissal,
-    meant_by,
+    end_request_row,
+    end_requests_in,
+    is_end_request,
+    matching_end_request,
 )
 from presence_actors.core.values import LeaveReason, decode_end
 from presence_actors.core.vocabulary import Set, Unset
@@ -26,30 +26,30 @@ DESK = SessionId("desk")
 
 def row_until(until: int, *, ref: str | None = None) -> object:
     """A kick of what began until then."""
-    return dismissal_row(
+    return end_request_row(
         OWN, ALICE, reason=LeaveReason.KICKED, until=WallMs(until), ref=ref, text="why"
     )
 
 
 def means(row: object, *, since: int, topics: tuple[Topic, ...] = (OWN, LOBBY)) -> bool:
     """Whether alice's desk is meant by it."""
-    found = dismissals_in([row])  # type: ignore[list-item]
-    return meant_by(found, topics, ALICE, DESK, since=WallMs(since)) is not None
+    found = end_requests_in([row])  # type: ignore[list-item]
+    return matching_end_request(found, topics, ALICE, DESK, since=WallMs(since)) is not None
 
 
 def test_a_dismissal_is_an_end_that_nobody_holds() -> None:
     """Whoever reads ends can read it; it has no stamp yet, and carries the words for the user."""
-    row = dismissal_row(OWN, ALICE, reason=LeaveReason.KICKED, until=WallMs(7), text="why")
+    row = end_request_row(OWN, ALICE, reason=LeaveReason.KICKED, until=WallMs(7), text="why")
     assert (row.live, row.holder, row.stamp, row.epoch) == (False, "", 0, 0)
     assert decode_end(row.value).reason == "kicked"
-    (found,) = dismissals_in([row])
+    (found,) = end_requests_in([row])
     assert (found.until, found.ref, found.text) == (7, None, "why")
 
 
 def test_no_session_can_have_the_key_of_a_dismissal() -> None:
     """Else a client could keep kicks away from itself by its choice of an id."""
     for ref in (None, "0011223344556677"):
-        key = dismissal_row(OWN, ALICE, reason=LeaveReason.LEFT, until=WallMs(7), ref=ref).key[2]
+        key = end_request_row(OWN, ALICE, reason=LeaveReason.LEFT, until=WallMs(7), ref=ref).key[2]
         try:
             identifier(key, what="session")
         except FrameRefused:
@@ -59,11 +59,11 @@ def test_no_session_can_have_the_key_of_a_dismissal() -> None:
 
 def test_other_rows_are_none() -> None:
     """An entry, live or ended, dismisses nobody."""
-    row = dismissal_row(OWN, ALICE, reason=LeaveReason.LEFT, until=WallMs(7))
+    row = end_request_row(OWN, ALICE, reason=LeaveReason.LEFT, until=WallMs(7))
     entry = row._replace(key=(OWN, ALICE, DESK))
-    assert is_dismissal(row)
-    assert not is_dismissal(entry)
-    assert dismissals_in([entry]) == []
+    assert is_end_request(row)
+    assert not is_end_request(entry)
+    assert end_requests_in([entry]) == []
 
 
 def test_who_was_named_by_an_entry_that_has_just_ended_is_meant() -> None:
@@ -79,7 +79,7 @@ def test_who_was_named_by_an_entry_that_has_just_ended_is_meant() -> None:
 
 def meets_a_kick(stage: Stage, *, ref: str) -> list[ConnectionId]:
     """Whose connections are closed when the kick arrives."""
-    row = dismissal_row(OWN, ALICE, reason=LeaveReason.KICKED, until=WallMs(1 << 50), ref=ref)
+    row = end_request_row(OWN, ALICE, reason=LeaveReason.KICKED, until=WallMs(1 << 50), ref=ref)
     effects = stage.hears(stage.replica.says(stage.replica.stamped(row)))
     return [effect.connection for effect in effects if isinstance(effect, CloseClient)]
 

@@ -133,9 +133,9 @@ def test_what_was_renewed_in_time_wakes_nobody_at_its_old_end() -> None:
     table = table_of(alice=100, bob=100, carol=100)
     table.renew("alice", Instant(200))
     table.release("carol")
-    table.put_right(Instant(99))
+    table.prune(Instant(99))
     assert table.deadline() == 100
     table.release("bob")
-    table.put_right(Instant(100))
+    table.prune(Instant(100))
     assert table.deadline() == 200
     assert table.take_expired(Instant(200)) == ["alice"]

@@ -6,15 +6,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdt import Row
-from presence_actors.core.shared.outbox import Gathering
+from presence_actors.core.shared.outbox import Outbox
 from tests.unit.core.builders import end, entry
 
 ALICE, BOB, CAROL = (entry(user) for user in ("alice", "bob", "carol"))
 
 
-def gathered(*rows: Row) -> Gathering:
+def gathered(*rows: Row) -> Outbox:
     """These changed, in this order."""
-    found = Gathering()
+    found = Outbox()
     for row in rows:
         found.put(row)
     return found
@@ -69,7 +69,7 @@ def test_all_parts_together_are_the_newest_version_of_each(
 ) -> None:
     """Each row once, none of them too long, live ones before ends."""
     newest: dict[tuple[str, str, str], Row] = {}
-    rows = Gathering()
+    rows = Outbox()
     for written, (user, live) in enumerate(changes):
         row = entry(f"user-{user}", written=written)
         newest[row.key] = row if live else end(row, written=written)

@@ -6,14 +6,14 @@ from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import REQUESTS_PER_SECOND_MAX
 from presence_actors.core.messages import Said
-from presence_actors.core.shared.token_bucket import Allowance, size_of
+from presence_actors.core.shared.token_bucket import TokenBucket, size_of
 from presence_actors.core.vocabulary import Ok, Patch, Ping, Pong, Set
 from tests.unit.core.gateway.gateway_stage import Stage, only
 
 
 def test_what_is_spent_comes_back_with_time() -> None:
     """Ten at once, then one every tenth of a second, and never more than ten at once."""
-    allowance = Allowance(10)
+    allowance = TokenBucket(10)
     assert [allowance.take(1, Instant(5_000)) for _ in range(11)] == [True] * 10 + [False]
     assert not allowance.take(1, Instant(5_099))
     assert allowance.take(1, Instant(5_100))
@@ -23,14 +23,14 @@ def test_what_is_spent_comes_back_with_time() -> None:
 
 def test_what_is_refused_costs_nothing() -> None:
     """A large amount that is refused leaves room for a small one."""
-    allowance = Allowance(10)
+    allowance = TokenBucket(10)
     assert not allowance.take(11, Instant(0))
     assert allowance.take(10, Instant(0))
 
 
 def test_who_wanted_too_much_gets_nothing_for_a_while() -> None:
     """So that what was refused first can be asked for first."""
-    allowance = Allowance(10, rest_ms=500)
+    allowance = TokenBucket(10, rest_ms=500)
     assert [allowance.take(1, Instant(0)) for _ in range(11)] == [True] * 10 + [False]
     assert not allowance.take(1, Instant(499))
     assert [allowance.take(1, Instant(500)) for _ in range(6)] == [True] * 5 + [False]

@@ -26,7 +26,7 @@ def fold(
     durable: list[Row] | None = None,
     *,
     doubts: dict[str, int] | None = None,
-    may_vouch: bool = True,
+    is_synced: bool = True,
     wall: int = 100,
 ) -> StatusFrame:
     """What alice shows."""
@@ -40,7 +40,7 @@ def fold(
         entries,
         durable or [],
         doubt=doubt,
-        may_vouch=may_vouch,
+        is_synced=is_synced,
         wall=WallMs(WALL + wall),
     )
 
@@ -104,7 +104,7 @@ def test_the_invisible_show_what_a_goodbye_would() -> None:
     )
     assert shown(wall=10) == msgspec.structs.replace(offline, text="at lunch")
     assert shown(wall=50) == offline
-    assert shown(may_vouch=False) == StatusFrame(user=user("alice"), status=UserStatus.UNKNOWN)
+    assert shown(is_synced=False) == StatusFrame(user=user("alice"), status=UserStatus.UNKNOWN)
 
 
 @pytest.mark.parametrize(
@@ -149,10 +149,10 @@ def test_a_user_of_whom_nothing_can_be_heard_is_unreachable_since_the_newest_sig
 
 def test_absence_is_unknown_where_nobody_may_vouch_for_it() -> None:
     """Absence of data is never an offline; presence is presence."""
-    assert fold([], [last_seen(when=1)], may_vouch=False) == StatusFrame(
+    assert fold([], [last_seen(when=1)], is_synced=False) == StatusFrame(
         user=user("alice"), status=UserStatus.UNKNOWN
     )
-    assert fold([own()], may_vouch=False).status == UserStatus.ONLINE
+    assert fold([own()], is_synced=False).status == UserStatus.ONLINE
 
 
 def test_the_offline_show_when_and_why_the_last_device_went() -> None:

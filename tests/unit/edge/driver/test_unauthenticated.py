@@ -5,9 +5,9 @@ from collections.abc import Callable
 
 from presence_actors.core.ids import ConnectionId
 from presence_actors.edge.driver.client import Client
-from presence_actors.edge.driver.fair_queue import Turnstile
+from presence_actors.edge.driver.fair_queue import FairQueue
 from presence_actors.edge.driver.limits import EdgeLimits
-from presence_actors.edge.driver.unauthenticated import Strangers
+from presence_actors.edge.driver.unauthenticated import UnauthenticatedClients
 from tests.unit.edge.driver.test_driver import PaperConn
 
 
@@ -17,9 +17,9 @@ class Hall:
     def __init__(self) -> None:
         self.heard: list[tuple[int, str | bytes]] = []
         self.missed: list[int] = []
-        self.turnstile = Turnstile(1)
-        self.strangers = Strangers(
-            self.turnstile, lambda client, frame: self.heard.append((client.id, frame))
+        self.fair_queue = FairQueue(1)
+        self.strangers = UnauthenticatedClients(
+            self.fair_queue, lambda client, frame: self.heard.append((client.id, frame))
         )
 
     def enters(self, number: int, address: str = "192.0.2.1") -> Client:
@@ -56,7 +56,7 @@ def test_each_is_heard_in_its_turn_with_all_that_it_has_said_until_then() -> Non
 
     def after(hall: Hall) -> None:
         assert hall.heard == [(1, "a"), (2, "b"), (2, "d"), (3, "c")]
-        assert len(hall.turnstile) == 0
+        assert len(hall.fair_queue) == 0
 
     play(story, after=after)
 

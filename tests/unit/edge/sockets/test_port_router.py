@@ -6,8 +6,8 @@ from collections.abc import Callable
 import pytest
 
 from presence_actors.core.ids import ConnectionId
-from presence_actors.edge.driver.fair_queue import Turnstile
-from presence_actors.edge.sockets.port_router import FrontDoor
+from presence_actors.edge.driver.fair_queue import FairQueue
+from presence_actors.edge.sockets.port_router import PortRouter
 from presence_actors.edge.sockets.proxies import Proxies
 from presence_actors.edge.sockets.upgrade import Admitted, Refused, UpgradeRequest
 from tests.unit.edge.sockets.test_request_head import HEAD
@@ -61,11 +61,11 @@ class House:
         self.asked: list[str | None] = []
         self.taken: list[tuple[asyncio.Transport, str, bytes, Admitted]] = []
         self.http: list[Http] = []
-        self.door = FrontDoor(
+        self.door = PortRouter(
             {"/ws": self.judge},
             take_socket=lambda *taken: self.taken.append(taken),
             http=self.make_http,
-            turnstile=Turnstile(per_turn=2),
+            fair_queue=FairQueue(per_turn=2),
             proxies=Proxies(["203.0.113.0/24"]),
             head_ms=head_ms,
         )
