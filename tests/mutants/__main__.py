@@ -55,6 +55,8 @@ def _hunt(mutant: Mutant) -> tuple[bool, str]:
             [*command, mutant.tests, *only], cwd=folder, capture_output=True, text=True, check=False
         )
     found = re.search(r"^FAILED \S+::([\w\[\]-]+)", ran.stdout, re.MULTILINE)
+    if stale := re.search(r"^E +(NameError|AttributeError: '(?!None)).*", ran.stdout, re.MULTILINE):
+        return False, f"uses a name that the source lacks: {stale[0]}"
     if ran.returncode == _FAILED and found:
         return True, found[1]
     if ran.returncode == 0:

@@ -242,8 +242,8 @@ MUTANTS: Final = (
     Mutant(
         "resume from what the replica has seen, not from what the client has",
         "presence_actors/core/gateway/subscriptions.py",
-        "            seen, keys = waiting.cursor, view",
-        "            seen, keys = waiting.cursor and self._link(view).progress.vectors[PRESENCE], view",
+        "seen, keys = waiting.cursor, view",
+        "seen, keys = waiting.cursor and self._link(view).progress.vectors[PRESENCE], view",
         _RETURNS,
         "misses_nothing",
     ),

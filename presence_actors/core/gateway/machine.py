@@ -54,8 +54,6 @@ from presence_actors.core.gateway.sessions import (
     Connection,
     Session,
     Subscription,
-    merge_patch,
-    meta_size,
     mint_session,
     welcome_of,
 )
@@ -96,6 +94,7 @@ from presence_actors.core.messages import (
 )
 from presence_actors.core.shared.cursors import read_cursor
 from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.meta import merge_patch, meta_size
 from presence_actors.core.shared.stall_guard import StallGuard
 from presence_actors.core.values import (
     EntryStatus,

@@ -6,8 +6,6 @@ from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import Final, NamedTuple, Never, TypeVar
 
-import msgspec
-
 from crdt import Origin, Row, Stamp, epoch_resume
 from presence_actors.config import Knobs
 from presence_actors.core.chance import Rng
@@ -48,8 +46,6 @@ __all__ = [
     "SessionEntry",
     "SessionKey",
     "Subscription",
-    "merge_patch",
-    "meta_size",
     "mint_session",
     "session_start",
     "welcome_of",
@@ -368,26 +364,3 @@ def welcome_of(
         gateways=gateways,
         token_ms=token_ms,
     )
-
-
-def meta_size(meta: Meta) -> int:
-    """Bytes of a meta as JSON: single patches that are small enough can add up."""
-    return len(msgspec.json.encode(meta))
-
-
-def merge_patch(target: Meta, patch: Meta) -> Meta:
-    """RFC 7396: null removes, objects merge, everything else replaces.
-
-    >>> merge_patch({"a": 1, "b": {"c": 2}}, {"a": None, "b": {"d": 3}})
-    {'b': {'c': 2, 'd': 3}}
-    """
-    merged = dict(target)
-    for name, value in patch.items():
-        if value is None:
-            merged.pop(name, None)
-        elif isinstance(value, dict):
-            below = merged.get(name)
-            merged[name] = merge_patch(below if isinstance(below, dict) else {}, value)
-        else:
-            merged[name] = value
-    return merged

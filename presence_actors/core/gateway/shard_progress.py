@@ -6,7 +6,7 @@ gateway has to know of which topics that is so.
 
 from __future__ import annotations
 
-from crdt import Origin, Stamp, VersionVector
+from crdt import Key, Origin, Stamp, VersionVector
 from crdt.hlc import stamp_wall
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import WallMs
@@ -14,8 +14,6 @@ from presence_actors.core.messages import PRESENCE, Changed
 from presence_actors.core.shared.cursors import without_dead
 
 __all__ = ["ShardProgress"]
-
-Key = tuple[str, str, str]
 
 
 class ShardProgress:

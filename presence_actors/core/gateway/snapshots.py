@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from crdt import Row
+from crdt import Key, Row
 from presence_actors.core.limits import (
     ENTRIES_PER_PART_MAX,
     ENTRIES_SORTED_MAX,
@@ -15,7 +15,6 @@ from presence_actors.core.vocabulary import Entry, KeyRange, Snap
 
 __all__ = ["is_short", "ranges_max", "snapshot"]
 
-Key = tuple[str, str, str]
 #: What is shown of a row, and how many bytes it has about.
 _Sized = tuple[Entry, int]
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from types import MappingProxyType
 from typing import Final
 
-from crdt import Origin, Row, Stamp, VersionVector
+from crdt import Key, Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX
 from presence_actors.core.gateway.pending_subscribers import PendingSubscriber
 from presence_actors.core.gateway.snapshots import is_short, ranges_max, snapshot
@@ -42,7 +42,6 @@ from presence_actors.core.vocabulary import (
 
 __all__ = ["TopicView", "check_of", "entry_ref"]
 
-Key = tuple[str, str, str]
 Doubt = Callable[[Row], WallMs | None]
 _NEVER: Final = WallMs(0)
 _LAST: Final = Stamp(STAMP_MAX)

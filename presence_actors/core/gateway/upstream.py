@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
-from crdt import Origin, Row, Rows, Stamp, epoch_resume
+from crdt import Key, Origin, Row, Rows, Stamp, epoch_resume
 from presence_actors.core.epochs import entry_epoch
 from presence_actors.core.gateway.shard_progress import ShardProgress
 from presence_actors.core.ids import (
@@ -43,7 +43,6 @@ from presence_actors.core.shared.reliable_stream import ReceiveStream, SendStrea
 
 __all__ = ["Alarm", "Upstream"]
 
-Key = tuple[str, str, str]
 #: Entries given up that are remembered, for each shard. Who forgets one may end, at a replica that
 #: has not heard of it, what goes on elsewhere; it comes back when that replica is told.
 _BEATEN_MAX: Final = 4_096

@@ -16,7 +16,7 @@ from typing import Final
 
 import numpy as np
 
-from crdt import KeyHasher, LWWMap, Row, Rows, VersionVector
+from crdt import Key, KeyHasher, LWWMap, Row, Rows, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, ShardId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
@@ -39,7 +39,6 @@ from presence_actors.core.values import FOR_ALL
 
 __all__ = ["AttachedGateway", "AttachedGateways", "TopicWatchers"]
 
-Key = tuple[str, str, str]
 _Gathered = tuple[Outbox, Outbox]
 _NO_VECTORS: Final = (VersionVector(), VersionVector())
 

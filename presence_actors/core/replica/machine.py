@@ -22,6 +22,7 @@ from crdt import (
     NO_CHANGES,
     REMOVED,
     Changes,
+    Key,
     KeyHasher,
     LWWMap,
     Origin,
@@ -132,7 +133,7 @@ class ReplicaMachine:
         )
         self._started = now.instant
         #: {key: value of its end}: entries that no gateway knows, while our clock may not stamp.
-        self._owed: dict[tuple[str, str, str], bytes] = {}
+        self._owed: dict[Key, bytes] = {}
         self._ready_at: Instant | None = now.instant if first else None
         #: When to look for what may be forgotten.
         self._next_forgetting = self._due = now.instant

@@ -56,7 +56,7 @@ from presence_actors.core.vocabulary import UserStatus
 __all__ = ["DISPUTED", "TOLD_KEY", "Notifications", "NotifiedValue", "decode_notified"]
 
 #: A user: its topic, and its name.
-Key = tuple[str, str]
+_UserKey = tuple[str, str]
 
 #: The `session` part of the key of what was told.
 TOLD_KEY = "told"
@@ -113,23 +113,23 @@ class Notifications:
         self._store = store
         self._debounce_ms = knobs.webhook_debounce_ms
         #: When to look what a user shows: it changed, or nothing certain is known.
-        self._looks: LeaseTable[Key] = LeaseTable()
+        self._looks: LeaseTable[_UserKey] = LeaseTable()
         #: When a choice ends by itself.
-        self._ends: LeaseTable[Key] = LeaseTable()
+        self._ends: LeaseTable[_UserKey] = LeaseTable()
         self._clock = WallClock()
         #: Who has changed again and again: since when there is something to tell.
-        self._restless: dict[Key, Instant] = {}
+        self._restless: dict[_UserKey, Instant] = {}
         #: Users who differ from their record, for when this replica speaks and has room.
-        self._backlog: dict[Key, None] = {}
+        self._backlog: dict[_UserKey, None] = {}
         #: The number and status of the last notice that this replica itself sent of each user.
-        self._spoken: dict[Key, tuple[int, str]] = {}
-        self._flights: dict[Key, _Flight] = {}
+        self._spoken: dict[_UserKey, tuple[int, str]] = {}
+        self._flights: dict[_UserKey, _Flight] = {}
         #: When a flight is sent again, or given up waiting for.
-        self._retries: LeaseTable[Key] = LeaseTable()
+        self._retries: LeaseTable[_UserKey] = LeaseTable()
         #: The receiver asked for silence until then, or for ever.
         self._silent_until = Instant(0)
         self._is_over = False
-        self._told: dict[Key, Row] = {}
+        self._told: dict[_UserKey, Row] = {}
         self._dead: deque[DeadNotice] = deque(maxlen=DEAD_NOTICES_MAX)
         self._sent = self._failed = self._dead_total = 0
 
@@ -185,7 +185,7 @@ class Notifications:
         elif not flight.is_waiting:
             self._fail(key, flight, answer.reason, now)
 
-    def _note_told(self, key: Key, row: Row, now: Now) -> None:
+    def _note_told(self, key: _UserKey, row: Row, now: Now) -> None:
         number, status = self._spoken.get(key, (0, ""))
         told = decode_notified(row)
         if number == epoch_resume(row.epoch) and status != told.status and told.state != DISPUTED:
@@ -193,14 +193,14 @@ class Notifications:
             self._record(key, number, msgspec.structs.replace(told, state=DISPUTED))
         self._look(key, now)
 
-    def _note_end(self, key: Key, row: Row, now: Now) -> None:
+    def _note_end(self, key: _UserKey, row: Row, now: Now) -> None:
         until = decode_intent(row.value).until
         if until is not None and until > now.wall:
             self._ends.renew(key, Instant(now.instant + (until - now.wall)))
         else:
             self._ends.release(key)
 
-    def _look(self, key: Key, now: Now) -> None:
+    def _look(self, key: _UserKey, now: Now) -> None:
         if key not in self._looks:
             self._looks.renew(key, Instant(now.instant + self._debounce_ms))
 
@@ -250,7 +250,12 @@ class Notifications:
         return out
 
     def _run_retry(
-        self, key: Key, shown: Callable[[Key], UserStatus | None], now: Now, *, speaks: bool
+        self,
+        key: _UserKey,
+        shown: Callable[[_UserKey], UserStatus | None],
+        now: Now,
+        *,
+        speaks: bool,
     ) -> list[Notify]:
         """A flight has had no answer, or has waited for long enough."""
         flight = self._flights[key]
@@ -268,18 +273,18 @@ class Notifications:
             return [self._send(key, flight, now)]
         return []
 
-    def _is_told(self, key: Key, status: UserStatus) -> bool:
+    def _is_told(self, key: _UserKey, status: UserStatus) -> bool:
         told, _ = self._last_told(key)
         return told.status == status and told.state == TAKEN
 
-    def _unripe_ms(self, key: Key, now: Now) -> int:
+    def _unripe_ms(self, key: _UserKey, now: Now) -> int:
         """How long a difference has still to last; 0 if it has, or has flickered for long."""
         since = self._restless.setdefault(key, now.instant)
         if now.instant - since >= _RESTLESS_TIMES * self._debounce_ms:
             return 0
         return min(self._debounce_ms, self._changed_at(key) + self._debounce_ms - now.wall)
 
-    def _take_ended(self, now: Now) -> list[Key]:
+    def _take_ended(self, now: Now) -> list[_UserKey]:
         """Whose choice has ended; if the clock was set, the others are waited for anew."""
         ended = self._ends.take_expired(now.instant)
         for key in [*ended, *self._ends.keys()] if self._clock.was_set(now) else ended:
@@ -293,7 +298,9 @@ class Notifications:
         told, self._told = self._told, {}
         return list(told.values())
 
-    def _shown(self, key: Key, *, reach: Reach, now: Now, is_synced: bool) -> UserStatus | None:
+    def _shown(
+        self, key: _UserKey, *, reach: Reach, now: Now, is_synced: bool
+    ) -> UserStatus | None:
         """What the user shows, if that is certain."""
 
         def doubt(row: Row) -> WallMs | None:
@@ -310,13 +317,13 @@ class Notifications:
         )
         return frame.status if is_synced and frame.status in _CERTAIN else None
 
-    def _last_told(self, key: Key) -> tuple[NotifiedValue, int]:
+    def _last_told(self, key: _UserKey) -> tuple[NotifiedValue, int]:
         row = self._store.durable.get((*key, TOLD_KEY))
         if row is None:
             return NotifiedValue(UserStatus.OFFLINE), 0
         return decode_notified(row), epoch_resume(row.epoch)
 
-    def _changed_at(self, key: Key) -> WallMs:
+    def _changed_at(self, key: _UserKey) -> WallMs:
         """The time of the newest thing that is known of a user."""
         newest = [
             stamp_wall(row.stamp)
@@ -326,7 +333,7 @@ class Notifications:
         ]
         return WallMs(max(newest, default=0))
 
-    def _notice(self, key: Key, status: UserStatus) -> Notify:
+    def _notice(self, key: _UserKey, status: UserStatus) -> Notify:
         """The notice that says this: the announced one, or the next."""
         topic, user = key
         told, number = self._last_told(key)
@@ -349,13 +356,13 @@ class Notifications:
             at=told.at,
         )
 
-    def _send(self, key: Key, flight: _Flight, now: Now) -> Notify:
+    def _send(self, key: _UserKey, flight: _Flight, now: Now) -> Notify:
         flight.attempts += 1
         flight.is_waiting = False
         self._retries.renew(key, Instant(now.instant + NOTICE_ANSWER_MS_MAX))
         return flight.notify
 
-    def _fail(self, key: Key, flight: _Flight, reason: str, now: Now) -> None:
+    def _fail(self, key: _UserKey, flight: _Flight, reason: str, now: Now) -> None:
         self._failed += 1
         if now.instant - flight.began < NOTICE_SPAN_MS_MAX and not self._is_over:
             self._wait(key, flight, now)
@@ -379,7 +386,7 @@ class Notifications:
         else:
             self._settle(key, flight)
 
-    def _wait(self, key: Key, flight: _Flight, now: Now) -> None:
+    def _wait(self, key: _UserKey, flight: _Flight, now: Now) -> None:
         """Send it again later, and not in the same moment as others."""
         flight.is_waiting = True
         doublings = min(flight.attempts - 1, _DOUBLINGS_MAX)
@@ -388,7 +395,7 @@ class Notifications:
         wait_ms += wait_ms * int(flight.notify.id[:2], 16) // 1_024
         self._retries.renew(key, Instant(max(now.instant, self._silent_until) + wait_ms))
 
-    def _settle(self, key: Key, flight: _Flight) -> None:
+    def _settle(self, key: _UserKey, flight: _Flight) -> None:
         """It counts as told."""
         del self._flights[key]
         self._retries.release(key)
@@ -396,7 +403,7 @@ class Notifications:
         told = NotifiedValue(notify.status, TAKEN, notify.previous, notify.at)
         self._record(key, notify.number, told)
 
-    def _record(self, key: Key, number: int, told: NotifiedValue) -> None:
+    def _record(self, key: _UserKey, number: int, told: NotifiedValue) -> None:
         row = Row(
             key=(*key, TOLD_KEY),
             stamp=Stamp(0),
@@ -411,7 +418,7 @@ class Notifications:
             self._told[key] = row
 
 
-def _user_of(row: Row) -> Key | None:
+def _user_of(row: Row) -> _UserKey | None:
     """The user whose topic the row is in, if it is in a user's."""
     topic, user, _ = row.key
     return (topic, user) if Topic(topic).endswith(f"/user:{user}") else None

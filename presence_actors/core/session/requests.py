@@ -25,6 +25,7 @@ from presence_actors.core.ids import RequestId
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import ROOMS_PER_SESSION_MAX
 from presence_actors.core.session.presence_state import PresenceState
+from presence_actors.core.shared.meta import merge_patch
 from presence_actors.core.values import Meta
 from presence_actors.core.vocabulary import (
     Err,
@@ -39,7 +40,7 @@ from presence_actors.core.vocabulary import (
     Unsub,
 )
 
-__all__ = ["REQUESTS_PENDING_MAX", "Order", "Requests", "in_parts", "merge_patch"]
+__all__ = ["REQUESTS_PENDING_MAX", "Order", "Requests", "in_parts"]
 
 Order = Set | Patch | Unset | Sub | Unsub | Intent
 
@@ -490,24 +491,6 @@ class Requests:
 
     def _resolve(self, flight: _Flight, answer: Ok | Err) -> list[SessionEffect]:
         return [Resolve(request=request, answer=answer) for request in flight.requests]
-
-
-def merge_patch(target: Meta, patch: Meta) -> Meta:
-    """The target after a JSON merge patch (RFC 7396): null removes, objects merge, others replace.
-
-    >>> merge_patch({"a": 1, "b": {"c": 2}}, {"a": None, "b": {"d": 3}})
-    {'b': {'c': 2, 'd': 3}}
-    """
-    merged = dict(target)
-    for key, value in patch.items():
-        if value is None:
-            merged.pop(key, None)
-        elif isinstance(value, dict):
-            inner = merged.get(key)
-            merged[key] = merge_patch(inner if isinstance(inner, dict) else {}, value)
-        else:
-            merged[key] = value
-    return merged
 
 
 def _still_watched(message: Sub, watched: PresenceState) -> Sub | None:

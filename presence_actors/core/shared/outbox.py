@@ -10,11 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from crdt import Row
+from crdt import Key, Row
 
 __all__ = ["Outbox"]
-
-Key = tuple[str, str, str]
 
 
 class Outbox:

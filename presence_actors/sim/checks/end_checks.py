@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from crdt import Row
+from crdt import Key, Row
 from crdt.hlc import stamp_wall
 from presence_actors.core.gateway.topic_view import entry_ref
 from presence_actors.core.ids import UserId
@@ -35,7 +35,6 @@ from presence_actors.sim.workload import ROOMS
 
 __all__ = ["differences", "is_elsewhere"]
 
-_Key = tuple[str, str, str]
 #: What changed within this may not have been told yet.
 _SETTLES_MS: Final = 2_000
 #: In calm weather a gateway announces a new device within this time.
@@ -382,7 +381,7 @@ def is_elsewhere(scene: Scene, life: Life) -> bool:
     return gateway is not None and is_gateway(gateway) and gateway not in scene.plan.core
 
 
-def _keys(life: Life) -> list[_Key]:
+def _keys(life: Life) -> list[Key]:
     if not life.is_up or life.session is None:
         return []
     user = life.persona.user
@@ -390,7 +389,7 @@ def _keys(life: Life) -> list[_Key]:
     return [(f"default/{topic}", user, life.session) for topic in topics]
 
 
-def _rows(scene: Scene, key: _Key, *, which: int = PRESENCE) -> Iterator[tuple[str, Row]]:
+def _rows(scene: Scene, key: Key, *, which: int = PRESENCE) -> Iterator[tuple[str, Row]]:
     for name, replica in scene.replicas(core=True):
         row = replica.maps()[which].get(key)
         if row is not None:

@@ -11,13 +11,12 @@ from presence_actors.core.epochs import attachment_of, entry_epoch
 from presence_actors.core.gateway.sessions import (
     Connection,
     Session,
-    merge_patch,
-    meta_size,
     session_start,
 )
 from presence_actors.core.ids import Namespace, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import ROOMS_PER_SESSION_MAX
+from presence_actors.core.shared.meta import merge_patch, meta_size
 from presence_actors.core.values import (
     EntryStatus,
     LeaveReason,
