@@ -25,6 +25,7 @@ from presence_actors.core.events import ActRequested
 from presence_actors.core.gateway.derived_sessions import guest_resume, row_in, since_in
 from presence_actors.core.gateway.intents import PendingAcks, intent_row
 from presence_actors.core.gateway.session_registry import SessionRegistry
+from presence_actors.core.gateway.session_states import State
 from presence_actors.core.gateway.sessions import Session, SessionKey
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.topic_view import entry_ref
@@ -173,7 +174,7 @@ class Commands:
         if isinstance(act, Kick):
             return [own]
         held = self._registry.get((event.namespace, act.user, act.session))
-        if held is not None and not held.replaced:
+        if held is not None and held.state is not State.REPLACED:
             return []
         return [own, *(act.topics(event.namespace) if isinstance(act, Publish) else ())]
 
@@ -212,7 +213,7 @@ class Commands:
 
     def _withdraw(self, event: ActRequested, act: Withdraw, topic: Topic, now: Now) -> None:
         session = self._registry.get((event.namespace, act.user, act.session))
-        if session is not None and not session.replaced:
+        if session is not None and session.state is not State.REPLACED:
             topics = list(session.entries)
             self._registry.end(session, LeaveReason.LEFT, now)
             self._confirm(event, session, topics, now)
@@ -235,7 +236,7 @@ class Commands:
             words = "a connection carries this session; call the device otherwise"
             self._refuse(event, ErrorCode.FORBIDDEN, words)
             return
-        if session is None or session.replaced:
+        if session is None or session.state is State.REPLACED:
             session = self._begin(event, act, topic, session, now)
             if session is None:
                 return

@@ -25,6 +25,7 @@ from itertools import count, islice
 from typing import Final
 
 from crdt import Row, epoch_resume
+from presence_actors.core.gateway.session_states import State
 from presence_actors.core.gateway.sessions import Session
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.ids import NodeId, SessionId, Topic, UserId
@@ -95,7 +96,11 @@ def adoptable(
     best: Session | None = None
     best_rank = 0
     for session in sessions:
-        if session.family is None or session.connection is not None or session.replaced:
+        if (
+            session.family is None
+            or session.connection is not None
+            or session.state is State.REPLACED
+        ):
             continue
         held = session.entries.get(topic)
         alike = held is not None and held.meta == meta and session.device == device

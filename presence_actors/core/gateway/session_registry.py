@@ -22,10 +22,11 @@ from presence_actors.core.gateway.derived_sessions import (
     slot_to_move_to,
 )
 from presence_actors.core.gateway.intents import effective_intent, say_again
+from presence_actors.core.gateway.session_states import Announcement, Deadline, State
+from presence_actors.core.gateway.session_table import SessionTable
 from presence_actors.core.gateway.sessions import (
     NOWHERE,
     Session,
-    SessionEntry,
     SessionKey,
     session_start,
     without,
@@ -44,7 +45,7 @@ from presence_actors.core.ids import (
     user_topic,
 )
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.limits import DUE_AT_ONCE, ROOMS_PER_SESSION_MAX
+from presence_actors.core.limits import ROOMS_PER_SESSION_MAX
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.end_requests import (
     EndRequest,
@@ -52,7 +53,6 @@ from presence_actors.core.shared.end_requests import (
     is_goodbye,
     matching_end_request,
 )
-from presence_actors.core.shared.lease import LeaseTable, first_end
 from presence_actors.core.values import (
     Device,
     EntryStatus,
@@ -61,7 +61,6 @@ from presence_actors.core.values import (
     Meta,
 )
 from presence_actors.core.vocabulary import Hello, Identity
-from presence_actors.errors import InvariantBroken
 
 __all__ = ["SessionRegistry"]
 
@@ -76,36 +75,24 @@ class SessionRegistry:
         self._upstreams = upstreams
         self._subscriptions = subscriptions
         self._knobs = knobs
-        self._sessions: dict[SessionKey, Session] = {}
-        #: {user's topic: sessions of that user here}.
-        self._by_user: dict[Topic, dict[SessionKey, None]] = {}
-        #: Sessions without a connection, until their grace ends.
-        self._lingering: LeaseTable[SessionKey] = LeaseTable()
-        #: Sessions whose user's intent is not known yet, until we wait no longer.
-        self._unannounced: LeaseTable[SessionKey] = LeaseTable()
-        #: Sessions with rooms that the client has not said again yet, until these rooms end.
-        self._unconfirmed: LeaseTable[SessionKey] = LeaseTable()
-        #: Sessions that were used of late, until they count as idle.
-        self._used: LeaseTable[SessionKey] = LeaseTable()
-        #: Sessions that requests carry, until their lease ends.
-        self._carried: LeaseTable[SessionKey] = LeaseTable()
+        self._table = SessionTable(node)
         #: Entries written so far, for people and metrics.
         self.changes = 0
 
     def __len__(self) -> int:
-        return len(self._sessions)
+        return len(self._table)
 
     def __iter__(self) -> Iterator[Session]:
-        return iter(self._sessions.values())
+        return iter(self._table)
 
     @property
     def in_grace(self) -> int:
         """How many sessions are in their grace."""
-        return len(self._lingering)
+        return self._table.in_grace
 
     def get(self, key: SessionKey) -> Session | None:
         """A session, if it is here."""
-        return self._sessions.get(key)
+        return self._table.get(key)
 
     # A session's life.
 
@@ -132,8 +119,7 @@ class SessionRegistry:
         return self._begin(session, hello, now)
 
     def _begin(self, session: Session, hello: Hello, now: Now) -> Session:
-        self._sessions[session.key] = session
-        self._by_user.setdefault(session.topic, {})[session.key] = None
+        self._table.add(session)
         view = self._subscriptions.want(session.topic, now)
         view.pins += 1
         self._note_hello(session, hello, now)
@@ -141,7 +127,9 @@ class SessionRegistry:
         if self._subscriptions.is_synced(view):
             self.note_intent(view, now)
         else:
-            self._unannounced.renew(session.key, self._in(self._knobs.snapshot_wait_ms, now))
+            self._table.schedule(
+                session, Deadline.ANNOUNCE, self._in(self._knobs.snapshot_wait_ms, now)
+            )
         return session
 
     def admit_guest(self, guest: GuestConnected, now: Now) -> Session:
@@ -149,14 +137,14 @@ class SessionRegistry:
         identity = guest.identity
         own = user_topic(identity.namespace, identity.user)
         room = Topic(f"{identity.namespace}/{guest.topic}")
-        here = {key[2]: self._sessions[key] for key in self._by_user.get(own, ())}
+        here = {session.session: session for session in self._table.of_user(own)}
         left = adoptable(
             here.values(), family=guest.family, device=guest.device, topic=room, meta=guest.meta
         )
         if left is None:
             # The rest of a replaced session takes no slot. Otherwise a client that returns from
             # another gateway within the grace gets a second one, and is shown twice.
-            taken = {name for name, session in here.items() if not session.replaced}
+            taken = {name for name, session in here.items() if session.state is not State.REPLACED}
             name = free_slot(
                 self._subscriptions.get(room),
                 user=identity.user,
@@ -177,7 +165,7 @@ class SessionRegistry:
         else:
             resume = guest_resume(now.wall, known=max(left.resume, known or 0))
             session = self._adopt(left, guest, resume, now)
-        session.connection = guest.connection
+        self.connect(session, guest.connection)
         return session
 
     def admit_http(
@@ -193,29 +181,34 @@ class SessionRegistry:
     ) -> Session:
         """A session begins that requests carry; its lease is to be granted at once."""
         session = Session(
-            identity, name, resume=resume, status=status, device=device, since=since, carried=True
+            identity,
+            name,
+            resume=resume,
+            status=status,
+            device=device,
+            since=since,
+            posted=now.wall,
         )
         return self._begin(session, Hello(), now)
 
     def renew_http(self, session: Session, lease_ms: int, now: Now) -> None:
         """A request carried the session on, from now on without a connection."""
-        session.carried, session.posted = True, now.wall
-        self._lingering.release(session.key)
-        self._carried.renew(session.key, self._in(lease_ms, now))
+        session.posted = now.wall
+        self._table.enter(session, State.POSTING, self._in(lease_ms, now))
 
     def connect(self, session: Session, connection: ConnectionId) -> None:
         """A connection carries the session on, whatever did before."""
-        session.connection, session.carried = connection, False
-        self._carried.release(session.key)
+        session.connection, session.posted = connection, None
+        self._table.enter(session, State.CONNECTED)
 
     def count_http(self, topic: Topic) -> int:
         """How many sessions of a user requests carry here."""
-        return sum(self._sessions[key].carried for key in self._by_user.get(topic, ()))
+        return sum(session.is_http for session in self._table.of_user(topic))
 
     def _adopt(self, lost: Session, guest: GuestConnected, resume: int, now: Now) -> Session:
         lost.family = guest.family
         lost.unconfirm_rooms()
-        self._unconfirmed.renew(lost.key, self._in(self._knobs.grace_connection_ms, now))
+        self._table.schedule(lost, Deadline.CONFIRM_ROOMS, self._grace_end(now))
         self.resume(lost, Hello(resume=resume, device=guest.device), lost.status, now)
         return lost
 
@@ -240,14 +233,15 @@ class SessionRegistry:
         )
         return self._begin(session, Hello(), now)
 
-    def _move(self, session: Session, rooms: dict[Topic, SessionEntry], now: Now) -> Session:
+    def _move(self, session: Session, connection: ConnectionId, now: Now) -> Session:
         """A guest whose slot was taken elsewhere goes on in one that nobody holds."""
+        rooms = {topic: session.entries[topic] for topic in session.rooms()}
         identity = Identity(session.namespace, session.user)
         name, known = slot_to_move_to(
             session,
             rooms,
             self._subscriptions.get(session.topic),
-            is_free=lambda name: (session.namespace, session.user, name) not in self._sessions,
+            is_free=lambda name: self.get((session.namespace, session.user, name)) is None,
         )
         moved = self._begin_guest(
             identity,
@@ -263,8 +257,10 @@ class SessionRegistry:
             self.set_entry(moved, topic, held.since, held.meta, now)
         if session.unconfirmed:
             moved.unconfirmed = session.unconfirmed
-            self._unconfirmed.renew(moved.key, self._unconfirmed.end_of(session.key) or now.instant)
-        moved.connection, session.connection = session.connection, None
+            due = self._table.due_at(session, Deadline.CONFIRM_ROOMS) or now.instant
+            self._table.schedule(moved, Deadline.CONFIRM_ROOMS, due)
+        session.connection = None
+        self.connect(moved, connection)
         return moved
 
     def has_space(self, session: Session, topic: Topic, now: Now) -> bool:
@@ -279,38 +275,39 @@ class SessionRegistry:
 
     def resume(self, session: Session, hello: Hello, status: EntryStatus, now: Now) -> None:
         """A session comes back to us, perhaps from other gateways."""
-        self._lingering.release(session.key)
+        was_replaced = session.state is State.REPLACED
+        self._table.enter(session, State.OPENING)
         if hello.resume > session.resume + 1:
             session.unconfirm_rooms()
-            self._unconfirmed.renew(session.key, self._in(self._knobs.grace_connection_ms, now))
-        before = (session.resume, session.effective_status, session.device, session.replaced)
+            self._table.schedule(session, Deadline.CONFIRM_ROOMS, self._grace_end(now))
+        before = (session.resume, session.effective_status, session.device)
         session.resume, session.status, session.device = hello.resume, status, hello.device
-        session.replaced = False
         self._note_hello(session, hello, now)
         missing = session.topic not in session.entries
         if missing:
             self.set_entry(session, session.topic, session.since, {}, now)
-        if missing or before != (hello.resume, session.effective_status, hello.device, False):
+        changed = before != (hello.resume, session.effective_status, hello.device)
+        if missing or was_replaced or changed:
             self.rewrite(session, now)
         self.note_intent(self._subscriptions.want(session.topic, now), now)
 
     def note_use(self, session: Session, now: Now, *, age_ms: int) -> None:
         """Somebody used the device so long ago."""
-        if session.family is not None or session.carried:
+        if not session.is_native:
             return
         idle_at = self._in(self._knobs.auto_away_ms - age_ms, now)
-        if idle_at > max(now.instant, self._used.end_of(session.key) or 0):
-            self._used.renew(session.key, idle_at)
+        if idle_at > max(now.instant, self._table.due_at(session, Deadline.IDLE) or 0):
+            self._table.schedule(session, Deadline.IDLE, idle_at)
             self._set_idle(session, idle=False, now=now)
 
     def _note_hello(self, session: Session, hello: Hello, now: Now) -> None:
         session.said = None if hello.intent is None else (hello.intent, now.instant)
-        if session.family is not None or session.carried:
+        if not session.is_native:
             return  # A guest cannot say that it is in use, so it is not taken for idle either.
         left_ms = self._knobs.auto_away_ms - hello.idle_ms
         session.idle = left_ms <= 0
         if left_ms > 0:
-            self._used.renew(session.key, self._in(left_ms, now))
+            self._table.schedule(session, Deadline.IDLE, self._in(left_ms, now))
 
     def _set_idle(self, session: Session, *, idle: bool, now: Now) -> None:
         before = session.effective_status
@@ -320,13 +317,12 @@ class SessionRegistry:
 
     def start_grace(self, session: Session, now: Now) -> None:
         """Its connection is lost; it has the grace to come back."""
-        until = self._in(self._knobs.grace_connection_ms, now)
-        self._lingering.renew(session.key, until)
-        self._carried.release(session.key)
+        if session.state is not State.REPLACED:
+            self._table.enter(session, State.GRACE, self._grace_end(now))
 
     def end(self, session: Session, reason: LeaveReason, now: Now) -> None:
         """It is over, and everybody may know why."""
-        if not session.announced and session.resume:
+        if not session.is_announced and session.resume:
             # Others know it from another gateway, and would wait for it.
             self._announce(session, now)
         for topic in list(session.entries):
@@ -334,16 +330,7 @@ class SessionRegistry:
         self._forget(session, now)
 
     def _forget(self, session: Session, now: Now) -> None:
-        del self._sessions[session.key]
-        self._lingering.release(session.key)
-        self._unannounced.release(session.key)
-        self._unconfirmed.release(session.key)
-        self._used.release(session.key)
-        self._carried.release(session.key)
-        others = self._by_user[session.topic]
-        del others[session.key]
-        if not others:
-            del self._by_user[session.topic]
+        self._table.enter(session, State.ENDED)
         view = self._subscriptions.get(session.topic)
         if view is not None:
             view.pins -= 1
@@ -375,15 +362,15 @@ class SessionRegistry:
         if session.is_written(topic):
             row = session.end_row(topic, self._node, reason)
             self._upstreams.of(topic).write(row, self._flush_due(now))
-        elif session.resume and not session.announced:
+        elif session.resume and not session.is_announced:
             session.leaving = {**session.leaving, topic: (session.entries[topic], reason)}
         session.drop(topic)
 
     def _announce(self, session: Session, now: Now) -> None:
-        self._unannounced.release(session.key)
-        session.announced = True
+        self._table.cancel(session, Deadline.ANNOUNCE)
         view = self._subscriptions.get(session.topic)
-        session.sure = view is not None and self._subscriptions.is_synced(view)
+        is_sure = view is not None and self._subscriptions.is_synced(view)
+        session.announcement = Announcement.SURE if is_sure else Announcement.UNSURE
         session.intent = self._intent_of(session.topic, now)
         if session.family is not None:
             for topic, held in session.entries.items():
@@ -410,8 +397,8 @@ class SessionRegistry:
         are asked for, of what is still held then.
         """
         held: dict[ShardId, list[tuple[Session, Topic]]] = {link.shard: [] for link in links}
-        for session in self._sessions.values():
-            if not session.announced:
+        for session in self._table:
+            if not session.is_announced:
                 continue
             for topic in session.entries:
                 shard = self._upstreams.of(topic).shard
@@ -431,32 +418,30 @@ class SessionRegistry:
         """The durable records of a user's topic are known, or others."""
         if self._subscriptions.is_synced(view):
             link = self._upstreams.of(view.topic)
-            for key in self._by_user.get(view.topic, ()):
-                say_again(self._sessions[key], view, link, now, self._knobs)
+            for session in self._table.of_user(view.topic):
+                say_again(session, view, link, now, self._knobs)
             self.apply_intent(view.topic, now)
 
     def apply_intent(self, own: Topic, now: Now) -> None:
         """The user's entries carry the choice; an invisible user is in no room until it ends."""
         choice = self._intent_of(own, now)
-        for key in self._by_user.get(own, ()):
-            session = self._sessions[key]
-            if not session.announced:
+        for session in self._table.of_user(own):
+            if not session.is_announced:
                 self._announce(session, now)
-            if session.intent == choice and session.sure:
+            if session.intent == choice and session.announcement is Announcement.SURE:
                 continue
             if choice == IntentStatus.INVISIBLE != session.intent:
                 for topic in session.rooms():
                     row = session.hiding_row(topic, self._node)
                     self._upstreams.of(topic).write(row, self._flush_due(now))
-            session.intent, session.sure = choice, True
+            session.intent, session.announcement = choice, Announcement.SURE
             self.rewrite(session, now)
 
     def apply_end_requests(self, view: TopicView, now: Now) -> list[tuple[Session, EndRequest]]:
         """Ends the user's sessions that somebody dismissed, wherever that was."""
         dismissals = end_requests_in(view.rows[PRESENCE].values())
         found: list[tuple[Session, EndRequest]] = []
-        for key in list(self._by_user.get(view.topic, ())) if dismissals else ():
-            session = self._sessions[key]
+        for session in self._table.of_user(view.topic) if dismissals else ():
             meant = matching_end_request(
                 dismissals,
                 # Whoever named an entry may not have heard yet that it has ended.
@@ -483,7 +468,7 @@ class SessionRegistry:
         and come back. Of a guest that is connected here, the session in which it goes on.
         """
         topic, user, session_id = Topic(row.key[0]), UserId(row.key[1]), row.key[2]
-        session = self._sessions.get((topic.partition("/")[0], user, session_id))
+        session = self._table.get((topic.partition("/")[0], user, session_id))
         held = None if session is None else session.entries.get(topic)
         if session is None or held is None or row.epoch < held.epoch:
             return None
@@ -492,7 +477,7 @@ class SessionRegistry:
             return None
         # Two gateways took the session in the same moment. By their names both decide the same;
         # otherwise both may give it up, since each shard has a winner of its own.
-        is_shared = session.carried or session.family is not None
+        is_shared = not session.is_native
         yields = row.live and is_shared and theirs == session.resume and row.holder > self._node
         if theirs == ours and not yields:
             held.epoch = refuting_epoch(held.epoch, superseded_by=row.epoch)
@@ -502,8 +487,7 @@ class SessionRegistry:
         lives_elsewhere = theirs > session.resume or yields
         moved: Session | None = None
         if lives_elsewhere and session.family is not None and session.connection is not None:
-            rooms = {topic: session.entries[topic] for topic in session.rooms()}
-            moved = self._move(session, rooms, now)
+            moved = self._move(session, session.connection, now)
         session.drop(topic)
         if theirs > ours and topic == session.topic and is_goodbye(row):
             # Elsewhere, and before it had said there in which rooms it is.
@@ -513,40 +497,38 @@ class SessionRegistry:
             return None
         if not session.entries or session.intent == IntentStatus.INVISIBLE:
             self._forget(session, now)
-        elif not session.replaced:
-            session.replaced = True
-            self.start_grace(session, now)
+        elif session.state is not State.REPLACED:
+            self._table.enter(session, State.REPLACED, self._grace_end(now))
         return moved or session
 
     # What falls due.
 
     def deadline(self) -> Instant | None:
         """When a grace or a wait ends."""
-        return first_end(
-            self._lingering, self._unannounced, self._unconfirmed, self._used, self._carried
-        )
+        return self._table.deadline()
 
     def run_due(self, now: Now) -> None:
-        """Graces end; who waited for an intent waits no longer. Of very many some are due still."""
-        for key in self._lingering.take_expired(now.instant, at_most=DUE_AT_ONCE):
-            session = self._sessions[key]
-            reason = LeaveReason.REPLACED if session.replaced else LeaveReason.TIMEOUT
-            self.end(session, reason, now)
-        for key in self._carried.take_expired(now.instant, at_most=DUE_AT_ONCE):
-            self.end(self._sessions[key], LeaveReason.TIMEOUT, now)
-        for key in self._unconfirmed.take_expired(now.instant, at_most=DUE_AT_ONCE):
-            self._end_unconfirmed(self._sessions[key], now)
-        for key in self._unannounced.take_expired(now.instant, at_most=DUE_AT_ONCE):
-            self._announce(self._sessions[key], now)
-        for key in self._used.take_expired(now.instant, at_most=DUE_AT_ONCE):
-            self._set_idle(self._sessions[key], idle=True, now=now)
+        """Handle due deadlines. Of very many, some stay due for the next call."""
+        for session, deadline in self._table.take_due(now.instant):
+            match deadline:
+                case Deadline.GRACE | Deadline.HTTP_LEASE:
+                    replaced = session.state is State.REPLACED
+                    self.end(
+                        session, LeaveReason.REPLACED if replaced else LeaveReason.TIMEOUT, now
+                    )
+                case Deadline.CONFIRM_ROOMS:
+                    self._end_unconfirmed(session, now)
+                case Deadline.ANNOUNCE:
+                    self._announce(session, now)
+                case Deadline.IDLE:
+                    self._set_idle(session, idle=True, now=now)
 
     def check(self) -> None:
-        """Raises `InvariantBroken` if a session would live for ever."""
-        for key, session in self._sessions.items():
-            has_lease = key in self._lingering or key in self._carried
-            if session.connection is None and not has_lease:
-                raise InvariantBroken(f"{self._node}: session {key} lives without a lease")
+        """Raise `InvariantBroken` if a session is in an illegal state."""
+        self._table.check()
+
+    def _grace_end(self, now: Now) -> Instant:
+        return self._in(self._knobs.grace_connection_ms, now)
 
     def _flush_due(self, now: Now) -> Instant:
         return self._in(self._knobs.flush_ms, now)

@@ -10,6 +10,7 @@ from crdt import Origin, Row, Stamp, epoch_resume
 from presence_actors.config import Knobs
 from presence_actors.core.chance import Rng
 from presence_actors.core.epochs import entry_epoch, refuting_epoch
+from presence_actors.core.gateway.session_states import Announcement, State
 from presence_actors.core.ids import (
     ConnectionId,
     Namespace,
@@ -170,13 +171,11 @@ class Session:
     """One device of one user.
 
     `entries` holds what this gateway has announced, or is about to, by topic; the user's own topic
-    is the first. A session that another gateway took over is `replaced`: it keeps, for the grace,
-    entries that have not been announced again yet, and loses them one by one.
+    is the first. `SessionTable` changes `state`, and lists the legal combinations of the fields.
     """
 
     __slots__ = (
-        "announced",
-        "carried",
+        "announcement",
         "connection",
         "device",
         "ended",
@@ -188,13 +187,12 @@ class Session:
         "leaving",
         "namespace",
         "posted",
-        "replaced",
         "resume",
         "said",
         "session",
         "since",
+        "state",
         "status",
-        "sure",
         "topic",
         "unconfirmed",
         "user",
@@ -210,7 +208,7 @@ class Session:
         device: Device,
         since: WallMs,
         family: str | None = None,
-        carried: bool = False,
+        posted: WallMs | None = None,
     ) -> None:
         self.namespace: Namespace = identity.namespace
         self.user: UserId = identity.user
@@ -223,32 +221,43 @@ class Session:
         self.status = status
         self.device = device
         self.since = since
+        self.state = State.OPENING
         self.connection: ConnectionId | None = None
         self.entries: dict[Topic, SessionEntry] = {}
         #: The epochs of entries that it has ended, for when it comes back there; the newest ones.
         self.ended: Mapping[Topic, int] = NOWHERE
         #: Whether nothing was done on the device for `auto_away_ms`.
         self.idle = False
-        #: What the user chose to show on all devices, and whether that is known.
+        #: What the user chose to show on all devices.
         self.intent = IntentStatus.NONE
-        self.sure = False
         #: What the client said at its hello of the user's last choice, and when that was; None once
         #: the cluster is known to know the choice.
         self.said: tuple[Intent, Instant] | None = None
-        #: Whether its entries may be written: not before the user's intent is known.
-        self.announced = False
+        self.announcement = Announcement.PENDING
         #: What it left before it was announced, and why: a gateway before may hold it still.
         self.leaving: Mapping[Topic, tuple[SessionEntry, LeaveReason]] = NOWHERE
-        self.replaced = False
         #: Of a guest (core/gateway/derived_sessions.py): what its session id is derived from.
         self.family = family
-        #: Whether requests carry it, and a lease, in place of a connection
-        #: (core/gateway/commands.py), and when one did last.
-        self.carried = carried
-        self.posted = WallMs(0)
+        #: The time of the last HTTP request; None unless such requests carry the session.
+        self.posted = posted
         #: Rooms that it was in before the client may have been at other gateways. It may have left
         #: them there, so until it says them again they keep the epoch that they had.
         self.unconfirmed: Mapping[Topic, None] = NOWHERE
+
+    @property
+    def is_http(self) -> bool:
+        """Whether HTTP requests carry the session, or did until it was replaced."""
+        return self.posted is not None
+
+    @property
+    def is_native(self) -> bool:
+        """Whether the client counts its resumes and reports activity, unlike guests and HTTP."""
+        return self.family is None and self.posted is None
+
+    @property
+    def is_announced(self) -> bool:
+        """Whether the session's entries go to replicas."""
+        return self.announcement is not Announcement.PENDING
 
     def set_entry(
         self, topic: Topic, *, attachment: int, since: WallMs, meta: Meta
@@ -272,13 +281,13 @@ class Session:
     def raise_epoch(self, topic: Topic, *, attachment: int) -> None:
         """The entry is announced anew: under this attachment, for the present resume."""
         held = self.entries[topic]
-        old = self.replaced or topic in self.unconfirmed
+        old = self.state is State.REPLACED or topic in self.unconfirmed
         resume = epoch_resume(held.epoch) if old else self.resume
         held.epoch = max(held.epoch, entry_epoch(resume=resume, attachment=attachment))
 
     def outlives(self, reason: str, until: WallMs) -> bool:
         """Whether it posted after it had said goodbye elsewhere: an end of that time is over."""
-        return self.carried and reason == LeaveReason.LEFT and until < self.posted
+        return self.posted is not None and reason == LeaveReason.LEFT and until < self.posted
 
     def unconfirm_rooms(self) -> None:
         """The client may have left any room elsewhere: it has to say them again."""
@@ -294,7 +303,7 @@ class Session:
     def is_written(self, topic: Topic) -> bool:
         """Whether replicas are told of its entry in this topic."""
         hides = self.intent == IntentStatus.INVISIBLE
-        return self.announced and (topic == self.topic or not hides)
+        return self.is_announced and (topic == self.topic or not hides)
 
     @property
     def effective_status(self) -> EntryStatus:
@@ -311,7 +320,11 @@ class Session:
             stamp=_NO_STAMP,
             origin=_NO_ORIGIN,
             epoch=held.epoch,
-            status=pack_status(self.effective_status, choice=self.intent, unsure=not self.sure),
+            status=pack_status(
+                self.effective_status,
+                choice=self.intent,
+                unsure=self.announcement is not Announcement.SURE,
+            ),
             holder=holder,
             value=encode_value(value),
         )
@@ -325,7 +338,7 @@ class Session:
             epoch=self.entries[topic].epoch,
             status=0,
             holder=holder,
-            value=encode_value(EndValue(reason, unsure=not self.sure)),
+            value=encode_value(EndValue(reason, unsure=self.announcement is not Announcement.SURE)),
         )
 
     def hiding_row(self, topic: Topic, holder: NodeId) -> Row:

@@ -19,6 +19,7 @@ from presence_actors.core.gateway.derived_sessions import (
     since_in,
     slots,
 )
+from presence_actors.core.gateway.session_states import State
 from presence_actors.core.gateway.sessions import Session, session_start
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.ids import (
@@ -151,7 +152,7 @@ def test_what_is_connected_or_somewhere_else_or_native_is_nobodys() -> None:
     """Only a session in its grace can be adopted."""
     connected, replaced, native = lost(), lost(), lost(None)
     connected.connection = ConnectionId(1)
-    replaced.replaced = True
+    replaced.state = State.REPLACED
     assert adopted(connected, replaced, native) is None
     assert adopted() is None
 

@@ -11,6 +11,7 @@ from presence_actors.core.effects import CloseClient
 from presence_actors.core.epochs import entry_epoch, refuting_epoch
 from presence_actors.core.events import DeadlineReached
 from presence_actors.core.gateway.session_registry import SessionRegistry
+from presence_actors.core.gateway.session_states import Deadline
 from presence_actors.core.gateway.sessions import mint_session
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstreams import Upstreams
@@ -543,8 +544,8 @@ def test_a_session_without_connection_and_without_grace_is_a_contradiction() -> 
     stage = Stage(Knobs(grace_connection_ms=10))
     stage.loses(stage.enters())
     (session,) = stage.machine._registry
-    stage.machine._registry._lingering.release(session.key)
-    with pytest.raises(InvariantBroken, match="lives without a lease"):
+    stage.machine._registry._table.cancel(session, Deadline.GRACE)
+    with pytest.raises(InvariantBroken, match="have a grace period"):
         stage.machine.check()
 
 

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from crdt import epoch_resume
 from presence_actors.core.epochs import attachment_of, entry_epoch
+from presence_actors.core.gateway.session_states import Announcement, State
 from presence_actors.core.gateway.sessions import (
     Connection,
     Session,
@@ -101,7 +102,7 @@ def test_a_session_has_a_name_a_topic_and_rooms() -> None:
 def test_an_entry_is_a_row_of_its_holder_without_a_stamp() -> None:
     """The replica stamps it."""
     found = alice(resume=2)
-    found.sure = True
+    found.announcement = Announcement.SURE
     found.set_entry(LOBBY, attachment=3, since=SINCE, meta={"a": 1})
     row = found.row(LOBBY, G0)
     assert (row.key, row.stamp, row.origin, row.holder) == ((LOBBY, "alice", "s1"), 0, "", G0)
@@ -177,7 +178,7 @@ def test_what_a_replaced_session_keeps_stays_under_its_old_resumption() -> None:
     found = alice()
     found.set_entry(LOBBY, attachment=1, since=SINCE, meta={})
     found.resume = 3
-    found.replaced = True
+    found.state = State.REPLACED
     found.raise_epoch(LOBBY, attachment=2)
     assert epoch_resume(found.entries[LOBBY].epoch) == 0
     assert attachment_of(found.entries[LOBBY].epoch) == 2

@@ -1,0 +1,162 @@
+"""Stores a gateway's sessions with their deadlines, and enforces the legal states."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from operator import itemgetter
+from typing import Final
+
+from presence_actors.core.gateway.session_states import (
+    EXPIRES_BY,
+    TRANSITIONS,
+    Announcement,
+    Deadline,
+    State,
+)
+from presence_actors.core.gateway.sessions import Session, SessionKey
+from presence_actors.core.ids import NodeId, Topic
+from presence_actors.core.instants import Instant
+from presence_actors.core.limits import DUE_AT_ONCE
+from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.errors import InvariantBroken
+
+__all__ = ["SessionTable"]
+
+_DEADLINES: Final = tuple(Deadline)
+
+
+class SessionTable:
+    """All and only the sessions of one gateway that have not ended."""
+
+    def __init__(self, node: NodeId) -> None:
+        self._node = node
+        self._sessions: dict[SessionKey, Session] = {}
+        #: The same sessions, by the topic of their user.
+        self._by_user: dict[Topic, dict[SessionKey, Session]] = {}
+        self._deadlines: LeaseTable[tuple[Deadline, SessionKey]] = LeaseTable()
+        #: The number of sessions in `GRACE` or `REPLACED`.
+        self.in_grace = 0
+
+    def __len__(self) -> int:
+        return len(self._sessions)
+
+    def __iter__(self) -> Iterator[Session]:
+        return iter(self._sessions.values())
+
+    def get(self, key: SessionKey) -> Session | None:
+        """Return the session, if this gateway holds it."""
+        return self._sessions.get(key)
+
+    def of_user(self, topic: Topic) -> list[Session]:
+        """Return the sessions of the user with this topic, oldest first."""
+        sessions = self._by_user.get(topic)
+        return [] if sessions is None else list(sessions.values())
+
+    def add(self, session: Session) -> None:
+        """Add a session in the state `OPENING`."""
+        self._sessions[session.key] = session
+        self._by_user.setdefault(session.topic, {})[session.key] = session
+
+    def enter(self, session: Session, state: State, until: Instant | None = None) -> None:
+        """Move a session to `state`. The states in `EXPIRES_BY` need `until`."""
+        if state not in TRANSITIONS[session.state]:
+            raise self._broken(session, f"cannot become {state.name}")
+        old, new = EXPIRES_BY.get(session.state), EXPIRES_BY.get(state)
+        session.state = state
+        self.in_grace += (new is Deadline.GRACE) - (old is Deadline.GRACE)
+        if old is not None and old is not new:
+            self.cancel(session, old)
+        if until is not None:
+            self.schedule(session, EXPIRES_BY[state], until)
+        if state is State.ENDED:
+            self._remove(session)
+
+    def _remove(self, session: Session) -> None:
+        for deadline in _DEADLINES:
+            self.cancel(session, deadline)
+        del self._sessions[session.key]
+        del self._by_user[session.topic][session.key]
+        if not self._by_user[session.topic]:
+            del self._by_user[session.topic]
+
+    def schedule(self, session: Session, deadline: Deadline, at: Instant) -> None:
+        """Set or move a deadline."""
+        self._deadlines.renew((deadline, session.key), at)
+
+    def cancel(self, session: Session, deadline: Deadline) -> None:
+        """Remove a deadline, if it is set."""
+        self._deadlines.release((deadline, session.key))
+
+    def due_at(self, session: Session, deadline: Deadline) -> Instant | None:
+        """Return when a deadline is due, or None if it is not set."""
+        return self._deadlines.end_of((deadline, session.key))
+
+    def deadline(self) -> Instant | None:
+        """Return an instant at or before the next deadline of any session."""
+        return self._deadlines.deadline()
+
+    def take_due(self, now: Instant) -> Iterator[tuple[Session, Deadline]]:
+        """Yield up to `DUE_AT_ONCE` due deadlines, skipping sessions that end meanwhile."""
+        due = self._deadlines.take_expired(now, at_most=DUE_AT_ONCE)
+        for deadline, key in sorted(due, key=itemgetter(0)):
+            if key in self._sessions:
+                yield self._sessions[key], deadline
+
+    def check(self) -> None:
+        """Raise `InvariantBroken` unless every session is legal between two events."""
+        deadlines: dict[SessionKey, list[Deadline]] = {}
+        for deadline, key in self._deadlines.keys():  # noqa: SIM118  # not a dict
+            deadlines.setdefault(key, []).append(deadline)
+        in_grace = 0
+        for key, session in self._sessions.items():
+            in_grace += session.state in (State.GRACE, State.REPLACED)
+            for holds, rule in _rules(session, deadlines.pop(key, [])):
+                if not holds:
+                    raise self._broken(session, f"breaks the rule: {rule}")
+        if deadlines:
+            raise InvariantBroken(f"{self._node}: ended sessions have deadlines: {deadlines}")
+        if in_grace != self.in_grace or sum(map(len, self._by_user.values())) != len(self):
+            raise InvariantBroken(f"{self._node}: the indexes of the sessions are out of date")
+
+    def _broken(self, session: Session, problem: str) -> InvariantBroken:
+        return InvariantBroken(
+            f"{self._node}: {session.state.name} session {session.key} {problem}"
+        )
+
+
+def _rules(session: Session, deadlines: list[Deadline]) -> list[tuple[bool, str]]:
+    """Return every rule for a session, each with whether it holds."""
+    state = session.state
+    is_pending = session.announcement is Announcement.PENDING
+    return [
+        (state not in (State.OPENING, State.ENDED), "OPENING and ENDED do not outlast an event"),
+        (
+            (session.connection is not None) == (state is State.CONNECTED),
+            "all and only CONNECTED sessions have a connection",
+        ),
+        (
+            (Deadline.GRACE in deadlines) == (state in (State.GRACE, State.REPLACED)),
+            "all and only sessions in GRACE or REPLACED have a grace period",
+        ),
+        (
+            (Deadline.HTTP_LEASE in deadlines) == (state is State.POSTING),
+            "all and only POSTING sessions have an HTTP lease",
+        ),
+        (
+            state is State.REPLACED or session.is_http == (state is State.POSTING),
+            "unless REPLACED, all and only POSTING sessions have a last post",
+        ),
+        (
+            (Deadline.ANNOUNCE in deadlines) == is_pending,
+            "all and only unannounced sessions wait for the user's intent",
+        ),
+        (is_pending or not session.leaving, "only unannounced sessions withhold leaves"),
+        (
+            Deadline.CONFIRM_ROOMS in deadlines or not session.unconfirmed,
+            "unconfirmed rooms have a deadline",
+        ),
+        (
+            all(topic in session.entries for topic in session.unconfirmed),
+            "each unconfirmed room has an entry",
+        ),
+    ]
