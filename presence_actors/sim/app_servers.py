@@ -16,10 +16,10 @@ from typing import Final
 from presence_actors.core.commands import Choose, Command, Kick, Publish, Withdraw, http_session_id
 from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
-from presence_actors.core.gateway.topic_view import entry_ref
 from presence_actors.core.ids import NodeId, RequestId, SessionId, UserId, name_of
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import NOTICE_ANSWER_MS_MAX, NOTICE_RETRY_MS_MIN
+from presence_actors.core.refs import entry_ref
 from presence_actors.core.vocabulary import Intent, UserStatus
 from presence_actors.sim.history import Asked, History, Life, Outcome
 from presence_actors.sim.plan import AppServer, Plan, is_gateway

@@ -250,7 +250,7 @@ MUTANTS: Final = (
     Mutant(
         "tell whoever was ahead nothing of ends that were never shown here",
         "presence_actors/core/gateway/topic_view.py",
-        "if row is not None and not row.live and self._ahead:",
+        "if row is not None and not row.live and self.resumed.is_ahead:",
         "if False:",
         _RETURNS,
         "misses_nothing",

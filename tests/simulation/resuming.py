@@ -33,10 +33,10 @@ from presence_actors.core.effects import (
     StatusHappened,
     UpdateHappened,
 )
-from presence_actors.core.gateway.topic_view import entry_ref
 from presence_actors.core.ids import NodeName, ShardId, Topic, name_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import DURABLE, PRESENCE
+from presence_actors.core.refs import entry_ref
 from presence_actors.core.session import Phase
 from presence_actors.core.shared.cursors import read_cursor, write_cursor
 from presence_actors.core.shared.placement import shard_of

@@ -129,7 +129,7 @@ class Broadcaster:
             return [Deliver([connection_id], err)]
         connection.listening[topic] = None
         view = self._subscriptions.want(topic, now)
-        view.listeners[connection_id] = None
+        view.subscribers.listeners[connection_id] = None
         if message.id is None:
             return []
         if view.loaded:
@@ -141,7 +141,7 @@ class Broadcaster:
     def _unlisten(self, topic: Topic, connection_id: ConnectionId, now: Now) -> None:
         view = self._subscriptions.get(topic)
         if view is not None:
-            view.listeners.pop(connection_id, None)
+            view.subscribers.listeners.pop(connection_id, None)
             self._subscriptions.settle(view, now)
 
     def _say(
@@ -200,7 +200,7 @@ class Broadcaster:
             view = self._subscriptions.get(one.topic)
             hearers = [
                 listener
-                for listener in (() if view is None else view.listeners)
+                for listener in (() if view is None else view.subscribers.listeners)
                 if listener != besides and not self._slow_consumers.is_paused(listener)
             ]
             if hearers:

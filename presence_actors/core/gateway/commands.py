@@ -28,12 +28,12 @@ from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.session_states import State
 from presence_actors.core.gateway.sessions import Session, SessionKey
 from presence_actors.core.gateway.subscriptions import Subscriptions
-from presence_actors.core.gateway.topic_view import entry_ref
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import RequestId, Topic, UserId, user_topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import COMMANDS_PENDING_MAX, HTTP_SESSIONS_PER_USER_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
+from presence_actors.core.refs import entry_ref
 from presence_actors.core.shared.end_requests import (
     end_request_row,
     end_requests_in,

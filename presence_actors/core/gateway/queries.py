@@ -15,10 +15,11 @@ from presence_actors.config import Knobs
 from presence_actors.core.effects import Answer, TopicAnswer
 from presence_actors.core.events import QueryReceived
 from presence_actors.core.gateway.subscriptions import Subscriptions
-from presence_actors.core.gateway.topic_view import TopicView, check_of
+from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import RequestId, Topic, user_topic
 from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.refs import check_of
 from presence_actors.core.shared.cursors import mark_of, read_cursor, read_mark, write_cursor
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.vocabulary import Err, ErrorCode, Quality, StatusFrame, UserStatus
@@ -182,11 +183,11 @@ class Queries:
                 entries=since.updates,
                 leaves=since.leaves,
                 resumed=True,
-                check=check_of(entry.ref for entry in view.shown.values()),
+                check=check_of(entry.ref for entry in view.published.entries.values()),
                 cursor=write_cursor({link.shard: ours.merge(left)} if is_known else {}, mark=mark),
             )
         # In the order of their refs: the next page may come from any gateway.
-        behind = (entry for entry in view.shown.values() if entry.ref > asked.after)
+        behind = (entry for entry in view.published.entries.values() if entry.ref > asked.after)
         entries = heapq.nsmallest(asked.limit + 1, behind, key=lambda entry: entry.ref)
         refs = {entry.ref for entry in entries[: asked.limit]}
         return msgspec.structs.replace(

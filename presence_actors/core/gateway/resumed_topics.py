@@ -38,7 +38,7 @@ class ResumedTopics:
         """Topics of the shard of which we may have seen by now what those subscribers saw."""
         for topic in list(self._topics):
             view = views[topic]
-            if not view.is_ahead:
+            if not view.resumed.is_ahead:
                 del self._topics[topic]
             elif view.shard == shard:
                 yield view
@@ -47,7 +47,7 @@ class ResumedTopics:
         """Asks, if it is time to."""
         if self.due is None or now.instant < self.due:
             return
-        ahead = [topic for topic in self._topics if views[topic].is_ahead]
+        ahead = [topic for topic in self._topics if views[topic].resumed.is_ahead]
         for topic in ahead:
             self._upstreams.of(topic).ask_seen(Instant(now.instant + self._knobs.flush_ms))
         self.due = self._next(now) if ahead else None

@@ -41,13 +41,13 @@ def cursor_of(
         link, view = upstreams.of(topic), subscriptions.get(topic)
         if view is not None and view.user is not None:
             continue  # What users show comes whole in any case.
-        if view is None or connection not in view.subscribers:
-            waiting = None if view is None else view.waiting.get(connection)
+        if view is None or connection not in view.subscribers.live:
+            waiting = None if view is None else view.subscribers.pending.get(connection)
             cursor = None if waiting is None else waiting.cursor
             if cursor is None or link.shard not in brought:
                 brought[link.shard] = cursor or VersionVector()
             continue
-        ((_, elsewhere),) = view.by_seen([connection])
+        ((_, elsewhere),) = view.resumed.by_cursor([connection])
         seen, before = subscriptions.published_vector(view), known.get(link.shard)
         known[link.shard] = seen if before is None or before is seen else before.meet(seen)
         if elsewhere is not None:

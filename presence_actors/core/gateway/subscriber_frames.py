@@ -13,12 +13,13 @@ import msgspec
 
 from crdt import VersionVector
 from presence_actors.core.effects import Deliver
-from presence_actors.core.gateway.pending_subscribers import PendingSubscriber
-from presence_actors.core.gateway.topic_view import TopicView, check_of
+from presence_actors.core.gateway.topic_subscribers import PendingSubscriber
+from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import PRESENCE
+from presence_actors.core.refs import check_of
 from presence_actors.core.vocabulary import Diff, Entry, KeyRange, Quality, ViewFrame
 
 __all__ = [
@@ -64,7 +65,7 @@ def diffs_by_range(
     view: TopicView, told: list[ConnectionId], diff: Diff
 ) -> Iterator[tuple[list[ConnectionId], Diff]]:
     """To each what of the difference it wants to see, if anything."""
-    for group, keys in view.by_part(told):
+    for group, keys in view.subscribers.by_range(told):
         part = filter_diff(diff, keys)
         if part.joins or part.updates or part.leaves:
             yield group, part
@@ -75,11 +76,11 @@ def diffs_by_cursor(
 ) -> Iterator[tuple[list[ConnectionId], VersionVector | None, Diff]]:
     """To each the part that is news to it, and what it has seen then that we may not have."""
     for everybody, part in diffs_by_range(view, told, diff):
-        for group, seen in view.by_seen(everybody):
-            known = view.told_before(seen)
+        for group, seen in view.resumed.by_cursor(everybody):
+            known = view.resumed.already_received(seen)
             news = part if not known else _without(part, known)
             if news.joins or news.updates or news.leaves:
-                yield group, view.note_news(group, seen, ours), news
+                yield group, view.resumed.advance(group, seen, ours), news
 
 
 def _without(diff: Diff, refs: Collection[str]) -> Diff:
@@ -99,9 +100,9 @@ def view_frames(
     before: ViewFrame | None = None,
 ) -> Iterator[Deliver]:
     """To each the judgement, unless it is for what it sees the one of before."""
-    for group, keys in view.by_part(told):
-        part = filter_view(frame, keys, view.shown.values())
-        if part is not None and part != filter_view(before, keys, view.shown.values()):
+    for group, keys in view.subscribers.by_range(told):
+        part = filter_view(frame, keys, view.published.entries.values())
+        if part is not None and part != filter_view(before, keys, view.published.entries.values()):
             yield Deliver(group, part)
 
 
@@ -110,10 +111,10 @@ def view_frames_for_counts(
 ) -> Iterator[Deliver]:
     """To those who get counts the judgement without the entries, which they do not know."""
     brief = msgspec.structs.replace(frame, unreachable=[])
-    if view.counted and (
+    if view.subscribers.counts_only and (
         before is None or brief != msgspec.structs.replace(before, unreachable=[])
     ):
-        yield Deliver(list(view.counted), brief)
+        yield Deliver(list(view.subscribers.counts_only), brief)
 
 
 def first_counts(
@@ -125,12 +126,12 @@ def first_counts(
         return
     count = view.count()
     yield Deliver(counting, count)
-    if count != view.shown_count:
+    if count != view.published.count:
         # The next count is news to these, though others may have heard it last.
-        view.shown_count = None
+        view.published.count = None
     for connection in counting:
         del fresh[connection]
-        view.counted[connection] = None
+        view.subscribers.counts_only[connection] = None
 
 
 def frames_for_resumed(
@@ -140,9 +141,9 @@ def frames_for_resumed(
 
     Who has been here for so long does not wait for replicas of which there was no sign since.
     """
-    if view.is_ahead:
+    if view.resumed.is_ahead:
         before = WallMs(now.wall - wait_ms)
-        ahead = view.take_unknown_leaves(
+        ahead = view.resumed.take_unknown_leaves(
             link.progress.vectors[PRESENCE], link.given_up(before), before
         )
         if ahead is not None:
@@ -152,18 +153,18 @@ def frames_for_resumed(
 
 def checksum_frames(view: TopicView) -> Iterator[Deliver]:
     """To those who are no longer ahead what their pictures must be equal to."""
-    for group, keys in view.by_part(view.take_settled()):
-        shown = view.shown.values()
+    for group, keys in view.subscribers.by_range(view.resumed.take_settled()):
+        shown = view.published.entries.values()
         refs = (entry.ref for entry in shown if keys is None or entry.key in keys)
         yield Deliver(group, Diff(topic=view.name, check=check_of(refs)))
 
 
 def is_warned(view: TopicView, connection: ConnectionId) -> bool:
     """Whether the client was told last that the view is not complete."""
-    if connection in view.waiting:
-        return view.waiting[connection].warned
-    if connection in view.held:
-        return connection in view.warned  # It has not heard of what has changed since.
-    is_told = connection in view.subscribers or connection in view.counted
-    told = view.shown_view if is_told else None
+    if connection in view.subscribers.pending:
+        return view.subscribers.pending[connection].warned
+    if connection in view.subscribers.paused:
+        return connection in view.subscribers.warned  # It has not heard of what has changed since.
+    is_told = connection in view.subscribers.live or connection in view.subscribers.counts_only
+    told = view.published.view if is_told else None
     return told is not None and told.quality != Quality.COMPLETE

@@ -14,11 +14,6 @@ from crdt import Row, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver
 from presence_actors.core.gateway.invisible_users import IntentExpiry, InvisibleUsers
-from presence_actors.core.gateway.pending_subscribers import (
-    PendingSubscriber,
-    keep_pending,
-    take_pending,
-)
 from presence_actors.core.gateway.publish_schedule import PublishSchedule
 from presence_actors.core.gateway.resumed_topics import ResumedTopics
 from presence_actors.core.gateway.subscriber_frames import (
@@ -29,6 +24,11 @@ from presence_actors.core.gateway.subscriber_frames import (
     is_warned,
     view_frames,
     view_frames_for_counts,
+)
+from presence_actors.core.gateway.topic_subscribers import (
+    PendingSubscriber,
+    keep_pending,
+    take_pending,
 )
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.gateway.upstream import Upstream
@@ -84,7 +84,7 @@ class Subscriptions:
     @property
     def subscriptions(self) -> int:
         """How many pairs of client and topic there are."""
-        return sum(view.audience for view in self._views.values())
+        return sum(view.subscribers.total for view in self._views.values())
 
     def get(self, topic: Topic) -> TopicView | None:
         """The view of a topic, if it is wanted or was a moment ago."""
@@ -111,7 +111,11 @@ class Subscriptions:
 
     def published_vector(self, view: TopicView) -> VersionVector:
         """What of the shard the view shows: less than has come, while news wait for a tick."""
-        return view.told if self._waits(view) else self._link(view).progress.vectors[PRESENCE]
+        return (
+            view.published.vector
+            if self._waits(view)
+            else self._link(view).progress.vectors[PRESENCE]
+        )
 
     def _waits(self, view: TopicView) -> bool:
         return view.topic in self._schedule or view.topic in self._late.get(view.shard, ())
@@ -156,9 +160,9 @@ class Subscriptions:
         waiting = PendingSubscriber(cursor, until, counts=counts, once=once, is_new=is_new)
         waiting.warned = is_warned(view, connection)
         view.drop(connection)
-        view.waiting[connection] = waiting
+        view.subscribers.pending[connection] = waiting
         if keys is not None and view.user is None:
-            view.parts[connection] = keys
+            view.subscribers.ranges[connection] = keys
         if view.topic not in self._loading:
             self._loading.renew(topic, until)
         if view.loaded:
@@ -169,14 +173,17 @@ class Subscriptions:
         view = self.want(topic, now)
         warned = is_warned(view, connection)
         view.drop(connection)
-        view.held[connection] = None
+        view.subscribers.paused[connection] = None
         if warned:
-            view.warned[connection] = None
+            view.subscribers.warned[connection] = None
 
     def refresh_paused(self, topic: Topic, connection: ConnectionId, now: Now) -> None:
         """Who is held gets the topic's state, if that has changed since the last one."""
         view = self.want(topic, now)
-        if connection in view.held and view.held[connection] != view.changes:
+        if (
+            connection in view.subscribers.paused
+            and view.subscribers.paused[connection] != view.published.version
+        ):
             self.subscribe(topic, connection, None, now, once=True)
 
     def unsubscribe(self, topic: Topic, connection: ConnectionId, now: Now) -> None:
@@ -258,7 +265,7 @@ class Subscriptions:
         """News of these wait for a tick: until then they show what was known before."""
         for topic in topics:
             if topic not in self._schedule:
-                self._views[topic].told = link.progress.before
+                self._views[topic].published.vector = link.progress.before
 
     def _touch_all(self, news: dict[Topic, bool], now: Now) -> None:
         for topic, all_live in news.items():
@@ -312,7 +319,7 @@ class Subscriptions:
 
     def _touch(self, view: TopicView, now: Now, told: VersionVector | None = None) -> None:
         if not self._waits(view):
-            view.told = self.published_vector(view) if told is None else told
+            view.published.vector = self.published_vector(view) if told is None else told
         self._schedule.add(view.topic, now.instant)
 
     # Ticks.
@@ -366,14 +373,14 @@ class Subscriptions:
         return self._tick_room(view, now) if view.user is None else self._tick_user(view, now)
 
     def _tick_user(self, view: TopicView, now: Now) -> Iterator[Deliver]:
-        if not view.audience:
+        if not view.subscribers.total:
             view.doubtful = False
             return  # Wanted by the user's own sessions, as most are.
         status = self.status(view, now)
-        told = list(view.subscribers)
-        if told and status != view.shown_status:
+        told = list(view.subscribers.live)
+        if told and status != view.published.status:
             yield Deliver(told, status)
-        view.shown_status = status
+        view.published.status = status
         view.doubtful = False
         # A status says by itself how much is known, so nobody waits for longer than this.
         fresh = self._take_waiting(view, all_of_them=view.loaded, now=now)
@@ -382,7 +389,7 @@ class Subscriptions:
         view.enter(fresh)
 
     def _tick_room(self, view: TopicView, now: Now) -> Iterator[Deliver]:
-        told = list(view.subscribers)
+        told = list(view.subscribers.live)
         diff = view.take_diff()
         if told and diff is not None:
             came_or_went = len(diff.joins) + len(diff.leaves)
@@ -391,28 +398,28 @@ class Subscriptions:
         # again, and of a replica that is behind, in its older state.
         ours = self._link(view).progress.vectors[PRESENCE]
         for group, seen, part in [] if diff is None else diffs_by_cursor(view, told, diff, ours):
-            cursor = self._cursor(view, seen, view.parts.get(group[0]))
+            cursor = self._cursor(view, seen, view.subscribers.ranges.get(group[0]))
             yield Deliver(group, msgspec.structs.replace(part, cursor=cursor))
         yield from frames_for_resumed(view, self._link(view), now, self._knobs.unreachable_ms_max)
-        if view.doubtful or diff is not None or view.shown_view is None:
+        if view.doubtful or diff is not None or view.published.view is None:
             frame = self.view_frame(view)
-            if frame != view.shown_view:
-                yield from view_frames(view, told, frame, before=view.shown_view)
-                yield from view_frames_for_counts(view, frame, before=view.shown_view)
-            view.shown_view = frame
+            if frame != view.published.view:
+                yield from view_frames(view, told, frame, before=view.published.view)
+                yield from view_frames_for_counts(view, frame, before=view.published.view)
+            view.published.view = frame
             view.doubtful = False
         yield from self._counts(view, now)
-        yield from self._first_frames(view, view.shown_view, now)
+        yield from self._first_frames(view, view.published.view, now)
 
     def _counts(self, view: TopicView, now: Now) -> Iterator[Deliver]:
         """Those who get counts only hear of a change at most once in a second."""
-        if not view.counted or view.topic in self._counting:
+        if not view.subscribers.counts_only or view.topic in self._counting:
             return
         count = view.count()
-        if count != view.shown_count:
-            view.shown_count = count
+        if count != view.published.count:
+            view.published.count = count
             self._counting.renew(view.topic, Instant(now.instant + _COUNT_INTERVAL_MS))
-            yield Deliver(list(view.counted), count)
+            yield Deliver(list(view.subscribers.counts_only), count)
 
     def _first_frames(self, view: TopicView, judged: ViewFrame, now: Now) -> Iterator[Deliver]:
         """What new subscribers get.
@@ -426,7 +433,7 @@ class Subscriptions:
         if is_starting:
             if fresh:
                 yield Deliver(list(fresh), judged)
-            fresh = keep_pending(view.waiting, fresh, is_known=self.is_synced(view))
+            fresh = keep_pending(view.subscribers.pending, fresh, is_known=self.is_synced(view))
         if view.put_off(fresh):
             self._touch(view, now)
         if not fresh:
@@ -438,7 +445,7 @@ class Subscriptions:
         yield from first_counts(view, fresh)
         plain: list[ConnectionId] = []
         for connection, waiting in fresh.items():
-            seen, keys = waiting.cursor, view.parts.get(connection)
+            seen, keys = waiting.cursor, view.subscribers.ranges.get(connection)
             resumed = self.resumption(view, seen, now, checked=True)
             if resumed is None:
                 plain.append(connection)
@@ -447,12 +454,12 @@ class Subscriptions:
                 news = msgspec.structs.replace(
                     news, leaves=[*news.leaves, *view.invisible_leaves()]
                 )
-                view.note_resumed(connection, left, newest, news.leaves, knows=seen or left)
+                view.resumed.add(connection, left, newest, news.leaves, knows=seen or left)
                 self._resumed.note(view.topic, now)
                 after = self._cursor(view, left, keys)
                 news = msgspec.structs.replace(filter_diff(news, keys), cursor=after)
                 yield Deliver([connection], news)
-        for group, keys in view.by_part(plain):
+        for group, keys in view.subscribers.by_range(plain):
             for part in view.snapshot(self._cursor(view, None, keys), keys):
                 yield Deliver(group, part)
         view.enter(fresh)
@@ -481,8 +488,12 @@ class Subscriptions:
         self, view: TopicView, *, all_of_them: bool, now: Now
     ) -> dict[ConnectionId, PendingSubscriber]:
         """Subscribers to be told something first: all, or those who have waited long enough."""
-        taken = take_pending(view.waiting, None if all_of_them else now.instant)
-        ends = [waiting.until for waiting in view.waiting.values() if waiting.until is not None]
+        taken = take_pending(view.subscribers.pending, None if all_of_them else now.instant)
+        ends = [
+            waiting.until
+            for waiting in view.subscribers.pending.values()
+            if waiting.until is not None
+        ]
         if ends:
             self._loading.renew(view.topic, min(ends))
         else:

@@ -8,23 +8,23 @@ behind the diff for the old ones, so both continue from the same state.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Mapping
 from types import MappingProxyType
 from typing import Final
 
 from crdt import Key, Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX
-from presence_actors.core.gateway.pending_subscribers import PendingSubscriber
+from presence_actors.core.gateway.resumed_subscribers import ResumedSubscribers
 from presence_actors.core.gateway.snapshots import is_short, ranges_max, snapshot
+from presence_actors.core.gateway.topic_subscribers import PendingSubscriber, TopicSubscribers
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.refs import check_of, entry_of, entry_ref, leave_of
+from presence_actors.core.refs import entry_of, leave_of
 from presence_actors.core.shared.cursors import (
     after_news,
     superseded_since,
-    whole_until,
     without_dead,
 )
 from presence_actors.core.values import IntentStatus
@@ -40,10 +40,9 @@ from presence_actors.core.vocabulary import (
     ViewFrame,
 )
 
-__all__ = ["TopicView", "check_of", "entry_ref"]
+__all__ = ["Published", "TopicView"]
 
 Doubt = Callable[[Row], WallMs | None]
-_NEVER: Final = WallMs(0)
 _LAST: Final = Stamp(STAMP_MAX)
 #: Most topics have seen no more than this of what these vectors are for: one for all.
 _NOTHING: Final = VersionVector()
@@ -51,96 +50,69 @@ Users = Mapping[str, None]
 _NOBODY: Final[Users] = MappingProxyType({})
 
 
+class Published:
+    """What subscribers have been sent of one topic."""
+
+    __slots__ = ("count", "entries", "status", "vector", "version", "view")
+
+    def __init__(self) -> None:
+        self.entries: dict[Key, Entry] = {}
+        #: The number of diffs so far.
+        self.version = 0
+        #: The shard's vector without the changes that wait for a tick. Stale while none wait.
+        self.vector = _NOTHING
+        self.count: Count | None = None
+        self.view: ViewFrame | None = None
+        self.status: StatusFrame | None = None
+
+
 class TopicView:
     """One topic: `namespace/room:lobby` as topic, `room:lobby` as name."""
 
     __slots__ = (
-        "_ahead",
         "_dirty",
         "_dropped",
-        "_ended",
         "_invisible",
-        "_latest",
         "_outlasts_ms",
         "_removed",
-        "_settled",
-        "_unknown_leaves",
-        "changes",
-        "counted",
         "doubtful",
-        "held",
-        "listeners",
         "loaded",
         "name",
-        "parts",
         "pins",
+        "published",
+        "resumed",
         "rows",
         "shard",
-        "shown",
-        "shown_count",
-        "shown_status",
-        "shown_view",
         "subscribers",
-        "told",
         "topic",
-        "waiting",
-        "warned",
     )
 
     def __init__(
         self, topic: Topic, shard: ShardId, *, outlasts_ms: int = 0, invisible: Users = _NOBODY
     ) -> None:
         self.topic = topic
-        #: Users who chose to be invisible. Their entries are not shown, whoever holds them.
-        self._invisible = invisible
-        self._outlasts_ms = outlasts_ms
         self.name = topic.partition("/")[2]
         self.shard = shard
-        #: Per map {key: newest version}, removed ones among them.
+        #: Invisible users. Their entries are never published, whichever gateway holds them.
+        self._invisible = invisible
+        self._outlasts_ms = outlasts_ms
+        #: Per map, the newest row of each key, including tombstones.
         self.rows: tuple[dict[Key, Row], dict[Key, Row]] = ({}, {})
-        #: Removed rows in the order of their coming.
-        self._removed: dict[Key, None] = {}
-        #: Per origin, the newest removed row that was forgotten: a cursor must cover it.
-        self._dropped = _NOTHING
-        self.loaded = False
-        #: What had been seen of the shard before the news that wait for a tick.
-        self.told = _NOTHING
-        self.subscribers: dict[ConnectionId, None] = {}
-        #: Of which users those subscribers hear, and wait to hear, that want a part of the room.
-        self.parts: dict[ConnectionId, KeyRange] = {}
-        #: Subscribers that get counts only.
-        self.counted: dict[ConnectionId, None] = {}
-        #: Those that are told nothing for now: `changes` when they were shown all, None if never.
-        self.held: dict[ConnectionId, int | None] = {}
-        #: Those of them that were told last that the view is not complete.
-        self.warned: dict[ConnectionId, None] = {}
-        #: How many differences there were.
-        self.changes = 0
-        self.shown_count: Count | None = None
-        #: Those that hear what others say in the room; each may be a subscriber, too.
-        self.listeners: dict[ConnectionId, None] = {}
-        #: Subscribers that may have seen more elsewhere than we have: until which time they can
-        #: have done so, what of it they show as newest, and all that their cursors ever covered.
-        #: They may know entries that we never did, and must hear of their ends, too.
-        self._ahead: dict[ConnectionId, tuple[WallMs, VersionVector, VersionVector]] = {}
-        self._unknown_leaves: list[Leave] = []
-        #: Entries whose end such a subscriber was told. A version that it saw before may beat that
-        #: end by its epoch, however old its stamp is, and is news to it then.
-        self._ended: dict[str, None] = {}
-        #: {ref: row} of the last difference, if somebody is ahead.
-        self._latest: dict[str, Row] = {}
-        #: Subscribers that have just ceased to be ahead.
-        self._settled: list[ConnectionId] = []
-        self.waiting: dict[ConnectionId, PendingSubscriber] = {}
-        #: Sessions of this gateway that need the topic themselves.
-        self.pins = 0
+        #: Keys that changed since the last diff.
         self._dirty: dict[Key, None] = {}
-        #: Whether the reach of its rows has to be judged again.
+        #: Keys of tombstones, in order of arrival.
+        self._removed: dict[Key, None] = {}
+        #: Per origin, the newest dropped tombstone. A cursor must cover it to resume.
+        self._dropped = _NOTHING
+        #: Set when a replica has sent the whole topic; cleared if it must be requested again.
+        self.loaded = False
+        #: Set when the reachability of the rows may have changed; cleared by the next tick.
         self.doubtful = False
-        #: What subscribers have been told.
-        self.shown: dict[Key, Entry] = {}
-        self.shown_view: ViewFrame | None = None
-        self.shown_status: StatusFrame | None = None
+        #: The number of sessions, queries and commands that need the topic.
+        self.pins = 0
+        self.published = Published()
+        self.subscribers = TopicSubscribers()
+        self.resumed = ResumedSubscribers(self.name, outlasts_ms)
 
     @property
     def user(self) -> UserId | None:
@@ -149,64 +121,25 @@ class TopicView:
         return UserId(rest) if kind == "user" else None
 
     @property
-    def audience(self) -> int:
-        """How many clients watch it, or will when it is there, or are held."""
-        return len(self.subscribers) + len(self.waiting) + len(self.counted) + len(self.held)
-
-    @property
     def is_wanted(self) -> bool:
-        """Whether anybody at this gateway needs the topic."""
-        return bool(
-            self.subscribers
-            or self.waiting
-            or self.pins
-            or self.counted
-            or self.held
-            or self.listeners
-        )
+        """Whether this gateway needs the topic."""
+        return bool(self.pins or self.subscribers.total or self.subscribers.listeners)
 
-    def enter(self, shown: dict[ConnectionId, PendingSubscriber]) -> None:
-        """These have had their first frame: from now on they hear of changes, or are held."""
-        for connection, waiting in shown.items():
-            if waiting.once:
-                self.held[connection] = self.changes
-                if self.shown_view is not None and self.shown_view.quality != Quality.COMPLETE:
-                    self.warned[connection] = None
+    def enter(self, served: dict[ConnectionId, PendingSubscriber]) -> None:
+        """Make subscribers live, or pause them, after their first frame."""
+        view = self.published.view
+        for connection, pending in served.items():
+            if pending.once:
+                self.subscribers.paused[connection] = self.published.version
+                if view is not None and view.quality != Quality.COMPLETE:
+                    self.subscribers.warned[connection] = None
             else:
-                self.subscribers[connection] = None
+                self.subscribers.live[connection] = None
 
     def drop(self, connection: ConnectionId) -> None:
-        """The client hears no more of the topic."""
-        self.subscribers.pop(connection, None)
-        self.counted.pop(connection, None)
-        self.held.pop(connection, None)
-        self.warned.pop(connection, None)
-        self.waiting.pop(connection, None)
-        self.parts.pop(connection, None)
-        self._ahead.pop(connection, None)
-        self._ended = self._ended if self._ahead else {}
-        if connection in self._settled:
-            self._settled.remove(connection)
-
-    def note_resumed(
-        self,
-        connection: ConnectionId,
-        seen: VersionVector,
-        until: WallMs,
-        leaves: Iterable[Leave] = (),
-        *,
-        knows: VersionVector = _NOTHING,
-    ) -> None:
-        """A subscriber continues from a cursor, and is told these ends.
-
-        What it `knows` may be more than what counts as seen of it. It may be newer than any cursor,
-        since not every frame has one, and all of it may be news to us. But it is not newer than
-        `until`.
-        """
-        self._ended.update(dict.fromkeys(leave.ref for leave in leaves))
-        before = self._ahead.get(connection)
-        knows = seen.merge(knows if before is None else before[2].merge(knows))
-        self._ahead[connection] = (until, seen, knows)
+        """Remove a subscriber."""
+        self.subscribers.drop(connection)
+        self.resumed.drop(connection)
 
     def merge(self, which: int, row: Row) -> bool:
         """Takes a row in; whether it was news."""
@@ -252,52 +185,23 @@ class TopicView:
     def _drop_oldest(self) -> None:
         while len(self._removed) > TOMBSTONES_PER_TOPIC_VIEW_MAX:
             key = next(iter(self._removed))
-            if key in self.shown:
+            if key in self.published.entries:
                 return  # Its leave is not told yet.
             del self._removed[key]
             row = self.rows[PRESENCE].pop(key)
             self._dirty.pop(key, None)
             self._dropped = self._dropped.with_component(row.origin, row.stamp)
 
-    def by_seen(
-        self, connections: Iterable[ConnectionId]
-    ) -> Iterator[tuple[list[ConnectionId], VersionVector | None]]:
-        """These subscribers, apart from each other where they had seen different things elsewhere.
-
-        Their cursors must not fall behind that, or what they saw could be told to them again.
-        """
-        if not self._ahead:
-            everybody = list(connections)
-            if everybody:
-                yield everybody, None
-            return
-        groups: dict[VersionVector | None, list[ConnectionId]] = {}
-        for connection in connections:
-            ahead = self._ahead.get(connection)
-            groups.setdefault(None if ahead is None else ahead[1], []).append(connection)
-        for seen, group in groups.items():
-            yield group, seen
-
-    def by_part(
-        self, connections: Iterable[ConnectionId]
-    ) -> list[tuple[list[ConnectionId], KeyRange | None]]:
-        """These subscribers, apart from each other where they want other parts of the room."""
-        if not self.parts:
-            everybody = list(connections)
-            return [(everybody, None)] if everybody else []
-        groups: dict[KeyRange | None, list[ConnectionId]] = {}
-        for connection in connections:
-            groups.setdefault(self.parts.get(connection), []).append(connection)
-        return [(group, keys) for keys, group in groups.items()]
-
     def put_off(self, fresh: dict[ConnectionId, PendingSubscriber]) -> bool:
         """Has those wait on whose range of users is one too many for a turn; whether any do."""
-        if not self.parts:
+        if not self.subscribers.ranges:
             return False
-        wanted = dict.fromkeys(self.parts[one] for one in fresh if one in self.parts)
-        late = set(list(wanted)[ranges_max(len(self.shown)) :])
-        for one in [one for one in fresh if self.parts.get(one) in late]:
-            self.waiting[one] = fresh.pop(one)
+        wanted = dict.fromkeys(
+            self.subscribers.ranges[one] for one in fresh if one in self.subscribers.ranges
+        )
+        late = set(list(wanted)[ranges_max(len(self.published.entries)) :])
+        for one in [one for one in fresh if self.subscribers.ranges.get(one) in late]:
+            self.subscribers.pending[one] = fresh.pop(one)
         return bool(late)
 
     # What is told.
@@ -310,109 +214,31 @@ class TopicView:
         rows = self.rows[PRESENCE]
         for key in self._dirty:
             row = rows.get(key)
-            old = self.shown.get(key)
+            old = self.published.entries.get(key)
             new = self._visible(row, ref=None if old is None else old.ref)
             if new == old:
-                if row is not None and not row.live and self._ahead:
-                    leave = leave_of(key, row)
-                    # A client that resumed since the user became invisible was told of this end.
-                    if key[1] not in self._invisible or leave.ref not in self._ended:
-                        self._unknown_leaves.append(leave)
+                if row is not None and not row.live and self.resumed.is_ahead:
+                    is_invisible = key[1] in self._invisible
+                    self.resumed.note_unknown_leave(leave_of(key, row), is_invisible=is_invisible)
                 continue
             if new is None:
-                del self.shown[key]
+                del self.published.entries[key]
                 leaves.append(leave_of(key, row))
             else:
-                self.shown[key] = new
+                self.published.entries[key] = new
                 (joins if old is None else updates).append(new)
         dirty, self._dirty = self._dirty, {}
         if not (joins or updates or leaves):
             return None
-        latest = dirty if self._ahead else ()
-        self._ended.update(dict.fromkeys(leave.ref for leave in leaves if self._ahead))
-        self._latest = {entry_ref(key): rows[key] for key in latest if key in rows}
-        self.changes += 1
+        self.resumed.note_diff(dirty, rows, leaves)
+        self.published.version += 1
         return Diff(topic=self.name, joins=joins, updates=updates, leaves=leaves)
-
-    def told_before(self, seen: VersionVector | None) -> set[str]:
-        """Entries of the last difference that whoever had seen this knows so, or newer."""
-        if seen is None:
-            return set()
-        return {
-            ref
-            for ref, row in self._latest.items()
-            if seen.covers(row.origin, row.stamp) and not (row.live and ref in self._ended)
-        }
-
-    def note_news(
-        self, connections: list[ConnectionId], seen: VersionVector | None, ours: VersionVector
-    ) -> VersionVector | None:
-        """What these have seen, who are told the last difference and had seen this elsewhere."""
-        if seen is None:
-            return None
-        fresh = (row for row in self._latest.values() if not seen.covers(row.origin, row.stamp))
-        oldest = min((superseded_since(row, self._outlasts_ms) for row in fresh), default=_LAST)
-        left = after_news(seen, ours, oldest)
-        if left != seen:
-            for connection in connections:
-                until, _, covered = self._ahead[connection]
-                self._ahead[connection] = (until, left, covered)
-        return left
-
-    def take_unknown_leaves(
-        self,
-        ours: VersionVector,
-        given_up: Collection[Origin] = (),
-        before: WallMs = _NEVER,
-    ) -> tuple[list[ConnectionId], Diff] | None:
-        """Ends of entries that we never showed, for subscribers that may have seen them elsewhere.
-
-        Nobody is ahead any more once we have seen all that they can have seen. For what they saw of
-        replicas that are `given_up` those do not wait who came `before`.
-        """
-        if not self._ahead:
-            return None
-        hearers, leaves = list(self._ahead), self._unknown_leaves
-        self._unknown_leaves = []
-        self._settle(ours, (), whole_until(ours))
-        if given_up:
-            self._settle(ours, given_up, min(whole_until(ours.without(given_up)), before))
-        if not (hearers and leaves):
-            return None
-        self._ended.update(dict.fromkeys(leave.ref for leave in leaves if self._ahead))
-        return hearers, Diff(topic=self.name, leaves=leaves)
-
-    def _settle(self, ours: VersionVector, given_up: Collection[Origin], whole: WallMs) -> None:
-        """Those are no longer ahead whose own cursors we cover: others' may be of any nonsense."""
-        covers: dict[VersionVector, bool] = {}
-        for who, (until, _, seen) in list(self._ahead.items()):
-            if until > whole:
-                continue
-            covered = covers.get(seen)
-            if covered is None:
-                covered = ours.dominates(without_dead(seen, ours).without(given_up))
-                covers[seen] = covered
-            if covered:
-                del self._ahead[who]
-                self._settled.append(who)
-        self._ended = self._ended if self._ahead else {}
-
-    def take_settled(self) -> list[ConnectionId]:
-        """Those who are no longer ahead, to be told what their picture must be equal to.
-
-        Otherwise a client would keep an entry of which a replica that is gone was the only witness.
-        """
-        settled, self._settled = self._settled, []
-        return settled
-
-    @property
-    def is_ahead(self) -> bool:
-        """Whether a subscriber may have seen more elsewhere than we have."""
-        return bool(self._ahead)
 
     def snapshot(self, cursor: str | None, keys: KeyRange | None = None) -> list[Snap]:
         """What is shown, in parts; of a range of users by their names."""
-        return snapshot(self.name, self.shown, self.rows[PRESENCE], cursor=cursor, keys=keys)
+        return snapshot(
+            self.name, self.published.entries, self.rows[PRESENCE], cursor=cursor, keys=keys
+        )
 
     def resumption(
         self, seen: VersionVector, *, ours: VersionVector
@@ -431,7 +257,7 @@ class TopicView:
         for key, row in self.rows[PRESENCE].items():
             if seen.covers(row.origin, row.stamp):
                 continue
-            entry = self.shown.get(key)
+            entry = self.published.entries.get(key)
             if entry is not None:
                 updates.append(entry)
             elif not row.live:
@@ -439,7 +265,7 @@ class TopicView:
             else:
                 continue
             oldest = min(oldest, superseded_since(row, self._outlasts_ms))
-        is_long = not is_short(len(updates) + len(leaves), shown=len(self.shown))
+        is_long = not is_short(len(updates) + len(leaves), shown=len(self.published.entries))
         if is_long and ours.dominates(without_dead(seen, ours)):
             return None  # Who has seen more than we have would take it for gone.
         diff = Diff(topic=self.name, updates=updates, leaves=leaves, resumed=True)
@@ -469,8 +295,8 @@ class TopicView:
 
     def count(self) -> Count:
         """How many are shown."""
-        users = len({entry.key for entry in self.shown.values()})
-        return Count(topic=self.name, users=users, devices=len(self.shown))
+        users = len({entry.key for entry in self.published.entries.values()})
+        return Count(topic=self.name, users=users, devices=len(self.published.entries))
 
     def view_frame(
         self,
@@ -486,7 +312,7 @@ class TopicView:
         """
         unreachable: list[str] = []
         as_of: list[WallMs] = [] if silent_since is None else [silent_since]
-        for key, entry in self.shown.items() if doubt is not None else ():
+        for key, entry in self.published.entries.items() if doubt is not None else ():
             row = self.rows[PRESENCE].get(key)
             since = None if row is None or doubt is None else doubt(row)
             if since is not None:

@@ -47,14 +47,15 @@ from presence_actors.core.events import (
     ServerSent,
     SessionEvent,
 )
-from presence_actors.core.ids import SessionId, UserId
-from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.limits import RESUME_MAX
+from presence_actors.core.ids import SessionId
+from presence_actors.core.instants import Instant, Now
+from presence_actors.core.session.handshake import Handshake
 from presence_actors.core.session.heartbeat import Heartbeat
 from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.session.public_state import PublicState
 from presence_actors.core.session.reconnect import ReconnectPolicy
 from presence_actors.core.session.requests import REQUESTS_PENDING_MAX, Requests
+from presence_actors.core.session.server_clock import ServerClock
 from presence_actors.core.session.token_refresh import TokenRefresh
 from presence_actors.core.views import Phase, SessionView
 from presence_actors.core.vocabulary import (
@@ -130,8 +131,8 @@ class SessionMachine(PublicState):
         status: str = "online",
     ) -> None:
         self._gateways = ReconnectPolicy(urls, knobs, rng)
-        self._token = token
-        self._device = device
+        self._handshake = Handshake(token, device)
+        self._clock = ServerClock()
         self._rng = rng
         super().__init__(Requests(status), PresenceState())
 
@@ -140,7 +141,6 @@ class SessionMachine(PublicState):
         self._has_fallback = False
         #: When to dial, or to give an attempt up.
         self._next_at = Instant(0)
-        self._greeting_ms = 0
         #: When to say again what was refused for now.
         self._again_at: Instant | None = None
         self._token_refresh = TokenRefresh(rng, is_possible=token is None)
@@ -149,23 +149,6 @@ class SessionMachine(PublicState):
         self._used_at: Instant | None = None
         #: When to tell that what is known is old, unless a gateway confirms it before.
         self._show_old_at: Instant | None = None
-
-        self._session: SessionId | None = None
-        self._user: UserId | None = None
-        self._resume = 0
-        #: The latest welcome, the address that it came from, and the attempt that it answered.
-        self._gateway = self._welcome_url = ""
-        self._welcomed_as = 0
-        self._status_told = status
-        #: The last use that the gateway has heard of.
-        self._use_told: Instant | None = None
-        self._rtt_ms: int | None = None
-        #: How far the server's clock is ahead of our instants; None until a gateway has told it.
-        self._server_ahead_ms: int | None = None
-
-        #: What the gateway said last before it closes.
-        self._goaway: Goaway | None = None
-        self._error: Err | None = None
 
     # --- the door -------------------------------------------------------------------------------
 
@@ -203,7 +186,7 @@ class SessionMachine(PublicState):
         """Raise if the machine finds itself wrong."""
         if self._requests.pending > REQUESTS_PENDING_MAX:
             raise InvariantBroken(f"{self._requests.pending} requests are pending")
-        if self._phase is Phase.STANDING and self._session is None:
+        if self._phase is Phase.STANDING and self._handshake.session is None:
             raise InvariantBroken("a session stands without a name")
         if self._phase is Phase.ENDED and self._requests.pending:
             raise InvariantBroken(
@@ -218,16 +201,16 @@ class SessionMachine(PublicState):
             phase=self._phase,
             url=self._gateways.url,
             urls=self._gateways.urls,
-            session=self._session,
-            user=self._user,
-            resume=self._resume,
+            session=self._handshake.session,
+            user=self._handshake.user,
+            resume=self._handshake.resume,
             attempts=self._gateways.attempts,
             rooms=self._requests.rooms,
             topics=len(self._presence.topics),
             users=len(self._presence.users),
             entries=self._presence.entries_count(),
             pending=self._requests.pending,
-            rtt_ms=self._rtt_ms,
+            rtt_ms=self._clock.rtt_ms,
         )
 
     # --- what the application may read ----------------------------------------------------------
@@ -240,7 +223,7 @@ class SessionMachine(PublicState):
     @property
     def session(self) -> SessionId | None:
         """The session's name, once a gateway has given it one."""
-        return self._session
+        return self._handshake.session
 
     # --- connections ----------------------------------------------------------------------------
 
@@ -248,26 +231,10 @@ class SessionMachine(PublicState):
         if self._phase is not Phase.CONNECTING or url != self._gateways.url:
             return []
         self._phase = Phase.GREETING
-        self._next_at = Instant(now.instant + self._greeting_ms)
-        self._status_told = self._requests.status
-        if self._resume >= RESUME_MAX:
-            self._session, self._resume = None, 0
-        if self._session is not None:
-            self._resume += 1
-        self._used_at = self._use_told = self._used_at or now.instant
-        return [
-            Say(
-                message=Hello(
-                    token=self._token,
-                    session=self._session,
-                    resume=self._resume,
-                    device=self._device,
-                    status=self._status_told,
-                    idle_ms=now.instant - self._used_at,
-                    intent=self._requests.intent(now.instant),
-                )
-            )
-        ]
+        self._next_at = Instant(now.instant + self._gateways.greeting_ms)
+        self._used_at = self._used_at or now.instant
+        status, intent = self._requests.status, self._requests.intent(now.instant)
+        return [Say(message=self._handshake.hello(status, intent, self._used_at, now.instant))]
 
     def _is_of_fallback(self, event: ConnectionLost | ServerSent) -> bool:
         # Beside an attempt that has not opened yet it is the only one that can speak.
@@ -278,17 +245,17 @@ class SessionMachine(PublicState):
             return self._on_fallback_lost(lost, now)
         if self._phase not in (Phase.GREETING, Phase.STANDING):
             return []
-        code = lost.code
-        words = (lost.reason if self._error is None else self._error.message) or _closed(code)
+        code, error = lost.code, self._gateways.error
+        words = (lost.reason if error is None else error.message) or _closed(code)
         if self._is_final(code, stood=self._phase is Phase.STANDING):
             self._phase = Phase.WAITING
             return self._end(code, words)
         effects: list[SessionEffect] = []
         if code == _TOO_BIG:
             # Said again, it would end the next connection, too.
-            words = words if self._error or lost.reason else "a frame was too big for the gateway"
+            words = words if error or lost.reason else "a frame was too big for the gateway"
             effects = self._requests.fail_sent(ErrorCode.TOO_BIG, words, self._presence)
-        drained = code == CloseCode.DRAIN or self._goaway is not None
+        drained = code == CloseCode.DRAIN or self._gateways.goaway is not None
         return [*effects, *self._lose(now, words, drained=drained)]
 
     def _on_fallback_lost(self, lost: ConnectionLost, now: Now) -> list[SessionEffect]:
@@ -297,27 +264,24 @@ class SessionMachine(PublicState):
             return self._end(lost.code, lost.reason or _closed(lost.code))
         self._lapse()
         if self._phase is Phase.WAITING:
-            wait_ms = self._gateways.wait_ms(None, None, drained=False)
+            wait_ms = self._gateways.wait_ms()
             self._next_at = min(self._next_at, Instant(now.instant + wait_ms))
         return []
 
     def _is_final(self, code: int, *, stood: bool) -> bool:
         """Whether a close code ends the session."""
         # A later attempt of this client may have moved the session to another gateway.
-        is_moved = stood and code == CloseCode.REPLACED and self._resume > self._welcomed_as
-        is_renewable = stood and code == CloseCode.UNAUTHORIZED and self._token is None
+        is_moved = stood and code == CloseCode.REPLACED and self._handshake.has_retried
+        is_renewable = stood and code == CloseCode.UNAUTHORIZED and self._handshake.token is None
         return _FINAL_FIRST <= code < _FINAL_END and not (is_moved or is_renewable)
 
     def _lose(self, now: Now, reason: str, *, drained: bool = False) -> list[SessionEffect]:
         """The connection, or the attempt, is over: arrange for the next one."""
         stood = self._phase is Phase.STANDING
-        wait_ms = self._gateways.wait_ms(self._goaway, self._error, drained=drained)
-        self._gateways.advance()
+        wait_ms = self._gateways.note_lost(drained=drained)
         self._phase = Phase.WAITING
         self._next_at = Instant(now.instant + wait_ms)
         self._again_at = None
-        self._goaway = None
-        self._error = None
         if self._has_fallback:
             return [Say(message=self._heartbeat.ask(now.instant))]
         self._lapse()
@@ -335,9 +299,9 @@ class SessionMachine(PublicState):
         self._age()
 
     def _age(self) -> None:
-        if self._server_ahead_ms is not None:
-            heard_ms = WallMs(self._heartbeat.received_at + self._server_ahead_ms)
-            self._presence.mark_stale(heard_ms, self._gateway)
+        heard_ms = self._clock.at(self._heartbeat.received_at)
+        if heard_ms is not None:
+            self._presence.mark_stale(heard_ms, self._handshake.gateway)
 
     def _doubt(self, now: Now) -> list[SessionEffect]:
         """The gateway does not answer: tell since when, and try another one unless it speaks."""
@@ -360,11 +324,14 @@ class SessionMachine(PublicState):
         """The gateway that did not answer speaks: go on with it."""
         effects: list[SessionEffect] = []
         if self._phase is not Phase.WAITING:
-            reason = f"{self._welcome_url} answers again"
+            reason = f"{self._handshake.url} answers again"
             effects.append(CloseConnection(code=_GIVEN_UP, reason=reason))
         self._phase, self._has_fallback = Phase.STANDING, False
-        self._gateways.note_connected(self._welcome_url)
-        events = [WelcomeHappened(gateway=self._gateway, resumed=True), *self._presence.renew()]
+        self._gateways.note_connected(self._handshake.url)
+        events = [
+            WelcomeHappened(gateway=self._handshake.gateway, resumed=True),
+            *self._presence.renew(),
+        ]
         effects.extend(Tell(event=event) for event in events)
         return [*effects, *self._saying(self._requests.send_unsent(), now)]
 
@@ -395,12 +362,12 @@ class SessionMachine(PublicState):
             return [Tell(event=event) for event in self._presence.stale_view_events()]
         if self._phase is Phase.WAITING and now.instant >= self._next_at:
             self._phase = Phase.CONNECTING
-            self._greeting_ms = self._gateways.begin()
-            self._next_at = Instant(now.instant + self._greeting_ms)
+            self._gateways.begin()
+            self._next_at = Instant(now.instant + self._gateways.greeting_ms)
             return [OpenConnection(url=self._gateways.url)]
         if self._phase in (Phase.CONNECTING, Phase.GREETING) and now.instant >= self._next_at:
             if now.instant - self._next_at > _LATE_MS:
-                self._next_at = Instant(now.instant + self._greeting_ms)
+                self._next_at = Instant(now.instant + self._gateways.greeting_ms)
                 return []
             return self._give_up(now, f"{self._gateways.url} gave no welcome in time")
         if self._phase is not Phase.STANDING:
@@ -412,7 +379,7 @@ class SessionMachine(PublicState):
             self._again_at = None
             effects.extend(self._requests.send_unsent())
         if self._token_refresh.take_due(now.instant):
-            effects.append(Say(message=Hello(session=self._session, resume=self._resume)))
+            effects.append(Say(message=self._handshake.token_hello()))
         ping = self._heartbeat.take_due(now.instant)
         if ping is not None:
             effects.append(Say(message=ping))
@@ -438,15 +405,13 @@ class SessionMachine(PublicState):
             case Err():
                 return self._on_error(message, now)
             case Goaway():
-                self._goaway = message
+                self._gateways.goaway = message
                 if message.gateways:
                     # The others may be going, too: in one order each has its turn.
                     self._gateways.learn(message.gateways, more=True)
                 return []
-            case Pong(t=sent, server_ms=server_ms):
-                self._server_ahead_ms = server_ms - now.instant
-                if isinstance(sent, int):
-                    self._rtt_ms = now.instant - sent
+            case Pong():
+                self._clock.note_pong(message, now.instant)
                 return []
             case picture:
                 return self._on_picture(picture, now)
@@ -465,7 +430,6 @@ class SessionMachine(PublicState):
         self._token_refresh.note(welcome.token_ms, now.instant)
         if self._phase is not Phase.GREETING:
             return []
-        resumed = self._session == welcome.session
         closed: list[SessionEffect] = []
         if self._has_fallback:
             self._has_fallback = False
@@ -473,25 +437,19 @@ class SessionMachine(PublicState):
             closed.append(CloseConnection(code=_GIVEN_UP, reason=reason, fallback=True))
             self._lapse()
         self._phase = Phase.STANDING
-        self._error = None
-        self._gateway = welcome.gateway
-        self._session = welcome.session
-        self._user = welcome.user
-        self._resume = max(self._resume, welcome.resume) if resumed else welcome.resume
-        self._welcomed_as = self._resume
+        self._gateways.error = None
+        resumed = self._handshake.note_welcome(welcome, self._gateways.url)
         self._heartbeat.heartbeat_ms = welcome.heartbeat_ms
         self._heartbeat.lease_ms = welcome.lease_ms
         self._gateways.grace_ms = welcome.grace_ms
-        self._server_ahead_ms = welcome.server_ms - now.instant
+        self._clock.note(welcome.server_ms, now.instant)
         self._gateways.learn(welcome.gateways)
-        self._welcome_url = self._gateways.url
-        self._gateways.note_connected(self._welcome_url)
+        self._gateways.note_connected(self._handshake.url)
         self._heartbeat.note_sent(now.instant)
         restated = self._requests.restate(
             self._presence,
             resumed=resumed,
-            # Who was used since the hello says its status once more, which is a use.
-            status_told=self._status_told if self._used_at == self._use_told else "",
+            status_told=self._handshake.reported_status(self._used_at),
             now=welcome.server_ms,
             at=now.instant,
             used_at=self._used_at or now.instant,
@@ -509,7 +467,7 @@ class SessionMachine(PublicState):
     def _on_error(self, error: Err, now: Now) -> list[SessionEffect]:
         if error.id is not None:
             return self._on_answer(error, now)
-        self._error = error
+        self._gateways.error = error
         code = _FATAL.get(error.code)
         if code is not None and self._is_final(code, stood=self._phase is Phase.STANDING):
             return self._end(code, error.message, said=error.code)
@@ -533,14 +491,13 @@ class SessionMachine(PublicState):
                 )
                 return [Resolve(request=asked.request, answer=error)]
             case order:
-                ahead_ms = self._server_ahead_ms
                 effects = self._requests.take(
                     asked.request,
                     order,
                     self._presence,
                     connected=self._phase is Phase.STANDING
                     or (self._has_fallback and self._phase is not Phase.GREETING),
-                    now=None if ahead_ms is None else WallMs(now.instant + ahead_ms),
+                    now=self._clock.at(now.instant),
                     at=now.instant,
                 )
                 return self._saying(effects, now)

@@ -44,6 +44,11 @@ class ReconnectPolicy:
         #: Attempts since a connection stood.
         self.attempts = 0
         self.grace_ms = knobs.grace_connection_ms
+        #: How long the current attempt may take until the welcome.
+        self.greeting_ms = 0
+        #: What the gateway sent before it closes. `note_lost` clears both, a welcome the error.
+        self.goaway: Goaway | None = None
+        self.error: Err | None = None
 
     @property
     def urls(self) -> list[str]:
@@ -67,15 +72,24 @@ class ReconnectPolicy:
         """A connection to this gateway stands: all others are fresh again."""
         self.url, self.attempts = url, 0
 
-    def begin(self) -> int:
-        """Count an attempt; how many ms it may take until the welcome."""
+    def begin(self) -> None:
+        """Count an attempt, and set its `greeting_ms`."""
         count = len(self.urls)
         greeting_ms = max(100, min(_GREETING_MS_MAX, self.grace_ms // (2 * count)))
         doublings = min(self.attempts // count, 10)
         self.attempts += 1
-        return min(greeting_ms << doublings, _GREETING_MS_LIMIT)
+        self.greeting_ms = min(greeting_ms << doublings, _GREETING_MS_LIMIT)
 
-    def wait_ms(self, goaway: Goaway | None, error: Err | None, *, drained: bool) -> int:
+    def note_lost(self, *, drained: bool) -> int:
+        """Move on after a lost connection or a failed attempt, and return the wait in ms."""
+        wait_ms = self.wait_ms(self.goaway, self.error, drained=drained)
+        self.goaway = self.error = None
+        self.advance()
+        return wait_ms
+
+    def wait_ms(
+        self, goaway: Goaway | None = None, error: Err | None = None, *, drained: bool = False
+    ) -> int:
         """How long to wait before the next attempt.
 
         Args:

@@ -21,9 +21,9 @@ from presence_actors.core.effects import (
     ViewHappened,
     WelcomeHappened,
 )
-from presence_actors.core.gateway.topic_view import entry_ref
 from presence_actors.core.ids import name_of, zone_of
 from presence_actors.core.messages import PRESENCE
+from presence_actors.core.refs import entry_ref
 from presence_actors.core.values import IntentStatus, decode_entry
 from presence_actors.core.vocabulary import Entry, Intent, Set, Unset, UserStatus
 from presence_actors.sim.checks.justified_leaves import LawfulEnds

@@ -25,7 +25,7 @@ from tests.unit.core.gateway.test_topic_view import view
 
 def parts_of(room: TopicView, keys: KeyRange | None = None) -> list[Snap]:
     """What a new subscriber is told."""
-    return snapshot("room:lobby", room.shown, room.rows[0], cursor="c", keys=keys)
+    return snapshot("room:lobby", room.published.entries, room.rows[0], cursor="c", keys=keys)
 
 
 def sizes(parts: list[Snap]) -> list[int]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from crdt import VersionVector
 from presence_actors.core.effects import Deliver
-from presence_actors.core.gateway.pending_subscribers import PendingSubscriber
 from presence_actors.core.gateway.subscriber_frames import (
     checksum_frames,
     diffs_by_range,
@@ -12,6 +11,7 @@ from presence_actors.core.gateway.subscriber_frames import (
     filter_view,
     is_warned,
 )
+from presence_actors.core.gateway.topic_subscribers import PendingSubscriber
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.ids import ConnectionId, ShardId, Topic, UserId
 from presence_actors.core.instants import Instant, WallMs
@@ -60,7 +60,7 @@ def test_a_difference_is_cut_to_who_is_in_the_range() -> None:
     )
     view = TopicView(Topic("default/room:hall"), ShardId(0))
     whole, some, none = (ConnectionId(number) for number in (1, 2, 3))
-    view.parts = {some: B_TO_D, none: KeyRange(start="e", end="f")}
+    view.subscribers.ranges = {some: B_TO_D, none: KeyRange(start="e", end="f")}
     told = list(diffs_by_range(view, [whole, some, none], diff))
     assert told == [([whole], diff), ([some], filter_diff(diff, B_TO_D))]
 
@@ -80,12 +80,12 @@ def test_a_check_is_of_the_picture_of_the_range() -> None:
     """Or whoever sees a part would look again for ever."""
     view = TopicView(Topic("default/room:hall"), ShardId(0))
     for number, name in ((0xA1, "alice"), (0xB0, "bob"), (0xB1, "caro")):
-        view.shown["default/room:hall", name, "s"] = entry(f"{number:x}", name)
+        view.published.entries["default/room:hall", name, "s"] = entry(f"{number:x}", name)
     whole, some = ConnectionId(1), ConnectionId(2)
-    view.parts = {some: B_TO_D}
+    view.subscribers.ranges = {some: B_TO_D}
     for connection in (whole, some):
-        view.note_resumed(connection, VersionVector(), WallMs(0))
-    view.take_unknown_leaves(VersionVector())
+        view.resumed.add(connection, VersionVector(), WallMs(0))
+    view.resumed.take_unknown_leaves(VersionVector())
     assert list(checksum_frames(view)) == [
         Deliver([whole], Diff(topic="room:hall", check="a0")),
         Deliver([some], Diff(topic="room:hall", check="1")),
@@ -96,12 +96,12 @@ def test_a_check_is_of_the_picture_of_the_range() -> None:
 def test_who_was_told_that_a_view_is_not_complete_is_warned_until_it_hears_that_it_is() -> None:
     """Also while it waits to be shown the room once more, on the same connection."""
     view, carol = TopicView(Topic("default/room:hall"), ShardId(0)), ConnectionId(1)
-    view.shown_view = ViewFrame(scope="room:hall", quality=Quality.PARTIAL)
+    view.published.view = ViewFrame(scope="room:hall", quality=Quality.PARTIAL)
     assert not is_warned(view, carol)
-    view.subscribers[carol] = None
+    view.subscribers.live[carol] = None
     assert is_warned(view, carol)
-    view.shown_view = ViewFrame(scope="room:hall", quality=Quality.COMPLETE)
+    view.published.view = ViewFrame(scope="room:hall", quality=Quality.COMPLETE)
     assert not is_warned(view, carol)
-    view.waiting[carol] = PendingSubscriber(None, Instant(1))
-    view.waiting[carol].warned = True
+    view.subscribers.pending[carol] = PendingSubscriber(None, Instant(1))
+    view.subscribers.pending[carol].warned = True
     assert is_warned(view, carol)

@@ -7,12 +7,13 @@ import pytest
 from crdt import Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX
 from presence_actors.core.gateway import topic_view as module
-from presence_actors.core.gateway.pending_subscribers import PendingSubscriber
-from presence_actors.core.gateway.topic_view import TopicView, entry_ref
+from presence_actors.core.gateway.topic_subscribers import PendingSubscriber
+from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import ENTRIES_PER_PART_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
+from presence_actors.core.refs import check_of, entry_ref
 from presence_actors.core.values import EntryStatus, pack_status
 from presence_actors.core.vocabulary import Diff, Entry, Leave, Quality
 from tests.unit.core.builders import (
@@ -69,9 +70,9 @@ def test_a_topic_is_wanted_by_subscribers_by_who_waits_and_by_sessions() -> None
     found.pins = 1
     wanted.append(found.is_wanted)
     found.pins = 0
-    found.waiting[CLIENT] = PendingSubscriber(None, Instant(5))
+    found.subscribers.pending[CLIENT] = PendingSubscriber(None, Instant(5))
     wanted.append(found.is_wanted)
-    found.subscribers[CLIENT] = None
+    found.subscribers.live[CLIENT] = None
     found.drop(CLIENT)
     wanted.append(found.is_wanted)
     assert wanted == [False, True, True, False]
@@ -148,7 +149,7 @@ def test_hidden_users_are_left_out_whatever_their_entries_say() -> None:
 def test_an_entry_that_is_marked_as_hidden_is_left_out() -> None:
     """A driver that writes rows itself hides a user so, without a record of the choice."""
     marked = entry("alice")._replace(status=pack_status(EntryStatus.ONLINE, hidden=True))
-    assert [one.key for one in view(marked, entry("bob")).shown.values()] == ["bob"]
+    assert [one.key for one in view(marked, entry("bob")).published.entries.values()] == ["bob"]
 
 
 # Snapshots.
@@ -240,15 +241,15 @@ def test_who_is_no_longer_ahead_gets_the_check_of_all_who_are_here_once() -> Non
     """It depends on what everybody may see, and on nothing else."""
     alice, bob = entry("alice"), entry("bob")
     found = view(alice, bob, entry("eve"), hidden={"eve": None})
-    found.note_resumed(CLIENT, NOTHING, WallMs(WALL + 1))
-    found.take_unknown_leaves(NOTHING)
-    assert found.take_settled() == []
-    found.take_unknown_leaves(VersionVector({alice.origin: stamp(1)}))
+    found.resumed.add(CLIENT, NOTHING, WallMs(WALL + 1))
+    found.resumed.take_unknown_leaves(NOTHING)
+    assert found.resumed.take_settled() == []
+    found.resumed.take_unknown_leaves(VersionVector({alice.origin: stamp(1)}))
     both = int(entry_ref(alice.key), 16) ^ int(entry_ref(bob.key), 16)
-    assert found.take_settled() == [CLIENT]
-    assert module.check_of(entry.ref for entry in found.shown.values()) == f"{both:x}"
-    assert found.take_settled() == []
-    assert not found.is_ahead
+    assert found.resumed.take_settled() == [CLIENT]
+    assert check_of(entry.ref for entry in found.published.entries.values()) == f"{both:x}"
+    assert found.resumed.take_settled() == []
+    assert not found.resumed.is_ahead
 
 
 def test_subscribers_are_told_apart_by_what_they_had_seen_elsewhere() -> None:
@@ -256,10 +257,10 @@ def test_subscribers_are_told_apart_by_what_they_had_seen_elsewhere() -> None:
     found = view()
     seen = VersionVector({entry().origin: stamp(5)})
     other = ConnectionId(CLIENT + 1)
-    found.note_resumed(CLIENT, seen, WallMs(WALL + 100))
-    found.note_resumed(other, seen, WallMs(WALL + 200))
+    found.resumed.add(CLIENT, seen, WallMs(WALL + 100))
+    found.resumed.add(other, seen, WallMs(WALL + 200))
     third = ConnectionId(CLIENT + 2)
-    assert list(found.by_seen([CLIENT, third, other])) == [
+    assert list(found.resumed.by_cursor([CLIENT, third, other])) == [
         ([CLIENT, other], seen),
         ([third], None),
     ]
@@ -273,12 +274,12 @@ def test_what_somebody_has_seen_elsewhere_is_told_before() -> None:
     old, new = entry("alice", written=5), entry("bob", written=60)
     found = view()
     seen = VersionVector({old.origin: stamp(50)})
-    found.note_resumed(CLIENT, seen, WallMs(WALL + 100))
+    found.resumed.add(CLIENT, seen, WallMs(WALL + 100))
     for row in (old, new):
         found.merge(PRESENCE, row)
     found.take_diff()
-    assert found.told_before(seen) == {entry_ref(old.key)}
-    assert found.told_before(None) == set()
+    assert found.resumed.already_received(seen) == {entry_ref(old.key)}
+    assert found.resumed.already_received(None) == set()
 
 
 def test_who_is_told_something_old_is_told_again_what_may_be_newer() -> None:
@@ -291,14 +292,14 @@ def test_who_is_told_something_old_is_told_again_what_may_be_newer() -> None:
     assert resumed is not None
     _, left = resumed
     assert (left.covers(elsewhere, stamp(49)), left.covers(elsewhere, stamp(50))) == (True, False)
-    found.note_resumed(CLIENT, left, WallMs(WALL + 100))
+    found.resumed.add(CLIENT, left, WallMs(WALL + 100))
     found.merge(PRESENCE, bob)
     found.take_diff()
-    after = found.note_news([CLIENT], left, NOTHING)
+    after = found.resumed.advance([CLIENT], left, NOTHING)
     assert after is not None
     assert (after.covers(elsewhere, stamp(29)), after.covers(elsewhere, stamp(30))) == (True, False)
-    assert list(found.by_seen([CLIENT])) == [([CLIENT], after)]
-    assert found.note_news([CLIENT], None, NOTHING) is None
+    assert list(found.resumed.by_cursor([CLIENT])) == [([CLIENT], after)]
+    assert found.resumed.advance([CLIENT], None, NOTHING) is None
 
 
 def test_who_is_told_an_end_is_told_again_who_went_on_elsewhere_before_it() -> None:
@@ -324,12 +325,12 @@ def test_who_is_told_an_end_still_waits_for_what_it_knows() -> None:
     """What counts as seen is less: it must not be taken for all that is to come (seed 4289)."""
     found, old, new = view(), Origin("a/w9/01"), Origin("a/w9/02")
     counts, knows = VersionVector({old: stamp(40)}), VersionVector({old: stamp(70)})
-    found.note_resumed(CLIENT, counts, WallMs(WALL + 100), knows=knows)
+    found.resumed.add(CLIENT, counts, WallMs(WALL + 100), knows=knows)
     ours = VersionVector({old: stamp(45), new: stamp(100)})
-    found.take_unknown_leaves(ours)
-    assert found.is_ahead
-    found.take_unknown_leaves(ours, [old], WallMs(WALL + 100))
-    assert found.take_settled() == [CLIENT]
+    found.resumed.take_unknown_leaves(ours)
+    assert found.resumed.is_ahead
+    found.resumed.take_unknown_leaves(ours, [old], WallMs(WALL + 100))
+    assert found.resumed.take_settled() == [CLIENT]
 
 
 def test_of_who_is_forgotten_without_an_end_nobody_has_seen_anything_newer() -> None:
@@ -337,41 +338,41 @@ def test_of_who_is_forgotten_without_an_end_nobody_has_seen_anything_newer() -> 
     alice = entry("alice", written=50)
     found = view(alice)
     seen = VersionVector({alice.origin: stamp(60)})
-    found.note_resumed(CLIENT, seen, WallMs(WALL + 100))
+    found.resumed.add(CLIENT, seen, WallMs(WALL + 100))
     found.forget(alice)
     assert found.take_diff() is not None
-    assert found.note_news([CLIENT], seen, NOTHING) == seen
+    assert found.resumed.advance([CLIENT], seen, NOTHING) == seen
 
 
 def test_who_resumed_hears_the_end_of_what_we_never_showed() -> None:
     """It may have seen the entry at another gateway; others are not told."""
     found = view()
-    found.note_resumed(CLIENT, VersionVector({entry().origin: stamp(50)}), WallMs(WALL + 100))
+    found.resumed.add(CLIENT, VersionVector({entry().origin: stamp(50)}), WallMs(WALL + 100))
     alice = entry("alice")
     found.merge(PRESENCE, end(alice, written=60))
     assert found.take_diff() is None
-    assert found.take_unknown_leaves(NOTHING) == (
+    assert found.resumed.take_unknown_leaves(NOTHING) == (
         [CLIENT],
         Diff(topic="room:lobby", leaves=[left(alice)]),
     )
-    assert found.take_unknown_leaves(NOTHING) is None
+    assert found.resumed.take_unknown_leaves(NOTHING) is None
 
 
 def test_nobody_is_ahead_once_we_have_seen_all_there_was_then() -> None:
     """The cursor is covered, and each place was heard later than the subscriber came."""
     found = view()
     origin = entry().origin
-    found.note_resumed(CLIENT, VersionVector({origin: stamp(50)}), WallMs(WALL + 100))
+    found.resumed.add(CLIENT, VersionVector({origin: stamp(50)}), WallMs(WALL + 100))
     covered = VersionVector({origin: stamp(100), entry(origin=W1).origin: stamp(99)})
-    found.take_unknown_leaves(covered)
+    found.resumed.take_unknown_leaves(covered)
     found.merge(PRESENCE, end(entry("alice"), written=60))
     found.take_diff()
-    assert found.take_unknown_leaves(covered) is not None
+    assert found.resumed.take_unknown_leaves(covered) is not None
     whole = covered.with_component(entry(origin=W1).origin, stamp(100))
-    found.take_unknown_leaves(whole)
+    found.resumed.take_unknown_leaves(whole)
     found.merge(PRESENCE, end(entry("bob"), written=60))
     found.take_diff()
-    assert found.take_unknown_leaves(whole) is None
+    assert found.resumed.take_unknown_leaves(whole) is None
 
 
 def test_what_a_replica_that_is_given_up_had_seen_is_not_waited_for() -> None:
@@ -380,34 +381,34 @@ def test_what_a_replica_that_is_given_up_had_seen_is_not_waited_for() -> None:
     mine, lost = entry().origin, entry(origin=W1).origin
     seen = VersionVector({mine: stamp(50), lost: stamp(70)})
     ours = VersionVector({mine: stamp(200), lost: stamp(20)})
-    found.note_resumed(CLIENT, seen, WallMs(WALL + 100))
-    found.take_unknown_leaves(ours)
-    assert found.is_ahead
-    found.take_unknown_leaves(ours, [lost], WallMs(WALL + 99))
-    assert found.is_ahead
-    found.take_unknown_leaves(ours, [lost], WallMs(WALL + 100))
-    assert found.take_settled() == [CLIENT]
-    assert not found.is_ahead
+    found.resumed.add(CLIENT, seen, WallMs(WALL + 100))
+    found.resumed.take_unknown_leaves(ours)
+    assert found.resumed.is_ahead
+    found.resumed.take_unknown_leaves(ours, [lost], WallMs(WALL + 99))
+    assert found.resumed.is_ahead
+    found.resumed.take_unknown_leaves(ours, [lost], WallMs(WALL + 100))
+    assert found.resumed.take_settled() == [CLIENT]
+    assert not found.resumed.is_ahead
 
 
 def test_a_cursor_that_nobody_can_have_keeps_no_check_from_others() -> None:
     """Else whoever had seen somebody who is hidden since would go on seeing them."""
     found, origin, liar = view(), entry().origin, ConnectionId(CLIENT + 1)
-    found.note_resumed(liar, VersionVector({origin: Stamp(STAMP_MAX)}), WallMs(WALL))
-    found.note_resumed(CLIENT, VersionVector({origin: stamp(50)}), WallMs(WALL + 100))
-    found.take_unknown_leaves(VersionVector({origin: stamp(100)}))
-    assert found.take_settled() == [CLIENT]
-    assert found.is_ahead
+    found.resumed.add(liar, VersionVector({origin: Stamp(STAMP_MAX)}), WallMs(WALL))
+    found.resumed.add(CLIENT, VersionVector({origin: stamp(50)}), WallMs(WALL + 100))
+    found.resumed.take_unknown_leaves(VersionVector({origin: stamp(100)}))
+    assert found.resumed.take_settled() == [CLIENT]
+    assert found.resumed.is_ahead
 
 
 def test_a_subscriber_that_is_gone_is_not_ahead() -> None:
     """Nobody is left to be told."""
     found = view()
-    found.note_resumed(CLIENT, NOTHING, WallMs(WALL + 100))
+    found.resumed.add(CLIENT, NOTHING, WallMs(WALL + 100))
     found.drop(CLIENT)
     found.merge(PRESENCE, end(entry("alice"), written=60))
     found.take_diff()
-    assert found.take_unknown_leaves(NOTHING) is None
+    assert found.resumed.take_unknown_leaves(NOTHING) is None
 
 
 # Judgement.
@@ -502,9 +503,9 @@ def test_who_was_told_an_end_hears_of_what_beats_it_by_its_epoch() -> None:
     assert resumed is not None
     news, left_of_it = resumed
     assert [leave.key for leave in news.leaves] == ["alice"]
-    found.note_resumed(CLIENT, left_of_it, WallMs(WALL + 100), news.leaves)
+    found.resumed.add(CLIENT, left_of_it, WallMs(WALL + 100), news.leaves)
     found.merge(PRESENCE, back)
     diff = found.take_diff()
     assert diff is not None
     assert [joined.key for joined in diff.joins] == ["alice"]
-    assert found.told_before(left_of_it) == set()
+    assert found.resumed.already_received(left_of_it) == set()

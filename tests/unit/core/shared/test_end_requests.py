@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from presence_actors.core.effects import CloseClient
-from presence_actors.core.gateway.topic_view import entry_ref
 from presence_actors.core.ids import ConnectionId, SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
+from presence_actors.core.refs import entry_ref
 from presence_actors.core.shared.end_requests import (
     end_request_row,
     end_requests_in,
