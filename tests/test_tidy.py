@@ -22,7 +22,6 @@ FILE_BYTES_MAX = 500_000
 
 #: {module: why it is longer than MODULE_LINES_MAX}
 LONG_MODULES = {
-    "presence_actors/core/gateway/machine.py": "an arm for each message of a client or replica",
     "presence_actors/core/replica/machine.py": "an arm for everything that peers and gateways say",
 }
 #: Where an order that depends on hashing would make two equal runs differ.

@@ -223,7 +223,7 @@ def test_who_swaps_a_room_while_disconnected_has_space_for_the_new_one(
     world = small_world(gateways=1)
     monkeypatch.setattr("presence_actors.core.gateway.sessions.ROOMS_PER_SESSION_MAX", 2)
     monkeypatch.setattr("presence_actors.core.gateway.session_registry.ROOMS_PER_SESSION_MAX", 2)
-    monkeypatch.setattr("presence_actors.core.gateway.machine.ROOMS_PER_SESSION_MAX", 2)
+    monkeypatch.setattr("presence_actors.core.gateway.client_requests.ROOMS_PER_SESSION_MAX", 2)
     bob = arrive(world, "bob", [0], "room:a", "room:b")
     world.drop(bob)
     bob.ask(Unset(topic="room:a"))

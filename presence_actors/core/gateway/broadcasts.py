@@ -19,7 +19,7 @@ from collections.abc import Iterable
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver, GatewayEffect, PassOn
 from presence_actors.core.events import BroadcastPosted
-from presence_actors.core.gateway.sessions import Connection
+from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.slow_consumers import SlowConsumers
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstreams import Upstreams

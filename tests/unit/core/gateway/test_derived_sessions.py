@@ -297,7 +297,7 @@ def test_rooms_that_nobody_confirms_make_room_for_others() -> None:
     stage.loses(first)
     second = stage.comes()
     assert told(stage.says(second, Set(id=7, topic="room:more", meta={})), second) == [
-        Ok(id=7, since=WallMs(stage.machine._now.wall))
+        Ok(id=7, since=WallMs(stage.machine._context.now.wall))
     ]
     stage.ticks()
     assert stage.live(Topic("default/room:1")) == {}

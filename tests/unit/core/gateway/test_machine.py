@@ -556,11 +556,11 @@ def test_contradictions_between_the_parts_are_found() -> None:
     """A connection without its session, and a session whose connection has no lease."""
     stage = Stage()
     alice = stage.enters()
-    stage.machine._leases.release(alice)
+    stage.machine._heartbeats.leases.release(alice)
     with pytest.raises(InvariantBroken, match="without a lease"):
         stage.machine.check()
     stage = Stage()
     alice = stage.enters()
-    stage.machine._connections[ConnectionId(9)] = stage.machine._connections[alice]
+    stage.machine._connections.by_id[ConnectionId(9)] = stage.machine._connections.by_id[alice]
     with pytest.raises(InvariantBroken, match="connection 9 without session"):
         stage.machine.check()

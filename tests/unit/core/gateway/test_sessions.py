@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 
 from crdt import epoch_resume
 from presence_actors.core.epochs import attachment_of, entry_epoch
+from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.session_states import Announcement, State
 from presence_actors.core.gateway.sessions import (
-    Connection,
     Session,
     session_start,
 )

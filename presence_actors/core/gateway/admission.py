@@ -1,0 +1,174 @@
+"""Admits clients into sessions: connect, `hello`, `welcome`, or `goaway` during a drain."""
+
+from __future__ import annotations
+
+from presence_actors.config import Knobs
+from presence_actors.core.chance import Rng
+from presence_actors.core.effects import Deliver
+from presence_actors.core.events import (
+    ClientConnected,
+    GuestConnected,
+)
+from presence_actors.core.gateway.connection_state import Connection
+from presence_actors.core.gateway.connections import Connections
+from presence_actors.core.gateway.drain import RETURN_STEP_MS, Drain, reconnect_groups
+from presence_actors.core.gateway.event_context import EventContext
+from presence_actors.core.gateway.heartbeats import Heartbeats
+from presence_actors.core.gateway.restart_grace import RestartGrace
+from presence_actors.core.gateway.session_registry import SessionRegistry
+from presence_actors.core.gateway.sessions import Session, mint_session, welcome_of
+from presence_actors.core.ids import ConnectionId, NodeId, NodeName, name_of
+from presence_actors.core.limits import (
+    GUEST_LEASE_MS_MIN,
+    RESUME_MAX,
+    RETURNS_PER_SECOND,
+)
+from presence_actors.core.values import EntryStatus
+from presence_actors.core.vocabulary import (
+    CloseCode,
+    ErrorCode,
+    Goaway,
+    Hello,
+    Identity,
+)
+
+__all__ = ["Admission"]
+
+
+class Admission:
+    """Binds connections to sessions, and sends clients away while the gateway drains."""
+
+    def __init__(  # each is a part of the gateway
+        self,
+        context: EventContext,
+        *,
+        node: NodeId,
+        connections: Connections,
+        heartbeats: Heartbeats,
+        registry: SessionRegistry,
+        restart_grace: RestartGrace,
+        knobs: Knobs,
+        rng: Rng,
+    ) -> None:
+        self._context = context
+        self._node = node
+        self._connections = connections
+        self._heartbeats = heartbeats
+        self._registry = registry
+        self._restart_grace = restart_grace
+        self._knobs = knobs
+        self._rng = rng
+        self.drain = Drain()
+        #: The URL of each gateway of the zone, sorted by name.
+        self.gateways: dict[NodeName, str] = {}
+
+    def on_connected(self, event: ClientConnected | GuestConnected) -> None:
+        """Open a connection. A guest gets its session at once, since it sends no `hello`."""
+        lease_ms = self._knobs.client_lease_ms
+        if self.drain.reason is not None:
+            self._send_away([event.connection])
+        elif isinstance(event, ClientConnected):
+            connection = Connection(
+                event.identity, lease_ms=None if event.watches_only else lease_ms
+            )
+            self._connections.open(event.connection, connection)
+        else:
+            lease_ms = max(lease_ms, GUEST_LEASE_MS_MIN)
+            connection = Connection(event.identity, lease_ms=lease_ms, supports_counts=False)
+            self._connections.open(event.connection, connection)
+            session = self._registry.admit_guest(event, self._context.now)
+            connection.session = session.key
+            self._connections.close_kicked(session.topic)
+
+    def on_hello(self, connection_id: ConnectionId, connection: Connection, hello: Hello) -> None:
+        """Start or resume a session, and send the `welcome`."""
+        status = EntryStatus.of(hello.status)
+        if connection.session is not None:
+            self._context.refuse(connection_id, None, ErrorCode.BAD_FRAME, "hello was said already")
+            return
+        if status is None or not 0 <= hello.resume <= RESUME_MAX:
+            words = "status must be online, away or dnd, and resume a small count"
+            self._context.refuse(connection_id, None, ErrorCode.BAD_FRAME, words)
+            self._connections.close(connection_id, CloseCode.BAD, "bad hello")
+            return
+        identity = connection.identity
+        session_id = hello.session or mint_session(self._context.now.wall, self._rng)
+        key = (str(identity.namespace), str(identity.user), str(session_id))
+        session = self._registry.get(key)
+        if session is None:
+            self._restart_grace.note_session(hello.session)
+            session = self._registry.admit(identity, hello, session_id, status, self._context.now)
+        elif hello.resume < session.resume:
+            self._connections.close(
+                connection_id, CloseCode.REPLACED, "this session has been resumed since"
+            )
+            return
+        else:
+            if session.connection is not None:
+                self._connections.close(
+                    session.connection, CloseCode.REPLACED, "replaced by a newer connection"
+                )
+            self._registry.resume(session, hello, status, self._context.now)
+        self._registry.connect(session, connection_id)
+        connection.session, connection.greeted = session.key, self._context.now
+        self._welcome(connection_id, session)
+        self._connections.close_kicked(session.topic)
+
+    def on_token_renewed(self, connection_id: ConnectionId, identity: Identity) -> None:
+        """Take a newer token on an open connection."""
+        connection = self._connections.by_id.get(connection_id)
+        if connection is None:
+            return
+        # Guests may change their user, and have no words for a welcome.
+        if connection.greeted is None:
+            self._connections.note_token(connection_id, identity)
+            return
+        known = connection.identity
+        if (identity.namespace, identity.user) != (known.namespace, known.user):
+            words = f"this token is not {known.user}'s: open another connection"
+            self._context.refuse(connection_id, None, ErrorCode.FORBIDDEN, words)
+            return
+        self._heartbeats.renew(connection_id, connection)
+        self._connections.note_token(connection_id, identity)
+        session = self._connections.session_of(connection)
+        if session is not None:
+            self._welcome(connection_id, session)
+
+    def _welcome(self, connection_id: ConnectionId, session: Session) -> None:
+        ends_at = self._connections.tokens.end_of(connection_id)
+        welcome = welcome_of(
+            session,
+            self._knobs,
+            gateway=name_of(self._node),
+            gateways=list(self.gateways.values()),
+            wall=self._context.now.wall,
+            token_ms=None if ends_at is None else ends_at - self._context.now.instant,
+        )
+        self._context.send(connection_id, welcome)
+
+    def send_away_due(self) -> None:
+        """Send away the clients that are due in the current drain."""
+        due = self.drain.take_due(self._context.now.instant)
+        if still_open := [one for one in due if one in self._connections.by_id]:
+            self._send_away(still_open)
+
+    def _send_away(self, connections: list[ConnectionId]) -> None:
+        """Send `goaway` and close. The sessions have their grace period to resume elsewhere."""
+        reason = self.drain.reason or ""
+        others = [url for name, url in self.gateways.items() if name != name_of(self._node)]
+        # A drain that is spread over time spreads the reconnects already.
+        within_ms = 0
+        if not self.drain.spread_ms:
+            knobs = self._knobs
+            within_ms = min(knobs.reconnect_jitter_ms, knobs.grace_connection_ms * 2 // 3)
+            if others:
+                # The other gateways can admit a few clients at once.
+                within_ms = min(within_ms, len(connections) * 1_000 // RETURNS_PER_SECOND)
+        jitter_ms = min(within_ms, RETURN_STEP_MS)
+        for retry_in_ms, group in reconnect_groups(connections, within_ms=within_ms):
+            goaway = Goaway(
+                reason=reason, retry_in_ms=retry_in_ms, jitter_ms=jitter_ms, gateways=others
+            )
+            self._context.effects.append(Deliver(group, goaway))
+        for connection_id in connections:
+            self._connections.close(connection_id, CloseCode.DRAIN, reason)

@@ -1,0 +1,255 @@
+"""Rate-limits and dispatches the frames of clients, and handles those that change presence."""
+
+from __future__ import annotations
+
+from presence_actors.config import Knobs
+from presence_actors.core.gateway.admission import Admission
+from presence_actors.core.gateway.broadcasts import Broadcaster
+from presence_actors.core.gateway.commands import Commands
+from presence_actors.core.gateway.connection_state import Connection
+from presence_actors.core.gateway.connections import Connections
+from presence_actors.core.gateway.derived_sessions import left_in
+from presence_actors.core.gateway.event_context import EventContext
+from presence_actors.core.gateway.heartbeats import Heartbeats
+from presence_actors.core.gateway.intents import PendingAcks, intent_error
+from presence_actors.core.gateway.session_registry import SessionRegistry
+from presence_actors.core.gateway.sessions import Session
+from presence_actors.core.gateway.subscription_requests import SubscriptionRequests
+from presence_actors.core.gateway.subscriptions import Subscriptions
+from presence_actors.core.ids import ConnectionId, NodeId, Topic
+from presence_actors.core.instants import WallMs
+from presence_actors.core.limits import (
+    META_BYTES_MAX,
+    REQUESTS_PER_SECOND_MAX,
+    REQUESTS_REST_MS,
+    ROOMS_PER_SESSION_MAX,
+)
+from presence_actors.core.shared.meta import merge_patch, meta_size
+from presence_actors.core.shared.stall_guard import StallGuard
+from presence_actors.core.values import EntryStatus, LeaveReason
+from presence_actors.core.vocabulary import (
+    Broadcast,
+    Bye,
+    ClientMessage,
+    Err,
+    ErrorCode,
+    Hello,
+    Intent,
+    Listen,
+    Patch,
+    Ping,
+    Set,
+    Sub,
+    Talk,
+    Unlisten,
+    Unset,
+    Unsub,
+)
+
+__all__ = ["ClientRequests"]
+
+
+class ClientRequests:
+    """Handles `set`, `patch`, `unset` and `intent`, and passes the other frames on."""
+
+    def __init__(  # noqa: PLR0913  # each is a part of the gateway
+        self,
+        context: EventContext,
+        *,
+        node: NodeId,
+        connections: Connections,
+        heartbeats: Heartbeats,
+        admission: Admission,
+        registry: SessionRegistry,
+        subscriptions: Subscriptions,
+        subscription_requests: SubscriptionRequests,
+        broadcaster: Broadcaster,
+        commands: Commands,
+        pending_acks: PendingAcks,
+        stall_guard: StallGuard,
+        knobs: Knobs,
+    ) -> None:
+        self._context = context
+        self._node = node
+        self._connections = connections
+        self._heartbeats = heartbeats
+        self._admission = admission
+        self._registry = registry
+        self._subscriptions = subscriptions
+        self._subscription_requests = subscription_requests
+        self._broadcaster = broadcaster
+        self._commands = commands
+        self._pending_acks = pending_acks
+        self._stall_guard = stall_guard
+        self._knobs = knobs
+        self.late_choices: list[tuple[ConnectionId, Intent]] = []
+
+    def on_frame(self, connection_id: ConnectionId, message: ClientMessage | Talk) -> None:
+        """Handle one frame of a client."""
+        connection = self._connections.by_id.get(connection_id)
+        if connection is None:
+            return
+        self._heartbeats.renew(connection_id, connection)
+        if connection.lease_ms is None:
+            # All that whoever only watches can have said.
+            if isinstance(message, Sub):
+                self._subscription_requests.on_sub(connection_id, connection, message)
+            return
+        if isinstance(message, Hello):
+            self._admission.on_hello(connection_id, connection, message)
+            return
+        session = self._connections.session_of(connection)
+        if session is None:
+            self._context.refuse(connection_id, None, ErrorCode.BAD_FRAME, "say hello first")
+            return
+        # Signs of life and whatever ends something are always heard; talk has limits of its own.
+        is_free = isinstance(message, Ping | Bye | Unset | Unsub | Talk)
+        if not is_free and not connection.allow_request(self._context.now.instant):
+            self._slow_down(connection_id, message)
+            return
+        again = connection.is_restatement(
+            message, self._context.now, drift_ms_max=self._knobs.drift_ms_max
+        )
+        if isinstance(message, Set | Patch | Unset | Intent) and not again:
+            self._registry.note_use(session, self._context.now, age_ms=message.age_ms)
+        self._on_request(connection_id, connection, session, message)
+
+    def _on_request(
+        self,
+        connection_id: ConnectionId,
+        connection: Connection,
+        session: Session,
+        message: ClientMessage | Talk,
+    ) -> None:
+        match message:
+            case Ping():
+                self._heartbeats.on_ping(connection_id, connection, message)
+            case Set():
+                self._on_set(connection_id, session, message)
+            case Patch():
+                self._on_patch(connection_id, session, message)
+            case Unset():
+                self._on_unset(connection_id, session, message)
+            case Sub():
+                self._subscription_requests.on_sub(connection_id, connection, message)
+            case Unsub():
+                self._subscription_requests.on_unsub(connection_id, connection, message)
+            case Intent():
+                self._on_intent(connection_id, session, message)
+            case Listen() | Unlisten() | Broadcast():
+                told = self._broadcaster.take(connection_id, connection, message, self._context.now)
+                self._context.effects.extend(told)
+            case Bye():
+                self._connections.on_disconnected(connection_id, orderly=True)
+            case Hello():
+                pass  # Heard before there was a session.
+
+    def _on_set(self, connection_id: ConnectionId, session: Session, message: Set) -> None:
+        """All of it is granted, or nothing."""
+        status = session.status if message.status is None else EntryStatus.of(message.status)
+        if status is None:
+            words = f"status {message.status!r} must be online, away or dnd"
+            self._context.refuse(connection_id, message.id, ErrorCode.BAD_FRAME, words)
+            return
+        topic: Topic | None = None
+        if message.topic is not None:
+            topic = self._room(connection_id, session, message.topic, message.id)
+            if topic is None:
+                return
+            if not self._registry.has_space(session, topic, self._context.now):
+                words = f"a session may be in {ROOMS_PER_SESSION_MAX} rooms; leave one first"
+                self._context.refuse(connection_id, message.id, ErrorCode.TOO_MANY, words)
+                return
+        if status != session.status:
+            session.status = status
+            self._registry.rewrite(session, self._context.now)
+        since: WallMs | None = None
+        enters = topic is not None and topic not in session.entries
+        if topic is not None:
+            known = message.since if message.since is not None else self._context.now.wall
+            # The gateway before may have a clock that is ahead of ours.
+            newest = self._context.now.wall + self._knobs.drift_ms_max
+            start = WallMs(min(max(known, session.since), newest))
+            since = self._registry.set_entry(
+                session, topic, start, message.meta or {}, self._context.now
+            )
+        self._context.accept(connection_id, message.id, since)
+        if enters:
+            # It may have been kicked elsewhere by the name that it has in this room.
+            self._connections.close_kicked(session.topic)
+
+    def _on_patch(self, connection_id: ConnectionId, session: Session, message: Patch) -> None:
+        topic = self._room(connection_id, session, message.topic, message.id)
+        if topic is None:
+            return
+        held = session.entries.get(topic)
+        if held is None:
+            words = f"not in {message.topic}: say set first"
+            self._context.refuse(connection_id, message.id, ErrorCode.NOT_JOINED, words)
+            return
+        meta = merge_patch(held.meta, message.meta)
+        size = meta_size(meta)
+        if size > META_BYTES_MAX:
+            words = f"meta would have {size} bytes; at most {META_BYTES_MAX} are allowed"
+            self._context.refuse(connection_id, message.id, ErrorCode.TOO_LONG, words)
+            return
+        since = self._registry.set_entry(session, topic, held.since, meta, self._context.now)
+        self._context.accept(connection_id, message.id, since)
+
+    def _on_unset(self, connection_id: ConnectionId, session: Session, message: Unset) -> None:
+        topic = self._room(connection_id, session, message.topic, message.id)
+        if topic is None:
+            return
+        if topic not in session.entries:
+            left = left_in(self._subscriptions.get(topic), session, self._node)
+            if left is not None:
+                self._registry.set_entry(session, topic, left.since, left.meta, self._context.now)
+        if topic not in session.entries:
+            words = f"not in {message.topic}: say set first"
+            self._context.refuse(connection_id, message.id, ErrorCode.NOT_JOINED, words)
+            return
+        self._registry.end_entry(session, topic, LeaveReason.LEFT, self._context.now)
+        self._context.accept(connection_id, message.id, None)
+
+    def _on_intent(self, connection_id: ConnectionId, session: Session, message: Intent) -> None:
+        """The user's choice goes to the durable map; `ok` comes when a replica has it."""
+        trouble = intent_error(message)
+        if trouble is not None:
+            self._context.refuse(connection_id, message.id, ErrorCode.BAD_FRAME, trouble)
+            return
+        if self._stall_guard.is_active(self._context.now.instant) or self.late_choices:
+            # The client may have gone long ago, and chosen something else at another gateway. If
+            # so, the end of its connection is read by the end of the amnesty.
+            self.late_choices.append((connection_id, message))
+            return
+        request = self._pending_acks.ask(connection_id, message.id)
+        self._commands.set_intent(session.topic, session.user, message, request, self._context.now)
+
+    def carry_out_late_choices(self) -> None:
+        """Apply the intents that were read after a stall."""
+        late, self.late_choices = self.late_choices, []
+        for connection_id, message in late:
+            connection = self._connections.by_id.get(connection_id)
+            session = None if connection is None else self._connections.session_of(connection)
+            if session is not None:
+                self._on_intent(connection_id, session, message)
+
+    def _room(
+        self, connection_id: ConnectionId, session: Session, name: str, request: int | str | None
+    ) -> Topic | None:
+        if name.startswith("user:"):
+            words = f"{name} can be watched, not joined: the gateway alone writes it"
+            self._context.refuse(connection_id, request, ErrorCode.FORBIDDEN, words)
+            return None
+        return Topic(f"{session.namespace}/{name}")
+
+    def _slow_down(self, connection_id: ConnectionId, message: ClientMessage | Talk) -> None:
+        words = f"a client may ask for {REQUESTS_PER_SECOND_MAX} things a second; slow down"
+        request = getattr(message, "id", None)
+        err = Err(
+            code=ErrorCode.RATE_LIMITED,
+            message=words,
+            id=request,
+            retry_after_ms=REQUESTS_REST_MS,
+        )
+        self._context.send(connection_id, err)

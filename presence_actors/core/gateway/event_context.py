@@ -1,0 +1,51 @@
+"""The time and the effects of the event that a gateway is handling."""
+
+from __future__ import annotations
+
+from presence_actors.core.effects import Deliver, GatewayEffect
+from presence_actors.core.ids import ConnectionId
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.vocabulary import (
+    Err,
+    ErrorCode,
+    Ok,
+    ServerMessage,
+)
+
+__all__ = ["EventContext"]
+
+
+class EventContext:
+    """Collects the effects of all parts of a gateway in one order."""
+
+    __slots__ = ("effects", "now")
+
+    def __init__(self, now: Now) -> None:
+        self.now = now
+        self.effects: list[GatewayEffect] = []
+
+    def after(self, span_ms: int) -> Instant:
+        """Return the instant `span_ms` from now."""
+        return Instant(self.now.instant + span_ms)
+
+    def send(self, connection: ConnectionId, message: ServerMessage) -> None:
+        """Send a frame to one client."""
+        self.effects.append(Deliver([connection], message))
+
+    def accept(
+        self, connection: ConnectionId, request: int | str | None, since: WallMs | None
+    ) -> None:
+        """Answer a request with `ok`, if it has an id."""
+        if request is not None:
+            self.send(connection, Ok(id=request, since=since))
+
+    def refuse(
+        self, connection: ConnectionId, request: int | str | None, code: ErrorCode, message: str
+    ) -> None:
+        """Answer a request with `err`."""
+        self.send(connection, Err(code=code, message=message, id=request))
+
+    def take_effects(self) -> list[GatewayEffect]:
+        """Return the effects collected so far, and start a new list."""
+        effects, self.effects = self.effects, []
+        return effects
