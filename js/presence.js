@@ -397,7 +397,7 @@ class Client extends Source {
   }
 
   setIntent(intent) {
-    return this._ask({ type: "intent", ...intent })
+    return this._ask({ type: "intent", ...intent, made: this._now })
   }
 
   close() {

@@ -498,7 +498,7 @@ test("a choice that was granted is said in each hello, for gateways that have fo
   await peer.lose()
   await peer.pass(5_000)
   const { intent } = await peer.open()
-  assert.deepEqual(intent, { type: "intent", status: "invisible", text: "half \ufffd", age_ms: 5_000 })
+  assert.deepEqual(intent, { type: "intent", status: "invisible", text: "half \ufffd", age_ms: 5_000, made: 1 })
 })
 
 test("full jitter: within a second at first, then twice as much each time, at most a minute", async () => {

@@ -180,6 +180,8 @@ class Beat(msgspec.Struct, frozen=True, tag=True):
     gateway: NodeId
     worker: NodeId
     attachments: dict[ShardId, int]
+    #: The gateway's monotonic time, which the answer echoes.
+    sent: Instant = Instant(0)
 
 
 class BeatAck(msgspec.Struct, frozen=True, tag=True):
@@ -192,6 +194,9 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True):
     worker: NodeId
     ready: list[ShardId]
     lags: dict[ZoneId, int | None] = {}
+    #: `Beat.sent`, and the worker's time when it answered; see `core.gateway.cluster_clock`.
+    beat_sent: Instant = Instant(0)
+    wall: WallMs | None = None
 
 
 class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -210,7 +215,7 @@ class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     cursors: tuple[VersionVector, VersionVector]
     #: Stamped rows of sessions that went on elsewhere: what is missing from `rows` because of them
     #: has not ended.
-    beaten: Rows = NO_ROWS
+    superseded: Rows = NO_ROWS
     more: bool = False
 
 
@@ -243,17 +248,15 @@ class Operations(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     durable: Rows
     watch: list[Topic]
     unwatch: list[Topic]
-    witnessed: Rows = NO_ROWS
+    forwarded: Rows = NO_ROWS
     #: The same of what users chose: a gateway would obey it for good, and nobody else know of it.
-    witnessed_durable: Rows = NO_ROWS
+    forwarded_durable: Rows = NO_ROWS
     #: Removed rows that ask the holders of sessions to end these (`core.shared.end_requests`).
-    dismissals: Rows = NO_ROWS
+    end_requests: Rows = NO_ROWS
     #: Whether to say what the replica has seen, even if nothing that is watched has changed.
-    ask_seen: bool = False
+    wants_vectors: bool = False
     #: Whether all that the gateway holds has been told by this: what is not among it has ended.
     whole: bool = False
-    #: When it went, by the gateway's clock: each of `durable` is stamped with when it was to go.
-    sent: Instant = Instant(0)
 
 
 class Reach(msgspec.Struct, frozen=True, array_like=True):
@@ -278,13 +281,13 @@ class Changed(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     #: Topics that are complete from here on: the rows before and in this message are all there is.
     loaded: list[Topic]
     #: Rows that beat a row this gateway holds: it must refute them, or give the session up.
-    defeats: Rows
+    superseding: Rows
     #: None where nothing changed in it.
     reach: Reach | None
     #: Live rows that were forgotten without an end, since their origin was replaced or is dead.
     gone: Rows = NO_ROWS
     #: Loaded topics of which all earlier rows count no more: the cursor was too old.
-    anew: list[Topic] = []
+    full_resync: list[Topic] = []
     more: bool = False
 
 

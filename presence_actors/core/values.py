@@ -149,8 +149,8 @@ class IntentValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     until: WallMs | None
     #: Of somebody invisible: what others see instead.
     instead: Goodbye | None = None
-    #: When the user chose it, if a client said it again to a cluster that had forgotten it.
-    made: WallMs | None = None
+    #: Whether a client repeated the intent in its hello, for a cluster that had lost it.
+    restated: bool = False
 
 
 class LastSeenValue(msgspec.Struct, frozen=True, array_like=True, gc=False):

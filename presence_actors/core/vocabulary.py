@@ -226,6 +226,8 @@ class Intent(msgspec.Struct, frozen=True, tag="intent", kw_only=True, omit_defau
     until: int | None = None
     #: How long ago the user chose it, if the client could not say so then.
     age_ms: int = 0
+    #: When the user chose it, in server time. Dates a frame that waited at a stalled gateway.
+    made: int | None = None
 
 
 class Ping(msgspec.Struct, frozen=True, tag="ping", kw_only=True, omit_defaults=True):

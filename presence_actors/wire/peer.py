@@ -24,7 +24,7 @@ from presence_actors.errors import RemoteProtocolError, VersionRefused
 __all__ = ["VERSION", "decode_frame", "encode_frame"]
 
 #: Grows with the form of a message, and with the meaning of a row's status byte or value.
-VERSION: Final = 7
+VERSION: Final = 8
 #: Packed rows of one message that are not worth columns.
 LISTED_ROWS_MAX: Final = 12
 

@@ -113,8 +113,8 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
             seen=SEEN,
         )
     ],
-    "beat": [Beat(gateway=GATEWAY, worker=WORKER, attachments={SHARD: 1, ShardId(8): 2})],
-    "beat-ack": [BeatAck(worker=WORKER, ready=[SHARD])],
+    "beat": [Beat(gateway=GATEWAY, worker=WORKER, attachments={SHARD: 1, ShardId(8): 2}, sent=5)],
+    "beat-ack": [BeatAck(worker=WORKER, ready=[SHARD], beat_sent=5, wall=1_764_000_000_000)],
     "attach": [
         Attach(
             shard=SHARD,
@@ -123,7 +123,7 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
             rows=Rows.of([UNSTAMPED]),
             topics=[LOBBY],
             cursors=(SEEN, VersionVector()),
-            beaten=Rows.of([ALICE]),
+            superseded=Rows.of([ALICE]),
         )
     ],
     "attach-part": [
@@ -178,7 +178,7 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
                 durable=Rows.empty(),
                 watch=[],
                 unwatch=[],
-                dismissals=Rows.of(
+                end_requests=Rows.of(
                     [
                         end_request_row(
                             Topic("default/user:alice"),
@@ -205,7 +205,7 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
                 durable=Rows.empty(),
                 vectors=(SEEN, VersionVector()),
                 loaded=[LOBBY],
-                defeats=Rows.empty(),
+                superseding=Rows.empty(),
                 reach=Reach(
                     ready=True,
                     origins={OTHER: WallMs(1_764_000_000_000)},
@@ -228,7 +228,7 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
                 durable=Rows.empty(),
                 vectors=(SEEN, VersionVector()),
                 loaded=[],
-                defeats=Rows.empty(),
+                superseding=Rows.empty(),
                 reach=None,
                 more=True,
             ),

@@ -116,8 +116,8 @@ def test_i4_speaks_of_a_choice_that_was_acknowledged_and_lost(
     assert list(end_checks.i4_nothing_acknowledged_is_lost(run.scene)) == []
     honest = intents.intent_row
     monkeypatch.setattr(
-        "presence_actors.core.gateway.commands.intent_row",
-        lambda topic, user, _, seen: honest(topic, user, Intent(status="away"), seen=seen),
+        "presence_actors.core.gateway.intents.intent_row",
+        lambda key, _, made, restated: honest(key, Intent(status="away"), made, restated=restated),
     )
     choose(run, life, "")
     run.world.run(3_000)

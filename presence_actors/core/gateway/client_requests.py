@@ -5,13 +5,13 @@ from __future__ import annotations
 from presence_actors.config import Knobs
 from presence_actors.core.gateway.admission import Admission
 from presence_actors.core.gateway.broadcasts import Broadcaster
-from presence_actors.core.gateway.commands import Commands
 from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.connections import Connections
 from presence_actors.core.gateway.derived_sessions import left_in
 from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.heartbeats import Heartbeats
-from presence_actors.core.gateway.intents import PendingAcks, intent_error
+from presence_actors.core.gateway.intents import intent_error
+from presence_actors.core.gateway.pending_acks import PendingAcks
 from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.sessions import Session
 from presence_actors.core.gateway.subscription_requests import SubscriptionRequests
@@ -64,7 +64,6 @@ class ClientRequests:
         subscriptions: Subscriptions,
         subscription_requests: SubscriptionRequests,
         broadcaster: Broadcaster,
-        commands: Commands,
         pending_acks: PendingAcks,
         stall_guard: StallGuard,
         knobs: Knobs,
@@ -78,11 +77,9 @@ class ClientRequests:
         self._subscriptions = subscriptions
         self._subscription_requests = subscription_requests
         self._broadcaster = broadcaster
-        self._commands = commands
         self._pending_acks = pending_acks
         self._stall_guard = stall_guard
         self._knobs = knobs
-        self.late_choices: list[tuple[ConnectionId, Intent]] = []
 
     def on_frame(self, connection_id: ConnectionId, message: ClientMessage | Talk) -> None:
         """Handle one frame of a client."""
@@ -135,7 +132,7 @@ class ClientRequests:
             case Unsub():
                 self._subscription_requests.on_unsub(connection_id, connection, message)
             case Intent():
-                self._on_intent(connection_id, session, message)
+                self._on_intent(connection_id, connection, session, message)
             case Listen() | Unlisten() | Broadcast():
                 told = self._broadcaster.take(connection_id, connection, message, self._context.now)
                 self._context.effects.extend(told)
@@ -211,28 +208,18 @@ class ClientRequests:
         self._registry.end_entry(session, topic, LeaveReason.LEFT, self._context.now)
         self._context.accept(connection_id, message.id, None)
 
-    def _on_intent(self, connection_id: ConnectionId, session: Session, message: Intent) -> None:
+    def _on_intent(
+        self, connection_id: ConnectionId, connection: Connection, session: Session, message: Intent
+    ) -> None:
         """The user's choice goes to the durable map; `ok` comes when a replica has it."""
         trouble = intent_error(message)
         if trouble is not None:
             self._context.refuse(connection_id, message.id, ErrorCode.BAD_FRAME, trouble)
             return
-        if self._stall_guard.is_active(self._context.now.instant) or self.late_choices:
-            # The client may have gone long ago, and chosen something else at another gateway. If
-            # so, the end of its connection is read by the end of the amnesty.
-            self.late_choices.append((connection_id, message))
-            return
+        now = self._context.now
+        made = connection.date_intent(message, now, self._stall_guard.unread_since(now.instant))
         request = self._pending_acks.ask(connection_id, message.id)
-        self._commands.set_intent(session.topic, session.user, message, request, self._context.now)
-
-    def carry_out_late_choices(self) -> None:
-        """Apply the intents that were read after a stall."""
-        late, self.late_choices = self.late_choices, []
-        for connection_id, message in late:
-            connection = self._connections.by_id.get(connection_id)
-            session = None if connection is None else self._connections.session_of(connection)
-            if session is not None:
-                self._on_intent(connection_id, session, message)
+        self._registry.set_intent(session.topic, session.user, message, made, request, now)
 
     def _room(
         self, connection_id: ConnectionId, session: Session, name: str, request: int | str | None

@@ -23,16 +23,16 @@ from presence_actors.core.commands import Choose, Kick, Publish, Withdraw
 from presence_actors.core.effects import CommandResult
 from presence_actors.core.events import ActRequested
 from presence_actors.core.gateway.derived_sessions import guest_resume, row_in, since_in
-from presence_actors.core.gateway.intents import PendingAcks, intent_row
+from presence_actors.core.gateway.pending_acks import PendingAcks
 from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.session_states import State
 from presence_actors.core.gateway.sessions import Session, SessionKey
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstreams import Upstreams
-from presence_actors.core.ids import RequestId, Topic, UserId, user_topic
+from presence_actors.core.ids import RequestId, Topic, user_topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import COMMANDS_PENDING_MAX, HTTP_SESSIONS_PER_USER_MAX
-from presence_actors.core.messages import DURABLE, PRESENCE
+from presence_actors.core.messages import PRESENCE
 from presence_actors.core.refs import entry_ref
 from presence_actors.core.shared.end_requests import (
     end_request_row,
@@ -41,13 +41,12 @@ from presence_actors.core.shared.end_requests import (
 )
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.values import (
-    INTENT_KEY,
     EntryStatus,
     LeaveReason,
     decode_end,
     decode_entry,
 )
-from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Identity, Intent
+from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Identity
 
 __all__ = ["Commands"]
 
@@ -107,22 +106,6 @@ class Commands:
         until = Instant(now.instant + self._knobs.snapshot_wait_ms)
         self._ends.renew(event.request, until)
 
-    def set_intent(
-        self,
-        topic: Topic,
-        user: UserId,
-        intent: Intent,
-        request: RequestId | None,
-        now: Now,
-    ) -> None:
-        """The choice goes to the durable map, and what is held here obeys it at once."""
-        view = self._subscriptions.get(topic)
-        seen = None if view is None else view.rows[DURABLE].get((topic, user, INTENT_KEY))
-        row = intent_row(topic, user, intent, seen=seen)
-        due = self._flush_due(now)
-        self._upstreams.of(topic).write_durable(row, request, due, age_ms=intent.age_ms)
-        self._registry.apply_intent(topic, now)
-
     def note_taken(self, request: RequestId) -> None:
         """A replica has a part of this act."""
         written = self._written.get(request)
@@ -168,10 +151,8 @@ class Commands:
     def _judged_by(self, event: ActRequested) -> list[Topic]:
         """What must be known for the act to be judged."""
         act = event.act
-        if isinstance(act, Choose):
-            return []
         own = user_topic(event.namespace, act.user)
-        if isinstance(act, Kick):
+        if isinstance(act, Kick | Choose):
             return [own]
         held = self._registry.get((event.namespace, act.user, act.session))
         if held is not None and held.state is not State.REPLACED:
@@ -192,7 +173,7 @@ class Commands:
             case Choose(user=user, intent=intent):
                 request = self._pending_acks.ask_for(event.request)
                 self._written[event.request] = _Written(now.wall, 1, None)
-                self.set_intent(topic, user, intent, request, now)
+                self._registry.set_intent(topic, user, intent, now.instant, request, now)
             case Publish() as act:
                 self._publish(event, act, topic, now)
             case Withdraw() as act:

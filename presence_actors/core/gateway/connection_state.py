@@ -14,7 +14,7 @@ from presence_actors.core.limits import (
     REQUESTS_REST_MS,
 )
 from presence_actors.core.shared.token_bucket import TokenBucket
-from presence_actors.core.vocabulary import Identity, KeyRange, Set, Sub, Unsub
+from presence_actors.core.vocabulary import Identity, Intent, KeyRange, Set, Sub, Unsub
 
 __all__ = ["Connection", "Subscription"]
 
@@ -32,6 +32,7 @@ class Connection:
     """A client's connection that has been let in."""
 
     __slots__ = (
+        "_intent_made",
         "_requests",
         "bad_frames",
         "greeted",
@@ -60,6 +61,7 @@ class Connection:
         #: Rooms in which it hears what others say.
         self.listening: dict[Topic, None] = {}
         self.bad_frames = 0
+        self._intent_made: Instant | None = None
         #: What it may still ask for; most never ask for much.
         self._requests: TokenBucket | None = None
 
@@ -79,6 +81,21 @@ class Connection:
             return False
         since, told = message.since, self.greeted.wall + (now.instant - self.greeted.instant)
         return min(abs(now.wall - since), abs(told - since)) > drift_ms_max
+
+    def date_intent(self, intent: Intent, now: Now, unread_since: Instant) -> Instant:
+        """Return when the user made an intent; later than the connection's previous intent.
+
+        The frame arrived between `unread_since` and now, which differ only after a stall. The
+        client's `made` picks a time within these bounds. Without it the earliest counts.
+        """
+        arrived = unread_since if self.greeted is None else max(unread_since, self.greeted.instant)
+        made = arrived - intent.age_ms
+        if intent.made is not None:
+            made = max(made, now.instant - max(intent.age_ms, now.wall - intent.made))
+        if self._intent_made is not None:
+            made = max(made, self._intent_made + 1)
+        self._intent_made = Instant(made)
+        return self._intent_made
 
     def named(self, message: Sub | Unsub) -> list[Topic]:
         """The topics that a client names."""

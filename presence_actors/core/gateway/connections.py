@@ -7,7 +7,7 @@ from presence_actors.core.gateway.broadcasts import Broadcaster
 from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.heartbeats import Heartbeats
-from presence_actors.core.gateway.intents import PendingAcks
+from presence_actors.core.gateway.pending_acks import PendingAcks
 from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.sessions import Session
 from presence_actors.core.gateway.slow_consumers import SlowConsumers

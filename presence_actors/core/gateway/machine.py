@@ -49,7 +49,7 @@ from presence_actors.core.gateway.commands import Commands
 from presence_actors.core.gateway.connections import Connections
 from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.heartbeats import Heartbeats
-from presence_actors.core.gateway.intents import PendingAcks
+from presence_actors.core.gateway.pending_acks import PendingAcks
 from presence_actors.core.gateway.queries import Queries
 from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.slow_consumers import SlowConsumers
@@ -163,7 +163,6 @@ class GatewayMachine:
             subscriptions=self._subscriptions,
             subscription_requests=self._subscription_requests,
             broadcaster=self._broadcaster,
-            commands=self._commands,
             pending_acks=self._pending_acks,
             stall_guard=self._stall_guard,
             knobs=self._knobs,
@@ -276,7 +275,7 @@ class GatewayMachine:
             if lease is not None and lease < earliest:
                 # Nobody is judged before an amnesty ends.
                 earliest = min(earliest, max(lease, self._stall_guard.until))
-        return min(earliest, self._stall_guard.until) if self._requests.late_choices else earliest
+        return earliest
 
     def check(self) -> None:
         """Raises `InvariantBroken` if the parts contradict each other."""
@@ -357,7 +356,7 @@ class GatewayMachine:
         for view in self._subscriptions.merge(link, changed, self._context.now):
             self._registry.note_intent(view, self._context.now)
             self._connections.close_kicked(view.topic)
-        for row in changed.defeats:
+        for row in changed.superseding:
             link.note_superseded(row)
             session = self._registry.note_superseded(row, self._context.now)
             if session is None or session.connection is None:
@@ -398,7 +397,6 @@ class GatewayMachine:
         now = self._context.now
         may_judge = not self._stall_guard.is_active(now.instant)
         if may_judge:
-            self._requests.carry_out_late_choices()
             self._connections.close_expired()
             self._registry.run_due(now)
         self._subscription_requests.run_due()

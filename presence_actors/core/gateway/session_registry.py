@@ -21,7 +21,7 @@ from presence_actors.core.gateway.derived_sessions import (
     since_in,
     slot_to_move_to,
 )
-from presence_actors.core.gateway.intents import effective_intent, say_again
+from presence_actors.core.gateway.intents import Intents
 from presence_actors.core.gateway.session_states import Announcement, Deadline, State
 from presence_actors.core.gateway.session_table import SessionTable
 from presence_actors.core.gateway.sessions import (
@@ -38,6 +38,7 @@ from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import (
     ConnectionId,
     NodeId,
+    RequestId,
     SessionId,
     ShardId,
     Topic,
@@ -60,7 +61,7 @@ from presence_actors.core.values import (
     LeaveReason,
     Meta,
 )
-from presence_actors.core.vocabulary import Hello, Identity
+from presence_actors.core.vocabulary import Hello, Identity, Intent
 
 __all__ = ["SessionRegistry"]
 
@@ -75,6 +76,7 @@ class SessionRegistry:
         self._upstreams = upstreams
         self._subscriptions = subscriptions
         self._knobs = knobs
+        self._intents = Intents(upstreams, subscriptions, knobs)
         self._table = SessionTable(node)
         #: Entries written so far, for people and metrics.
         self.changes = 0
@@ -301,7 +303,10 @@ class SessionRegistry:
             self._set_idle(session, idle=False, now=now)
 
     def _note_hello(self, session: Session, hello: Hello, now: Now) -> None:
-        session.said = None if hello.intent is None else (hello.intent, now.instant)
+        intent = hello.intent
+        session.restated = (
+            None if intent is None else (intent, Instant(now.instant - intent.age_ms))
+        )
         if not session.is_native:
             return  # A guest cannot say that it is in use, so it is not taken for idle either.
         left_ms = self._knobs.auto_away_ms - hello.idle_ms
@@ -371,7 +376,7 @@ class SessionRegistry:
         view = self._subscriptions.get(session.topic)
         is_sure = view is not None and self._subscriptions.is_synced(view)
         session.announcement = Announcement.SURE if is_sure else Announcement.UNSURE
-        session.intent = self._intent_of(session.topic, now)
+        session.intent = self._intents.status(session.topic, session.user, now)
         if session.family is not None:
             for topic, held in session.entries.items():
                 known = since_in(self._subscriptions.get(topic), session)
@@ -414,18 +419,37 @@ class SessionRegistry:
 
     # What the user chose.
 
+    def set_intent(
+        self,
+        topic: Topic,
+        user: UserId,
+        intent: Intent,
+        made: Instant,
+        request: RequestId | None,
+        now: Now,
+    ) -> None:
+        """Write an intent and apply it here at once. `request` waits for a replica's answer."""
+        self._intents.write(topic, user, intent, made, now)
+        if request is not None:
+            self._upstreams.of(topic).confirm(request, self._flush_due(now))
+        self.apply_intent(topic, now)
+
     def note_intent(self, view: TopicView, now: Now) -> None:
         """The durable records of a user's topic are known, or others."""
         if self._subscriptions.is_synced(view):
-            link = self._upstreams.of(view.topic)
             for session in self._table.of_user(view.topic):
-                say_again(session, view, link, now, self._knobs)
+                restated, session.restated = session.restated, None
+                if restated is not None:
+                    self._intents.write(view.topic, session.user, *restated, now, restated=True)
             self.apply_intent(view.topic, now)
 
     def apply_intent(self, own: Topic, now: Now) -> None:
         """The user's entries carry the choice; an invisible user is in no room until it ends."""
-        choice = self._intent_of(own, now)
-        for session in self._table.of_user(own):
+        sessions = self._table.of_user(own)
+        if not sessions:
+            return
+        choice = self._intents.status(own, sessions[0].user, now)
+        for session in sessions:
             if not session.is_announced:
                 self._announce(session, now)
             if session.intent == choice and session.announcement is Announcement.SURE:
@@ -454,10 +478,6 @@ class SessionRegistry:
                 self.end(session, LeaveReason(meant.reason), now)
                 found.append((session, meant))
         return found
-
-    def _intent_of(self, topic: Topic, now: Now) -> IntentStatus:
-        view, link = self._subscriptions.get(topic), self._upstreams.of(topic)
-        return effective_intent(view, link, now, self._knobs.drift_ms_max)
 
     # Defence.
 

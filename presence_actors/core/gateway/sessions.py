@@ -115,8 +115,8 @@ class Session:
         "leaving",
         "namespace",
         "posted",
+        "restated",
         "resume",
-        "said",
         "session",
         "since",
         "state",
@@ -158,9 +158,8 @@ class Session:
         self.idle = False
         #: What the user chose to show on all devices.
         self.intent = IntentStatus.NONE
-        #: What the client said at its hello of the user's last choice, and when that was; None once
-        #: the cluster is known to know the choice.
-        self.said: tuple[Intent, Instant] | None = None
+        #: The intent in the client's hello and when it was made, until the user's topic has loaded.
+        self.restated: tuple[Intent, Instant] | None = None
         self.announcement = Announcement.PENDING
         #: What it left before it was announced, and why: a gateway before may hold it still.
         self.leaving: Mapping[Topic, tuple[SessionEntry, LeaveReason]] = NOWHERE

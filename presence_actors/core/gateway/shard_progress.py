@@ -59,7 +59,7 @@ class ShardProgress:
         if not self._more and self.received_keys:
             self.received_keys = set()
         self._more = changed.more
-        if changed.more or changed.anew:
+        if changed.more or changed.full_resync:
             self.received_keys.update(changed.rows.keys)
         presence, durable = changed.vectors
         ours = (without_dead(self.vectors[0], presence), without_dead(self.vectors[1], durable))

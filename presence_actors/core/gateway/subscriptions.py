@@ -223,7 +223,9 @@ class Subscriptions:
         for topic in changed.loaded:
             view = self._views.get(topic)
             if view is not None:
-                link.progress.note_loaded(topic, known=view.loaded and topic not in changed.anew)
+                link.progress.note_loaded(
+                    topic, known=view.loaded and topic not in changed.full_resync
+                )
                 view.loaded = True
                 view.doubtful = True
                 news[topic] = False
@@ -285,7 +287,7 @@ class Subscriptions:
             view = self._views.get(Topic(row.key[0]))
             if view is not None and view.forget(row):
                 lesser.append(view)
-        for topic in changed.anew:
+        for topic in changed.full_resync:
             if topic in self._views:
                 self._views[topic].full_resync(
                     link.progress.received_keys, changed.vectors[PRESENCE]

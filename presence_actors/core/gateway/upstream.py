@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
-from crdt import Key, Origin, Row, Rows, Stamp, epoch_resume
+from crdt import Key, Origin, Row, Rows, epoch_resume
 from presence_actors.core.epochs import entry_epoch
 from presence_actors.core.gateway.shard_progress import ShardProgress
 from presence_actors.core.ids import (
@@ -209,16 +209,9 @@ class Upstream:
         self._superseded.pop(row.key, None)
         self._want(due)
 
-    def write_durable(
-        self, row: Row, request: RequestId | None, due: Instant, *, age_ms: int = 0
-    ) -> None:
-        """A user chose, so long ago; `request` is answered when a replica has it."""
-        made = Stamp(max(0, due - age_ms))
-        waiting = self._durable.get(row.key)
-        if waiting is None or waiting.stamp <= made:
-            self._durable[row.key] = row._replace(stamp=made)
-        if request is not None:
-            self.confirm(request, due)
+    def write_durable(self, row: Row, due: Instant) -> None:
+        """Queue an intent, in place of an unsent one of the same user."""
+        self._durable[row.key] = row
         self._want(due)
 
     def request_end(self, row: Row, request: RequestId, due: Instant) -> None:
@@ -272,7 +265,7 @@ class Upstream:
         self._unwatch[topic] = None
         self._want(due)
 
-    def ask_seen(self, due: Instant) -> None:
+    def request_vectors(self, due: Instant) -> None:
         """The replica shall say what it has seen, even if nothing that is watched has changed."""
         self._ask_seen = True
         self._want(due)
@@ -299,7 +292,7 @@ class Upstream:
                 self._rows.put_back(row)
             for row in operations.durable:
                 self._durable.setdefault(row.key, row)
-            for row in operations.dismissals:
+            for row in operations.end_requests:
                 self._end_requests.setdefault(row.key, row)
         self._sent = []
         if self._announcement is not None:
@@ -366,7 +359,7 @@ class Upstream:
             rows=Rows.of(rows.values()),
             topics=topics,
             cursors=self.progress.vectors,
-            beaten=Rows.of(row for key, row in self._superseded.items() if key not in rows),
+            superseded=Rows.of(row for key, row in self._superseded.items() if key not in rows),
             more=more,
         )
         return self._announcement
@@ -460,7 +453,7 @@ class Upstream:
             if not news:
                 self._due = None
             return segments
-        body = self._take_part(now)
+        body = self._take_part()
         self._goes_on = (
             bool(self._rows or self._watch) or any(self._forwarded) or self._unannounced is not None
         )
@@ -474,7 +467,7 @@ class Upstream:
         segments.append(self._segment(sender, sequence, body))
         return segments
 
-    def _take_part(self, now: Instant) -> Operations:
+    def _take_part(self) -> Operations:
         """What goes next; of rows and topics no more than a replica takes in at once."""
         announcing = self._unannounced is not None
         rows = self._take_rows()
@@ -484,12 +477,11 @@ class Upstream:
             durable=Rows.of(self._durable.values()),
             watch=watch,
             unwatch=list(self._unwatch),
-            witnessed=Rows.of(self._forwarded[PRESENCE].take(ROWS_PER_SEGMENT_MAX)),
-            witnessed_durable=Rows.of(self._forwarded[DURABLE].take(ROWS_PER_SEGMENT_MAX)),
-            dismissals=Rows.of(self._end_requests.values()),
-            ask_seen=self._ask_seen,
+            forwarded=Rows.of(self._forwarded[PRESENCE].take(ROWS_PER_SEGMENT_MAX)),
+            forwarded_durable=Rows.of(self._forwarded[DURABLE].take(ROWS_PER_SEGMENT_MAX)),
+            end_requests=Rows.of(self._end_requests.values()),
+            wants_vectors=self._ask_seen,
             whole=announcing and self._unannounced is None,
-            sent=now if self._durable else Instant(0),
         )
         for topic in watch:
             del self._watch[topic]

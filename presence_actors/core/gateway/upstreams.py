@@ -16,6 +16,7 @@ from typing import Final
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Send
 from presence_actors.core.events import ClusterChanged
+from presence_actors.core.gateway.cluster_clock import ClusterClock
 from presence_actors.core.gateway.restart_grace import RestartGrace
 from presence_actors.core.gateway.upstream import Alarm, Upstream
 from presence_actors.core.ids import (
@@ -72,6 +73,7 @@ class Upstreams:
         self._replicas = replicas
         self._knobs = knobs
         self._alarm = Alarm()
+        self.clock = ClusterClock()
         #: Until then nothing more goes to replicas: in busy times all shards gather for one tick.
         self._pause = now.instant
         self._links = [Upstream(ShardId(index), now, self._alarm) for index in range(shards)]
@@ -187,6 +189,7 @@ class Upstreams:
             self._note_incarnation(name, message.worker, now)
         state.last_message_at = now.instant
         state.ready = frozenset(message.ready)
+        self.clock.note(message, now)
         state.zones = {
             zone: None if lag_ms is None else Instant(now.instant - lag_ms)
             for zone, lag_ms in message.lags.items()
@@ -251,7 +254,7 @@ class Upstreams:
             elif link.attached:
                 numbers[link.worker][link.shard] = link.number
         return [
-            Send(name, [Beat(self._node, state.node or NodeId(""), numbers[name])])
+            Send(name, [Beat(self._node, state.node or NodeId(""), numbers[name], now.instant)])
             for name, state in self._workers.items()
         ]
 

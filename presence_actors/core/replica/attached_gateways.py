@@ -56,7 +56,6 @@ class AttachedGateway:
         "_loaded",
         "_opening",
         "_pending",
-        "_proof",
         "_reach",
         "cursors",
         "gateway",
@@ -80,8 +79,6 @@ class AttachedGateway:
         #: When its lease ran out and the wall time it was last heard; None while it beats.
         self.silent_at: Instant | None = None
         self.silent_since: WallMs | None = None
-        #: Until it acknowledges this segment of ours, it may have turned to another replica.
-        self._proof: int | None = None
         #: {key}: the live entries that the gateway holds here, and whether these are all of them.
         self.keys: dict[Key, None] = {}
         self.whole = True
@@ -115,26 +112,6 @@ class AttachedGateway:
         """The gateway was heard."""
         self.last_message_at = now.instant
         self.silent_at = self.silent_since = None
-
-    def ask_back(self, due: Instant) -> None:
-        """The gateway was not heard for a while, and may have left us.
-
-        What comes in now may be what it said before, so by `due` it is told something that it has
-        to acknowledge.
-        """
-        self._proof = self.outgoing.last + 1
-        self.gather_seen(due)
-
-    def note_acknowledgement(self, upto: int, *, repeat_at: Instant) -> None:
-        """The gateway has our segments up to this one."""
-        self.outgoing.acknowledge(upto, repeat_at=repeat_at)
-        if self._proof is not None and upto >= self._proof:
-            self._proof = None
-
-    @property
-    def may_be_over(self) -> bool:
-        """Whether the gateway may have turned to another replica while it was not heard."""
-        return self._proof is not None
 
     def note_silence(self, now: Now, *, lease_ms: int) -> None:
         """The lease runs out if the gateway has been silent for too long."""
@@ -284,10 +261,10 @@ class AttachedGateway:
             durable=Rows.of(durable),
             vectors=vectors,
             loaded=opened if rest else [*self._loaded, *opened],
-            defeats=Rows.of(defeats.values()),
+            superseding=Rows.of(defeats.values()),
             reach=None if more else self._reach,
             gone=Rows.of(() if more else self._gone.values()),
-            anew=[] if rest else list(self._full_resync),
+            full_resync=[] if rest else list(self._full_resync),
             more=more,
         )
         if not rest:

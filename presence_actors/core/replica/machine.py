@@ -367,13 +367,7 @@ class ReplicaMachine:
                 name_of(message.gateway), Detached(self._shard, self._node, message.gateway, number)
             )
         else:
-            self._renew(attachment)
-
-    def _renew(self, attachment: AttachedGateway) -> None:
-        """Its gateway was heard."""
-        if self._now.instant - attachment.last_message_at >= self._knobs.peer_silence_ms:
-            attachment.ask_back(self._flush_due())
-        attachment.renew(self._now)
+            attachment.renew(self._now)
 
     def _is_stale(self, attachment: AttachedGateway | None, number: int) -> bool:
         """Whether a message speaks of an attachment that a later one has replaced."""
@@ -393,7 +387,7 @@ class ReplicaMachine:
                 return
             self._take_announcement(message)
         else:
-            self._renew(held)
+            held.renew(self._now)
         self._send(name_of(gateway), Attached(self._shard, self._node, gateway, message.number))
 
     def _has_moved_on(self, message: Attach) -> bool:
@@ -419,7 +413,7 @@ class ReplicaMachine:
         for row in message.rows:
             if row.live:
                 attachment.keys[row.key] = None
-        attachment.superseded = {row.key: row for row in message.beaten}
+        attachment.superseded = {row.key: row for row in message.superseded}
         self._write_entries(attachment, message.rows)
         if attachment.whole:
             self._end_unknown(attachment)
@@ -470,17 +464,16 @@ class ReplicaMachine:
         if attachment is None or attachment.number != message.number:
             self._send(name_of(sender), Detached(self._shard, self._node, sender, message.number))
             return
-        self._renew(attachment)
-        attachment.note_acknowledgement(
+        attachment.renew(self._now)
+        attachment.outgoing.acknowledge(
             message.ack, repeat_at=Instant(self._now.instant + self._knobs.resend_ms)
         )
         body = message.body
         if not isinstance(body, Operations) or not self._store.is_clock_usable(self._now):
             return
-        if len(body.durable) and (attachment.may_be_over or self._is_learning):
-            # Another replica may have written these choices, and later ones, which ours would beat;
-            # or this one has just started, and is yet to hear of those that they are to beat. If
-            # the gateway is still attached, it says them again.
+        if len(body.durable) and self._is_learning:
+            # An intent needs the turn of its predecessor, which may still be on its way here. The
+            # gateway repeats the segment.
             return
         if attachment.incoming.accept(message.sequence):
             self._operate(attachment, body)
@@ -493,21 +486,20 @@ class ReplicaMachine:
         return not self.is_ready and age_ms < self._knobs.startup_grace_ms
 
     def _operate(self, attachment: AttachedGateway, body: Operations) -> None:
-        if len(body.witnessed):
-            self._take_forwarded(PRESENCE, body.witnessed)
-        if len(body.witnessed_durable):
-            self._take_forwarded(DURABLE, body.witnessed_durable)
+        if len(body.forwarded):
+            self._take_forwarded(PRESENCE, body.forwarded)
+        if len(body.forwarded_durable):
+            self._take_forwarded(DURABLE, body.forwarded_durable)
         # Before the entries: nobody has seen a device that comes with the choice to hide it.
         chosen = intent_records(
             self._store.maps,
             body.durable,
-            sent=body.sent,
             wall=self._now.wall,
             drift_ms_max=self._knobs.drift_ms_max,
         )
         self._write_entries(attachment, body.rows)
         self._write(DURABLE, chosen)
-        self._write(PRESENCE, list(body.dismissals))
+        self._write(PRESENCE, list(body.end_requests))
         due = self._flush_due()
         nothing = (VersionVector(), VersionVector())
         for topic in body.watch:
@@ -515,7 +507,7 @@ class ReplicaMachine:
             attachment.gather_topic(topic, self._store.maps, nothing, due)
         for topic in body.unwatch:
             self._attached.unwatch(attachment, topic)
-        if body.ask_seen:
+        if body.wants_vectors:
             attachment.gather_seen(due)
         if body.whole:
             attachment.whole = True

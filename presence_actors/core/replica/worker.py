@@ -245,7 +245,8 @@ class WorkerMachine:
         if self._zones.has_others:
             peers = (replica.peers(self._now) for replica in self._replicas.values())
             lags = zone_lags(zone_of(self._node), peers)
-        batch.take([Send(name_of(sender), [BeatAck(self._node, ready, lags)])])
+        ack = BeatAck(self._node, ready, lags, beat.sent, self._now.wall)
+        batch.take([Send(name_of(sender), [ack])])
 
 
 class _Batch:

@@ -159,6 +159,8 @@ class Requests:
             case Set(topic=str(topic)) if topic not in self._rooms:
                 self._rooms[topic] = _Room(since=now)
                 flight.message = msgspec.structs.replace(message, since=now)
+            case Intent():
+                flight.message = msgspec.structs.replace(message, made=now)
             case Unset(topic=topic):
                 flight.left = self._rooms.pop(topic)
             case Sub(topics=topics, users=users):

@@ -147,15 +147,14 @@ def intent(  # noqa: PLR0913 - a choice has that many parts
     text: str = "",
     until: int | None = None,
     instead: Goodbye | None = None,
-    made: int | None = None,
+    restated: bool = False,
     written: int = 1,
     origin: NodeId = W0,
     epoch: int = 0,
 ) -> Row:
     """What a user chose."""
     ends = None if until is None else WallMs(WALL + until)
-    again = None if made is None else WallMs(WALL + made)
-    value = IntentValue(status, text, "", ends, instead, again)
+    value = IntentValue(status, text, "", ends, instead, restated)
     key = (f"default/user:{user}", user, INTENT_KEY)
     return Row(key, stamp(written), Origin(origin), epoch, 1, "", encode_value(value))
 

@@ -15,7 +15,7 @@ from presence_actors.errors import RemoteProtocolError, VersionRefused
 from presence_actors.wire.peer import LISTED_ROWS_MAX, VERSION, decode_frame, encode_frame
 from tests.golden.peer_frames import ALICE, HASHED, LOBBY, ORIGIN, PEER, SEEN, UNSTAMPED
 
-GOLDEN = Path(__file__).parents[2] / "golden" / "peer-v7"
+GOLDEN = Path(__file__).parents[2] / "golden" / "peer-v8"
 FRAMES = [encode_frame(messages) for messages in PEER.values()]
 
 
@@ -64,9 +64,9 @@ def test_a_peer_that_hides_users_by_a_flag_in_their_entries_is_refused() -> None
     [
         pytest.param(b"", id="nothing"),
         pytest.param(b"\x02", id="a number"),
-        pytest.param(b"\x92\x07", id="cut off"),
-        pytest.param(b"\x92\x07\x90", id="without a checksum"),
-        pytest.param(b"\x92\x07\x92\x00\x90", id="with another checksum"),
+        pytest.param(b"\x92\x08", id="cut off"),
+        pytest.param(b"\x92\x08\x90", id="without a checksum"),
+        pytest.param(b"\x92\x08\x92\x00\x90", id="with another checksum"),
         pytest.param(summed(b"\x90") + b"\x00", id="more behind"),
         pytest.param(summed(b"\xdd\xff\xff\xff\xff"), id="a list that claims 4 billion members"),
         pytest.param(summed(b"\x91\x80"), id="a message without a type"),

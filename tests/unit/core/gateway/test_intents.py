@@ -5,14 +5,15 @@ from __future__ import annotations
 import pytest
 
 from crdt import Row, Rows
-from presence_actors.core.gateway.intents import PendingAcks, intent_error, intent_row
+from presence_actors.core.gateway.intents import intent_error, intent_row
+from presence_actors.core.gateway.pending_acks import PendingAcks
 from presence_actors.core.ids import ConnectionId, RequestId, Topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.values import IntentValue, decode_intent
 from presence_actors.core.vocabulary import Intent
-from tests.unit.core.builders import user
 
 ALICE = Topic("default/user:alice")
+KEY = (ALICE, "alice", "intent")
 
 
 @pytest.mark.parametrize("word", ["", "online", "away", "dnd", "invisible"])
@@ -32,9 +33,9 @@ def test_an_unknown_choice_is_refused_with_the_known_ones() -> None:
 def test_a_choice_becomes_an_unstamped_record_of_the_user() -> None:
     """Live, without a holder: it has no lease."""
     message = Intent(status="dnd", text="in a call", emoji="☎", until=9)
-    row = intent_row(ALICE, user("alice"), message)
+    row = intent_row(KEY, message, 5)
     assert row.key == (ALICE, "alice", "intent")
-    assert (row.live, row.holder, row.stamp, row.epoch) == (True, "", 0, 0)
+    assert (row.live, row.holder, row.stamp, row.epoch) == (True, "", 0, 5)
     assert decode_intent(row.value) == IntentValue("dnd", "in a call", "☎", WallMs(9))
     assert isinstance(Rows.of([row]).row(0), Row)
 
@@ -42,8 +43,8 @@ def test_a_choice_becomes_an_unstamped_record_of_the_user() -> None:
 def test_online_is_another_word_for_no_choice() -> None:
     """The record is the same."""
     assert (
-        intent_row(ALICE, user("alice"), Intent(status="online")).value
-        == intent_row(ALICE, user("alice"), Intent(status="")).value
+        intent_row(KEY, Intent(status="online"), 5).value
+        == intent_row(KEY, Intent(status=""), 5).value
     )
 
 

@@ -27,7 +27,9 @@ def news(
     """A replica has seen this much of these."""
     seen = VersionVector(dict.fromkeys(origins or (Origin(W0),), stamp(upto)))
     topics = [LOBBY] if anew else []
-    return Changed(Rows.of(rows), EMPTY, (seen, seen), [], EMPTY, None, anew=topics, more=more)
+    return Changed(
+        Rows.of(rows), EMPTY, (seen, seen), [], EMPTY, None, full_resync=topics, more=more
+    )
 
 
 def taken(*told: Changed) -> ShardProgress:

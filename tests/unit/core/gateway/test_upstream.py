@@ -31,7 +31,6 @@ from tests.unit.core.gateway.upstream_stage import (
     attaching_link,
     bodies,
     changed,
-    due,
     lost_link,
     moved,
     operations,
@@ -76,8 +75,8 @@ def test_a_topic_that_is_wanted_and_given_up_within_one_flush_is_only_given_up()
 def test_a_replica_is_asked_once_what_it_has_seen() -> None:
     """Though there is nothing else to say."""
     link = attached_link()
-    link.ask_seen(Instant(5))
-    assert bodies(sent(link, 5)) == [Operations(EMPTY, EMPTY, [], [], ask_seen=True)]
+    link.request_vectors(Instant(5))
+    assert bodies(sent(link, 5)) == [Operations(EMPTY, EMPTY, [], [], wants_vectors=True)]
     assert sent(link, 9) == []
 
 
@@ -88,7 +87,7 @@ def test_a_dismissal_goes_out_and_is_answered_when_a_replica_has_it() -> None:
     link.request_end(unstamped(end(entry("alice"), written=2)), RequestId(7), Instant(5))
     (body,) = bodies(sent(link, 5))
     assert body.rows == Rows.of([ALICE])
-    assert body.dismissals == Rows.of([unstamped(end(entry("alice"), written=2))])
+    assert body.end_requests == Rows.of([unstamped(end(entry("alice"), written=2))])
     assert received(link, ack=0)[1] == []
     assert received(link, ack=1)[1] == [7]
 
@@ -103,7 +102,7 @@ def test_a_dismissal_that_the_old_replica_did_not_acknowledge_goes_to_the_next()
     link.attach(G0, [], [], [], Instant(RESEND))
     link.note_attached(at(20))
     (body,) = bodies(sent(link, 20))
-    assert body.dismissals == Rows.of([unstamped(end(entry("alice"), written=2))])
+    assert body.end_requests == Rows.of([unstamped(end(entry("alice"), written=2))])
 
 
 def test_what_is_only_in_the_announcement_is_confirmed_by_a_segment_behind_it() -> None:
@@ -223,12 +222,15 @@ def test_a_full_window_does_not_keep_an_acknowledgement_back() -> None:
 def test_a_request_is_done_when_the_replica_has_its_record() -> None:
     """Not when it is sent, and only once."""
     link = attached_link()
-    link.write_durable(CHOICE, RequestId(1), Instant(5))
-    link.write_durable(NEWER_CHOICE, RequestId(2), Instant(5))
+    link.write_durable(CHOICE, Instant(5))
+    link.confirm(RequestId(1), Instant(5))
+    link.write_durable(NEWER_CHOICE, Instant(5))
+    link.confirm(RequestId(2), Instant(5))
     assert received(link, ack=9) == (None, [])
-    assert bodies(sent(link, 7)) == [operations(durable=[due(NEWER_CHOICE, 5)], sent=7)]
-    link.write_durable(CHOICE, RequestId(3), Instant(9))
-    link.write_durable(CHOICE, None, Instant(9))
+    assert bodies(sent(link, 7)) == [operations(durable=[NEWER_CHOICE])]
+    link.write_durable(CHOICE, Instant(9))
+    link.confirm(RequestId(3), Instant(9))
+    link.write_durable(CHOICE, Instant(9))
     sent(link, 9)
     assert received(link, ack=1) == (None, [RequestId(1), RequestId(2)])
     assert received(link, ack=1) == (None, [])
@@ -239,14 +241,14 @@ def test_the_newest_record_that_no_replica_has_confirmed_can_be_asked_for() -> N
     """Gathered or on its way; none once it is confirmed."""
     link = attached_link()
     assert link.unacknowledged(CHOICE.key) is None
-    link.write_durable(CHOICE, None, Instant(5))
-    assert link.unacknowledged(CHOICE.key) == due(CHOICE, 5)
+    link.write_durable(CHOICE, Instant(5))
+    assert link.unacknowledged(CHOICE.key) == CHOICE
     sent(link, 5)
-    assert link.unacknowledged(CHOICE.key) == due(CHOICE, 5)
-    link.write_durable(NEWER_CHOICE, None, Instant(6))
-    assert link.unacknowledged(CHOICE.key) == due(NEWER_CHOICE, 6)
+    assert link.unacknowledged(CHOICE.key) == CHOICE
+    link.write_durable(NEWER_CHOICE, Instant(6))
+    assert link.unacknowledged(CHOICE.key) == NEWER_CHOICE
     sent(link, 6)
-    assert link.unacknowledged(CHOICE.key) == due(NEWER_CHOICE, 6)
+    assert link.unacknowledged(CHOICE.key) == NEWER_CHOICE
     assert link.unacknowledged(intent("bob").key) is None
     received(link, ack=2)
     assert link.unacknowledged(CHOICE.key) is None
@@ -280,13 +282,13 @@ def test_an_announcement_has_what_beat_entries_that_were_given_up() -> None:
     link.note_superseded(elsewhere._replace(key=BOB.key))
     link.choose(name(W0), W0)
     attach = link.attach(G0, [BOB], [], [], Instant(RESEND))
-    assert list(attach.beaten) == [elsewhere]
+    assert list(attach.superseded) == [elsewhere]
     # Remembered for the next replica, too, until the entry is ours again.
     link.choose(name(W1), W1)
-    assert list(link.attach(G0, [BOB], [], [], Instant(RESEND)).beaten) == [elsewhere]
+    assert list(link.attach(G0, [BOB], [], [], Instant(RESEND)).superseded) == [elsewhere]
     link.write(ALICE, Instant(5))
     link.choose(name(W0), W0)
-    assert not list(link.attach(G0, [BOB], [], [], Instant(RESEND)).beaten)
+    assert not list(link.attach(G0, [BOB], [], [], Instant(RESEND)).superseded)
 
 
 def test_of_entries_given_up_a_bounded_number_is_remembered() -> None:
@@ -295,7 +297,7 @@ def test_of_entries_given_up_a_bounded_number_is_remembered() -> None:
     for number in range(4_100):
         link.note_superseded(ALICE._replace(key=(*ALICE.key[:2], f"s{number}")))
     link.choose(name(W0), W0)
-    kept = list(link.attach(G0, [], [], [], Instant(RESEND)).beaten)
+    kept = list(link.attach(G0, [], [], [], Instant(RESEND)).superseded)
     assert [row.key[2] for row in (kept[0], kept[-1])] == ["s4", "s4099"]
 
 
@@ -334,18 +336,20 @@ def test_what_was_not_acknowledged_gathers_again_when_the_replica_is_lost() -> N
     link = attached_link()
     gone = end(ALICE, written=0)._replace(stamp=ALICE.stamp)
     link.write(ALICE, Instant(1))
-    link.write_durable(CHOICE, RequestId(1), Instant(1))
+    link.write_durable(CHOICE, Instant(1))
+    link.confirm(RequestId(1), Instant(1))
     sent(link, 1)
     link.write(gone, Instant(2))
     sent(link, 2)
-    link.write_durable(NEWER_CHOICE, RequestId(2), Instant(3))
+    link.write_durable(NEWER_CHOICE, Instant(3))
+    link.confirm(RequestId(2), Instant(3))
     link.detach(at(10))
     assert (link.worker, link.node, link.attached, link.lost_at) == (None, None, False, 10)
     link.choose(name(W1), W1)
     announced = link.attach(G0, [BOB], [], [], Instant(RESEND)).rows
     assert announced == Rows.of([BOB, moved(gone, 2)])
     link.note_attached(at(11))
-    assert bodies(sent(link, 11)) == [operations(durable=[due(NEWER_CHOICE, 3)], sent=11)]
+    assert bodies(sent(link, 11)) == [operations(durable=[NEWER_CHOICE])]
     assert received(link, ack=1)[1] == [RequestId(1), RequestId(2)]
 
 

@@ -120,8 +120,8 @@ def test_a_beat_names_the_life_and_the_attachments_that_it_is_for() -> None:
     """So either side notices when the other has forgotten."""
     trial = standing()
     assert trial.runs(BEAT) == [
-        Send(name(W0), [Beat(G0, W0, {SHARD: 1})]),
-        Send(name(W1), [Beat(G0, W1, {})]),
+        Send(name(W0), [Beat(G0, W0, {SHARD: 1}, 500)]),
+        Send(name(W1), [Beat(G0, W1, {}, 500)]),
     ]
 
 
@@ -220,7 +220,7 @@ def test_nobody_is_left_while_we_may_not_judge() -> None:
     trial = standing()
     beats = trial.runs(10 * SILENCE, may_leave=False)
     assert trial.chosen() == W0
-    assert beats[0] == Send(name(W0), [Beat(G0, W0, {SHARD: 1})])
+    assert beats[0] == Send(name(W0), [Beat(G0, W0, {SHARD: 1}, 10_000)])
 
 
 def test_if_all_are_silent_there_is_nobody_to_turn_to_until_one_answers() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from crdt import Origin, Row, Rows, Stamp, VersionVector, epoch_resume
+from crdt import Origin, Row, Rows, VersionVector, epoch_resume
 from presence_actors.core.epochs import entry_epoch
 from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.ids import RequestId
@@ -19,7 +19,6 @@ __all__ = [
     "attaching_link",
     "bodies",
     "changed",
-    "due",
     "lost_link",
     "moved",
     "operations",
@@ -63,20 +62,14 @@ def bodies(segments: list[Segment]) -> list[Operations]:
     return [segment.body for segment in segments if isinstance(segment.body, Operations)]
 
 
-def operations(*rows: Row, durable: list[Row] | None = None, sent: int = 0) -> Operations:
+def operations(*rows: Row, durable: list[Row] | None = None) -> Operations:
     """A body of rows."""
     return Operations(
         rows=Rows.of(rows),
         durable=Rows.of(durable or []),
         watch=[],
         unwatch=[],
-        sent=Instant(sent),
     )
-
-
-def due(choice: Row, at_ms: int) -> Row:
-    """A choice that was to go then."""
-    return choice._replace(stamp=Stamp(at_ms))
 
 
 def changed(*rows: Row, upto: int = 0) -> Changed:

@@ -162,7 +162,7 @@ def attach(
         Rows.of(map(unstamped, rows)),
         list(topics),
         (NOTHING, NOTHING),
-        beaten=Rows.of(beaten),
+        superseded=Rows.of(beaten),
         more=more,
     )
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from crdt import Changes, Origin, Row, Rows, epoch_move, epoch_resume, pack_epoch
+from crdt import Changes, Origin, Row, Rows, epoch_resume, pack_epoch
 from presence_actors.core.events import DeadlineReached
 from presence_actors.core.ids import NodeId, name_of, user_topic
 from presence_actors.core.instants import Now, WallMs
@@ -22,6 +22,7 @@ from presence_actors.core.messages import (
     Segment,
 )
 from presence_actors.core.replica.store import ShardStore
+from presence_actors.core.shared.intent_order import made_at, turn_of
 from presence_actors.core.values import (
     LAST_SEEN_KEY,
     EntryStatus,
@@ -178,20 +179,6 @@ def test_a_segment_of_an_attachment_that_is_not_there_is_answered_with_its_end()
     assert stage.hears(G0, segment(3, 0)) == [detached(number=3)]
 
 
-def test_after_a_silence_a_choice_is_taken_only_if_the_gateway_is_still_ours() -> None:
-    """It may have had another replica write it, and others since. Who acknowledges is there."""
-    stage = Stage()
-    stage.hears(G0, attach())
-    stage.flushes()
-    chosen = operations(durable=[intent(status="dnd")])
-    stage.passes(stage.at + KNOBS.peer_silence_ms)
-    stage.hears(G0, Segment(SHARD, G0, W0, 1, 1, 1, chosen))
-    assert stage.record(intent()) is None
-    assert len(stage.flushes()) == 1
-    stage.hears(G0, Segment(SHARD, G0, W0, 1, 1, 2, chosen))
-    assert stage.record(intent()) is not None
-
-
 def test_an_acknowledgement_alone_ends_the_repetition() -> None:
     """Without one, the segment comes again and again."""
     stage = Stage()
@@ -258,8 +245,8 @@ def test_a_row_that_comes_too_late_is_refused_and_told_what_beat_it() -> None:
     stage.hears(G1, attach(newer, gateway=G1))
     stage.hears(G0, attach(HOME))
     (told,) = stage.flushes()[-1:]
-    assert [row.holder for row in told.defeats] == [G1]
-    assert stage.entry(HOME) == told.defeats.row(0)
+    assert [row.holder for row in told.superseding] == [G1]
+    assert stage.entry(HOME) == told.superseding.row(0)
 
 
 def test_a_row_of_the_same_epoch_does_not_bring_back_what_has_ended() -> None:
@@ -270,7 +257,7 @@ def test_a_row_of_the_same_epoch_does_not_bring_back_what_has_ended() -> None:
     stage.flushes()
     stage.operates(HOME)
     (told,) = stage.flushes()
-    assert [row.live for row in told.defeats] == [False]
+    assert [row.live for row in told.superseding] == [False]
     stage.operates(HOME._replace(epoch=HOME.epoch + 1))
     assert not stage.ended(HOME)
 
@@ -335,7 +322,7 @@ def test_a_gateway_whose_session_another_one_takes_over_is_told() -> None:
     stage.flushes()
     stage.operates(entry(resume=1, holder=G1, topic=ALICE), gateway=G1)
     (told,) = stage.flushes()
-    assert [(row.key, row.holder) for row in told.defeats] == [(HOME.key, G1)]
+    assert [(row.key, row.holder) for row in told.superseding] == [(HOME.key, G1)]
     stage.operates(entry(resume=2, holder=G1, topic=ALICE), gateway=G1)
     assert stage.flushes() == []
 
@@ -360,7 +347,7 @@ def test_a_holder_is_told_of_an_end_that_a_peer_wrote_in_its_place() -> None:
     stage.hears(W1, gossip(lost))
     assert stage.ended(HOME)
     (told,) = stage.flushes()
-    assert list(told.defeats) == [lost]
+    assert list(told.superseding) == [lost]
 
 
 def test_all_entries_of_a_gateway_that_is_given_up_end_in_one_batch(
@@ -427,23 +414,13 @@ def test_of_two_choices_the_private_one_takes_the_greater_epoch() -> None:
     stage = Stage()
     stage.hears(G0, attach())
     turns: list[int] = []
-    for status in ("dnd", "invisible", "", "invisible"):
-        stage.operates(durable=[intent(status=status)])
+    for made, status in enumerate(("dnd", "invisible", "", "invisible")):
+        stage.operates(durable=[intent(status=status, epoch=made)])
         held = stage.record(intent())
         assert held is not None
-        turns.append(epoch_resume(held.epoch))
-        assert epoch_move(held.epoch) == 0
+        turns.append(turn_of(held))
+        assert made_at(held) == made
     assert turns == [0, 1, 1, 2]
-
-
-def test_a_last_seen_record_of_a_gateway_is_no_choice() -> None:
-    """It keeps its epoch, whatever its value may look like."""
-    stage = Stage()
-    stage.hears(G0, attach())
-    stage.operates(durable=[last_seen(when=5)])
-    held = stage.record(last_seen(when=0))
-    assert held is not None
-    assert (held.epoch, decode_last_seen(held.value).at) == (0, WALL + 5)
 
 
 def test_when_a_device_goes_it_is_remembered_when() -> None:
@@ -480,8 +457,8 @@ def test_every_gateway_hears_who_hides_whatever_it_watches() -> None:
     stage.hears(G0, attach(HOME))
     stage.flushes()
     heard = []
-    for status in ("dnd", "invisible", ""):
-        stage.operates(durable=[intent(status=status)])
+    for made, status in enumerate(("dnd", "invisible", "")):
+        stage.operates(durable=[intent(status=status, epoch=made)])
         records = [row for told in stage.flushes() for row in told.durable]
         heard += [decode_intent(row.value).status for row in records]
     assert heard == ["invisible", ""]
@@ -494,7 +471,7 @@ def test_a_gateway_that_asks_is_told_what_the_replica_has_seen() -> None:
     stage = Stage()
     stage.hears(G0, attach(HOME))
     stage.passes(100)
-    asked = Operations(Rows.empty(), Rows.empty(), [], [], ask_seen=True)
+    asked = Operations(Rows.empty(), Rows.empty(), [], [], wants_vectors=True)
     stage.hears(G0, Segment(SHARD, G0, W0, 1, 1, 99, asked))
     (told,) = stage.flushes()
     assert len(told.rows) == 0

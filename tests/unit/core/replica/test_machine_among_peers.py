@@ -191,7 +191,7 @@ def test_of_a_crowd_that_comes_at_once_watchers_hear_of_theirs() -> None:
     stage.hears(W1, gossip(*strangers, bob, resumed))
     (told,) = stage.flushes()
     assert list(told.rows) == [bob]
-    assert list(told.defeats) == [resumed]
+    assert list(told.superseding) == [resumed]
     assert len(stage.machine.maps()[PRESENCE]) == 102
 
 

@@ -36,7 +36,19 @@ from presence_actors.core.messages import (
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.shared.placement import replicas_of
 from presence_actors.errors import InvariantBroken
-from tests.unit.core.builders import G0, HASHER, NOTHING, W0, W1, W2, at, entry, stamp, unstamped
+from tests.unit.core.builders import (
+    G0,
+    HASHER,
+    NOTHING,
+    W0,
+    W1,
+    W2,
+    WALL,
+    at,
+    entry,
+    stamp,
+    unstamped,
+)
 
 KNOBS = Knobs()
 SHARDS = 4
@@ -164,8 +176,10 @@ def test_a_worker_that_comes_late_has_everything_to_learn_and_is_not_missed_befo
 
 def test_a_beat_is_answered_with_the_life_and_the_shards_that_may_vouch() -> None:
     """Whatever is attached."""
-    assert hear(alone(), G0, Beat(G0, W0, {})) == [Send(name_of(G0), [BeatAck(W0, ALL)])]
-    assert hear(alone(first=False), G0, Beat(G0, W0, {})) == [Send(name_of(G0), [BeatAck(W0, [])])]
+    assert hear(alone(), G0, Beat(G0, W0, {})) == [Send(name_of(G0), [BeatAck(W0, ALL, wall=WALL)])]
+    assert hear(alone(first=False), G0, Beat(G0, W0, {})) == [
+        Send(name_of(G0), [BeatAck(W0, [], wall=WALL)])
+    ]
 
 
 def test_a_beat_reaches_each_replica_that_it_names() -> None:
@@ -174,7 +188,7 @@ def test_a_beat_reaches_each_replica_that_it_names() -> None:
     (sent,) = hear(machine, G0, Beat(G0, W0, {ALL[0]: 1, ALL[2]: 3, ShardId(99): 1}))
     assert sent == Send(
         name_of(G0),
-        [BeatAck(W0, ALL), Detached(ALL[0], W0, G0, 1), Detached(ALL[2], W0, G0, 3)],
+        [BeatAck(W0, ALL, wall=WALL), Detached(ALL[0], W0, G0, 1), Detached(ALL[2], W0, G0, 3)],
     )
 
 

@@ -525,7 +525,7 @@ def test_a_choice_that_was_granted_is_said_in_each_hello() -> None:
     talk.hears(Err(id=2, code=ErrorCode.BAD_FRAME, message="no such word"))
     chosen_at = talk.at
     talk.happens(ConnectionLost(1006, ""))
-    assert talk.dials().intent == Intent(status="away", age_ms=talk.at - chosen_at)
+    assert talk.dials().intent == Intent(status="away", age_ms=talk.at - chosen_at, made=1_000)
 
 
 def test_only_the_last_of_several_choices_is_said() -> None:

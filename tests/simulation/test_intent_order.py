@@ -1,0 +1,179 @@
+"""The intent that a user made last holds, however late others arrive and whatever clocks show."""
+
+from __future__ import annotations
+
+from itertools import product
+
+import pytest
+
+from presence_actors.core.commands import Choose
+from presence_actors.core.ids import UserId
+from presence_actors.core.messages import DURABLE
+from presence_actors.core.replica import ReplicaMachine
+from presence_actors.core.session.server_clock import ServerClock
+from presence_actors.core.values import INTENT_KEY, decode_intent
+from presence_actors.core.vocabulary import Intent, Ok
+from presence_actors.sim.network import Clog
+from tests.simulation.short_knobs import KNOBS
+from tests.simulation.steering import (
+    G,
+    W,
+    arrive,
+    asks,
+    home,
+    place,
+    replicas,
+    small_world,
+)
+
+pytestmark = pytest.mark.simulation
+
+
+def test_a_choice_that_reaches_a_replica_late_does_not_beat_those_made_since() -> None:
+    """Its gateway had given that replica up, and had another one write it.
+
+    ```
+    alice --dnd, then not--> g0 - - dnd - - - - - - - - - - - - - -> w0   late
+                             g0 --dnd, then not--> w1                     not dnd
+    ```
+    Found by seed 1558 of `presence sim` (plan version 3), 2026-12-20.
+    """
+    world = small_world()
+    place(world, {0: 0})
+    alice = arrive(world, "alice", [0])
+    line = Clog()
+    others = [G[0], G[1], W[1]]
+    world.network.impair(line, [*product([W[0]], others), *product(others, [W[0]])])
+    alice.ask(Intent(status="dnd"))
+    world.run(KNOBS.unreachable_after_ms + 1_000)
+    assert home(world, 0) == W[1]
+    assert isinstance(asks(world, alice, Intent(status="")), Ok)
+    world.network.repair(line)
+    for arrive_late in line.held:
+        arrive_late()
+    world.run(1_000)
+    assert {chosen(replica) for replica in replicas(world)} == {""}
+
+
+def test_a_choice_that_a_gateway_reads_late_does_not_beat_those_made_since() -> None:
+    """It stood still, and its client has long been at another one.
+
+    ```
+    alice --dnd--> g0 (asleep) ............................. wakes up, reads "dnd", reads the end
+          --dnd, then not--> g1 --> not dnd                                              not dnd
+    ```
+    Found by seed 3161 of `presence sim` (plan version 3), 2026-12-20.
+    """
+    world = small_world()
+    alice = arrive(world, "alice", [0, 1])
+    world.pause(G[0])
+    alice.ask(Intent(status="dnd"))
+    world.run(2 * KNOBS.client_lease_ms + KNOBS.reconnect_ms_max)
+    assert alice.link is not None
+    assert alice.link[0] == G[1]
+    assert isinstance(asks(world, alice, Intent(status="")), Ok)
+    world.resume(G[0])
+    world.run(1_000)
+    assert {chosen(replica) for replica in replicas(world)} == {""}
+
+
+def test_a_choice_that_its_gateway_could_tell_nobody_does_not_beat_those_made_since() -> None:
+    """Its client has gone on to another one.
+
+    ```
+    alice --away--> g0 -x- workers ......................... g0 hears them again, and tells: away
+          --away, then invisible--> g1 --> invisible                                     invisible
+    ```
+    Found by seed 6158 of `presence sim` (plan version 3), 2026-12-21.
+    """
+    world = small_world()
+    alice = arrive(world, "alice", [0, 1])
+    world.cut([G[0]], W[:2])
+    alice.ask(Intent(status="away"))
+    world.run(KNOBS.unreachable_after_ms)
+    while alice.link is None or alice.link[0] == G[0]:
+        world.drop(alice)
+        world.run(KNOBS.reconnect_ms_max)
+    assert isinstance(asks(world, alice, Intent(status="invisible")), Ok)
+    world.heal()
+    world.run(1_000)
+    assert {chosen(replica) for replica in replicas(world)} == {"invisible"}
+
+
+def test_a_choice_for_replicas_that_know_nothing_yet_is_not_beaten_by_the_one_before_it() -> None:
+    """An app server asks a gateway that knows nothing of alice, and all replicas start anew.
+
+    ```
+    g0 knows: invisible ---------------- w0, w1 (new) --- g0 tells them: invisible
+    g1 <--alice is to be shown as dnd--                 `-- waits until then ------- dnd
+    ```
+    Found by seed 5156 of `presence sim` (plan version 3), 2026-12-20.
+    """
+    world = small_world()
+    alice = arrive(world, "alice", [0])
+    for status in ("invisible", "", "invisible"):
+        assert isinstance(asks(world, alice, Intent(status=status)), Ok)
+        world.run(300)
+    for worker in W[:2]:
+        world.kill(worker, restart_after_ms=600)
+    world.run(100)
+    request = world.act(G[1], Choose(UserId("alice"), Intent(status="dnd")))
+    world.run(KNOBS.startup_grace_ms + 2_000)
+    assert world.acted[request].refusal is None
+    assert {chosen(replica) for replica in replicas(world)} == {"dnd"}
+
+
+@pytest.mark.parametrize("sends_time", [True, False])
+@pytest.mark.parametrize("last", ["stalled", "other"])
+def test_intents_keep_their_order_across_a_stalled_gateway(last, sends_time, monkeypatch):
+    """Without the client's time, a frame counts as made when the stall began."""
+    if not sends_time:
+        monkeypatch.setattr(ServerClock, "at", lambda *_: None)
+    world = small_world()
+    steps = [(arrive(world, "alice", [0]), "dnd"), (arrive(world, "alice", [1]), "away")]
+    world.pause(G[0])
+    for client, status in steps if last == "other" else reversed(steps):
+        world.run(100)
+        client.ask(Intent(status=status))
+    world.run(KNOBS.stall_ms)
+    world.resume(G[0])
+    world.run(2_000)
+    expected = "dnd" if last == "stalled" and sends_time else "away"
+    assert {chosen(replica) for replica in replicas(world)} == {expected}
+
+
+def test_a_stall_keeps_the_order_of_the_intents_of_one_connection(monkeypatch):
+    monkeypatch.setattr(ServerClock, "at", lambda *_: None)
+    world = small_world()
+    alice = arrive(world, "alice", [0])
+    world.pause(G[0])
+    for status in ("away", "invisible", "dnd"):
+        alice.ask(Intent(status=status))
+    world.run(KNOBS.stall_ms + 1_000)
+    world.resume(G[0])
+    world.run(2_000)
+    assert {chosen(replica) for replica in replicas(world)} == {"dnd"}
+
+
+@pytest.mark.parametrize("ahead_ms", [-3_600_000, 3_600_000])
+def test_a_gateway_with_a_wrong_clock_dates_intents_by_the_clocks_of_the_workers(ahead_ms):
+    """Gateway g0 is partitioned, so only the times can order the two intents."""
+    world = small_world()
+    steps = [(arrive(world, "alice", [0]), "dnd"), (arrive(world, "alice", [1]), "away")]
+    if ahead_ms < 0:
+        steps.reverse()
+    world.set_clock(G[0], ahead_ms=ahead_ms)
+    world.cut([G[0]], W[:2])
+    for client, status in steps:
+        client.ask(Intent(status=status))
+        world.run(200)
+    world.heal()
+    world.run(3_000)
+    assert {chosen(replica) for replica in replicas(world)} == {steps[-1][1]}
+
+
+def chosen(replica: ReplicaMachine) -> str:
+    """What alice chose last, as a replica has it."""
+    row = replica.maps()[DURABLE].get(("default/user:alice", "alice", INTENT_KEY))
+    assert row is not None
+    return decode_intent(row.value).status
