@@ -1,18 +1,24 @@
-"""Values that merge: stamps, version vectors, rows, deltas, and the last-writer-wins map of them.
+"""A delta-state last-writer-wins map, with its stamps, version vectors, rows and deltas.
 
-This package knows nothing of users, actors, time or chance.  Whatever a call needs to know of the
-moment is an argument.
+This package has no notion of users or actors, reads no clock and uses no randomness. The current
+time is always an argument. Start reading at `lww_map`, which states the merge rules.
 
 =================  ================================================================
-`hlc`              stamps, and the hybrid clock that gives them out
-`version_vector`   what somebody has seen
-`rows`             versions of entries, in batches of columns
-`delta`            rows that lead from one vector to another; their encoding
-`lww_map`          the map; `put` makes a delta, `apply` merges it
-`errors`           what is refused, and why
+`hlc`              stamps, and the hybrid clock that issues them
+`version_vector`   the writes that a replica has seen
+`rows`             versions of entries, in columnar batches
+`delta`            the rows between two vectors, and their encoding
+`lww_map`          the map; `put` builds a delta, `apply` merges it
+`columnar_map`     the same map for large batches (`packed_rows`)
+`horizon`          when tombstones and silent origins may be dropped
+`errors`           the exceptions
 =================  ================================================================
 
-(`columns`, `change_log` and `group_index` are parts of these.)
+The other modules implement storage, indexes and encoding for these.
+
+Merging must stay commutative, associative and idempotent (`tests/property/test_lattice_laws.py`).
+Plain and packed rows must give the same result, and a rejected delta must change nothing
+(`tests/property/test_columnar_map.py`).
 """
 
 from crdt.changes import NO_CHANGES, Changes, Merged, Replaced

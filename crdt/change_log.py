@@ -1,13 +1,13 @@
-"""The change log: rows in the order in which they changed last.
+"""Keeps rows in the order of their latest change.
 
-Every change takes the next *position*; a row that changes again leaves its old one.  What changed
-since a position is then what stands behind it, whatever the size of the map.  Positions are local:
-each map has its own, and they never go back.
+Every change takes the next *position*; a row that changes again gives up its old one. The changes
+since a position are therefore the tail of the log, whatever the size of the map. Positions are
+local to one map and never decrease.
 
-In columns: for each row its only position, and the rows in the order of positions.  Where a row has
-left, its number stays behind as a gap: its position says that it is elsewhere.  When gaps are more
-than half, they are closed.  Behind the *closed* part, a row's position follows from its place; in
-it, a few of the positions are kept as marks to search by.
+The log has two columns: the position of each row, and the rows in position order. A row that moves
+leaves a *gap* in the second column: a stale item that does not match the row's position. When more
+than half of the items are gaps, the log is compacted. After the compacted part, a position follows
+from the index. Within it, a sample of positions is kept as *marks* for binary search.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ if TYPE_CHECKING:
 
     from numpy.typing import NDArray
 
-#: Fewer gaps than this are not worth closing.
+#: Fewer gaps than this are not worth a compaction.
 _GAPS_MIN: Final = 64
 _MARK_EVERY: Final = 256
 #: The position of a row that is not in the log.
 _NOWHERE: Final = (1 << 64) - 1
-#: Rows looked at in one pass.
+#: Rows scanned in one pass.
 _PASS: Final = 1 << 16
 
 
 class ChangeLog:
-    """Row numbers by position.
+    """Orders row numbers by the position of their latest change.
 
     >>> log = ChangeLog(rows=4)
     >>> noted = log.append(np.array([1, 2]))
@@ -44,8 +44,8 @@ class ChangeLog:
     """
 
     __slots__ = (
-        "_closed",
-        "_closed_position",
+        "_compacted",
+        "_compacted_position",
         "_count",
         "_length",
         "_marks",
@@ -62,19 +62,19 @@ class ChangeLog:
     def __init__(self, *, rows: int) -> None:
         #: The position of the last change; 0 before the first.
         self._position = 0
-        #: uint64[rows]: the only position of each row.
+        #: uint64[rows]: the current position of each row.
         self._positions: NDArray[np.uint64] = np.full(rows, _NOWHERE, dtype=np.uint64)
         self._position_at = self._positions.data
-        #: Rows in the order of positions, with gaps; of it the first `_length` count.
+        #: Rows in position order, with gaps. Only the first `_length` items are valid.
         self._rows: NDArray[np.uint32] = np.empty(2 * rows + _GAPS_MIN, dtype=np.uint32)
         self._row_at = self._rows.data
         self._length = 0
-        #: The count of rows in the log.
+        #: The number of rows in the log.
         self._count = 0
-        #: How much of it has been closed up, and the position at which that was done.
-        self._closed = 0
-        self._closed_position = 0
-        #: The positions of the closed part, at every `_MARK_EVERY`th place.
+        #: The length of the compacted part, and the log position at the last compaction.
+        self._compacted = 0
+        self._compacted_position = 0
+        #: Every `_MARK_EVERY`th position of the compacted part.
         self._marks: list[int] = []
 
     def __len__(self) -> int:
@@ -87,16 +87,16 @@ class ChangeLog:
 
     @property
     def capacity(self) -> int:
-        """Rows below this can be noted."""
+        """The exclusive upper bound on row numbers."""
         return len(self._positions)
 
     @property
     def nbytes(self) -> int:
-        """The size of the columns."""
+        """The size of the columns in bytes."""
         return self._positions.nbytes + self._rows.nbytes
 
     def reserve(self, rows: int) -> None:
-        """Make room for rows with numbers below this."""
+        """Make room for row numbers below ``rows``."""
         longer = np.full(rows, _NOWHERE, dtype=np.uint64)
         longer[: len(self._positions)] = self._positions
         self._positions = longer
@@ -107,37 +107,38 @@ class ChangeLog:
         self._row_at = order.data
 
     def position_of(self, row: int) -> int:
-        """The position of a row that is in the log."""
+        """Return the position of a row that is in the log."""
         return int(self._position_at[row])
 
     def positions_of(self, rows: NDArray[np.int64]) -> NDArray[np.uint64]:
-        """The positions of rows that are in the log."""
+        """Return the positions of rows that are in the log."""
         return self._positions.take(rows)
 
     def append(self, rows: NDArray[np.int64], *, new_count: int | None = None) -> bool:
-        """Note changes in this order; False if a row comes twice.
+        """Record changes in the given order. Return False if a row occurs twice.
 
-        After that these same rows must be appended once each: where they stood is lost.
+        After False, the caller must append the same rows without duplicates, because their old
+        positions are lost.
 
         Args:
-            rows: They leave their old positions.
-            new_count: How many of them were not in the log; counted if not given.
+            rows: The changed rows, which give up their old positions.
+            new_count: How many of them were not in the log; computed if omitted.
         """
         count = len(rows)
         if new_count is None:
             new_count = int(np.count_nonzero(self._positions.take(rows) == _NOWHERE))
         if self._length + count > len(self._rows):
-            self._close()
+            self._compact()
         first = self._position + 1
         fresh = np.arange(first, first + count, dtype=np.uint64)
         run = run_of(rows)
         if run is not None:
-            # Rows in a run come once.
+            # Consecutive rows contain no duplicates.
             self._positions[run] = fresh
         else:
             self._positions[rows] = fresh
             if not (self._positions.take(rows, mode="clip") == fresh).all():
-                # A position that was noted in vain would pass for one of the next attempt.
+                # Otherwise these positions would be mistaken for those of the next attempt.
                 self._positions[rows] = self._position
                 return False
         self._rows[self._length : self._length + count] = rows
@@ -147,9 +148,9 @@ class ChangeLog:
         return True
 
     def append_one(self, row: int) -> None:
-        """Note a change."""
+        """Record a change to one row."""
         if self._length == len(self._rows):
-            self._close()
+            self._compact()
         if self._position_at[row] == _NOWHERE:
             self._count += 1
         self._position += 1
@@ -158,49 +159,52 @@ class ChangeLog:
         self._length += 1
 
     def discard(self, rows: NDArray[np.int64]) -> None:
-        """Forget rows that are in the log."""
+        """Remove rows that are in the log."""
         self._positions[rows] = _NOWHERE
         self._count -= len(rows)
 
     def beyond(self, position: int) -> Iterator[NDArray[np.int64]]:
-        """The rows that changed last after ``position``, oldest first, in pieces.
+        """Yield the rows last changed after ``position``, oldest first, in chunks.
 
-        Do not change the log while walking.
+        Do not modify the log while iterating.
         """
-        start = self._place_behind(position)
+        start = self._scan_start(position)
         while start < self._length:
             end = min(start + _PASS, self._length)
-            if start < self._closed:
-                end = min(end, self._closed)
+            if start < self._compacted:
+                end = min(end, self._compacted)
             rows = self._rows[start:end].astype(np.int64)
-            places = self._positions.take(rows, mode="clip")
-            if start < self._closed:
-                there = (places <= self._closed_position) & (places > position)
+            positions = self._positions.take(rows, mode="clip")
+            if start < self._compacted:
+                current = (positions <= self._compacted_position) & (positions > position)
             else:
-                first = self._closed_position + 1 + start - self._closed
-                there = places == np.arange(first, first + len(rows), dtype=np.uint64)
-            yield rows if there.all() else rows[there]
+                first = self._compacted_position + 1 + start - self._compacted
+                current = positions == np.arange(first, first + len(rows), dtype=np.uint64)
+            yield rows if current.all() else rows[current]
             start = end
 
     def few_beyond(self, position: int, *, most: int) -> list[int] | None:
-        """The same rows as `beyond`, without columns; None if that would take long."""
-        if position < self._closed_position or self._position - position > most:
+        """Return the rows of `beyond` as a list, or None if this fast path does not apply."""
+        if position < self._compacted_position or self._position - position > most:
             return None
-        start = self._place_behind(position)
-        position_at, first = self._position_at, self._closed_position + 1 + start - self._closed
+        start = self._scan_start(position)
+        position_at, first = (
+            self._position_at,
+            self._compacted_position + 1 + start - self._compacted,
+        )
         rows = self._rows[start : self._length].tolist()
         return [row for place, row in enumerate(rows, first) if position_at[row] == place]
 
-    def _place_behind(self, position: int) -> int:
-        """Where to begin to look for what changed after a position: not behind it."""
-        if position >= self._closed_position:
-            return min(self._closed + position - self._closed_position, self._length)
+    def _scan_start(self, position: int) -> int:
+        """Return an index at or before the first change after ``position``."""
+        if position >= self._compacted_position:
+            return min(self._compacted + position - self._compacted_position, self._length)
         return max(bisect_right(self._marks, position) - 1, 0) * _MARK_EVERY
 
-    def _close(self) -> None:
-        """Close the gaps: at most as many rows remain as there are."""
+    def _compact(self) -> None:
+        """Remove the gaps, leaving at most one item per row."""
         rows = np.concatenate([np.empty(0, dtype=np.int64), *self.beyond(0)])
         self._rows[: len(rows)] = rows
-        self._length = self._closed = len(rows)
-        self._closed_position = self._position
+        self._length = self._compacted = len(rows)
+        self._compacted_position = self._position
         self._marks = self._positions.take(rows[::_MARK_EVERY]).tolist()

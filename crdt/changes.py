@@ -1,4 +1,4 @@
-"""What a call on a map really changed: for a few rows, and for a batch in columns."""
+"""Results of a merge: `Changes` for plain rows, `Merged` for packed rows."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Changes:
-    """What an apply really changed, and what it did not because something greater was there.
+    """The rows that a merge changed, and the rows that lost to a greater stored version.
 
-    Its length is the count of changed rows.
+    Its length is the number of changed rows.
 
     Attributes:
         rows: The new versions, in the order applied; each key at most once.
-        previous: What each of them replaced; None where the key was unknown.
-        lost: Rows of the delta that lost against what the map holds.  Neither rows that the map
-            already held or had seen, nor rows beaten by another row of the same delta.
-        winners: The held rows that beat them, one for each of ``lost``.
-        dropped: Rows of origins replaced as a whole that are not among those that came.
+        previous: The version that each of them replaced; None for a new key.
+        lost: Rows of the delta that lost to a stored row. Excludes rows that the map already stored
+            or had seen, and rows superseded within the same delta.
+        winners: The stored row that superseded each row of ``lost``.
+        dropped: Rows of fully resynced origins that the sender did not include.
     """
 
     rows: Rows
@@ -39,7 +39,7 @@ class Changes:
         return len(self.rows)
 
 
-#: Nothing: one for all, since nobody changes it.
+#: The empty result. It is shared, so do not modify it.
 NO_CHANGES: Final = Changes(
     rows=Rows.empty(), previous=[], lost=Rows.empty(), winners=Rows.empty(), dropped=Rows.empty()
 )
@@ -47,14 +47,14 @@ NO_CHANGES: Final = Changes(
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Replaced:
-    """Of n versions that a batch replaced, what others may want to know; nobody's where new.
+    """Status, origin and holder of the n versions that a batch replaced; blank for new rows.
 
     Attributes:
-        statuses: uint8[n]; 0 where there was a tombstone, or nothing.
-        origins: Each origin once, "" for none.
-        origin_of: int64[n], places in ``origins``.
-        holders: Each holder once, "" for nobody.
-        holder_of: int64[n], places in ``holders``.
+        statuses: uint8[n]; 0 where there was a tombstone or no row.
+        origins: The distinct origins; "" for none.
+        origin_of: int64[n], indices into ``origins``.
+        holders: The distinct holders; "" for none.
+        holder_of: int64[n], indices into ``holders``.
     """
 
     statuses: NDArray[np.uint8]
@@ -66,20 +66,20 @@ class Replaced:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Merged:
-    """What a batch really changed, as row numbers of the map, good until its next change.
+    """The result of merging a batch, as row numbers that are valid until the map next changes.
 
-    Its length is the count of changed rows.
+    Its length is the number of changed rows.
 
     Attributes:
         rows: int64[n], the rows that changed, in the order applied.
-        places: int64[n], where in the batch each of them came from.
-        new_count: How many of them are new.
-        lost: int64[m], places in the batch of rows that lost against what the map held.  Where a
-            key comes twice in a batch, both may be there, or one beside a change.
-        winners: int64[m], the rows that beat them.
-        dropped_count: Rows of origins replaced as a whole that were not among those that came.
-        replaced: What each changed row replaced, if that was asked for.
-        dropped: The rows that were dropped, if that was asked for, sorted by key.
+        places: int64[n], the index in the batch of each changed row.
+        new_count: The number of changed rows that are new.
+        lost: int64[m], indices in the batch of rows that lost to a stored row. If a key occurs
+            twice in the batch, both rows may be listed, or one here and one in ``places``.
+        winners: int64[m], the stored rows that superseded them.
+        dropped_count: The number of rows of fully resynced origins that the sender did not include.
+        replaced: The version that each changed row replaced, if requested.
+        dropped: The dropped rows, sorted by key, if requested.
     """
 
     rows: NDArray[np.int64]

@@ -1,7 +1,7 @@
-"""The map in columns: the rules of `crdt.lww_map` for thousands of rows at a time.
+"""Applies the rules of `crdt.lww_map` to thousands of rows at a time.
 
-A call costs some 20 to 40 us whatever it is given, so give much: what gathers in 5 to 20 ms.
-Rows are row numbers here, int64, good until the row is dropped; `Handles` stay safe after that.
+A call has a fixed cost of about 20 to 40 us, so batch the input of 5 to 20 ms. Here a row is an
+int64 row number, valid until the row is dropped. `Handles` are safe to use even after that.
 """
 
 from __future__ import annotations
@@ -41,28 +41,28 @@ if TYPE_CHECKING:
 _NO_ROWS: Final = np.empty(0, dtype=np.int64)
 _NOTHING_SEEN: Final = VersionVector()
 _PENDING_MIN: Final = 1024
-#: More changes than this are not read before it is known who lacks them.
+#: Above this many changes, `missing` filters the rows before it packs them.
 _MANY: Final = 1 << 14
-#: As few rows as this are looked at one by one: a call of numpy costs what they do.
+#: Up to this many rows are handled one by one, which costs about as much as one numpy call.
 _FEW: Final = 16
 
 
 class ColumnarMap:
-    """Entries, a version vector, and what keeps them together.
+    """Keeps a map's entries and its version vector consistent.
 
     Attributes:
-        entries: The rows, to be read; only methods of this class and of `LWWMap` change them.
-        hasher: The hash of keys.
-        vector: What this map has seen.
+        entries: The stored rows. Only this class and `LWWMap` may modify them.
+        hasher: The hash function for keys.
+        vector: The writes that this map has seen.
     """
 
     __slots__ = (
-        "_awaited",
         "_drift_ms_max",
         "_ids_kept",
-        "_oldest_end",
+        "_oldest_tombstone",
         "_pending",
         "_pending_count",
+        "_pending_origins",
         "entries",
         "hasher",
         "vector",
@@ -76,23 +76,23 @@ class ColumnarMap:
         self.vector = VersionVector()
         self._drift_ms_max = drift_ms_max
         self._ids_kept = ids_kept
-        #: Rows that were above the vector when they came, in pieces.
+        #: Chunks of rows that the vector did not cover when they arrived.
         self._pending: list[NDArray[np.int64]] = []
         self._pending_count = 0
-        #: Whose they are: nothing becomes of them while nobody of these is heard.
-        self._awaited: frozenset[str] = frozenset()
-        #: Where the log stood when tombstones were looked for last, and the oldest stamp of one.
-        self._oldest_end = (0, 0)
+        #: The origins of the pending rows, which stay uncovered until one of these advances.
+        self._pending_origins: frozenset[str] = frozenset()
+        #: The log position at the last scan for tombstones, and a lower bound on their stamps.
+        self._oldest_tombstone = (0, 0)
 
-    # What is known.
+    # Queries.
 
     def find(self, keys: NDArray[np.uint64]) -> NDArray[np.int64]:
-        """The row of each hashed key of uint64[n, 2]; 0 where there is none."""
+        """Return the row of each hashed key in uint64[n, 2], or 0 for an unknown key."""
         return self.entries.find(keys)
 
     def uncovered_count(self) -> int:
-        """How many rows are above the vector: what came in parts so far."""
-        return len(self._waiting())
+        """Return the number of rows above the vector, which come from incomplete transfers."""
+        return len(self._uncovered())
 
     def missing(
         self,
@@ -103,11 +103,13 @@ class ColumnarMap:
         known: int | None = None,
         had: Had = HAD_NONE,
     ) -> tuple[PackedRows, int, bool]:
-        """As `LWWMap.missing`, without the full keys of entries that came up to ``known``.
+        """Return the result of `LWWMap.missing` as packed rows.
 
-        That is ``after`` if it is not given.  In a transfer by parts it must be where the transfer
-        began: an entry that came before the end of a part, and changed after it, is in no part yet.
-        What whoever asks has ``had`` is left out, also rows that no vector covers.
+        Full keys are omitted for entries added up to log position ``known``, which defaults to
+        ``after``. In a multi-part transfer, ``known`` must be the position where the transfer
+        began: an entry added before the end of a part and changed after it has not been sent yet.
+
+        The rows described by ``had`` are omitted, even if no vector covers them.
         """
         entries = self.entries
         if after >= entries.log.position:
@@ -115,7 +117,7 @@ class ColumnarMap:
         known = after if known is None else known
         most = _MANY if limit is None else limit
         if not had.upto and _FEW < entries.log.position - after <= most:
-            # All of it fits, so what is to be sent is read first and then judged.
+            # All changes fit within the limit, so pack first and filter afterwards.
             rows = np.concatenate(list(entries.log.beyond(after)))
             packed = entries.packed(rows, known=known)
             lacking = packed.stamps > seen_of(seen, packed.origins).take(packed.origin_of)
@@ -128,7 +130,7 @@ class ColumnarMap:
     def missing_rows(
         self, seen: VersionVector, *, after: int = 0, limit: int | None = None, had: Had = HAD_NONE
     ) -> tuple[NDArray[np.int64], int, bool]:
-        """As `LWWMap.missing`, as row numbers."""
+        """Return the result of `LWWMap.missing` as row numbers."""
         if limit is not None and limit < 1:
             raise CrdtError("LWWMap.missing", f"limit is {limit}", "give 1 or more, or None")
         entries, table = self.entries, self.entries.table
@@ -171,25 +173,24 @@ class ColumnarMap:
         kept: NDArray[np.uint64] | None = None,
         tell_replaced: bool = False,
     ) -> Merged:
-        """Merge a delta; a second time it changes nothing.
+        """Merge a delta. Merging it again changes nothing.
 
         Args:
             delta: The delta.
             wall_ms: The local wall clock.
-            whole: Origins of which the delta has all rows: they replace what is held of them.
+            whole: Origins for which the delta has all rows, which replace the stored ones.
             anew: As in `LWWMap.apply`.
             kept: As in `LWWMap.apply`.
-            tell_replaced: Whether to say of each changed row what it replaced, and what was
-                dropped.
+            tell_replaced: Whether to fill in `Merged.replaced` and `Merged.dropped`.
 
         Raises:
-            StampTooFar: A stamp in it is ahead of ``wall_ms`` by more than the drift bound.
-            BaseNotSeen: It builds on writes that this map has not seen.
-            SecretDiffers: Its keys were hashed under another secret.
-            KeyCollision: Two keys have one hash.
-            KeysUnknown: There is an entry that is not known here, without its full key.
-            DecodeError: A full key came with the hash of another one.
-            CrdtError: A column is not what `PackedRows` says, or there are too many origins.
+            StampTooFar: A stamp is ahead of ``wall_ms`` by more than the drift bound.
+            BaseNotSeen: The delta builds on writes that this map has not seen.
+            SecretDiffers: The keys were hashed with a different secret.
+            KeyCollision: Two keys have the same hash.
+            KeysUnknown: An unknown entry arrived without its full key.
+            DecodeError: A full key does not match its hash.
+            CrdtError: A column has the wrong length or type, or there are too many origins.
         """
         rows = delta.rows
         require_columns(rows)
@@ -200,24 +201,24 @@ class ColumnarMap:
         require_origins(self.entries, rows.origins)
         start = self.entries.log.position
         origins = self.require_whole(delta.new, whole)
-        uncounted = (*origins, *anew.origins())
-        seen = self.vector.without(uncounted) if uncounted else self.vector
-        planned = plan(self.entries, rows, seen, ids_kept=self._ids_kept, once=bool(uncounted))
-        leftovers = self._leftovers(planned, delta.new, origins, kept)
+        resynced = (*origins, *anew.origins())
+        seen = self.vector.without(resynced) if resynced else self.vector
+        planned = plan(self.entries, rows, seen, ids_kept=self._ids_kept, once=bool(resynced))
+        stale = self._stale_rows(planned, delta.new, origins, kept)
         if anew and len(planned.lost):
-            leftovers = np.union1d(leftovers, self._outlived(planned, anew))
+            stale = np.union1d(stale, self._obsolete_winners(planned, anew))
         dropped = None
-        if len(leftovers):
-            dropped = self.entries.sorted_rows(leftovers.tolist()) if tell_replaced else None
-            rows = self._with_keys_of(leftovers, planned, rows)
-            self.entries.drop(leftovers)
+        if len(stale):
+            dropped = self.entries.sorted_rows(stale.tolist()) if tell_replaced else None
+            rows = self._with_keys_of(stale, planned, rows)
+            self.entries.drop(stale)
             planned = plan(self.entries, rows, seen, ids_kept=self._ids_kept, once=True)
         changed, planned, new_count, replaced = carry_out(
             self.entries, planned, tell_replaced=tell_replaced
         )
         batch = planned.batch
         covering = seen_of(self.vector.merge(delta.new), batch.origins)
-        # Most stamps are below every component, so those that are not are few.
+        # Most stamps are below every component, so check only the few others.
         high = places_where(batch.stamps > covering.min(initial=STAMP_MAX))
         above = batch.stamps.take(high) > covering.take(batch.origin_of.take(high))
         self.advance(delta.new, changed if above.any() else _NO_ROWS, start)
@@ -228,19 +229,22 @@ class ColumnarMap:
             new_count=new_count,
             lost=lost if places is None else places.take(lost),
             winners=planned.rows.take(lost),
-            dropped_count=len(leftovers),
+            dropped_count=len(stale),
             replaced=replaced,
             dropped=dropped,
         )
 
     def apply_encoded(self, data: bytes, *, wall_ms: int, whole: Iterable[Origin] = ()) -> Merged:
-        """`apply` of what `PackedDelta.encode` made; `DecodeError` of anything else."""
+        """Apply the output of `PackedDelta.encode`. Raise `DecodeError` for other input."""
         return self.apply(PackedDelta.decode(data), wall_ms=wall_ms, whole=whole)
 
     def require_acceptable(
         self, base: VersionVector, new: VersionVector, greatest: int, wall_ms: int
     ) -> None:
-        """Raise `StampTooFar` or `BaseNotSeen` of a delta whose greatest stamp is this."""
+        """Raise `StampTooFar` or `BaseNotSeen` if the delta must be rejected.
+
+        ``greatest`` is the greatest stamp among the delta's rows and clock.
+        """
         greatest = max(greatest, max(new.stamps(), default=0))
         if stamp_wall(Stamp(greatest)) > wall_ms + self._drift_ms_max:
             raise StampTooFar(Stamp(greatest), wall_ms, self._drift_ms_max)
@@ -250,42 +254,40 @@ class ColumnarMap:
     def take_promise(
         self, base: VersionVector, new: VersionVector, clock: Stamp, wall_ms: int
     ) -> None:
-        """Merge a delta without rows, as most are: only the vector may move.
+        """Merge a delta without rows, the common case. Only the vector can advance.
 
         Raises:
-            StampTooFar, BaseNotSeen: As `apply`.
+            StampTooFar, BaseNotSeen: As in `apply`.
         """
         self.require_acceptable(base, new, clock, wall_ms)
-        if self._awaited and not self._awaited.isdisjoint(new.beyond(self.vector)):
+        if self._pending_origins and not self._pending_origins.isdisjoint(new.beyond(self.vector)):
             self.advance(new, _NO_ROWS, self.entries.log.position)
         else:
             self.vector = self.vector.merge(new)
 
     def require_whole(self, new: VersionVector, whole: Iterable[Origin]) -> tuple[Origin, ...]:
-        """The origins to replace; raise if what came is older than what is here."""
+        """Return the origins to replace. Raise if ``new`` is behind this map for any of them."""
         origins = tuple(whole)
         for origin in origins:
             if new[origin] < self.vector[origin]:
                 raise CrdtError(
                     "LWWMap.apply",
-                    f"the rows of {origin} are whole up to {new[origin]}, "
+                    f"the rows of {origin} are complete up to {new[origin]}, "
                     f"but it has been seen here up to {self.vector[origin]}",
                     "let a peer replace an origin only if it has seen as much of it",
                 )
         return origins
 
     def advance(self, new: VersionVector, changed: NDArray[np.int64], start: int) -> None:
-        """Move the vector, and keep the rule of the log.
+        """Advance the vector, and move newly covered rows to the end of the change log.
 
-        A row that lay above the vector and is covered now takes a new position.  Else somebody who
-        dominates the vector that this map had at some position, but never got what the log held
-        then, would be told that it has seen the row, and never get it.
+        A peer may dominate an earlier vector of this map without having received the log up to that
+        point. Without the move, its vector would come to cover a row that it is never sent.
 
         Args:
-            new: What has been seen, with what was seen before.
-            changed: The rows that changed with it, or at least those of them that it does not
-                cover.
-            start: The position of the log before they did.
+            new: The vector to merge into the current one.
+            changed: The rows changed by the same delta, or at least those that stay uncovered.
+            start: The log position before those rows changed.
         """
         before = self.vector
         moves = not before.dominates(new)
@@ -295,20 +297,20 @@ class ColumnarMap:
         if len(above):
             self._pending.append(above)
             self._pending_count += len(above)
-            self._awaited |= self._origins_of(above)
+            self._pending_origins |= self._origins_of(above)
         if not self._pending or not (
             moves or self._pending_count > 2 * len(self.entries) + _PENDING_MIN
         ):
             return
         log = self.entries.log
-        waiting = self._waiting(before)
-        above = self._above(waiting, self.vector)
+        uncovered = self._uncovered(before)
+        above = self._above(uncovered, self.vector)
         self._pending = [above] if len(above) else []
         self._pending_count = len(above)
-        self._awaited = self._origins_of(above)
-        covered = np.setdiff1d(waiting, above, assume_unique=True)
+        self._pending_origins = self._origins_of(above)
+        covered = np.setdiff1d(uncovered, above, assume_unique=True)
         positions = log.positions_of(covered)
-        # What changed in this very call has a position that nobody has seen yet.
+        # Rows changed by this delta already have positions that no peer has read.
         old = positions <= start
         covered = covered[old][np.argsort(positions[old])]
         if len(covered):
@@ -316,23 +318,23 @@ class ColumnarMap:
             log.append(covered, new_count=0)
 
     def _origins_of(self, rows: NDArray[np.int64]) -> frozenset[str]:
-        """Whose rows these are."""
+        """Return the origins of these rows."""
         names = self.entries.origins.names
         return frozenset(
             names[number] for number in set(self.entries.table.origins.take(rows).tolist())
         )
 
-    def _waiting(self, vector: VersionVector | None = None) -> NDArray[np.int64]:
-        """The rows that a vector (that of the map, if none is given) does not cover, ascending."""
+    def _uncovered(self, vector: VersionVector | None = None) -> NDArray[np.int64]:
+        """Return the rows that ``vector`` (by default the map's) does not cover, ascending."""
         if not self._pending:
             return _NO_ROWS
-        waiting = np.unique(np.concatenate(self._pending))
-        # A row that was above the vector may have been dropped since, or beaten by one below it.
-        in_use = self.entries.table.origins.take(waiting) > 0
-        return self._above(waiting[in_use], self.vector if vector is None else vector)
+        uncovered = np.unique(np.concatenate(self._pending))
+        # A pending row may since have been dropped, or superseded by a covered one.
+        in_use = self.entries.table.origins.take(uncovered) > 0
+        return self._above(uncovered[in_use], self.vector if vector is None else vector)
 
     def _above(self, rows: NDArray[np.int64], vector: VersionVector) -> NDArray[np.int64]:
-        """Those of these rows that a vector does not cover."""
+        """Return the subset of ``rows`` that ``vector`` does not cover."""
         if len(rows) <= _FEW:
             return self._few_above(rows.tolist(), vector)
         table, names = self.entries.table, self.entries.origins
@@ -343,40 +345,40 @@ class ColumnarMap:
         return rows[table.stamps.take(rows) > components.take(numbers)]
 
     def _few_above(self, rows: list[int], vector: VersionVector) -> NDArray[np.int64]:
-        """The same of a few rows."""
+        """Return the same as `_above`, faster for a few rows."""
         stamps, origins = self.entries.table.stamps_at, self.entries.table.origins_at
         names = self.entries.origins.names
         above = [row for row in rows if stamps[row] > vector[names[origins[row]]]]
         return np.array(above, dtype=np.int64) if above else _NO_ROWS
 
-    def _leftovers(
+    def _stale_rows(
         self,
         planned: Plan,
         new: VersionVector,
         origins: Sequence[Origin],
         kept: NDArray[np.uint64] | None,
     ) -> NDArray[np.int64]:
-        """Rows held of origins to replace that are not among those that came."""
-        held = self.origin_rows(origins, up_to=new) if origins else _NO_ROWS
-        if not len(held):
-            return held
-        # A row that came and is lower than the one held: the sender knows no more of the latter.
-        came = np.delete(planned.rows, planned.lost)
+        """Return the stored rows of resynced origins that the sender did not include."""
+        stored = self.origin_rows(origins, up_to=new) if origins else _NO_ROWS
+        if not len(stored):
+            return stored
+        # If a received row lost to the stored one, the sender has dropped the stored one.
+        received = np.delete(planned.rows, planned.lost)
         if kept is not None:
-            came = np.concatenate([came, self.entries.find(kept)])
-        return np.setdiff1d(held, came)
+            received = np.concatenate([received, self.entries.find(kept)])
+        return np.setdiff1d(stored, received)
 
-    def _outlived(self, planned: Plan, anew: VersionVector) -> NDArray[np.int64]:
-        """Rows that beat one that came, though the sender has seen them and tells the other."""
+    def _obsolete_winners(self, planned: Plan, resync: VersionVector) -> NDArray[np.int64]:
+        """Return the stored rows that the sender has seen, yet sent a lower version of."""
         winners = np.unique(planned.rows.take(planned.lost))
-        return np.setdiff1d(winners, self._above(winners, anew), assume_unique=True)
+        return np.setdiff1d(winners, self._above(winners, resync), assume_unique=True)
 
     def _with_keys_of(
         self, dropped: NDArray[np.int64], planned: Plan, batch: PackedRows
     ) -> PackedRows:
-        """The batch, with the full keys of entries that are dropped now and come in it.
+        """Return the batch with full keys added for its entries that are about to be dropped.
 
-        The sender may know that they were known here.
+        The sender may have omitted those keys because this map stored them.
         """
         ids = self.entries.table.ids
         losers = planned.rows.take(planned.lost)
@@ -398,22 +400,22 @@ class ColumnarMap:
         origin: Origin,
         first_stamp: Stamp,
     ) -> NDArray[np.int64]:
-        """Give rows new statuses, as ``origin``, with consecutive stamps; all else stays.
+        """Set the statuses of rows as ``origin``, with consecutive stamps, keeping other fields.
 
-        Rows that were dropped, or are held with a greater stamp, are left out.  Of a row that comes
-        twice the last one counts.  How far the clock of ``origin`` is ahead only peers ask.
+        Rows that were dropped or have a greater stamp are skipped. If a row occurs twice, the last
+        status wins. The drift bound is not checked here; peers check it.
 
         Returns:
             The rows that changed.
 
         Raises:
-            CrdtError: The stamps do not ascend from what was seen of ``origin``, or it is not one
-                status for each row.
+            CrdtError: ``first_stamp`` does not exceed the vector's component for ``origin``, or
+                there is not exactly one status per row.
         """
         if first_stamp <= self.vector[origin]:
             raise CrdtError(
                 "ColumnarMap.write",
-                f"stamp {first_stamp} does not exceed {self.vector[origin]}, seen of {origin}",
+                f"stamp {first_stamp} does not exceed {self.vector[origin]}, seen from {origin}",
                 "take every stamp from the one clock of that origin, in order",
             )
         count = len(rows)
@@ -424,9 +426,9 @@ class ColumnarMap:
         entries, table = self.entries, self.entries.table
         stamps = np.arange(first_stamp, first_stamp + count, dtype=np.uint64)
         start = entries.log.position
-        held = table.stamps.take(rows)
-        # Neither nobody's row has a stamp, nor one that was dropped.
-        writable = (held < stamps) & (held > 0)
+        stored = table.stamps.take(rows)
+        # Row 0 and dropped rows have stamp 0.
+        writable = (stored < stamps) & (stored > 0)
         if not writable.all():
             kept = places_where(writable)
             rows, statuses, stamps = rows.take(kept), statuses.take(kept), stamps.take(kept)
@@ -442,7 +444,7 @@ class ColumnarMap:
     def end_holder(
         self, holder: str, *, origin: Origin, first_stamp: Stamp, value: bytes = b""
     ) -> NDArray[np.int64]:
-        """Tombstones for all live rows of a holder, which then have none; the rows."""
+        """Turn a holder's live rows into tombstones without a holder, and return the rows."""
         rows = np.sort(np.array(self.entries.holder_rows(holder), dtype=np.int64))
         removed = np.full(len(rows), REMOVED, dtype=np.uint8)
         rows = self.write(rows, removed, origin=origin, first_stamp=first_stamp)
@@ -454,23 +456,26 @@ class ColumnarMap:
     # Leases.
 
     def handles(self, rows: NDArray[np.int64]) -> leases.Handles:
-        """Handles of rows in use, to renew their leases by."""
+        """Return handles for renewing the leases of rows in use."""
         return leases.handles_of(self.entries.table, rows)
 
     def renew(self, handles: leases.Handles, until_ms: int) -> NDArray[np.int64]:
-        """Let these rows live until an instant; the places of handles that are void."""
+        """Renew leases until ``until_ms``, and return the indices of invalid handles."""
         return leases.renew(self.entries.table, handles, until_ms)
 
     def run_out(self, instant_ms: int) -> NDArray[np.int64]:
-        """The live rows whose lease ended at or before an instant, ascending."""
+        """Return the live rows with a lease that ended at or before an instant, ascending."""
         return leases.run_out(self.entries.table, instant_ms)
 
-    # Forgetting.
+    # Garbage collection.
 
     def origin_rows(
         self, origins: Iterable[Origin], *, up_to: VersionVector | None = None
     ) -> NDArray[np.int64]:
-        """The rows of origins with the tombstones, ascending; ``up_to`` some stamp of each."""
+        """Return the rows of these origins, including tombstones, ascending.
+
+        With ``up_to``, return only the rows that this vector covers.
+        """
         table = self.entries.table
         found: list[NDArray[np.int64]] = [_NO_ROWS]
         for origin in origins:
@@ -483,32 +488,32 @@ class ColumnarMap:
         return np.sort(np.concatenate(found))
 
     def drop_tombstones(self, before: Stamp, *, limit: int | None = None) -> int:
-        """Forget tombstones stamped before this, here alone; how many.
+        """Drop tombstones older than ``before`` from this map only, and return their number.
 
-        See `crdt.horizon` for when that is safe.  ``limit`` bounds the pause.
+        See `crdt.horizon` for when that is safe. ``limit`` bounds the pause.
         """
         table, position = self.entries.table, self.entries.log.position
-        known_at, oldest = self._oldest_end
-        few = self.entries.log.few_beyond(known_at, most=_FEW)
+        scanned_at, oldest = self._oldest_tombstone
+        few = self.entries.log.few_beyond(scanned_at, most=_FEW)
         if few is not None:
             oldest = min((oldest, *(table.stamps_at[row] for row in few)))
-            self._oldest_end = (position, oldest)
+            self._oldest_tombstone = (position, oldest)
             if before <= oldest:
                 return 0
-        ended = table.ended_rows()
-        stamps = table.stamps.take(ended)
+        tombstones = table.ended_rows()
+        stamps = table.stamps.take(tombstones)
         old = stamps < np.uint64(before)
         if not old.any():
-            self._oldest_end = (position, int(stamps.min(initial=STAMP_MAX)))
+            self._oldest_tombstone = (position, int(stamps.min(initial=STAMP_MAX)))
             return 0
-        rows = ended[old][:limit]
+        rows = tombstones[old][:limit]
         self.entries.drop(rows)
         return len(rows)
 
     def forget_origins(self, origins: Iterable[Origin]) -> list[Origin]:
-        """Take out of the vector those of these origins of which no row is left; which.
+        """Remove from the vector those ``origins`` that have no rows left, and return them.
 
-        Forgetting one too early costs only that its rows may be sent again.
+        Forgetting an origin too early only means that its rows may be sent again.
         """
         origins = list(origins)
         if not origins:

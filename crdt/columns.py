@@ -1,12 +1,12 @@
-"""Columns on the wire: numbers as raw little-endian bytes, strings as one text with their lengths.
+"""Encodes columns: numbers as raw little-endian bytes, strings as one text plus their lengths.
 
-Nothing here becomes a MessagePack array.  So a decoder may forbid arrays altogether, and with them
-the one way in which a few bytes can claim much memory; and no number costs a Python object.
+Nothing is encoded as a MessagePack array. The decoder can therefore forbid arrays, the only way for
+a few bytes to request a large allocation, and no number needs a Python object.
 
-Numbers take the narrowest of 1, 2, 4 or 8 bytes that holds the greatest of a column.  The width is
-not sent: it follows from the size of the column and the count of rows.
+Numbers take the narrowest of 1, 2, 4 or 8 bytes that fits the column's maximum. The width is not
+sent: it follows from the size of the column and the number of rows.
 
-Every reader here checks what it reads and raises `DecodeError`.
+Every reader validates its input and raises `DecodeError`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     Narrow: TypeAlias = np.uint8 | np.uint16 | np.uint32 | np.uint64
 
 _DTYPE_OF_WIDTH: Final = {1: "<u1", 2: "<u2", 4: "<u4", 8: "<u8"}
-#: The narrowest that holds a number of so many bytes.
+#: The narrowest dtype for a number, indexed by its length in bytes.
 _DTYPE_FOR_BYTES: Final = ("<u1", "<u1", "<u2", "<u4", "<u4", "<u8", "<u8", "<u8", "<u8")
 #: More than any message can hold; keeps sums of lengths far from overflow.
 _LENGTH_MAX: Final = 1 << 40
@@ -36,26 +36,26 @@ _NO_NUMBERS: Final = np.empty(0, dtype=np.uint64)
 
 
 def encode_map(fields: dict[str, object], *, version: int, what: str) -> bytes:
-    """A message: a version byte, and one MessagePack map."""
+    """Encode a message as a version byte and one MessagePack map."""
     try:
         body: bytes = msgpack.packb(fields, use_bin_type=True)
     except UnicodeEncodeError as error:
         raise CrdtError(
             what,
             f"a string cannot be written as UTF-8 ({error.reason})",
-            "refuse such strings where they come in",
+            "reject such strings on input",
         ) from error
     return bytes((version,)) + body
 
 
 def decode_map(data: bytes, *, version: int, size_max: int, what: str) -> object:
-    """What `encode_map` wrote, in time and memory in proportion to ``data``, whatever it says."""
+    """Decode the output of `encode_map`. Time and memory are linear in the size of any input."""
     if len(data) > size_max:
         raise DecodeError(what, f"{len(data)} bytes are more than {size_max}")
     if not data or data[0] != version:
         raise DecodeError(what, f"it does not begin with version {version}")
     try:
-        # No arrays and no extensions: an array is allocated at the length that it claims.
+        # Forbid arrays and extensions: an array is allocated at its declared length.
         obj: object = msgpack.unpackb(
             memoryview(data)[1:],
             raw=False,
@@ -64,19 +64,19 @@ def decode_map(data: bytes, *, version: int, size_max: int, what: str) -> object
             max_ext_len=0,
         )
     except (ValueError, TypeError, OverflowError, RecursionError) as error:
-        raise DecodeError(what, f"no MessagePack map ({type(error).__name__})") from error
+        raise DecodeError(what, f"not a MessagePack map ({type(error).__name__})") from error
     return obj
 
 
 def write_numbers(numbers: NDArray[np.uint64] | NDArray[np.uint8] | Sequence[int]) -> bytes:
-    """Unsigned numbers in the narrowest width that holds them all.
+    """Encode unsigned numbers in the narrowest width that fits them all.
 
     >>> write_numbers([1, 2, 256]).hex()
     '010002000001'
     """
     if not isinstance(numbers, np.ndarray):
         try:
-            # Most are lengths, and short; an array of them would cost more than they do.
+            # Most inputs are small lengths, for which building an array would dominate the cost.
             return bytes(numbers)
         except (ValueError, TypeError):
             pass
@@ -91,12 +91,12 @@ def _narrow(column: NDArray[np.uint64], greatest: int) -> bytes:
 
 
 def read_numbers(obj: object, count: int, where: str) -> NDArray[np.uint64]:
-    """``count`` numbers that `write_numbers` wrote."""
+    """Decode ``count`` numbers encoded by `write_numbers`."""
     return read_narrow(obj, count, where).astype(np.uint64)
 
 
 def read_narrow(obj: object, count: int, where: str) -> NDArray[Narrow]:
-    """The same in the width that they came in: what is looked for in them is found sooner."""
+    """Decode like `read_numbers`, but keep the wire width, which is faster to scan."""
     if not isinstance(obj, bytes):
         raise DecodeError(where, f"expected bytes, got {type(obj).__name__}")
     if count == 0:
@@ -110,7 +110,7 @@ def read_narrow(obj: object, count: int, where: str) -> NDArray[Narrow]:
 
 
 def write_spread(numbers: NDArray[np.uint64]) -> dict[str, object]:
-    """Numbers that lie near each other: the least one, and how far each is above it.
+    """Encode numbers in a narrow range as their minimum and the offsets from it.
 
     >>> write_spread(np.array([1000, 1007], dtype=np.uint64))["least"]
     1000
@@ -124,7 +124,7 @@ def write_spread(numbers: NDArray[np.uint64]) -> dict[str, object]:
 
 
 def read_spread(obj: object, count: int, where: str) -> NDArray[np.uint64]:
-    """``count`` numbers that `write_spread` wrote."""
+    """Decode ``count`` numbers encoded by `write_spread`."""
     fields = read_map(obj, ("least", "above"), where)
     least = read_count(fields["least"], _NUMBER_MAX, f"{where}.least")
     if fields["above"] == b"":
@@ -138,7 +138,7 @@ def read_spread(obj: object, count: int, where: str) -> NDArray[np.uint64]:
 
 
 def write_names(names: Sequence[str], index: NDArray[np.int64]) -> dict[str, object]:
-    """Names that repeat: each once, and an index for each row."""
+    """Encode a table of distinct names, and an index into it for each row."""
     return {
         "count": len(names),
         "table": write_texts(names),
@@ -147,12 +147,12 @@ def write_names(names: Sequence[str], index: NDArray[np.int64]) -> dict[str, obj
 
 
 def read_names(obj: object, count: int, where: str) -> tuple[tuple[str, ...], NDArray[np.int64]]:
-    """The names that `write_names` wrote, and ``count`` indices."""
+    """Decode the names and the ``count`` indices encoded by `write_names`."""
     fields = read_map(obj, ("count", "table", "index"), where)
     size = read_count(fields["count"], count, f"{where}.count")
     names = tuple(read_texts(fields["table"], size, f"{where}.table"))
     if len(frozenset(names)) < size:
-        raise DecodeError(where, "a name comes twice in its table")
+        raise DecodeError(where, "a name occurs twice in its table")
     if fields["index"] == b"" and (size == 1 or not count):
         return names, np.zeros(count, dtype=np.int64)
     index = read_narrow(fields["index"], count, f"{where}.index")
@@ -162,12 +162,12 @@ def read_names(obj: object, count: int, where: str) -> tuple[tuple[str, ...], ND
 
 
 def write_texts(texts: Sequence[str]) -> dict[str, object]:
-    """Strings as one text and the length of each, in code points."""
+    """Encode strings as one text and their lengths in code points."""
     return {"text": "".join(texts), "lengths": write_numbers(list(map(len, texts)))}
 
 
 def read_texts(obj: object, count: int, where: str) -> list[str]:
-    """``count`` strings that `write_texts` wrote."""
+    """Decode ``count`` strings encoded by `write_texts`."""
     fields = read_map(obj, ("text", "lengths"), where)
     text = fields["text"]
     if not isinstance(text, str):
@@ -177,12 +177,12 @@ def read_texts(obj: object, count: int, where: str) -> list[str]:
 
 
 def write_blobs(blobs: Sequence[bytes]) -> dict[str, object]:
-    """Byte strings as one and the length of each."""
+    """Encode byte strings as their concatenation and their lengths."""
     return {"bytes": b"".join(blobs), "lengths": write_numbers(list(map(len, blobs)))}
 
 
 def read_blobs(obj: object, count: int, where: str) -> list[bytes]:
-    """``count`` byte strings that `write_blobs` wrote."""
+    """Decode ``count`` byte strings encoded by `write_blobs`."""
     fields = read_map(obj, ("bytes", "lengths"), where)
     whole = fields["bytes"]
     if not isinstance(whole, bytes):
@@ -192,7 +192,7 @@ def read_blobs(obj: object, count: int, where: str) -> list[bytes]:
 
 
 def write_table(texts: Sequence[str]) -> dict[str, object]:
-    """Strings that repeat: each different one once, in order, and an index for each row."""
+    """Encode repetitive strings as a sorted table of distinct values and an index per row."""
     table = sorted(set(texts))
     index_of = {text: index for index, text in enumerate(table)}
     return {
@@ -203,7 +203,7 @@ def write_table(texts: Sequence[str]) -> dict[str, object]:
 
 
 def read_table(obj: object, count: int, where: str) -> list[str]:
-    """``count`` strings that `write_table` wrote."""
+    """Decode ``count`` strings encoded by `write_table`."""
     fields = read_map(obj, ("count", "table", "index"), where)
     table = read_texts(
         fields["table"], read_count(fields["count"], count, f"{where}.count"), f"{where}.table"
@@ -217,15 +217,15 @@ def read_table(obj: object, count: int, where: str) -> list[str]:
 
 
 def read_count(obj: object, count_max: int, where: str) -> int:
-    """A count from 0 to ``count_max``."""
-    # bool is an int to Python, but no count.
+    """Validate and return an integer from 0 to ``count_max``."""
+    # `isinstance` would accept a bool.
     if type(obj) is not int or not 0 <= obj <= count_max:
         raise DecodeError(where, f"expected a count of at most {count_max}")
     return obj
 
 
 def read_map(obj: object, names: tuple[str, ...], where: str) -> dict[object, object]:
-    """A map with exactly these names."""
+    """Validate and return a map with exactly these keys."""
     if not isinstance(obj, dict):
         raise DecodeError(where, f"expected a map, got {type(obj).__name__}")
     if len(obj) != len(names) or not all(map(obj.__contains__, names)):
@@ -236,9 +236,9 @@ def read_map(obj: object, names: tuple[str, ...], where: str) -> dict[object, ob
 def _read_pieces(
     lengths: object, count: int, size: int, where: str
 ) -> Iterator[slice[int, int, None]]:
-    """``count`` pieces, one behind the other, of something of ``size``."""
+    """Decode ``count`` lengths into adjacent slices, which must add up to ``size``."""
     if isinstance(lengths, bytes) and len(lengths) == count:
-        # One byte each, as most are: those are whole numbers as they stand.
+        # In the common case of one byte per length, the bytes need no decoding.
         bounds = list(accumulate(lengths, initial=0))
     else:
         column = read_numbers(lengths, count, f"{where}.lengths")

@@ -1,18 +1,18 @@
-"""Deltas: what changed between two vectors, as rows.
+"""Deltas: the rows that changed between two version vectors.
 
-A delta (base, new, rows) says: whoever has seen ``base`` and merges ``rows`` has seen ``new``.  A
-full state is a delta whose base is the empty vector.  A local write is a delta too, so that local
-and remote writes take the same road.
+A delta (base, new, rows) guarantees that a map which has seen ``base`` and merges ``rows`` has seen
+``new``. A full state is a delta with an empty base. A local write is a delta too, so local and
+remote writes share one code path.
 
-Rows may lie above ``new``.  They are merged, but not claimed as seen.  That is how a delta goes in
-parts: every part but the last has ``new`` equal to ``base``, and only the last moves the vector.
-Cutting a delta short and lowering ``new`` to what was sent cannot be made right, since a superseded
-write would be claimed and never sent (shown in the tests).
+Rows may lie above ``new``. They are merged, but do not count as seen. This lets a delta be sent in
+parts: every part but the last has ``new`` equal to ``base``, so only the last advances the vector.
+Truncating a delta and lowering ``new`` to match would be wrong, because a superseded write would
+count as seen and never be sent (see `tests/unit/crdt/test_counterexamples.py`).
 
-``clock`` is the sender's clock, rows or not, and moves the receiver's.
+``clock`` is the sender's clock. It advances the receiver's clock even if there are no rows.
 
-On the wire a delta is a version byte and one MessagePack map without any array.  Encoding is
-canonical (rows sorted by key, of each key the greatest; tables sorted), so equal deltas have equal
+On the wire a delta is a version byte and one MessagePack map without arrays. The encoding is
+canonical (sorted tables; the greatest row per key, sorted by key), so equal deltas have equal
 bytes.
 """
 
@@ -29,7 +29,7 @@ from crdt.version_vector import VersionVector
 
 #: The first byte of an encoded delta.
 DELTA_VERSION: Final = 2
-#: An encoded delta may have this many bytes, unless the caller of `Delta.decode` says otherwise.
+#: The default size limit of `Delta.decode`, in bytes.
 DELTA_SIZE_MAX: Final = 256 << 20
 
 _FIELDS: Final = ("base", "new", "clock", "rows")
@@ -50,15 +50,15 @@ class Delta:
 
     @classmethod
     def nothing(cls, clock: Stamp) -> Self:
-        """A delta that only tells the time."""
+        """Return a delta that carries only the clock."""
         return cls(VersionVector(), VersionVector(), Rows.empty(), clock)
 
     def with_clock(self, clock: Stamp) -> Delta:
-        """The same delta with another sender's clock."""
+        """Return a copy with a different clock."""
         return replace(self, clock=clock)
 
     def __eq__(self, other: object) -> bool:
-        """Do both have the same effect on every map?  The order of rows makes no difference."""
+        """Return whether both have the same effect on every map. Row order is ignored."""
         if not isinstance(other, Delta):
             return NotImplemented
         return (
@@ -68,11 +68,11 @@ class Delta:
             and self.rows.canonical() == other.rows.canonical()
         )
 
-    #: Batches of rows have no hash.
+    #: Batches of rows are not hashable.
     __hash__ = None  # type: ignore[assignment]
 
     def to_wire(self) -> dict[str, object]:
-        """A plain dict, ready for MessagePack; equal deltas give equal dicts in equal order."""
+        """Return a dict for MessagePack. Equal deltas give equal dicts in the same order."""
         return {
             "base": self.base.to_wire(),
             "new": self.new.to_wire(),
@@ -82,10 +82,10 @@ class Delta:
 
     @classmethod
     def from_wire(cls, obj: object) -> Self:
-        """The delta that `to_wire` gave ``obj`` for.
+        """Build a delta from the output of `to_wire`.
 
         Raises:
-            DecodeError: ``obj`` is no such dict.
+            DecodeError: ``obj`` is malformed.
         """
         fields = read_map(obj, _FIELDS, "delta")
         clock = fields["clock"]
@@ -99,17 +99,17 @@ class Delta:
         )
 
     def encode(self) -> bytes:
-        """The delta as bytes; equal deltas give equal bytes."""
+        """Encode the delta. Equal deltas give equal bytes."""
         return encode_map(self.to_wire(), version=DELTA_VERSION, what="delta")
 
     @classmethod
     def decode(cls, data: bytes, *, size_max: int = DELTA_SIZE_MAX) -> Self:
-        """The delta that `encode` gave ``data`` for.
+        """Decode the output of `encode`.
 
-        Takes time and memory in proportion to ``data``, whatever it says.
+        Time and memory are linear in the size of ``data``, even for malformed input.
 
         Raises:
-            DecodeError: ``data`` is anything else, or longer than ``size_max``.
+            DecodeError: ``data`` is malformed or longer than ``size_max``.
         """
         return cls.from_wire(
             decode_map(data, version=DELTA_VERSION, size_max=size_max, what="delta")

@@ -1,6 +1,6 @@
-"""What a map holds: the rows in columns, with the indexes that find them and the log of changes.
+"""Stores a map's rows in columns, with their indexes and the change log.
 
-This module stores; it decides nothing.  `crdt.lww_map` says which version stays.
+This module resolves no conflicts: `crdt.lww_map` defines which version wins.
 """
 
 from __future__ import annotations
@@ -34,26 +34,27 @@ if TYPE_CHECKING:
 
     from crdt.key_hash import KeyHasher, Words
 
-#: As many numbers as the column of origins has.
+#: The limit of the 16-bit origin column.
 ORIGINS_MAX: Final = (1 << 16) - 1
-#: Births are positions of the log >> this, rounded up: an entry is never older than it says.
+#: A row's *birth* is the log position at which it was added, shifted right by this many bits. It is
+#: rounded up, so an entry never appears older than it is.
 BIRTH_SHIFT: Final = 10
 _HOLDER_MASK: Final = np.uint64((1 << 64) - (1 << HOLDER_SHIFT))
 _BELOW_HOLDER: Final = ~_HOLDER_MASK
 _HOLDER_SHIFT: Final = np.uint64(HOLDER_SHIFT)
-#: As few rows as this are read one by one: a gather costs a microsecond whatever it brings.
+#: Up to this many rows are read one by one, since a gather has a fixed cost of a microsecond.
 _FEW: Final = 64
 
 
 class Entries:
-    """Rows by key, by topic, by holder, and in the order of their changes.
+    """Indexes rows by key, by topic, by holder, and by order of change.
 
     Attributes:
         table: The columns.
         log: All and only the rows in use.
-        origins: Numbers for origins.
-        holders: Numbers for holders.
-        live_count: The count of rows that are no tombstones.
+        origins: The interned origins.
+        holders: The interned holders.
+        live_count: The number of rows that are not tombstones.
     """
 
     __slots__ = (
@@ -85,16 +86,16 @@ class Entries:
 
     @property
     def nbytes(self) -> int:
-        """The size of all columns and indexes, without what objects refer to."""
+        """The size of all columns and indexes in bytes, excluding referenced objects."""
         parts = (self.table, self.log, self._index, self._topics, self._by_holder)
         return sum(part.nbytes for part in parts)
 
     def reserve(self, count: int) -> None:
-        """Make room for ``count`` rows more."""
+        """Make room for ``count`` more rows."""
         if self.table.reserve(count):
             self._index.use(self.table.heads)
-        # By what is needed, not by what the table has room for: then they do not all grow in the
-        # same call, since they began at different sizes.
+        # Size the indexes by need rather than by the table's capacity. They start at different
+        # sizes, so they do not all grow in the same call.
         rows = self.table.end + count
         if rows > self.log.capacity:
             self.log.reserve(rows * 3 // 2)
@@ -103,41 +104,41 @@ class Entries:
         if rows > self._by_holder.capacity:
             self._by_holder.reserve(rows=rows * 3 // 2)
 
-    # Finding.
+    # Lookups.
 
     def find(self, keys: NDArray[np.uint64]) -> NDArray[np.int64]:
-        """The row of each hashed key; 0 where there is none."""
+        """Return the row of each hashed key, or 0 for an unknown key."""
         return self._index.find(keys)
 
     def look_up(
         self, keys: NDArray[np.uint64]
     ) -> tuple[NDArray[np.int64], NDArray[np.uint64], NDArray[np.uint64]]:
-        """As `find`, with the stamp and the epoch held of each; zeros where there is none."""
+        """Return the row, stamp and epoch of each hashed key, or zeros for an unknown key."""
         rows, (stamps, epochs) = self._index.find_records(keys)
         return rows, stamps, epochs
 
     def find_words(self, words: Words) -> int:
-        """The row of a hashed key; 0 if there is none."""
+        """Return the row of one hashed key, or 0 if it is unknown."""
         return self._index.find_one(*words)
 
     def find_key(self, key: Key) -> int:
-        """The row of a key; 0 if there is none, or only another key with the same hash."""
+        """Return the row of a key, or 0 if it is unknown or only a colliding key is stored."""
         first, last = self._hasher.words_of(key)
         row = self._index.find_one(first, last)
         ids = self.table.ids
         if ids is None or not row:
             return row
-        held = ids[row]
-        return row if held is None or held == key else 0
+        stored = ids[row]
+        return row if stored is None or stored == key else 0
 
     def require_same(self, row: int, key: Key) -> None:
-        """Raise `KeyCollision` if the row is that of another key with the same hash."""
-        held: Key | None = None if self.table.ids is None else self.table.ids[row]
-        if held is not None and held != key:
-            raise KeyCollision(held, key)
+        """Raise `KeyCollision` if the row belongs to another key with the same hash."""
+        stored: Key | None = None if self.table.ids is None else self.table.ids[row]
+        if stored is not None and stored != key:
+            raise KeyCollision(stored, key)
 
     def topic_rows(self, topic: str) -> list[int]:
-        """The rows of a topic with the tombstones, in no order."""
+        """Return the rows of a topic, including tombstones, unordered."""
         rows = self._topics.rows_of(self._hasher.topic_word(topic))
         ids = self.table.ids
         if ids is None:
@@ -146,26 +147,26 @@ class Entries:
         return [row for row in rows if ids[row] is None or ids[row][0] == topic]
 
     def holder_rows(self, holder: str) -> list[int]:
-        """The live rows that somebody holds, in no order."""
+        """Return the live rows of a holder, unordered."""
         return self.live_of(self._by_holder.rows_of(self.holders.find(holder)))
 
     def live_of(self, rows: list[int]) -> list[int]:
-        """Those of these rows that are no tombstones."""
+        """Return ``rows`` without the tombstones."""
         statuses = self.table.statuses_at
         return [row for row in rows if statuses[row] != REMOVED]
 
     # Reading.
 
-    def row(self, row: int, known: Key | None = None) -> Row:
-        """One row, with its full key, which the caller may have ``known``."""
+    def row(self, row: int, fallback_key: Key | None = None) -> Row:
+        """Return one row. ``fallback_key`` is used if its full key is not stored."""
         table = self.table
         key: Key | None = None if table.ids is None else table.ids[row]
         if key is None:
-            key = known
+            key = fallback_key
         if key is None:
             raise _id_missing()
         values = table.values
-        # `Row` would unpack all this once more, which is a sixth of a single read.
+        # Bypass the constructor of `Row`, which takes a sixth of the time of a read.
         return tuple.__new__(
             Row,
             (
@@ -180,7 +181,7 @@ class Entries:
         )
 
     def rows(self, rows: NDArray[np.int64]) -> Rows:
-        """These rows, with their full keys."""
+        """Return these rows with their full keys."""
         table = self.table
         if len(rows) <= _FEW:
             return self._few(rows.tolist()) if len(rows) else Rows.empty()
@@ -198,7 +199,7 @@ class Entries:
         )
 
     def sorted_rows(self, rows: list[int]) -> Rows:
-        """These rows, sorted by key."""
+        """Return these rows sorted by key."""
         ids = self.table.ids
         if ids is not None and len(rows) > 1:
             keys = {row: ids[row] for row in rows}
@@ -232,22 +233,22 @@ class Entries:
         )
 
     def packed(self, rows: NDArray[np.int64], *, known: int) -> PackedRows:
-        """These rows in columns, for somebody who knows the entries that came up to a position.
+        """Pack these rows for a receiver that has the entries added up to position ``known``.
 
-        Full keys are left out of those.
+        The full keys of those entries are omitted.
         """
         if not len(rows):
             return PackedRows.empty()
         table = self.table
         heads = table.heads.take(rows, axis=0, mode="clip")
-        statuses, origins, origin_of, holders, holder_of = self._told_apart(rows)
+        statuses, origins, origin_of, holders, holder_of = self._split_marks(rows)
         ids: NDArray[np.object_] | None = None
         if table.ids is not None:
-            strange = table.births.take(rows) > known >> BIRTH_SHIFT
-            if strange.any():
+            needs_key = table.births.take(rows) > known >> BIRTH_SHIFT
+            if needs_key.any():
                 ids = table.ids.take(rows)
-                ids[~strange] = None
-        # Columns for themselves: what comes next looks at each of them several times.
+                ids[~needs_key] = None
+        # Copy into contiguous columns, since later steps scan each one several times.
         keys = heads.view(np.complex128)[:, 0].copy()
         return PackedRows(
             keys=keys.view(np.uint64).reshape(len(rows), STAMP_WORD),
@@ -264,15 +265,15 @@ class Entries:
         )
 
     def to_be_replaced(self, rows: NDArray[np.int64]) -> Replaced:
-        """What the versions of these rows are, before they change."""
-        return Replaced(*self._told_apart(rows))
+        """Return the status, origin and holder of rows that are about to change."""
+        return Replaced(*self._split_marks(rows))
 
-    def _told_apart(
+    def _split_marks(
         self, rows: NDArray[np.int64]
     ) -> tuple[
         NDArray[np.uint8], tuple[str, ...], NDArray[np.int64], tuple[str, ...], NDArray[np.int64]
     ]:
-        """What the marks of rows say: statuses, origins and holders, as in `PackedRows`."""
+        """Split the marks of rows into statuses, origins and holders, as in `PackedRows`."""
         marks = self.table.marks.take(rows, mode="clip")
         of_origins = marks.view("<u2")[ORIGIN_SHIFT // 16 :: 4].astype(np.int64)
         of_holders = marks.view("<u4")[HOLDER_SHIFT // 32 :: 2].astype(np.int64)
@@ -283,31 +284,33 @@ class Entries:
         )
 
     def require_own_hashes(self, keys: NDArray[np.uint64], ids: NDArray[np.object_]) -> None:
-        """Raise if one of these full keys came with a hash that is not its own."""
-        strange = places_where((self._hasher.hash_many(ids.tolist()) != keys).any(axis=1))
-        if len(strange):
-            raise DecodeError("packed.ids", f"{ids[strange[0]]} came with the hash of another key")
+        """Raise `DecodeError` if a full key does not match its hash."""
+        mismatched = places_where((self._hasher.hash_many(ids.tolist()) != keys).any(axis=1))
+        if len(mismatched):
+            raise DecodeError(
+                "packed.ids", f"{ids[mismatched[0]]} came with the hash of another key"
+            )
 
     # One row.
 
     def put_one(self, row: int, words: Words, written: Row, origin: int) -> int:
-        """Store a version in its row, or in a new one if that is 0; the row."""
+        """Store a version in ``row``, or in a new row if ``row`` is 0. Return the row."""
         new = not row
         if new:
             row = self._add_one(words, written.key)
         table = self.table
         holder = self.holders.number(written.holder) if written.holder else 0
-        held_holder = table.holders_at[row]
-        if holder != held_holder:
-            if held_holder:
-                self._by_holder.remove_one(row, held_holder)
+        old_holder = table.holders_at[row]
+        if holder != old_holder:
+            if old_holder:
+                self._by_holder.remove_one(row, old_holder)
             if holder:
                 if holder >= len(self.holders) - 1:
                     self._by_holder.reserve(groups=2 * len(self.holders))
                 self._by_holder.add_one(row, holder)
             table.holders_at[row] = holder
-            if held_holder and self._by_holder.is_empty(held_holder):
-                self.holders.forget(held_holder)
+            if old_holder and self._by_holder.is_empty(old_holder):
+                self.holders.forget(old_holder)
         gained = (written.status != REMOVED) - (table.statuses_at[row] != REMOVED)
         if gained:
             self.live_count += gained
@@ -336,7 +339,7 @@ class Entries:
     # Batches.
 
     def add(self, keys: NDArray[np.uint64], ids: NDArray[np.object_] | None) -> NDArray[np.int64]:
-        """New rows for keys that differ and are not there; `put` comes next."""
+        """Allocate and return rows for distinct new keys. Call `put` next."""
         count = len(keys)
         self.reserve(count)
         table = self.table
@@ -351,7 +354,7 @@ class Entries:
         return rows
 
     def note_birth(self, rows: int | slice[int, int, None] | NDArray[np.int64], count: int) -> None:
-        """The next ``count`` positions are those of these rows, and nobody has them yet."""
+        """Mark rows as new to every peer. They must take the next ``count`` log positions."""
         self.table.births[rows] = (self.log.position + count >> BIRTH_SHIFT) + 1
 
     def put(
@@ -361,21 +364,21 @@ class Entries:
         epochs: NDArray[np.uint64],
         marks: NDArray[np.uint64],
     ) -> None:
-        """Store versions of rows, each once: who holds them, whether they live."""
+        """Store versions of distinct rows, and update the holder index and the live count."""
         table = self.table
-        held = np.empty(len(rows), dtype=np.uint64)
+        stored = np.empty(len(rows), dtype=np.uint64)
         for part in passes(len(rows)):
             places = rows[part]
             table.put_versions(places, stamps[part], epochs[part])
-            table.marks.take(places, mode="clip", out=held[part])
+            table.marks.take(places, mode="clip", out=stored[part])
             table.marks[run_of(places) or places] = marks[part]
-        self._count_live(rows, held, marks)
-        changed = places_where((held ^ marks) > _BELOW_HOLDER)
+        self._update_liveness(rows, stored, marks)
+        changed = places_where((stored ^ marks) > _BELOW_HOLDER)
         if len(changed):
-            held, marks = taken_at(held, changed), taken_at(marks, changed)
+            stored, marks = taken_at(stored, changed), taken_at(marks, changed)
             self._change_holders(
                 taken_at(rows, changed),
-                (held >> _HOLDER_SHIFT).view(np.int64),
+                (stored >> _HOLDER_SHIFT).view(np.int64),
                 (marks >> _HOLDER_SHIFT).view(np.int64),
             )
 
@@ -386,52 +389,52 @@ class Entries:
         origin: int,
         statuses: NDArray[np.uint8],
     ) -> None:
-        """Store statuses of rows, each once, and who stamped them."""
+        """Store the status, stamp and origin of distinct rows."""
         table = self.table
-        held = np.empty(len(rows), dtype=np.uint64)
+        stored = np.empty(len(rows), dtype=np.uint64)
         marks = statuses.astype(np.uint64)
         marks |= np.uint64(origin << ORIGIN_SHIFT)
         for part in passes(len(rows)):
             places = rows[part]
             table.put_versions(places, stamps[part], None)
             after = marks[part]
-            after |= table.marks.take(places, mode="clip", out=held[part]) & _HOLDER_MASK
+            after |= table.marks.take(places, mode="clip", out=stored[part]) & _HOLDER_MASK
             table.marks[places] = after
-        self._count_live(rows, held, marks)
+        self._update_liveness(rows, stored, marks)
 
-    def _count_live(
-        self, rows: NDArray[np.int64], held: NDArray[np.uint64], marks: NDArray[np.uint64]
+    def _update_liveness(
+        self, rows: NDArray[np.int64], stored: NDArray[np.uint64], marks: NDArray[np.uint64]
     ) -> None:
-        """These rows had marks, 0 if they are new, and have others: what follows from that."""
+        """Update the live count and leases for changed marks. ``stored`` is 0 for a new row."""
         # The lowest byte of a mark is the status.
         statuses = marks.astype(np.uint8)
         live_count = int(np.count_nonzero(statuses))
-        held_statuses = held.astype(np.uint8)
-        held_count = int(np.count_nonzero(held_statuses))
-        self.live_count += live_count - held_count
+        old_statuses = stored.astype(np.uint8)
+        old_count = int(np.count_nonzero(old_statuses))
+        self.live_count += live_count - old_count
         if live_count < len(rows):
             self.table.end_leases(rows[statuses == REMOVED])
-        if held_count < len(rows):
-            # A renewal that crossed the end left a lease, which is not that of who comes back.
-            came_back = held_statuses == REMOVED
-            came_back &= held != 0
-            if came_back.any():
-                self.table.end_leases(rows[came_back])
+        if old_count < len(rows):
+            # A renewal that raced with a removal leaves a lease. A revived row must not inherit it.
+            revived = old_statuses == REMOVED
+            revived &= stored != 0
+            if revived.any():
+                self.table.end_leases(rows[revived])
 
     def put_holders(self, rows: NDArray[np.int64], holders: NDArray[np.int64]) -> None:
-        """Store who holds these rows, by number."""
-        held = self.table.holders.take(rows).astype(np.int64)
+        """Store the holder numbers of these rows."""
+        stored = self.table.holders.take(rows).astype(np.int64)
         self.table.holders[rows] = holders
-        self._change_holders(rows, held, holders)
+        self._change_holders(rows, stored, holders)
 
     def _change_holders(
-        self, rows: NDArray[np.int64], held: NDArray[np.int64], holders: NDArray[np.int64]
+        self, rows: NDArray[np.int64], stored: NDArray[np.int64], holders: NDArray[np.int64]
     ) -> None:
-        """These rows had holders and have others now, or nobody."""
+        """Move rows from their stored holders to new ones in the index; 0 means no holder."""
         self._by_holder.reserve(groups=len(self.holders) + 1)
-        left = places_where(held)
+        left = places_where(stored)
         if len(left):
-            self._leave_holders(rows.take(left), held.take(left), keep=holders)
+            self._leave_holders(rows.take(left), stored.take(left), keep=holders)
         taken = places_where(holders)
         if len(taken) < len(rows):
             rows, holders = rows.take(taken), holders.take(taken)
@@ -445,23 +448,23 @@ class Entries:
             self.holders.forget(number)
 
     def forget_unused_holders(self, numbers: list[int]) -> None:
-        """Take back numbers that were given to holders of rows which then lost."""
+        """Release holder numbers that were assigned for rows which then lost the merge."""
         self._by_holder.reserve(groups=len(self.holders) + 1)
         for number in numbers:
             if number and self.holders[number] and self._by_holder.is_empty(number):
                 self.holders.forget(number)
 
     def drop(self, rows: NDArray[np.int64]) -> None:
-        """Forget rows altogether."""
+        """Remove rows from the table, the indexes and the log."""
         if not len(rows):
             return
         table = self.table
         self.live_count -= int(np.count_nonzero(table.statuses.take(rows)))
-        held = table.holders.take(rows).astype(np.int64)
-        taken = places_where(held)
+        stored = table.holders.take(rows).astype(np.int64)
+        taken = places_where(stored)
         if len(taken):
-            nobody = np.empty(0, dtype=np.int64)
-            self._leave_holders(rows.take(taken), held.take(taken), keep=nobody)
+            no_holders = np.empty(0, dtype=np.int64)
+            self._leave_holders(rows.take(taken), stored.take(taken), keep=no_holders)
         self._topics.remove(rows, table.topics.take(rows).astype(np.int64))
         self._index.delete(table.keys_of(rows), rows)
         self.log.discard(rows)
@@ -471,7 +474,7 @@ class Entries:
 def _numbered(
     names: Names[Origin] | Names[str], numbers: NDArray[np.int64]
 ) -> tuple[tuple[str, ...], NDArray[np.int64]]:
-    """The names of these numbers, each once, and which of them belongs to each."""
+    """Return the distinct names of ``numbers``, and an index into them for each number."""
     if not len(numbers):
         return (), numbers
     used = places_where(np.bincount(numbers))
@@ -479,7 +482,7 @@ def _numbered(
     found = tuple([named[number] for number in used.tolist()])
     first, last = int(used[0]), int(used[-1])
     if last == first + len(used) - 1:
-        # They are without gaps, as most are.
+        # The numbers in use are consecutive, the common case.
         return found, numbers - first
     place = np.zeros(last + 1, dtype=np.int64)
     place[used] = np.arange(len(used))

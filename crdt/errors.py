@@ -1,17 +1,17 @@
-"""What this package refuses, and why.
+"""The exceptions of this package.
 
 ::
 
-    CrdtError                 root; also a ValueError
-    ├── StampTooFar           a stamp from further in the future than clocks may differ
-    ├── DecodeError           bytes that are no delta
+    CrdtError                 base class; also a ValueError
+    ├── StampTooFar           a stamp further in the future than the drift bound allows
+    ├── DecodeError           bytes that are not a valid delta
     ├── BaseNotSeen           a delta that builds on writes this map has not seen
-    ├── KeyCollision          two keys with one hash
-    ├── KeysUnknown           rows of entries that this map does not know, without their full keys
-    └── SecretDiffers         hashes under another secret
+    ├── KeyCollision          two keys with the same hash
+    ├── KeysUnknown           rows of unknown entries, without their full keys
+    └── SecretDiffers         keys hashed with a different secret
 
-A refusal changes nothing: whatever raised one of these is as it was before the call.  Each error
-carries data beside its text, and survives pickling.
+A call that raises one of these leaves its object unchanged. Each error carries its data as
+attributes and can be pickled.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ if TYPE_CHECKING:
 
 
 class Vector(Protocol):
-    """A version vector, as far as an error needs to know it: this module imports no other."""
+    """The part of `VersionVector` that errors use, declared here to avoid an import cycle."""
 
     def items(self) -> Sequence[tuple[str, int]]:
-        """(origin, stamp) of each component."""
+        """Return the (origin, stamp) of each component."""
 
 
 class CrdtError(ValueError):
-    """A call that broke a rule of this package; says where, what, and what to do.
+    """A call violated a rule of this package. The message gives location, problem and remedy.
 
     >>> print(CrdtError("LWWMap.put", "2 keys but 3 stamps", "give one stamp for each key"))
     LWWMap.put: 2 keys but 3 stamps; give one stamp for each key
@@ -47,7 +47,7 @@ class CrdtError(ValueError):
 
 
 class StampTooFar(CrdtError):
-    """A stamp that lies further ahead of the local clock than any two clocks may differ."""
+    """A stamp is ahead of the local clock by more than the drift bound."""
 
     def __init__(self, stamp: int, wall_ms: int, drift_ms_max: int) -> None:
         super().__init__(
@@ -63,15 +63,15 @@ class StampTooFar(CrdtError):
 
 
 class DecodeError(CrdtError):
-    """Input from outside that is not what it claims to be."""
+    """External input is malformed."""
 
     def __init__(self, where: str, problem: str) -> None:
-        super().__init__(where, problem, "drop the message; its sender or the way here is faulty")
+        super().__init__(where, problem, "drop the message; the sender or the transport is faulty")
         self.args = (where, problem)
 
 
 class BaseNotSeen(CrdtError):
-    """A delta that was made for somebody who has seen more than this map has."""
+    """A delta builds on writes that this map has not seen."""
 
     def __init__(self, base: Vector, seen: Vector) -> None:
         seen_of = dict(seen.items())
@@ -91,13 +91,13 @@ class BaseNotSeen(CrdtError):
 
 
 class KeyCollision(CrdtError):
-    """Two keys that have one hash; they are never merged."""
+    """Two keys have the same hash. Their rows are never merged."""
 
     def __init__(self, held: tuple[str, str, str], other: tuple[str, str, str]) -> None:
         super().__init__(
             "LWWMap",
-            f"the keys {held} and {other} have one hash",
-            "give the cluster another secret, which makes other hashes",
+            f"the keys {held} and {other} have the same hash",
+            "give the cluster a different secret, which changes all hashes",
         )
         self.args = (held, other)
         self.held = held
@@ -105,20 +105,20 @@ class KeyCollision(CrdtError):
 
 
 class KeysUnknown(CrdtError):
-    """Rows of entries that this map has never seen, or has forgotten, without their full keys."""
+    """Rows arrived without full keys, for entries that this map never had or has dropped."""
 
     def __init__(self, count: int) -> None:
         super().__init__(
             "ColumnarMap.apply",
-            f"{count} rows are of entries not known here, and came without full keys",
-            "answer that nothing is known, so that the sender repeats them with full keys",
+            f"{count} rows belong to unknown entries and arrived without full keys",
+            "reply that no entries are known, so that the sender resends them with full keys",
         )
         self.args = (count,)
         self.count = count
 
 
 class SecretDiffers(CrdtError):
-    """Hashed keys that were made under another secret than those of this map."""
+    """Keys were hashed with a different secret than this map uses."""
 
     def __init__(self, theirs: str, ours: str) -> None:
         super().__init__(

@@ -1,8 +1,9 @@
-"""An index from something that many rows share to those rows: linked lists in columns.
+"""Indexes rows by a shared value, using doubly linked lists stored in columns.
 
-Each row has a link to the next and to the last row of its group, each group a head.  That is 8
-bytes for a row and 4 for a group; a row costs no Python object.  Row 0 is nobody's and ends a list.
-Batches are linked in one go: sorted by group, each run becomes a piece of list before the head.
+Each row links to the next and the previous row of its group, and each group has a head. That takes
+8 bytes per row, 4 per group, and no Python objects. Row 0 is reserved and terminates a list.
+
+A batch is linked at once: it is sorted by group, and each run is prepended to its group's list.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _FIRST: Final = np.zeros(1, dtype=np.int64)
 
 
 class GroupIndex:
-    """Rows by the number of their group, in lists from the newest to the oldest.
+    """Maps a group number to its rows, newest first.
 
     >>> index = GroupIndex(rows=8, groups=4)
     >>> index.add(np.array([3, 5, 6]), np.array([1, 2, 1]))
@@ -32,48 +33,48 @@ class GroupIndex:
     [6]
     """
 
-    __slots__ = ("_head", "_head_at", "_last", "_last_at", "_next", "_next_at")
+    __slots__ = ("_head", "_head_at", "_next", "_next_at", "_previous", "_previous_at")
 
     _head_at: memoryview
     _next_at: memoryview
-    _last_at: memoryview
+    _previous_at: memoryview
 
     def __init__(self, *, rows: int, groups: int) -> None:
         self._next: NDArray[np.uint32] = np.zeros(0, dtype=np.uint32)
-        self._last = self._next
+        self._previous = self._next
         self._head = self._next
         self.reserve(rows=rows, groups=groups)
 
     @property
     def capacity(self) -> int:
-        """Rows below this can be linked."""
+        """The exclusive upper bound on row numbers."""
         return len(self._next)
 
     @property
     def nbytes(self) -> int:
-        """The size of the columns."""
-        return self._next.nbytes + self._last.nbytes + self._head.nbytes
+        """The size of the columns in bytes."""
+        return self._next.nbytes + self._previous.nbytes + self._head.nbytes
 
     def reserve(self, *, rows: int = 0, groups: int = 0) -> None:
-        """Make room for rows and groups with numbers below these."""
+        """Make room for row numbers below ``rows`` and group numbers below ``groups``."""
         if rows > len(self._next):
             self._next = _longer(self._next, rows)
-            self._last = _longer(self._last, rows)
-            self._next_at, self._last_at = self._next.data, self._last.data
+            self._previous = _longer(self._previous, rows)
+            self._next_at, self._previous_at = self._next.data, self._previous.data
         if groups > len(self._head):
             self._head = _longer(self._head, groups)
             self._head_at = self._head.data
 
     def is_empty(self, group: int) -> bool:
-        """Has the group no rows?"""
+        """Return whether the group has no rows."""
         return not self._head_at[group]
 
     def empty_of(self, groups: NDArray[np.int64]) -> NDArray[np.int64]:
-        """Which of these groups have no rows; each once, ascending."""
+        """Return the distinct empty groups among ``groups``, ascending."""
         return np.unique(groups[self._head.take(groups) == 0])
 
     def rows_of(self, group: int) -> list[int]:
-        """The rows of a group, those linked last first."""
+        """Return the rows of a group, most recently linked first."""
         rows: list[int] = []
         following = self._next_at
         row = self._head_at[group]
@@ -82,15 +83,15 @@ class GroupIndex:
             row = following[row]
         return rows
 
-    # Batches; no row twice in one.
+    # Batches. The rows of a batch must be distinct.
 
     def add(self, rows: NDArray[np.int64], groups: NDArray[np.int64]) -> None:
-        """Put rows that are in no group into these."""
+        """Add rows to the given groups. No row may be in a group yet."""
         for part in passes(len(rows)):
             self._link(rows[part], groups[part])
 
     def _link(self, rows: NDArray[np.int64], groups: NDArray[np.int64]) -> None:
-        """The same of one pass: what is sorted and linked stays in the cache."""
+        """Add one pass of rows, small enough to be sorted and linked within the CPU cache."""
         order = order_of(groups)
         places, of_group = rows.take(order), groups.take(order)
         end = places_where(of_group[1:] != of_group[:-1])
@@ -99,57 +100,59 @@ class GroupIndex:
         of_group = of_group.take(end)
         heads = self._head.take(of_group)
         links = places.astype(np.uint32)
-        around = np.empty(len(rows), dtype=np.uint32)
-        around[:-1] = links[1:]
-        around[end] = heads
-        self._next[places] = around
-        around[1:] = links[:-1]
-        around[start] = 0
-        self._last[places] = around
-        # Where there was no row, row 0 is written to; nobody reads it.
-        self._last[heads] = links.take(end)
+        neighbours = np.empty(len(rows), dtype=np.uint32)
+        neighbours[:-1] = links[1:]
+        neighbours[end] = heads
+        self._next[places] = neighbours
+        neighbours[1:] = links[:-1]
+        neighbours[start] = 0
+        self._previous[places] = neighbours
+        # For an empty group this writes to row 0, which is never read.
+        self._previous[heads] = links.take(end)
         self._head[of_group] = links.take(start)
 
     def remove(self, rows: NDArray[np.int64], groups: NDArray[np.int64]) -> None:
-        """Take rows out of the groups that they are in."""
-        following = self._around(self._next, rows)
-        before = self._around(self._last, rows)
+        """Remove rows from their groups."""
+        following = self._nearest_remaining(self._next, rows)
+        before = self._nearest_remaining(self._previous, rows)
         self._next[before] = following
-        self._last[following] = before
+        self._previous[following] = before
         first = before == 0
         self._head[groups[first]] = following[first]
 
     # One row.
 
     def add_one(self, row: int, group: int) -> None:
-        """Put a row that is in no group into one."""
+        """Add a row to a group. The row must not be in a group yet."""
         head = self._head_at[group]
         self._next_at[row] = head
-        self._last_at[row] = 0
-        self._last_at[head] = row
+        self._previous_at[row] = 0
+        self._previous_at[head] = row
         self._head_at[group] = row
 
     def remove_one(self, row: int, group: int) -> None:
-        """Take a row out of the group that it is in."""
-        following, before = self._next_at[row], self._last_at[row]
-        self._last_at[following] = before
+        """Remove a row from its group."""
+        following, before = self._next_at[row], self._previous_at[row]
+        self._previous_at[following] = before
         if before:
             self._next_at[before] = following
         else:
             self._head_at[group] = following
 
-    def _around(self, links: NDArray[np.uint32], rows: NDArray[np.int64]) -> NDArray[np.uint32]:
-        """For each row that goes, the nearest one in the direction of ``links`` that stays.
+    def _nearest_remaining(
+        self, links: NDArray[np.uint32], rows: NDArray[np.int64]
+    ) -> NDArray[np.uint32]:
+        """Return, for each row being removed, the nearest remaining row along ``links``.
 
-        Neighbours may go together.  Each round doubles how far a link reaches, so a run of n
-        takes log n rounds.
+        Neighbours may be removed together. Each round doubles the reach of a link, so a run of n
+        rows takes log n rounds.
         """
-        goes = np.zeros(len(links), dtype=np.bool_)
-        goes[rows] = True
+        removed = np.zeros(len(links), dtype=np.bool_)
+        removed[rows] = True
         links[0] = 0
         while True:
             ahead = links.take(rows)
-            jumps = goes.take(ahead)
+            jumps = removed.take(ahead)
             if not jumps.any():
                 return ahead
             links[rows[jumps]] = links.take(ahead[jumps])

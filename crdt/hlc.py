@@ -1,25 +1,25 @@
-"""Hybrid logical time: stamps, and the clock that gives them out.
+"""Hybrid logical time: stamps, and the clock that issues them.
 
-A *stamp* is one integer: 48 bits of wall milliseconds above a counter of 16 bits.  Integers compare
-as time does.  A stamp together with its *origin* (one life of a writer, never used again) names one
-write and nothing else, because a clock never gives out a stamp twice.  That makes it the *dot* of
-the write too, and a map of origin to newest stamp a version vector.
+A *stamp* is one integer: 48 bits of wall-clock milliseconds above a 16-bit counter, so integer
+order is time order. An *origin* is one incarnation of a writer, and is never reused. A clock never
+issues a stamp twice, so (origin, stamp) identifies one write. That pair is therefore also the *dot*
+of the write, and a map from origin to newest stamp is a version vector.
 
 Rules:
 
-1. A tick is greater than all that this clock has ticked, observed or promised.  So if the writer
-   of y had seen x, then stamp(x) < stamp(y), whatever the wall clocks said.
-2. A full counter carries into the milliseconds.  Nothing waits, nothing fails, order is kept.
-3. A wall clock that jumps back does not stop the writer: the counter grows on from where the clock
-   was.  Readers whose clocks are behind by more than the drift bound refuse such stamps until they
-   have caught up; a writer that stopped instead could not even say that its sessions had ended.
-4. A stamp further ahead than ``drift_ms_max`` is refused and moves nothing.  It is never clamped:
-   two readers would clamp it differently, and then differ for ever.  It cannot come from our own
-   clock by jumping (rule 3), only by starting from a ``last`` that was wrong; `tick` refuses then.
+1. A tick is greater than every stamp this clock has ticked, observed or promised. So if the writer
+   of y had seen x, then stamp(x) < stamp(y), regardless of wall clocks.
+2. A full counter carries into the milliseconds. This keeps the order without waiting or failing.
+3. If the wall clock jumps back, the counter continues from the last stamp. Readers that are behind
+   by more than the drift bound reject such stamps until they catch up. A writer that stopped
+   instead could not even report that its sessions had ended.
+4. A stamp more than ``drift_ms_max`` ahead is rejected and changes nothing. It is never clamped,
+   because two readers would clamp it differently and diverge permanently. For the local clock a
+   jump back does not count (rule 3), but a wrong initial ``last`` does, and makes `tick` raise.
 
-The clock reads no time: the wall time of the moment is an argument of every call.
+The clock never reads the time: every call takes the current wall time as an argument.
 
-After Kulkarni et al., "Logical Physical Clocks" (2014); the carry of rule 2 is ours.
+Based on Kulkarni et al., "Logical Physical Clocks" (2014). The carry of rule 2 is an addition.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from typing import Final, NewType
 
 from crdt.errors import CrdtError, StampTooFar
 
-#: One life of a writer, "zone/worker/incarnation"; compared as a string, minted anew at each start.
+#: One incarnation of a writer, "zone/worker/incarnation". Compared as a string; new at each start.
 Origin = NewType("Origin", str)
 #: Wall milliseconds << 16 | counter; 0 is before every write.
 Stamp = NewType("Stamp", int)
@@ -40,7 +40,7 @@ STAMP_MAX: Final = (1 << 64) - 1
 
 
 class HybridClock:
-    """The source of one origin's stamps.
+    """Issues the stamps of one origin.
 
     >>> clock = HybridClock(drift_ms_max=500)
     >>> first, second = clock.tick(1000), clock.tick(1000)
@@ -63,7 +63,7 @@ class HybridClock:
         self._drift_ms_max = drift_ms_max
         #: The greatest stamp ticked, observed or promised.
         self._last = last
-        #: The greatest local wall time of a call that succeeded: what a jump back came from.
+        #: The greatest wall time of any successful call, kept to tolerate a jump back.
         self._wall_ms_seen = 0
 
     @property
@@ -72,15 +72,15 @@ class HybridClock:
         return self._last
 
     def tick(self, wall_ms: int) -> Stamp:
-        """A stamp greater than all before.
+        """Return a stamp greater than all earlier ones.
 
         Raises:
-            StampTooFar: `last` was ahead, by more than the drift bound, of every wall time given.
+            StampTooFar: `last` is ahead of every wall time so far by more than the drift bound.
         """
         return self._advance(wall_ms, 1)
 
     def tick_many(self, wall_ms: int, count: int) -> list[Stamp]:
-        """``count`` consecutive stamps, all greater than all before; none if ``count`` is 0."""
+        """Return ``count`` (possibly 0) consecutive stamps, greater than all earlier ones."""
         if count < 0:
             raise CrdtError("HybridClock.tick_many", f"count is {count}", "give 0 or more")
         if count == 0:
@@ -89,7 +89,7 @@ class HybridClock:
         return [Stamp(stamp) for stamp in range(first, first + count)]
 
     def observe(self, stamp: Stamp, wall_ms: int) -> None:
-        """From now on every tick is greater than ``stamp``.
+        """Ensure that every later tick is greater than ``stamp``.
 
         Raises:
             StampTooFar: The stamp is ahead of ``wall_ms`` by more than the drift bound.
@@ -101,10 +101,10 @@ class HybridClock:
         self._last = max(self._last, stamp)
 
     def promise(self, wall_ms: int) -> Stamp:
-        """A stamp at or below which this clock will never tick again; all ticks so far count.
+        """Return a stamp at or above every past tick, and below every future tick.
 
-        Apply what was written with earlier ticks before telling anybody of the promise: a vector
-        that holds the promise says that those writes have been seen.
+        Apply the writes of earlier ticks before sending the promise: a vector that includes the
+        promise covers those writes.
         """
         _require_wall(wall_ms, "HybridClock.promise")
         self._wall_ms_seen = max(self._wall_ms_seen, wall_ms)
@@ -112,7 +112,7 @@ class HybridClock:
         return self._last
 
     def _advance(self, wall_ms: int, count: int) -> Stamp:
-        """Move on by ``count`` stamps; return the first of them."""
+        """Advance by ``count`` stamps and return the first."""
         _require_wall(wall_ms, "HybridClock.tick")
         wall_ms_seen = max(self._wall_ms_seen, wall_ms)
         first = max(pack_stamp(wall_ms, 0), self._last + 1)
@@ -125,7 +125,7 @@ class HybridClock:
 
 
 def pack_stamp(wall_ms: int, counter: int) -> Stamp:
-    """The stamp of a wall time in milliseconds and a counter.
+    """Return the stamp for a wall time in milliseconds and a counter.
 
     >>> pack_stamp(1, 2)
     65538
@@ -137,12 +137,12 @@ def pack_stamp(wall_ms: int, counter: int) -> Stamp:
 
 
 def stamp_wall(stamp: Stamp) -> int:
-    """The wall milliseconds of a stamp."""
+    """Return the wall time of a stamp in milliseconds."""
     return stamp >> COUNTER_BITS
 
 
 def stamp_counter(stamp: Stamp) -> int:
-    """The counter of a stamp."""
+    """Return the counter of a stamp."""
     return stamp & COUNTER_MAX
 
 

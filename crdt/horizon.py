@@ -1,25 +1,26 @@
-"""The horizon: how long tombstones are kept, and how long an origin may go unheard.
+"""The horizon: how long tombstones are kept, and how long an origin may stay silent.
 
-What is heard of an origin renews all its rows at once: its component of the vector is free of
-gaps, and an idle origin moves it by promise. So no row is ever stamped again just to stay alive,
-and what has to be remembered is bounded by time:
+An origin is *active* when its vector component advances, and *silent* in between. Components have
+no gaps, and an idle origin advances its own by promises, so one advance renews all rows of the
+origin. No row is restamped just to stay alive, and retained state is bounded by time:
 
-1. A *tombstone* is kept for `Horizon.retention_ms` after its stamp, and then dropped by each
-   replica alone (`ColumnarMap.drop_tombstones`). No agreement is needed, whoever is away.
-2. Who has not heard an *origin* for `horizon_ms` keeps its rows, but neither counts its component
-   (`HeardOrigins.believed`) nor speaks for it. At the next contact with a peer that has heard it
-   within the horizon, and whose component is not older, all rows of the origin come, and replace
-   those held of it (``whole`` of `LWWMap.apply`). Rows stamped above that component are spared.
-3. A *dead* origin, of whose worker a newer life was heard, goes with its rows once it was not
-   heard for the horizon (`HeardOrigins.beyond`, `LWWMap.drop_origin`), and its component
-   with it. Rows stamped above that component go once they are older than the horizon themselves.
+1. A *tombstone* is kept for `Horizon.retention_ms` after its stamp. Each replica then drops it
+   independently (`ColumnarMap.drop_tombstones`), even if other replicas are unreachable.
+2. When an *origin* has been silent for `horizon_ms`, a replica keeps its rows, but neither trusts
+   its component (`OriginLiveness.trusted`) nor relays its rows. A full resync follows at the next
+   contact with a peer that still trusts the origin and has a component at least as new. The peer
+   sends all rows of the origin, which replace the stored ones (``whole`` in `LWWMap.apply`). Rows
+   stamped above the peer's component are kept.
+3. An origin is *dead* once a newer incarnation of its worker has been seen. When it has been silent
+   for the horizon, its rows and its component are dropped (`OriginLiveness.beyond`,
+   `LWWMap.drop_origin`). Rows above that component are dropped once older than the horizon.
 
-Why a retention at all, and why so long: a home may keep alive a row that was ended elsewhere for
-as long as its holder is attached to it, and a holder that was replaced gives up within the client
-lease. Until then a tombstone must be there to answer. And somebody may speak for an origin that
-he heard almost a horizon ago to a third one who knows nothing: the tombstones since then must
-still be there when that third one asks another. With less than that, rows come back and stay for
-ever (shown in the tests).
+The retention must cover two cases. First, a row's *home* (the replica that its holder is attached
+to) may keep the row alive after it was ended elsewhere. The replaced holder gives up within the
+client lease, and until then the tombstone must exist to supersede the row. Second, replica A may
+send rows that are almost a horizon out of date to an empty replica B. The tombstones written since
+must still exist when B syncs with C. With a shorter retention, ended rows reappear permanently (see
+`tests/unit/crdt/test_horizon.py`).
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Horizon:
-    """The spans that decide what may be forgotten, in milliseconds.
+    """The durations that determine when state may be dropped, in milliseconds.
 
     >>> horizon = Horizon(
     ...     horizon_ms=3_600_000,
@@ -52,13 +53,13 @@ class Horizon:
     (3839000, 161000)
 
     Attributes:
-        horizon_ms: How long an origin may be unheard before its rows are replaced as a whole.
+        horizon_ms: How long an origin may be silent before its rows need a full resync.
         client_lease_ms: A client's lease at its gateway.
         gateway_lease_ms: A gateway's lease at its replicas.
-        graces_ms: All graces that may follow one another.
+        graces_ms: The sum of the grace periods that can follow one another.
         unreachable_ms_max: How long the rows of a silent gateway are kept.
         drift_ms_max: The greatest difference between any two clocks.
-        margin_ms: For what is on its way, and for what is done only now and then.
+        margin_ms: Slack for messages in flight and for periodic work.
     """
 
     horizon_ms: int
@@ -78,7 +79,7 @@ class Horizon:
         if self.horizon_ms < least:
             raise CrdtError(
                 "Horizon.horizon_ms",
-                f"{self.horizon_ms} ms are less than the {least} ms for which a home may keep a "
+                f"{self.horizon_ms} ms is less than the {least} ms for which a replica may keep a "
                 f"row alive that was ended elsewhere (client lease, gateway lease, graces, "
                 f"unreachable_ms_max, twice drift_ms_max and the margin)",
                 "raise the horizon, or lower one of those",
@@ -96,22 +97,22 @@ class Horizon:
 
     @property
     def retention_ms(self) -> int:
-        """How long a tombstone is kept after its stamp."""
+        """The time for which a tombstone is kept after its stamp."""
         return self.horizon_ms + self._outlasts_ms
 
     def drop_before(self, wall_ms: int) -> Stamp:
-        """Tombstones stamped before this may be dropped at this wall time."""
+        """Return the stamp below which tombstones may be dropped at this wall time."""
         return pack_stamp(max(0, wall_ms - self.retention_ms), 0)
 
     def over_at(self, wall_ms: int) -> Stamp:
-        """The newest stamp that is beyond the horizon at this wall time; 0 for none."""
+        """Return the newest stamp beyond the horizon at this wall time, or 0 if there is none."""
         return Stamp(max(1, pack_stamp(max(0, wall_ms - self.horizon_ms + 1), 0)) - 1)
 
 
 class HeardOrigins:
-    """When each origin was last heard, on the clock of the machine that hears.
+    """Tracks when each origin was last active, on the local clock.
 
-    >>> heard = HeardOrigins(
+    >>> liveness = HeardOrigins(
     ...     Horizon(
     ...         horizon_ms=1000,
     ...         client_lease_ms=0,
@@ -123,62 +124,66 @@ class HeardOrigins:
     ...     )
     ... )
     >>> vector = VersionVector({Origin("a"): pack_stamp(50, 0)})
-    >>> heard.note(VersionVector(), vector, instant_ms=7, wall_ms=50)
-    >>> heard.beyond(vector, instant_ms=1006), heard.beyond(vector, instant_ms=1007)
+    >>> liveness.note(VersionVector(), vector, instant_ms=7, wall_ms=50)
+    >>> liveness.beyond(vector, instant_ms=1006), liveness.beyond(vector, instant_ms=1007)
     ([], ['a'])
     """
 
-    __slots__ = ("_heard_ms", "_horizon")
+    __slots__ = ("_active_ms", "_horizon")
 
     def __init__(self, horizon: Horizon) -> None:
         self._horizon = horizon
         #: {origin: the instant of the last advance of its component}.
-        self._heard_ms: dict[Origin, int] = {}
+        self._active_ms: dict[Origin, int] = {}
 
     def note(
         self, before: VersionVector, after: VersionVector, *, instant_ms: int, wall_ms: int
     ) -> None:
-        """Take over which components advanced.
+        """Record activity for the components that advanced from ``before`` to ``after``.
 
-        A component that is old when it comes was heard when it was new, as far as clocks can tell:
-        else what a third party relays late would count as heard now.
+        A component that is older than the drift bound on arrival is backdated to its stamp.
+        Otherwise a late relay by a third replica would count as current activity.
         """
         for origin, stamp in after.beyond(before).items():
             age_ms = wall_ms - stamp_wall(stamp)
             late = age_ms > self._horizon.drift_ms_max
-            heard_ms = instant_ms - age_ms if late else instant_ms
-            self._heard_ms[origin] = max(heard_ms, self._heard_ms.get(origin, heard_ms))
+            active_ms = instant_ms - age_ms if late else instant_ms
+            self._active_ms[origin] = max(active_ms, self._active_ms.get(origin, active_ms))
 
     def meet(self, origin: Origin, *, instant_ms: int) -> None:
-        """The origin is known to be there: its silence counts from now at the earliest."""
-        self._heard_ms.setdefault(origin, instant_ms)
+        """Start measuring an origin's silence at ``instant_ms``, unless it is already tracked."""
+        self._active_ms.setdefault(origin, instant_ms)
 
     def is_silent(self, origin: Origin, *, instant_ms: int, after_ms: int) -> bool:
-        """Whether nothing was heard of the origin for so long."""
-        heard_ms = self._heard_ms.get(origin)
-        return heard_ms is None or instant_ms - heard_ms >= after_ms
+        """Return whether the origin is untracked, or has been silent for ``after_ms``."""
+        active_ms = self._active_ms.get(origin)
+        return active_ms is None or instant_ms - active_ms >= after_ms
 
     def last(self, origins: Iterable[Origin]) -> int | None:
-        """When any of these was last heard; None if none ever was."""
-        return max((self._heard_ms[one] for one in origins if one in self._heard_ms), default=None)
+        """Return when any of these origins was last active, or None if none ever was."""
+        return max(
+            (self._active_ms[one] for one in origins if one in self._active_ms), default=None
+        )
 
     def beyond(self, vector: VersionVector, *, instant_ms: int) -> list[Origin]:
-        """Origins of a vector that were not heard within the horizon, sorted."""
-        limit_ms, heard_ms = instant_ms - self._horizon.horizon_ms, self._heard_ms
-        late = [origin for origin in vector.origins() if heard_ms.get(origin, limit_ms) <= limit_ms]
+        """Return the origins of a vector that have been silent for the horizon, sorted."""
+        limit_ms, active_ms = instant_ms - self._horizon.horizon_ms, self._active_ms
+        late = [
+            origin for origin in vector.origins() if active_ms.get(origin, limit_ms) <= limit_ms
+        ]
         return sorted(late) if late else late
 
-    def believed(self, vector: VersionVector, *, instant_ms: int) -> VersionVector:
-        """What of a vector counts: towards peers it is all that has been seen."""
+    def trusted(self, vector: VersionVector, *, instant_ms: int) -> VersionVector:
+        """Return the vector without origins beyond the horizon, as it is reported to peers."""
         return vector.without(self.beyond(vector, instant_ms=instant_ms))
 
     def whole(
         self, base: VersionVector, new: VersionVector, vector: VersionVector, *, instant_ms: int
     ) -> list[Origin]:
-        """Of which origins a delta from ``base`` to ``new`` has all rows, to replace ours.
+        """Return the origins for which a delta from ``base`` to ``new`` is a full resync.
 
-        Those that are beyond the horizon here and were asked for from nothing.  One of which the
-        sender has seen less than we have is left as it is.
+        These origins are beyond the horizon here and absent from ``base``. An origin is excluded if
+        the sender has seen less of it than ``vector`` has.
         """
         return [
             origin
@@ -187,7 +192,7 @@ class HeardOrigins:
         ]
 
     def keep_only(self, origins: Iterable[Origin]) -> None:
-        """The others are gone."""
-        self._heard_ms = {
-            origin: self._heard_ms[origin] for origin in origins if origin in self._heard_ms
+        """Stop tracking all other origins."""
+        self._active_ms = {
+            origin: self._active_ms[origin] for origin in origins if origin in self._active_ms
         }

@@ -1,13 +1,12 @@
-"""Keys as 16 bytes: what a key is looked up, compared and sent by.
+"""Hashes keys to the 16 bytes by which they are looked up, compared and sent.
 
-The first 8 bytes are a hash of the topic alone, so that all rows of a topic are found by what is in
-their keys; the last 8 are one of topic, key and session.  Both are keyed with a *secret* of the
-whole cluster: who chooses names without knowing it cannot make them collide, and a hash without a
-secret would invite just that.  All zones share the secret, and it outlives restarts, since stored
-and sent hashes mean nothing under another one.  The `KeyHasher.fingerprint` tells secrets apart
-without telling them.
+The first 8 bytes hash the topic alone, so a topic's rows can be found from their hashed keys. The
+last 8 hash topic, key and session. Both halves are keyed with a cluster-wide *secret*. Otherwise an
+attacker could choose names that collide. All zones share the secret, and it must survive restarts,
+since stored and sent hashes are meaningless under another secret. `KeyHasher.fingerprint`
+identifies a secret without revealing it.
 
-Two keys with one hash are refused where they meet (`crdt.errors.KeyCollision`), never merged.
+Two keys with the same hash are never merged: the map raises `crdt.errors.KeyCollision`.
 """
 
 from __future__ import annotations
@@ -26,20 +25,20 @@ if TYPE_CHECKING:
 
     from crdt.rows import Key
 
-#: The two halves of a hash: of the topic, and of the whole key.
+#: The two 64-bit halves of a hash: for the topic, and for the whole key.
 Words: TypeAlias = tuple[int, int]
 
 _SECRET_SIZE_MAX: Final = 64
 _HALF_SIZE: Final = 8
-#: Of the derived secret, and what sets it apart from any other use of the one it is derived from.
+#: The size of a derived secret, and the label that separates it from other uses of its source.
 _DERIVED_SIZE: Final = 32
 _LABEL: Final = b"crdt key hash 1"
-#: Hashes remembered; a key is looked up several times on its way through a replica.
-_REMEMBERED_MAX: Final = 8192
+#: The size of each hash cache. A replica looks up a key several times while it handles a row.
+_CACHE_SIZE_MAX: Final = 8192
 
 
 class KeyHasher:
-    """The hash of keys under one secret.
+    """Hashes keys with one secret.
 
     >>> hasher = KeyHasher(b"of the cluster")
     >>> one = hasher.words_of(("room:lobby", "alice", "s1"))
@@ -68,45 +67,45 @@ class KeyHasher:
 
     @classmethod
     def derived_from(cls, secret: bytes) -> Self:
-        """The hash under a secret that is derived from one of another use, of any length.
+        """Return a hasher keyed by derivation from a secret of any length that has another use.
 
-        Whoever shares that one hashes alike, and neither of the two has to be sent.  What is
-        derived, and its fingerprint, tell nothing of it.
+        Processes that share ``secret`` compute the same hashes, so no secret has to be sent. The
+        derived secret and its fingerprint reveal nothing about ``secret``.
         """
         root = secret if len(secret) <= _SECRET_SIZE_MAX else blake2b(secret).digest()
         return cls(blake2b(_LABEL, key=root, digest_size=_DERIVED_SIZE).digest())
 
     def topic_word(self, topic: str) -> int:
-        """The first half of the hash of every key of a topic."""
+        """Return the first half of the hash, which all keys of a topic share."""
         word = self._topics.get(topic)
         if word is None:
             word = _word(self._topic_hash, topic)
-            if len(self._topics) >= _REMEMBERED_MAX:
+            if len(self._topics) >= _CACHE_SIZE_MAX:
                 self._topics.clear()
             self._topics[topic] = word
         return word
 
     def words_of(self, key: Key) -> Words:
-        """Both halves of the hash of a key."""
+        """Return both halves of the hash of a key."""
         words = self._words.get(key)
         if words is None:
             topic, user, session = key
-            # With the lengths, since any character may be part of any name.
+            # Prefix the lengths, since a name may contain any separator.
             text = f"{len(topic)},{len(user)};{topic}{user}{session}"
             words = (self.topic_word(topic), _word(self._entry_hash, text))
-            if len(self._words) >= _REMEMBERED_MAX:
+            if len(self._words) >= _CACHE_SIZE_MAX:
                 self._words.clear()
             self._words[key] = words
         return words
 
     def hash_many(self, keys: Sequence[Key]) -> NDArray[np.uint64]:
-        """uint64[n, 2], a hash for each key."""
+        """Return the hash of each key as uint64[n, 2]."""
         words = [self.words_of(key) for key in keys]
         return np.array(words, dtype=np.uint64).reshape(len(words), 2)
 
 
 def _word(empty: blake2b, text: str) -> int:
     hashing = empty.copy()
-    # Half a surrogate pair is never stored, but may be asked for.
+    # A lone surrogate is never stored, but may be looked up.
     hashing.update(text.encode("utf-8", "surrogatepass"))
     return int.from_bytes(hashing.digest(), "little")

@@ -1,16 +1,16 @@
-"""From hashed keys to rows, for whole batches at once.
+"""A hash table from hashed keys to rows that handles whole batches at once.
 
-Open addressing in buckets of four slots: one gather of 32 bytes brings all that a look-up needs in
-all but a few cases.  A slot is ``tag << 32 | row``; the tag is the upper half of the key's last
-word and never zero, so an empty slot (0) matches nothing, and a slot XOR the tag sought is a row
-exactly where the tags agree.  What matches is verified against the key column.
+It uses open addressing with buckets of four slots, so one gather of 32 bytes resolves almost every
+lookup. A slot is ``tag << 32 | row``. The tag is the upper half of the key's last word and is never
+zero. An empty slot (0) therefore matches nothing, and a slot XOR the wanted tag is a row number
+exactly when the tags are equal. Matches are verified against the key column.
 
-A key whose bucket is full goes on to the next one, and the bucket counts it in ``over``.  So a
-look-up goes on only from buckets that somebody went on from, and to delete is to empty the slot and
-count down.  Markers for deleted keys instead would fill every bucket after some turnovers, until a
-miss walks the whole table; with the counter the table never needs a rebuild but to grow.
+If a bucket is full, the key overflows to the next one, and the full bucket counts it in ``_over``.
+A lookup continues only past buckets with a nonzero count. A deletion clears the slot and decrements
+the counts. Deletion markers would instead fill every bucket under churn, until a miss scanned the
+whole table. With counts, the table is rebuilt only to grow.
 
-Row 0 is nobody's: it says "not found".  Not more than 9 of 16 slots are used.
+Row 0 is reserved and means "not found". The load factor is at most 9/16.
 """
 
 from __future__ import annotations
@@ -28,24 +28,24 @@ _SLOTS: Final = 4
 _ROW_MASK: Final = (1 << 32) - 1
 _TAG_MASK: Final = _ROW_MASK << 32
 _TAG_BIT: Final = 1 << 32
-#: Fewer keys than this are found one by one: a round over arrays costs more.
+#: Fewer keys than this are handled one by one, which is cheaper than a vectorised round.
 _ONE_BY_ONE: Final = 16
-#: Keys of one pass when the table grows; what a pass touches then stays in the cache.
+#: Keys per pass when the table grows, so that a pass stays in the CPU cache.
 _PASS: Final = 1 << 15
 _BUCKETS_MIN: Final = 4
 _HALVES: Final = 2 * _SLOTS
-#: Four bytes of 0 or 1, times the one and shifted by the other, are a number of four bits.
-_TOGETHER: Final = np.uint32(0x01020408)
-_DOWN: Final = np.uint32(24)
-#: The place of the lowest bit of such a number; -1 for none.
+#: This multiplier and shift pack four bytes of 0 or 1 into a 4-bit number.
+_PACK_MULTIPLIER: Final = np.uint32(0x01020408)
+_PACK_SHIFT: Final = np.uint32(24)
+#: The index of the lowest set bit of a 4-bit number; -1 for zero.
 _FIRST: Final = np.array([-1, 0, 1, 0, 2, 0, 1, 0, 3, 0, 1, 0, 2, 0, 1, 0])
 
 
 class KeyIndex:
-    """Which row holds which key.
+    """Maps hashed keys to row numbers.
 
-    The keys stay in records of their owner, uint64[rows, width], of which they are the first words;
-    the index reads them there, and is told with `use` when the records move.
+    The index does not copy keys. It reads them from the first words of the owner's records,
+    uint64[rows, width]. The owner calls `use` when it reallocates the records.
 
     >>> keys = np.array([[0, 0], [7, 1 << 40], [7, 2 << 40]], dtype=np.uint64)
     >>> index = KeyIndex(keys, capacity=2)
@@ -91,29 +91,29 @@ class KeyIndex:
 
     @property
     def nbytes(self) -> int:
-        """The size of the table."""
+        """The size of the table in bytes."""
         return self._slots.nbytes + self._over.nbytes
 
     def use(self, keys: NDArray[np.uint64]) -> None:
-        """Read the keys here from now on: the same ones at the same rows."""
+        """Switch to a new array of records, which has the same keys at the same rows."""
         self._keys = keys
         self._first_at, self._last_at = keys[:, 0].data, keys[:, self._words - 1].data
 
     def reserve(self, count: int) -> None:
-        """Make room for so many keys in all."""
+        """Make room for ``count`` keys in total."""
         if count > _capacity_of(len(self._buckets)):
             self._grow(_buckets_for(count))
 
     # Batches.
 
     def find(self, query: NDArray[np.uint64]) -> NDArray[np.int64]:
-        """The row of each key of uint64[n, words]; 0 where there is none."""
+        """Return the row of each key in uint64[n, words], or 0 for an unknown key."""
         return self._find(query, None)
 
     def find_records(
         self, query: NDArray[np.uint64]
     ) -> tuple[NDArray[np.int64], NDArray[np.uint64]]:
-        """As `find`, and uint64[width - words, n]: what each record has behind its key."""
+        """Return the rows as `find` does, and their non-key words, uint64[width - words, n]."""
         rest = np.empty((self._width - self._words, len(query)), dtype=np.uint64)
         return self._find(query, rest), rest
 
@@ -137,7 +137,7 @@ class KeyIndex:
         return rows
 
     def _find_further(self, query: NDArray[np.uint64]) -> NDArray[np.int64]:
-        """The rows of keys that are not in the buckets where they belong."""
+        """Return the rows of keys that were not found in their first bucket."""
         rows = np.empty(len(query), dtype=np.int64)
         at = np.arange(len(query))
         step = 0
@@ -153,16 +153,16 @@ class KeyIndex:
     def _read_rest(
         self, rest: NDArray[np.uint64] | None, rows: NDArray[np.int64], places: NDArray[np.int64]
     ) -> None:
-        """What the records have behind their keys, for these places of a query."""
+        """Fill ``rest`` with the non-key words of the records, at these query indices."""
         if rest is not None and len(places):
-            held = self._keys.take(rows.take(places), axis=0)
+            stored = self._keys.take(rows.take(places), axis=0)
             for at, column in enumerate(rest, self._words):
-                column[places] = held[:, at]
+                column[places] = stored[:, at]
 
     def insert(self, query: NDArray[np.uint64], rows: NDArray[np.int64]) -> None:
-        """Note the rows of keys that differ from each other and are not there yet.
+        """Insert distinct new keys with their rows.
 
-        The key column holds them already.
+        The key column must already contain the keys.
         """
         self.reserve(self._count + len(rows))
         self._count += len(rows)
@@ -171,7 +171,7 @@ class KeyIndex:
             self._place(last[part], rows[part])
 
     def delete(self, query: NDArray[np.uint64], rows: NDArray[np.int64]) -> None:
-        """Forget keys that are there, each with its row."""
+        """Delete existing keys, each given with its row."""
         self._count -= len(rows)
         last = np.ascontiguousarray(query[:, -1])
         wanted = _tags(last) | rows.view(np.uint64)
@@ -185,11 +185,11 @@ class KeyIndex:
             np.subtract.at(self._over, buckets, np.uint32(1))
             buckets = self._next(buckets)
 
-    # One key: its words one by one.
+    # One key, given as separate words.
 
     def find_one(self, first: int, last: int) -> int:
-        """The row of a key, by the words at its ends, which are all there are; 0 if none."""
-        # Halves of slots are small numbers to Python: the row, then the tag.
+        """Return the row of a key of one or two words, or 0 if it is unknown."""
+        # Read each slot as two halves, row then tag, to keep the Python integers small.
         tag = last >> 32 | 1
         half_at, mask = self._half_at, self._mask_one
         bucket = last & mask
@@ -208,14 +208,14 @@ class KeyIndex:
         return [self.find_one(key[0], key[-1]) for key in query.tolist()]
 
     def insert_one(self, last: int, row: int) -> None:
-        """Note the row of a key that is not there yet, by the key's last word."""
+        """Insert a new key, given its last word and its row."""
         if self._count >= _capacity_of(len(self._buckets)):
             self._grow(2 * len(self._buckets))
         self._count += 1
         self._place_one(last & self._mask_one, (last | _TAG_BIT) & _TAG_MASK | row)
 
     def delete_one(self, last: int, row: int) -> None:
-        """Forget a key that is there, by its last word and its row."""
+        """Delete an existing key, given its last word and its row."""
         self._count -= 1
         wanted = (last | _TAG_BIT) & _TAG_MASK | row
         bucket = last & self._mask_one
@@ -227,7 +227,7 @@ class KeyIndex:
             self._over_at[bucket] -= 1
             bucket = (bucket + 1) & self._mask_one
 
-    # Inside.
+    # Internals.
 
     def _probe(
         self,
@@ -236,18 +236,18 @@ class KeyIndex:
         rows: NDArray[np.int64],
         rest: NDArray[np.uint64] | None,
     ) -> NDArray[np.intp]:
-        """Look into one bucket for each key, so many steps behind the one where it belongs.
+        """Probe one bucket per key, ``step`` buckets after the key's first bucket.
 
-        Fills in the rows, 0 where none is found, and what their records have behind the key.
+        Fills in ``rows`` (0 if not found) and ``rest`` (the non-key words of each record).
 
         Returns:
-            The keys that may be further on; all others are found or absent.
+            The indices of keys that may be in a later bucket. All others are found or absent.
         """
         last = np.ascontiguousarray(query[:, -1])
         buckets = (last + np.uint64(step) & self._mask).view(np.int64)
         tags = _tags(last)
         slots = self._buckets.take(buckets, axis=0, mode="clip")
-        # Slot by slot: over the four of each bucket numpy would start 10,000 loops of four.
+        # Go slot by slot. Reducing per bucket would make numpy run 10,000 loops of four items.
         low = rows.view(np.uint64)
         np.bitwise_xor(slots[:, 0], tags, out=low)
         other = np.empty_like(low)
@@ -262,14 +262,14 @@ class KeyIndex:
             if rest is not None:
                 rest[:] = 0
             return places_where(self._over.take(buckets, mode="clip"))
-        # What has no tag is no row: clipped to some row, and not found.
-        held = self._keys.take(rows, axis=0, mode="clip")
-        found = held[:, 0] == query[:, 0]
+        # Without a matching tag the row number is invalid. It is clipped here and masked below.
+        stored = self._keys.take(rows, axis=0, mode="clip")
+        found = stored[:, 0] == query[:, 0]
         if self._words > 1:
-            found &= held[:, 1] == query[:, 1]
+            found &= stored[:, 1] == query[:, 1]
         found &= tagged
         if rest is not None:
-            rest[:] = held[:, self._words :].T
+            rest[:] = stored[:, self._words :].T
         missed = places_where(~found)
         if not len(missed):
             return missed
@@ -278,9 +278,9 @@ class KeyIndex:
             for column in rest:
                 column[missed] = 0
         if hits + len(missed) > len(rows):
-            # Another key with the same tag hides what may be in the same bucket.
-            hidden = tagged.take(missed)
-            clashes, missed = missed[hidden], missed[~hidden]
+            # Another key with the same tag may hide the wanted key in the same bucket.
+            same_tag = tagged.take(missed)
+            clashes, missed = missed[same_tag], missed[~same_tag]
             rows[clashes] = self._find_each(query.take(clashes, axis=0))
             self._read_rest(rest, rows, clashes)
         return missed[self._over.take(buckets.take(missed)) > 0]
@@ -296,19 +296,19 @@ class KeyIndex:
             places = _first_of(self._buckets.take(buckets, axis=0, mode="clip") == 0)
             full = places_where(places < 0)
             places += buckets * _SLOTS
-            # Behind the last bucket there is a slot for what has none: they fight for it in vain.
+            # Keys with a full bucket write to a spare slot after the table, which is then cleared.
             places[full] = len(self._slots) - 1
             self._slots[places] = wanted
             self._slots[-1] = 0
-            # Of several that want one slot somebody wins; the others try again.
+            # If several keys write to one slot, one wins and the others retry.
             left = places_where(self._slots.take(places, mode="clip") != wanted)
-            self._go_on(buckets, full)
+            self._overflow(buckets, full)
             wanted, buckets = wanted.take(left), buckets.take(left)
         for bucket, slot in zip(buckets.tolist(), wanted.tolist(), strict=True):
             self._place_one(bucket, slot)
 
-    def _go_on(self, buckets: NDArray[np.int64], places: NDArray[np.intp]) -> None:
-        """The keys at these places leave their buckets for the next ones."""
+    def _overflow(self, buckets: NDArray[np.int64], places: NDArray[np.intp]) -> None:
+        """Move the keys at these indices to their next buckets, and count the overflows."""
         if len(places):
             left = buckets.take(places)
             np.add.at(self._over, left, np.uint32(1))
@@ -326,7 +326,7 @@ class KeyIndex:
     def _allocate(self, buckets: int) -> None:
         room = records_of(buckets + 1, _SLOTS)
         self._buckets = room[:buckets]
-        #: All slots, and one behind them that stays empty.
+        #: All slots, plus a spare one at the end that stays empty.
         self._slots = room.reshape(-1)[: buckets * _SLOTS + 1]
         self._over: NDArray[np.uint32] = np.zeros(buckets, dtype=np.uint32)
         self._mask = np.uint64(buckets - 1)
@@ -340,7 +340,7 @@ class KeyIndex:
         self._allocate(buckets)
         for start in range(0, len(used), _PASS):
             rows = (used[start : start + _PASS] & _ROW_MASK).view(np.int64)
-            # Whole keys, though one word is wanted: to take from a column of a table copies it all.
+            # Take whole records for one word, since `take` on a strided column copies all of it.
             self._place(self._keys.take(rows, axis=0)[:, self._words - 1], rows)
 
 
@@ -351,8 +351,10 @@ def _tags(last: NDArray[np.uint64]) -> NDArray[np.uint64]:
 
 
 def _first_of(marked: NDArray[np.bool_]) -> NDArray[np.int64]:
-    """Of bool[n, 4] the first column of each line that is true; below 0 where none is."""
-    return _FIRST.take(marked.view("<u4").reshape(-1) * _TOGETHER >> _DOWN, mode="clip")
+    """Return the index of the first true item in each row of bool[n, 4], or -1."""
+    return _FIRST.take(
+        marked.view("<u4").reshape(-1) * _PACK_MULTIPLIER >> _PACK_SHIFT, mode="clip"
+    )
 
 
 def _buckets_for(count: int) -> int:
@@ -363,5 +365,5 @@ def _buckets_for(count: int) -> int:
 
 
 def _capacity_of(buckets: int) -> int:
-    """How many keys so many buckets may hold: beyond, too many go on from full ones."""
+    """Return the key limit for this many buckets. Above it, too many keys overflow."""
     return buckets * 9 // 4

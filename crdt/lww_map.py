@@ -1,38 +1,37 @@
-"""The map: for each key the greatest version that reached it, and a vector of what it has seen.
+"""The last-writer-wins map: the greatest version received for each key, and a version vector.
 
-`LWWMap.put` *makes* a delta and changes nothing.  `LWWMap.apply` changes rows, by local and remote
-deltas alike; it returns what really changed, and only that feeds fan-out.  (`ColumnarMap.write` is
-what a local delta of new statuses would be, for thousands of rows.)
+`LWWMap.put` *builds* a delta and changes nothing. `LWWMap.apply` merges local and remote deltas
+alike. It returns the actual changes, and only those feed the fan-out. (`ColumnarMap.write` is the
+equivalent of a local delta that sets the statuses of thousands of rows.)
 
-Rules of `apply`, each with what goes wrong without it:
+The rules of `apply`:
 
-1. A stamp further ahead than the drift bound: the whole delta is refused.  (One clock far ahead
-   would drag all others along, and win every race until they caught up.)
-2. A base that has not been seen: the whole delta is refused.  (A lost delta would count as seen,
-   and never be sent again.)
-3. Rows that the vector covers are skipped before anything else.  (A late message would bring back
-   what was removed and pruned.)
-4. The greater (epoch, stamp, origin) wins.  A maximum over a total order is commutative,
-   associative and idempotent by construction.  Origins compare by name, never by a local number.
-5. The vector moves at the end, by all of ``delta.new`` at once.  (A receiver of half a delta would
-   claim writes that it does not have.)
-6. A row above the vector that comes to be covered takes a new place in the change log.  (A peer
-   that got to an earlier vector of this map by another way would never be sent it.)
+1. A delta with a stamp further ahead than the drift bound is rejected. Otherwise one fast clock
+   would drag all others forward, and win every conflict until they caught up.
+2. A delta with an unseen base is rejected. Otherwise a lost delta would count as seen, and never be
+   sent again.
+3. Rows that the vector covers are skipped first. Otherwise a late message would bring back a row
+   that was removed and pruned.
+4. The greater (epoch, stamp, origin) wins. A maximum over a total order is commutative, associative
+   and idempotent by construction. Origins compare by name, never by a local number.
+5. The vector advances last, by all of ``delta.new`` at once. Otherwise the receiver of half a delta
+   would claim writes that it does not have.
+6. A row above the vector moves to the end of the change log when it becomes covered. Otherwise a
+   peer that reached an earlier vector of this map through other replicas would never be sent it.
+7. An origin that was silent for the horizon gets a full resync: up to the sender's component, the
+   sender's rows replace all stored ones. Otherwise a row that ended meanwhile would stay forever if
+   its tombstone was already dropped. See `crdt.horizon`.
 
-Invariant, kept by these rules: if the vector covers a write, then the map holds that write or a
-greater one of the same key, or it was a tombstone past its keeping and has been pruned.  So two
-maps with equal vectors hold equal rows wherever the vectors cover them.
+These rules keep an invariant. If the vector covers a write, then the map stores that write or a
+greater one for the same key, or has pruned it as an expired tombstone. So two maps with equal
+vectors store equal rows wherever the vectors cover them.
 
-That asks one thing of whoever writes: the epoch of an entry never goes down, not even when its end
-has been forgotten.  (A lower one would win where the tombstone is gone, and lose where it is not.)
+Writers must never decrease the epoch of an entry, even after its tombstone is dropped. A lower
+epoch would win on replicas that have dropped the tombstone, and lose on the others.
 
-7. All rows of an origin that was not heard within the horizon are replaced at once: those of the
-   sender, and no others up to the sender's component.  (What ended meanwhile may have ended with a
-   tombstone that is no longer kept, and would stay for ever.)  See `crdt.horizon`.
-
-The rows lie in columns (`crdt.entries`).  There are two ways in and out with one meaning: by `Rows`
-and full keys, for a few at a time; by `PackedRows` and hashed keys, where no row costs a Python
-object, for thousands.  All that comes out of the first in no natural order comes out sorted.
+Rows are stored in columns (`crdt.entries`), behind two equivalent interfaces. `Rows` with full keys
+suits a few rows at a time. `PackedRows` with hashed keys needs no Python object per row, and suits
+thousands. The first interface sorts all results that have no natural order.
 """
 
 from __future__ import annotations
@@ -95,14 +94,14 @@ class LWWMap:
         capacity: int = 0,
         ids_kept: bool = True,
     ) -> None:
-        """An empty map.
+        """Create an empty map.
 
         Args:
             drift_ms_max: The greatest difference between any two clocks.
-            hasher: The hash of keys, the same in all maps that exchange packed rows.
-            capacity: How many rows to make room for in advance, tombstones among them; to grow at
-                some million rows is a pause of tens of milliseconds.
-            ids_kept: Without, full keys are not asked for, and hashed ones name the entries.
+            hasher: The hash function for keys. Maps that exchange packed rows must share it.
+            capacity: The number of rows to preallocate, including tombstones. Growing a map of a
+                few million rows takes tens of milliseconds.
+            ids_kept: Whether full keys are required. If false, hashes alone identify entries.
         """
         if drift_ms_max < 0:
             raise CrdtError(
@@ -110,55 +109,55 @@ class LWWMap:
             )
         if capacity < 0:
             raise CrdtError("LWWMap", f"capacity is {capacity}", "give a count of rows, 0 or more")
-        #: The same map for whole batches.
+        #: The batch interface to the same map.
         self.columns = ColumnarMap(
             hasher or KeyHasher(), drift_ms_max=drift_ms_max, capacity=capacity, ids_kept=ids_kept
         )
         self._entries = self.columns.entries
 
-    # What is known.
+    # Queries.
 
     @property
     def vector(self) -> VersionVector:
-        """What this map has seen."""
+        """The writes that this map has seen."""
         return self.columns.vector
 
     @property
     def rows_total(self) -> int:
-        """The count of rows with the tombstones."""
+        """The number of rows, including tombstones."""
         return len(self._entries)
 
     @property
     def log_position(self) -> int:
-        """Where the change log stands; it grows with every changed row.
+        """The position of the change log, which grows with every changed row.
 
-        It also grows when a row above the vector comes to be covered.
+        It also grows when a row above the vector becomes covered.
         """
         return self._entries.log.position
 
     @property
     def nbytes(self) -> int:
-        """The size of all columns and indexes, without full keys and values."""
+        """The size of all columns and indexes in bytes, excluding full keys and values."""
         return self._entries.nbytes
 
     def __len__(self) -> int:
         return self._entries.live_count
 
     def get(self, key: Key) -> Row | None:
-        """The row of a key, be it live or a tombstone; None where nothing is known."""
+        """Return the live row or tombstone of a key, or None if the key is unknown."""
         row = self._entries.find_key(key)
         return self._entries.row(row) if row else None
 
     def __contains__(self, key: Key) -> bool:
-        """Is anything known of a key, be it live or a tombstone?"""
+        """Return whether the key has a live row or a tombstone."""
         return self._entries.find_key(key) > 0
 
     def keys(self) -> frozenset[Key]:
-        """The full keys of all rows with the tombstones, to ask for many at once."""
+        """Return the full keys of all rows, including tombstones, for bulk membership tests."""
         table = self._entries.table
         return frozenset() if table.ids is None else frozenset(table.ids.take(table.rows()))
 
-    # Makers of deltas: they change nothing.
+    # Building deltas. These methods do not change the map.
 
     def put(
         self,
@@ -171,14 +170,14 @@ class LWWMap:
         origin: Origin,
         stamps: Sequence[Stamp],
     ) -> Delta:
-        """The delta that writes these rows as ``origin``; apply it before making the next one.
+        """Return a delta that writes these rows as ``origin``. Apply it before the next `put`.
 
         Raises:
             CrdtError: Columns differ in length, a number does not fit, a string is not valid
-                Unicode, or the stamps do not ascend from what was seen of ``origin``.
+                Unicode, or the stamps do not ascend from the vector's component for ``origin``.
         """
         seen = last = self.vector[origin]
-        # As numbers of numpy they would get into vectors, and from there into no message.
+        # Otherwise numpy integers would end up in vectors, which could then not be encoded.
         stamps = [Stamp(int(stamp)) for stamp in stamps]
         for stamp in stamps:
             if stamp <= last:
@@ -206,15 +205,15 @@ class LWWMap:
         )
 
     def promise(self, origin: Origin, stamp: Stamp) -> Delta:
-        """The delta that says: ``origin`` will never write at or below ``stamp`` again.
+        """Return a delta promising that ``origin`` will never again write at or below ``stamp``.
 
-        All that it did write up to there must have been applied here.
+        All its writes up to ``stamp`` must already be applied to this map.
         """
         seen = self.vector[origin]
         if stamp < seen:
             raise CrdtError(
                 "LWWMap.promise",
-                f"stamp {stamp} is below {seen}, which has been seen of {origin}",
+                f"stamp {stamp} is below {seen}, the last one seen from {origin}",
                 "take the promise from the clock of that origin",
             )
         return Delta(
@@ -225,9 +224,9 @@ class LWWMap:
         )
 
     def state(self) -> Delta:
-        """All that this map knows, for somebody who knows nothing.
+        """Return the full state as a delta with an empty base.
 
-        Its clock is the greatest stamp in it; a sender puts its own there (`Delta.with_clock`).
+        Its clock is its greatest stamp. A sender substitutes its own with `Delta.with_clock`.
         """
         rows = self.all_rows()
         components = (stamp for _, stamp in self.vector.items())
@@ -245,22 +244,22 @@ class LWWMap:
         anew: VersionVector = _NOTHING_SEEN,
         kept: NDArray[np.uint64] | None = None,
     ) -> Changes:
-        """Merge a delta; a second time it changes nothing.
+        """Merge a delta. Merging it again changes nothing.
 
         Args:
             delta: The delta.
             wall_ms: The local wall clock.
-            whole: Origins of which the delta has all rows: they replace what is held of them.
-            anew: What the sender has seen of origins whose rows count though the vector covers
-                them: those of a part of what will be whole with the last part.  A row of theirs
-                that he has seen goes at once if a lower one comes in its place.
-            kept: uint64[n, 2], the hashed keys of rows of whole origins that came in earlier
-                parts, and did not lose.
+            whole: Origins for which the delta has all rows, which replace the stored ones.
+            anew: The sender's components for origins in a multi-part full resync. Rows of these
+                origins are merged even if the vector covers them. A stored row that ``anew`` covers
+                is dropped at once if a lower version of its key arrives.
+            kept: uint64[n, 2], the hashed keys of rows of ``whole`` origins that arrived in earlier
+                parts and did not lose.
 
         Raises:
-            StampTooFar: A stamp in it is ahead of ``wall_ms`` by more than the drift bound.
-            BaseNotSeen: It builds on writes that this map has not seen.
-            KeyCollision: Two keys have one hash.
+            StampTooFar: A stamp is ahead of ``wall_ms`` by more than the drift bound.
+            BaseNotSeen: The delta builds on writes that this map has not seen.
+            KeyCollision: Two keys have the same hash.
             CrdtError: A stamp is zero, or there are too many origins.
         """
         if not len(delta.rows) and not whole:
@@ -271,14 +270,14 @@ class LWWMap:
         columns.require_acceptable(delta.base, delta.new, greatest, wall_ms)
         start = entries.log.position
         origins = columns.require_whole(delta.new, whole)
-        uncounted = (*origins, *anew.origins())
-        seen = self.vector.without(uncounted) if uncounted else self.vector
+        resynced = (*origins, *anew.origins())
+        seen = self.vector.without(resynced) if resynced else self.vector
         candidates = self._candidates(delta.rows, seen)
         dropped = _EMPTY
-        if uncounted:
-            leftovers = self._leftovers(candidates, delta.new, origins, anew, kept)
-            dropped = entries.sorted_rows(leftovers.tolist())
-            entries.drop(leftovers)
+        if resynced:
+            stale = self._stale_rows(candidates, delta.new, origins, anew, kept)
+            dropped = entries.sorted_rows(stale.tolist())
+            entries.drop(stale)
         changed: list[Row] = []
         numbers: list[int] = []
         previous: list[Row | None] = []
@@ -286,13 +285,13 @@ class LWWMap:
         winners: list[Row] = []
         for words, row in candidates.items():
             number = entries.find_words(words)
-            standing = self._standing(number, row)
-            if standing > 0:
+            comparison = self._compare(number, row)
+            if comparison > 0:
                 previous.append(entries.row(number, row.key) if number else None)
                 origin = entries.origins.number(row.origin)
                 numbers.append(entries.put_one(number, words, row, origin))
                 changed.append(row)
-            elif standing < 0:
+            elif comparison < 0:
                 lost.append(row)
                 winners.append(entries.row(number, row.key))
         columns.advance(delta.new, np.array(numbers, dtype=np.int64), start)
@@ -305,19 +304,19 @@ class LWWMap:
         )
 
     def take_promise(self, delta: PackedDelta, *, wall_ms: int) -> Changes:
-        """`apply` of a delta without rows, as most are.
+        """Merge a delta without rows, the common case.
 
         Raises:
-            StampTooFar, BaseNotSeen: As `apply`.
+            StampTooFar, BaseNotSeen: As in `apply`.
         """
         self.columns.take_promise(delta.base, delta.new, delta.clock, wall_ms)
         return NO_CHANGES
 
     def prune(self, keys: Sequence[Key]) -> int:
-        """Forget these tombstones, here alone; keys that are not known do not count.
+        """Drop these tombstones from this map only, and return how many of them existed.
 
         Raises:
-            CrdtError: One of the rows is live.  Nothing is forgotten then.
+            CrdtError: One of the rows is live. Nothing is dropped in that case.
         """
         found = {key: self._entries.find_key(key) for key in keys}
         for key, row in found.items():
@@ -330,9 +329,9 @@ class LWWMap:
     def drop_origin(
         self, origin: Origin, *, up_to: Stamp | None = None, limit: int | None = None
     ) -> Rows:
-        """Forget rows of an origin that will not be heard again, here alone; the rows.
+        """Drop the rows of a dead origin from this map only, and return them.
 
-        All of them, or those with stamps ``up_to`` this one.
+        With ``up_to``, drop only the rows stamped at or below it.
         """
         old = None if up_to is None else VersionVector({origin: up_to})
         numbers = self.columns.origin_rows((origin,), up_to=old)[:limit]
@@ -343,10 +342,10 @@ class LWWMap:
     # Batches of rows.
 
     def topic_rows(self, topic: str, *, beyond: VersionVector | None = None) -> list[Row]:
-        """The rows of a topic, sorted by key; most topics have few.
+        """Return the rows of a topic, sorted by key. Most topics have few.
 
-        Without ``beyond`` the live ones: a snapshot.  With it the rows that it does not cover,
-        tombstones among them: what somebody who has seen ``beyond`` lacks.
+        Without ``beyond``, return a snapshot of the live rows. With it, return the rows that this
+        vector does not cover, including tombstones.
         """
         entries = self._entries
         rows = entries.topic_rows(topic)
@@ -357,60 +356,60 @@ class LWWMap:
         return sorted(map(entries.row, rows))
 
     def holder_rows(self, holder: str) -> Rows:
-        """The live rows that somebody holds, sorted by key."""
+        """Return the live rows of a holder, sorted by key."""
         return self._sorted(self._entries.holder_rows(holder))
 
     def origin_rows(self, origin: Origin) -> Rows:
-        """The live rows that an origin stamped, sorted by key.  Looks at every row."""
+        """Return the live rows that an origin stamped, sorted by key. Scans every row."""
         rows = self.columns.origin_rows((origin,))
         return self._sorted(self._entries.live_of(rows.tolist()))
 
     def live_rows(self) -> Rows:
-        """All live rows, sorted by key."""
+        """Return all live rows, sorted by key."""
         return self._sorted(self._entries.table.live_rows().tolist())
 
     def rows_at(self, rows: NDArray[np.int64]) -> Rows:
-        """The rows with these numbers, in their order."""
+        """Return the rows with these numbers, in the given order."""
         return self._entries.rows(rows)
 
     def all_rows(self) -> Rows:
-        """All rows with the tombstones, sorted by key."""
+        """Return all rows, including tombstones, sorted by key."""
         return self._sorted(self._entries.table.rows().tolist())
 
     def missing(
         self, seen: VersionVector, *, after: int = 0, limit: int | None = None
     ) -> tuple[Rows, int, bool]:
-        """What somebody lacks who has seen ``seen``.
+        """Return the rows that a peer with the vector ``seen`` lacks.
 
-        Looks only at what changed since ``after``.  That is enough for whoever has either got all
-        rows of the log up to there, or dominates the vector that this map had at that position.
+        Only changes since ``after`` are scanned. That suffices if the peer has received the log up
+        to that position, or dominates the vector that this map had there.
 
         Args:
-            seen: The rows that it covers are left out.
+            seen: The peer's vector. Rows that it covers are omitted.
             after: An earlier `log_position`, or one that this method returned; 0 for all.
-            limit: The greatest count of rows.
+            limit: The maximum number of rows.
 
         Returns:
-            The rows in the order of the log; the position reached, to go on from; and whether
-            that is the end of the log.
+            The rows in log order, the position to continue from, and whether that position is the
+            end of the log.
         """
         rows, reached, complete = self.columns.missing_rows(seen, after=after, limit=limit)
         return self._entries.rows(rows), reached, complete
 
     def pack(self, delta: Delta) -> PackedDelta:
-        """A delta with its keys hashed as in this map."""
+        """Pack a delta, hashing its keys with this map's hasher."""
         rows = PackedRows.of(delta.rows, self.columns.hasher)
         return PackedDelta(delta.base, delta.new, rows, delta.clock)
 
     def unpack(self, delta: PackedDelta, *, uncounted: Iterable[Origin] = ()) -> Delta:
-        """A packed delta as plain rows, for `apply`, without what has been seen here.
+        """Convert a packed delta to plain rows for `apply`, omitting rows already seen.
 
         Args:
-            delta: The delta; `ColumnarMap.apply` is cheaper from some ten rows on.
-            uncounted: Origins of which nothing counts as seen.
+            delta: The delta. From about ten rows up, `ColumnarMap.apply` is cheaper.
+            uncounted: Origins for which no row counts as seen.
 
         Raises:
-            SecretDiffers, KeysUnknown, DecodeError: As `ColumnarMap.apply`.
+            SecretDiffers, KeysUnknown, DecodeError: As in `ColumnarMap.apply`.
         """
         seen = self.vector.without(uncounted) if uncounted else self.vector
         return unpack(delta, self._entries, self.columns.hasher, seen)
@@ -418,32 +417,32 @@ class LWWMap:
     # Comparison of whole states.
 
     def canonical_bytes(self, *, ends_since: Stamp | None = None) -> bytes:
-        """The rows as bytes, the vector left out: equal states have equal bytes.
+        """Encode the rows without the vector, so that equal states give equal bytes.
 
-        Each replica drops its tombstones alone, so two that know the same may still differ in old
-        ones.  With ``ends_since``, tombstones stamped before it are left out.
+        Replicas drop tombstones independently, so two converged replicas may differ in old ones.
+        Tombstones stamped before ``ends_since`` are omitted.
         """
         rows = self.all_rows()
         if ends_since is not None:
-            stands = (rows.statuses != REMOVED) | (rows.stamps >= np.uint64(ends_since))
-            if not stands.all():
-                rows = rows.take(places_where(stands).tolist())
+            included = (rows.statuses != REMOVED) | (rows.stamps >= np.uint64(ends_since))
+            if not included.all():
+                rows = rows.take(places_where(included).tolist())
         packed: bytes = msgpack.packb(rows.to_wire(), use_bin_type=True)
         return packed
 
     def digest(self) -> bytes:
-        """16 bytes that are equal for equal rows, and for no others that anybody will meet."""
+        """Return a collision-resistant 16-byte hash of the rows."""
         return hashlib.blake2b(self.canonical_bytes(), digest_size=_DIGEST_SIZE).digest()
 
     def digest_of_live(self) -> bytes:
-        """The same of live rows only: tombstones are dropped by each replica alone."""
+        """Return the digest of the live rows only, since replicas drop tombstones independently."""
         packed: bytes = msgpack.packb(self.live_rows().to_wire(), use_bin_type=True)
         return hashlib.blake2b(packed, digest_size=_DIGEST_SIZE).digest()
 
-    # Inside.
+    # Internals.
 
     def _candidates(self, rows: Rows, seen: VersionVector) -> dict[Words, Row]:
-        """The rows that ``seen`` does not cover; of one key the greatest."""
+        """Return the greatest row per key among the rows that ``seen`` does not cover."""
         greatest: dict[Words, Row] = {}
         words_of, covers = self.columns.hasher.words_of, seen.covers
         for row in rows:
@@ -459,15 +458,16 @@ class LWWMap:
             elif rival.key != row.key:
                 raise KeyCollision(rival.key, row.key)
             elif rival.order < row.order:
-                # At its own place among the others, as in a batch of columns.
+                # Reinsert, so that the winner keeps its own place in the order, as in a packed
+                # merge.
                 del greatest[words]
                 greatest[words] = row
         if len(rows):
             require_origins(self._entries, tuple(dict.fromkeys(rows.origins)))
         return greatest
 
-    def _standing(self, number: int, row: Row) -> int:
-        """Is a row greater than the held one (1), the same (0), or lower (-1)?"""
+    def _compare(self, number: int, row: Row) -> int:
+        """Return 1, 0 or -1 if ``row`` is greater than, equal to or less than the stored row."""
         if not number:
             return 1
         table = self._entries.table
@@ -479,28 +479,28 @@ class LWWMap:
         origin = self._entries.origins[table.origins_at[number]]
         return (row.origin > origin) - (row.origin < origin)
 
-    def _leftovers(
+    def _stale_rows(
         self,
         candidates: dict[Words, Row],
         new: VersionVector,
         origins: Sequence[Origin],
-        anew: VersionVector,
+        resync: VersionVector,
         kept: NDArray[np.uint64] | None,
     ) -> NDArray[np.int64]:
-        """Rows held of origins to replace that are not among those that came."""
-        came: list[int] = []
-        outlived: list[int] = []
+        """Return the stored rows of resynced origins that the sender did not include."""
+        received: list[int] = []
+        obsolete: list[int] = []
         for words, row in candidates.items():
             number = self._entries.find_words(words)
-            if number and self._standing(number, row) >= 0:
-                came.append(number)
-            elif number and self._is_covered(number, anew):
-                outlived.append(number)
-        held = self.columns.origin_rows(origins, up_to=new)
+            if number and self._compare(number, row) >= 0:
+                received.append(number)
+            elif number and self._is_covered(number, resync):
+                obsolete.append(number)
+        stored = self.columns.origin_rows(origins, up_to=new)
         if kept is not None:
-            came += self._entries.find(kept).tolist()
-        left = np.setdiff1d(held, np.array(came, dtype=np.int64))
-        return np.union1d(left, np.array(outlived, dtype=np.int64))
+            received += self._entries.find(kept).tolist()
+        left = np.setdiff1d(stored, np.array(received, dtype=np.int64))
+        return np.union1d(left, np.array(obsolete, dtype=np.int64))
 
     def _is_covered(self, number: int, vector: VersionVector) -> bool:
         table = self._entries.table
@@ -512,8 +512,8 @@ class LWWMap:
 
 
 def _batch(changed: list[Row], of: Rows) -> Rows:
-    """These rows of a batch; the batch itself if they are all of it."""
+    """Return ``changed`` as a batch, reusing ``of`` if all its rows changed."""
     if not changed:
         return _EMPTY
-    # Where a key came twice, one row less has changed.
+    # A duplicate key shortens ``changed``, so equal lengths imply equal rows.
     return of if len(changed) == len(of) else Rows.of(changed)

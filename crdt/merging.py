@@ -1,8 +1,7 @@
-"""The merge of a batch in columns: which rows of it win, and what that does to the entries.
+"""Merges a packed batch: finds the winning rows and stores them.
 
-The rules are those of `crdt.lww_map`; this is how they are kept for ten thousand rows at a time.
-`plan` finds out and changes nothing, so that a refusal changes nothing; `carry_out` then cannot
-fail.
+This applies the rules of `crdt.lww_map` to ten thousand rows at a time. `plan` validates and
+compares without changing anything, so a rejected batch has no effect. `carry_out` then cannot fail.
 """
 
 from __future__ import annotations
@@ -35,14 +34,14 @@ _KINDS: Final = [np.uint64, np.uint64, np.uint64, np.uint8]
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Plan:
-    """What a batch will change.
+    """The changes that a batch will make.
 
     Attributes:
-        batch: The rows that count: not covered, and if they came twice, once.
-        places: Where in the batch that came each of them was; None if they are all of it.
-        rows: The row of each in the map; 0 where it will be a new one.
-        win: Places of those that win.
-        lost: Places of those that lost.
+        batch: The rows to merge: not covered, and deduplicated as described in `plan`.
+        places: The index of each row in the received batch; None if no row was removed.
+        rows: The row number of each row in the map; 0 for a new entry.
+        win: The indices of the winning rows.
+        lost: The indices of the losing rows.
     """
 
     batch: PackedRows
@@ -53,13 +52,13 @@ class Plan:
 
 
 class Had(NamedTuple):
-    """What somebody has of a log: each row up to a position, but for those of some origins."""
+    """The part of a log that a peer has: all rows up to a position, except for some origins."""
 
     upto: int = 0
     but_of: frozenset[Origin] = frozenset()
 
     def lacks(self, rows: NDArray[np.int64], entries: Entries) -> NDArray[np.bool_]:
-        """Which of these rows of the log it does not have."""
+        """Return a mask of the rows that the peer lacks."""
         lacks = np.array([name in self.but_of for name in entries.origins.names], dtype=np.bool_)
         is_later = entries.log.positions_of(rows) > self.upto
         return is_later | lacks.take(entries.table.origins.take(rows))
@@ -69,7 +68,7 @@ HAD_NONE: Final = Had()
 
 
 def seen_of(vector: VersionVector, origins: Sequence[str]) -> NDArray[np.uint64]:
-    """The components of some origins."""
+    """Return the vector's components for these origins."""
     return np.array([vector[Origin(origin)] for origin in origins], dtype=np.uint64)
 
 
@@ -81,21 +80,21 @@ def plan(
     ids_kept: bool,
     once: bool = False,
 ) -> Plan:
-    """What of a batch is not covered by ``seen``, and of that what wins.
+    """Find the rows of a batch that ``seen`` does not cover, and which of them win.
 
     Args:
-        entries: What is held.
-        batch: What came.
-        seen: What does not count.
-        ids_kept: Whether full keys are.
-        once: Whether of rows of one key only the greatest counts, even of a known one: what loses
-            has consequences then.
+        entries: The stored rows.
+        batch: The received rows.
+        seen: The writes to skip.
+        ids_kept: Whether full keys are required.
+        once: Whether to keep only the greatest row per key for stored keys, as well as for new
+            ones. A full resync needs this, since a losing row can drop a stored one.
 
     Raises:
-        CrdtError: A stamp is zero, which names no write.
-        KeyCollision: Two keys have one hash.
-        KeysUnknown: Full keys are kept, and one of a new entry did not come.
-        DecodeError: One of them came with the hash of another one.
+        CrdtError: A stamp is zero, which identifies no write.
+        KeyCollision: Two keys have the same hash.
+        KeysUnknown: Full keys are required, and a new entry lacks one.
+        DecodeError: A full key does not match its hash.
     """
     if not batch.stamps.min(initial=1):
         raise stamp_missing()
@@ -107,8 +106,8 @@ def plan(
             batch = batch.take(places)
     rows, stamps, epochs = entries.look_up(batch.keys)
     missing = places_where(rows == 0)
-    suspects = batch.keys if once else taken_at(batch.keys, missing)
-    if len(suspects) > 1 and repeats(suspects[:, 1].copy()):
+    to_check = batch.keys if once else taken_at(batch.keys, missing)
+    if len(to_check) > 1 and repeats(to_check[:, 1].copy()):
         _require_one_key_each(entries, batch)
         kept = batch.greatest_places()
         places = kept if places is None else places.take(kept)
@@ -124,11 +123,11 @@ def plan(
 def carry_out(
     entries: Entries, planned: Plan, *, tell_replaced: bool = False
 ) -> tuple[NDArray[np.int64], Plan, int, Replaced | None]:
-    """Make the rows that win the ones held.
+    """Store the winning rows.
 
     Returns:
-        Their rows; the plan with each row winning once; the count of new rows; and what they
-        replaced, if that is to be told.
+        Their row numbers, the plan with one winner per row, the number of new rows, and the
+        replaced versions if requested.
     """
     batch, rows, win = planned.batch, planned.rows, planned.win
     if not len(win):
@@ -156,8 +155,8 @@ def carry_out(
 
 
 def _marks_of(entries: Entries, batch: PackedRows) -> tuple[NDArray[np.uint64], list[int]]:
-    """The marks of a batch, and the numbers that were given to its holders now."""
-    # One by one: an origin may have any name, even that of nobody's holder.
+    """Return the marks of a batch, and the holder numbers newly assigned for it."""
+    # Not `Names.numbers`, which maps "" to 0: the empty string is a valid origin.
     origins = [entries.origins.number(Origin(name)) for name in batch.origins]
     holders, given = entries.holders.numbers(batch.holders)
     marks = (np.array(origins, dtype=np.uint64) << np.uint64(ORIGIN_SHIFT)).take(batch.origin_of)
@@ -167,20 +166,20 @@ def _marks_of(entries: Entries, batch: PackedRows) -> tuple[NDArray[np.uint64], 
 
 
 def require_columns(rows: PackedRows) -> None:
-    """Raise if a column has another length or type than `PackedRows` says."""
+    """Raise if a column's length or type differs from what `PackedRows` specifies."""
     numbers = (rows.keys, rows.stamps, rows.epochs, rows.statuses)
     others = (rows.origin_of, rows.holder_of, rows.ids, rows.values)
     sizes = {len(column) for column in (*numbers, *others) if column is not None}
     if sizes != {len(rows)} or [column.dtype for column in numbers] != _KINDS:
         raise CrdtError(
             "ColumnarMap.apply",
-            "a column of the rows has another length or type than its description says",
-            "make such batches by `PackedRows.of`, `of_listed` or `from_wire`",
+            "a column of the rows has the wrong length or type",
+            "build batches with `PackedRows.of`, `of_listed` or `from_wire`",
         )
 
 
 def require_statuses(statuses: NDArray[np.uint8], count: int) -> None:
-    """Raise if these are not the statuses of so many rows."""
+    """Raise unless ``statuses`` is uint8[count]."""
     if len(statuses) != count or statuses.dtype != np.uint8:
         raise CrdtError(
             "ColumnarMap.write",
@@ -190,12 +189,12 @@ def require_statuses(statuses: NDArray[np.uint8], count: int) -> None:
 
 
 def stamp_missing() -> CrdtError:
-    """What a row without a stamp is refused with."""
+    """Return the error for a row without a stamp."""
     return CrdtError("LWWMap.apply", "a stamp is zero", "stamp rows before they are merged")
 
 
 def require_origins(entries: Entries, origins: Sequence[str]) -> None:
-    """Raise if there are more origins than the column of them has numbers for."""
+    """Raise if adding these origins would exceed `ORIGINS_MAX`."""
     fresh = sum(1 for origin in origins if not entries.origins.find(Origin(origin)))
     if fresh and entries.origins.used_count + fresh > ORIGINS_MAX:
         raise CrdtError(
@@ -212,7 +211,7 @@ def _compare(
     stamps: NDArray[np.uint64],
     epochs: NDArray[np.uint64],
 ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
-    """Places of the rows that win against what is held, and of those that lose."""
+    """Return the indices of the rows that win against the stored rows, and of those that lose."""
     newer = batch.stamps > stamps
     same_epoch = batch.epochs == epochs
     newer &= same_epoch
@@ -226,7 +225,7 @@ def _compare(
         theirs = batch.origins[int(batch.origin_of[place])]
         newer[place] = theirs > mine
         equal[place] = theirs == mine
-    # What is not known here has stamp 0 in row 0, and so never loses.
+    # A new key is compared with row 0, which has stamp 0, so it never loses.
     return places_where(newer), places_where(~newer & ~equal)
 
 
@@ -236,7 +235,7 @@ def _require_keys(
     rows: NDArray[np.int64],
     missing: NDArray[np.int64],
 ) -> None:
-    """Each new entry has its full key, and no known one has another."""
+    """Raise unless every new entry has its full key, and no given key differs from a stored one."""
     ids = batch.ids
     if len(missing):
         unknown = len(missing)
@@ -245,12 +244,12 @@ def _require_keys(
         if unknown or ids is None:
             raise KeysUnknown(unknown)
         entries.require_own_hashes(batch.keys.take(missing, axis=0), ids.take(missing))
-    held_ids = entries.table.ids
-    if ids is None or held_ids is None or len(missing) == len(rows):
+    stored_ids = entries.table.ids
+    if ids is None or stored_ids is None or len(missing) == len(rows):
         return
     given = places_where(~absent(ids) & (rows > 0))
-    held = held_ids.take(rows.take(given)).tolist()
-    for mine, theirs in zip(held, ids.take(given).tolist(), strict=True):
+    stored = stored_ids.take(rows.take(given)).tolist()
+    for mine, theirs in zip(stored, ids.take(given).tolist(), strict=True):
         if mine is not None and mine != theirs:
             entries.require_own_hashes(batch.keys.take(given, axis=0), ids.take(given))
             raise KeyCollision(mine, theirs)
@@ -261,20 +260,20 @@ def _require_one_key_each(entries: Entries, batch: PackedRows) -> None:
         return
     key_of: dict[tuple[int, int], object] = {}
     for words, key in zip(batch.keys.tolist(), batch.ids.tolist(), strict=True):
-        held = key_of.setdefault((words[0], words[1]), key)
-        if key is not None and held is not None and held != key:
+        first = key_of.setdefault((words[0], words[1]), key)
+        if key is not None and first is not None and first != key:
             given = places_where(~absent(batch.ids))
             entries.require_own_hashes(batch.keys.take(given, axis=0), batch.ids.take(given))
-            raise KeyCollision(held, key)  # type: ignore[arg-type]
+            raise KeyCollision(first, key)  # type: ignore[arg-type]
 
 
 def _once_each(
     batch: PackedRows, places: NDArray[np.int64], rows: NDArray[np.int64]
 ) -> NDArray[np.int64]:
-    """Of these places, for each row that of the greatest."""
+    """Reduce ``places`` to the index of the greatest version of each row."""
     place_of: dict[int, int] = {}
     for place, row in zip(places.tolist(), rows.tolist(), strict=True):
-        held = place_of.setdefault(row, place)
-        if held != place and batch.order_at(held) < batch.order_at(place):
+        best = place_of.setdefault(row, place)
+        if best != place and batch.order_at(best) < batch.order_at(place):
             place_of[row] = place
     return np.array(sorted(place_of.values()), dtype=np.int64)

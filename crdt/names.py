@@ -1,4 +1,4 @@
-"""Numbers for names: origins and holders are few, but stand in every row."""
+"""Interns names as numbers: origins and holders are few, but appear in every row."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Name = TypeVar("Name", bound=str)
 
 
 class Names(Generic[Name]):
-    """Names by number and numbers by name; number 0 is nobody's.
+    """Maps names to numbers and back. Number 0 is reserved for the *null* name.
 
     >>> names = Names[str]("")
     >>> names.number("b"), names.number("a"), names.number("b"), names[2]
@@ -24,19 +24,19 @@ class Names(Generic[Name]):
 
     __slots__ = ("_free", "_numbers", "names")
 
-    def __init__(self, nobody: Name) -> None:
-        #: The name of each number, nobody's where it is forgotten; to be read only.
-        self.names: list[Name] = [nobody]
+    def __init__(self, null: Name) -> None:
+        #: The name of each number; the null name for a released number. Read-only.
+        self.names: list[Name] = [null]
         self._numbers: dict[Name, int] = {}
         self._free: list[int] = []
 
     def __len__(self) -> int:
-        """The count of numbers given out, the forgotten ones and nobody's among them."""
+        """Return how many numbers are allocated, including released ones and 0."""
         return len(self.names)
 
     @property
     def used_count(self) -> int:
-        """How many names have a number."""
+        """The count of names that have a number."""
         return len(self._numbers)
 
     def __iter__(self) -> Iterator[Name]:
@@ -46,11 +46,11 @@ class Names(Generic[Name]):
         return self.names[number]
 
     def find(self, name: Name) -> int:
-        """The number of a name; 0 if it has none."""
+        """Return the number of a name, or 0 if it has none."""
         return self._numbers.get(name, 0)
 
     def number(self, name: Name) -> int:
-        """The number of a name, given now if it had none."""
+        """Return the number of a name, assigning one if needed."""
         number = self._numbers.get(name)
         if number is None:
             if self._free:
@@ -63,18 +63,18 @@ class Names(Generic[Name]):
         return number
 
     def numbers(self, names: Sequence[Name]) -> tuple[list[int], list[int]]:
-        """The numbers of names, 0 for nobody's, and those of them that were given now."""
+        """Return the number of each name (0 for the null name), and the newly assigned numbers."""
         found = list(map(self._numbers.get, names, repeat(0)))
-        given: list[int] = []
+        assigned: list[int] = []
         if 0 in found:
             for place, name in enumerate(names):
                 if not found[place] and name != self.names[0]:
                     found[place] = self.number(name)
-                    given.append(found[place])
-        return found, given
+                    assigned.append(found[place])
+        return found, assigned
 
     def forget(self, number: int) -> None:
-        """Take a number back: nothing refers to it any more."""
+        """Release a number. Nothing may still refer to it."""
         del self._numbers[self.names[number]]
         self.names[number] = self.names[0]
         self._free.append(number)

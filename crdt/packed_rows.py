@@ -1,8 +1,8 @@
-"""Rows packed: columns that are stored, sent and merged without a Python object for each row.
+"""Packed rows: columns that are stored, sent and merged without a Python object per row.
 
-A packed row names its entry by hash (`crdt.key_hash`).  The full key comes along only where the
-receiver may lack it.  On the wire a row takes 16 bytes for the hash and some 8 to 13 for the rest;
-decoding looks at columns, never at a row.
+A packed row identifies its entry by hash (`crdt.key_hash`). The full key is included only if the
+receiver may lack it. On the wire a row takes 16 bytes for the hash and about 8 to 13 for the rest.
+Decoding works on whole columns, never on single rows.
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ if TYPE_CHECKING:
 
     from numpy.typing import NDArray
 
-#: The first byte of an encoded packed delta: version 3, and the mark of hashed keys.
+#: The first byte of an encoded packed delta: version 3, plus a flag for hashed keys.
 PACKED_VERSION: Final = 0x83
-#: An encoded packed delta may have this many bytes, unless the caller of `decode` says otherwise.
+#: The default size limit of `PackedDelta.decode`, in bytes.
 PACKED_SIZE_MAX: Final = 1 << 30
 
 _HASH_SIZE: Final = 16
@@ -65,7 +65,7 @@ _DELTA_FIELDS: Final = ("base", "new", "clock", "rows")
 
 
 class PackedRow(NamedTuple):
-    """One row of a batch, for messages with so few that columns cost more than they save."""
+    """One row of a batch, for messages with too few rows to benefit from columns."""
 
     #: The 16 bytes of the hash.
     key: bytes
@@ -74,26 +74,26 @@ class PackedRow(NamedTuple):
     epoch: int
     status: int
     holder: str
-    #: The full key, where it comes along.
+    #: The full key, if included.
     id: Key | None
     value: bytes
 
 
 class PackedRows:
-    """A batch of n rows in columns; whoever holds one does not change it.
+    """A batch of n rows in columns. Treat it as immutable.
 
     Attributes:
         keys: uint64[n, 2], hashes.
         stamps: uint64[n].
-        origins: Each origin once.
-        origin_of: int64[n], places in ``origins``.
+        origins: The distinct origins.
+        origin_of: int64[n], indices into ``origins``.
         epochs: uint64[n].
         statuses: uint8[n].
-        holders: Each holder once, "" for nobody.
-        holder_of: int64[n], places in ``holders``.
-        ids: n full keys, None where left out; None if all are.
-        values: n byte strings, None where empty; None if all are.
-        fingerprint: That of the secret behind the hashes.
+        holders: The distinct holders; "" for none.
+        holder_of: int64[n], indices into ``holders``.
+        ids: n full keys, None where omitted. The column is None if all are omitted.
+        values: n byte strings, None where empty. The column is None if all are empty.
+        fingerprint: The fingerprint of the secret used for the hashes.
     """
 
     __slots__ = (
@@ -141,7 +141,7 @@ class PackedRows:
         return len(self.stamps)
 
     def __eq__(self, other: object) -> bool:
-        """Do both say the same of the same rows, in the same order?"""
+        """Return whether both contain the same rows in the same order."""
         if not isinstance(other, PackedRows):
             return NotImplemented
         if not len(self) or not len(other):
@@ -158,17 +158,17 @@ class PackedRows:
             and _listed(self.values) == _listed(other.values)
         )
 
-    #: Batches of rows have no hash.
+    #: Batches of rows are not hashable.
     __hash__ = None  # type: ignore[assignment]
 
     @staticmethod
     def empty() -> PackedRows:
-        """The batch of no rows: one for all, since nobody changes it."""
+        """Return the shared empty batch."""
         return _NO_ROWS
 
     @classmethod
     def of(cls, rows: Rows, hasher: KeyHasher) -> Self:
-        """The batch of these rows, with their full keys."""
+        """Pack these rows, including their full keys."""
         origins, origin_of = _factored(rows.origins)
         holders, holder_of = _factored(rows.holders)
         return cls(
@@ -187,16 +187,16 @@ class PackedRows:
 
     @classmethod
     def of_listed(cls, rows: Sequence[PackedRow], fingerprint: bytes) -> Self:
-        """The batch that `listed` gave these rows of.
+        """Build a batch from the output of `listed`.
 
         Raises:
-            DecodeError: A hash has another length, a stamp is zero, or a number does not fit.
+            DecodeError: A hash has the wrong length, a stamp is zero, or a number does not fit.
         """
-        keys, stamps, names, epochs, statuses, holding, ids, values = zip(*rows, strict=True)
+        keys, stamps, names, epochs, statuses, holder_names, ids, values = zip(*rows, strict=True)
         if set(map(len, keys)) != {_HASH_SIZE} or not all(stamps):
-            raise DecodeError("packed rows", "a hash is no 16 bytes, or a stamp names no write")
+            raise DecodeError("packed rows", "a hash is not 16 bytes long, or a stamp is zero")
         origins, origin_of = _factored(names)
-        holders, holder_of = _factored(holding)
+        holders, holder_of = _factored(holder_names)
         try:
             return cls(
                 keys=np.frombuffer(b"".join(keys), dtype="<u8")
@@ -217,7 +217,7 @@ class PackedRows:
             raise DecodeError("packed rows", f"a number does not fit ({error})") from error
 
     def listed(self) -> list[PackedRow]:
-        """The rows one by one."""
+        """Return the batch as a list of rows."""
         hashes = self.keys.astype("<u8", copy=False).tobytes()
         nothing = [None] * len(self)
         return [
@@ -246,7 +246,7 @@ class PackedRows:
         ]
 
     def take(self, places: NDArray[np.intp]) -> PackedRows:
-        """The rows at these places."""
+        """Return the rows at these indices."""
         return PackedRows(
             keys=self.keys.take(places, axis=0),
             stamps=self.stamps.take(places),
@@ -262,31 +262,31 @@ class PackedRows:
         )
 
     def with_ids(self, places: NDArray[np.int64], keys: NDArray[np.object_]) -> PackedRows:
-        """The same rows, with the full keys of those at these places."""
+        """Return a copy with the full keys set at these indices."""
         ids = np.full(len(self), None, dtype=np.object_) if self.ids is None else self.ids.copy()
         ids[places] = keys
         fields = {name: getattr(self, name) for name in PackedRows.__slots__}
         return PackedRows(**fields | {"ids": ids})
 
     def places_of(self, hasher: KeyHasher, keys: Sequence[Key]) -> NDArray[np.int64]:
-        """Where the rows of a few keys are, ascending."""
+        """Return the indices of the rows with these keys, ascending. Use it for few keys."""
         words = hasher.hash_many(keys)
         return places_where((self.keys[:, None] == words[None]).all(axis=2).any(axis=1))
 
     def greatest_places(self) -> NDArray[np.int64]:
-        """Of each hash the place of the greatest row, ascending.
+        """Return the index of the greatest row for each hash, ascending.
 
-        Looks at each row in Python: only for batches in which hashes repeat.
+        This loops in Python, so use it only for batches with duplicate hashes.
         """
         place_of: dict[tuple[int, int], int] = {}
         for place, (topic_word, word) in enumerate(self.keys.tolist()):
-            held = place_of.setdefault((topic_word, word), place)
-            if held != place and self.order_at(held) < self.order_at(place):
+            best = place_of.setdefault((topic_word, word), place)
+            if best != place and self.order_at(best) < self.order_at(place):
                 place_of[topic_word, word] = place
         return np.array(sorted(place_of.values()), dtype=np.int64)
 
     def order_at(self, place: int) -> tuple[int, int, str]:
-        """What decides between this row and another of its key: the greater wins."""
+        """Return the `Row.order` of the row at this index. The greater order wins."""
         return (
             int(self.epochs[place]),
             int(self.stamps[place]),
@@ -294,9 +294,9 @@ class PackedRows:
         )
 
     def to_wire(self) -> dict[str, object] | None:
-        """A plain dict of columns, ready for MessagePack, in the order of the batch.
+        """Return a dict of columns for MessagePack, in batch order.
 
-        None if there are no rows, as in most messages.
+        Return None if there are no rows, as in most messages.
         """
         if not len(self):
             return None
@@ -315,10 +315,10 @@ class PackedRows:
 
     @classmethod
     def from_wire(cls, obj: object) -> PackedRows:
-        """The batch that `to_wire` gave ``obj`` for.
+        """Build a batch from the output of `to_wire`.
 
         Raises:
-            DecodeError: ``obj`` is no such dict.  Hashes may repeat: a map finds that out.
+            DecodeError: ``obj`` is malformed. Duplicate hashes are left for the map to detect.
         """
         if obj is None:
             return _NO_ROWS
@@ -331,7 +331,7 @@ class PackedRows:
             raise DecodeError("packed.secret", "expected bytes")
         stamps = read_spread(fields["stamps"], count, "packed.stamps")
         if not stamps.min(initial=STAMP_MAX):
-            raise DecodeError("packed.stamps", "a stamp is zero, which names no write")
+            raise DecodeError("packed.stamps", "a stamp is zero, which identifies no write")
         statuses = read_narrow(fields["statuses"], count, "packed.statuses")
         if count and int(statuses.max()) > np.iinfo(np.uint8).max:
             raise DecodeError("packed.statuses", "a status has more than 8 bits")
@@ -354,7 +354,7 @@ class PackedRows:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class PackedDelta:
-    """As `crdt.delta.Delta`, with packed rows."""
+    """A `crdt.delta.Delta` with packed rows."""
 
     base: VersionVector
     new: VersionVector
@@ -363,11 +363,11 @@ class PackedDelta:
 
     @classmethod
     def nothing(cls, clock: Stamp) -> Self:
-        """A delta that only tells the time."""
+        """Return a delta that carries only the clock."""
         return cls(VersionVector(), VersionVector(), _NO_ROWS, clock)
 
     def __eq__(self, other: object) -> bool:
-        """Do both say the same, with their rows in the same order?"""
+        """Return whether all fields are equal, including the order of rows."""
         if not isinstance(other, PackedDelta):
             return NotImplemented
         return (
@@ -377,11 +377,11 @@ class PackedDelta:
             and self.rows == other.rows
         )
 
-    #: Batches of rows have no hash.
+    #: Batches of rows are not hashable.
     __hash__ = None  # type: ignore[assignment]
 
     def to_wire(self) -> dict[str, object]:
-        """A plain dict, ready for MessagePack."""
+        """Return a dict for MessagePack."""
         return {
             "base": self.base.to_wire(),
             "new": self.new.to_wire(),
@@ -391,10 +391,10 @@ class PackedDelta:
 
     @classmethod
     def from_wire(cls, obj: object) -> Self:
-        """The delta that `to_wire` gave ``obj`` for.
+        """Build a delta from the output of `to_wire`.
 
         Raises:
-            DecodeError: ``obj`` is no such dict.
+            DecodeError: ``obj`` is malformed.
         """
         fields = read_map(obj, _DELTA_FIELDS, "packed delta")
         return cls(
@@ -405,17 +405,17 @@ class PackedDelta:
         )
 
     def encode(self) -> bytes:
-        """The delta as bytes."""
+        """Encode the delta as bytes."""
         return encode_map(self.to_wire(), version=PACKED_VERSION, what="packed delta")
 
     @classmethod
     def decode(cls, data: bytes, *, size_max: int = PACKED_SIZE_MAX) -> Self:
-        """The delta that `encode` gave ``data`` for.
+        """Decode the output of `encode`.
 
-        Takes time and memory in proportion to ``data``, whatever it says.
+        Time and memory are linear in the size of ``data``, even for malformed input.
 
         Raises:
-            DecodeError: ``data`` is anything else, or longer than ``size_max``.
+            DecodeError: ``data`` is malformed or longer than ``size_max``.
         """
         return cls.from_wire(
             decode_map(data, version=PACKED_VERSION, size_max=size_max, what="packed delta")
@@ -423,12 +423,12 @@ class PackedDelta:
 
 
 def _named(names: tuple[str, ...], index: NDArray[np.int64]) -> list[str]:
-    """The name of each row."""
+    """Return the name for each row."""
     return [names[place] for place in index.tolist()]
 
 
 def _listed(column: NDArray[np.object_] | None) -> list[object] | None:
-    """A column of objects, None if it has none."""
+    """Return an object column as a list, or None if all items are empty."""
     items = [] if column is None else [item or None for item in column.tolist()]
     return items if any(items) else None
 
@@ -442,14 +442,14 @@ def _factored(names: Sequence[Origin] | Sequence[str]) -> tuple[tuple[str, ...],
 def _used(
     names: tuple[str, ...], index: NDArray[np.int64]
 ) -> tuple[tuple[str, ...], NDArray[np.int64]]:
-    """Without the names that no row has, if there are more names than rows could have."""
+    """Drop the unused names if there are more names than rows."""
     if len(names) <= len(index):
         return names, index
     return _factored([names[place] for place in index.tolist()])
 
 
 def _objects(items: Sequence[object]) -> NDArray[np.object_]:
-    """A column of objects; `np.array` would make a table of tuples of one length."""
+    """Build an object column. `np.array` would turn equal-length tuples into a 2-D array."""
     return np.fromiter(items, dtype=np.object_, count=len(items))
 
 
@@ -513,7 +513,7 @@ def _read_values(obj: object, count: int) -> NDArray[np.object_] | None:
 def _read_places(obj: object, size: int, count: int, where: str) -> NDArray[np.int64]:
     places = read_numbers(obj, size, where)
     if size and (int(places[-1]) >= count or (places[1:] <= places[:-1]).any()):
-        raise DecodeError(where, f"they do not ascend below {count}")
+        raise DecodeError(where, f"expected ascending indices below {count}")
     return places.view(np.int64)
 
 

@@ -1,8 +1,8 @@
-"""Records of words: what is read of a row together lies in one line of the cache.
+"""Records of 64-bit words, which keep fields that are read together in one cache line.
 
-A column for each thing costs a row a line of memory in each of them, and a batch of scattered rows
-waits for nothing else.  So what a merge compares is one record of 32 bytes, and never lies across
-two lines.  A `Field` shows one thing of all records as if it were a column.
+With one column per field, a row touches one cache line per column, and those misses dominate a
+batch of scattered rows. So the fields that a merge compares form one 32-byte record, which never
+straddles two lines. A `Field` presents one field of all records as a column.
 """
 
 from __future__ import annotations
@@ -21,27 +21,27 @@ if TYPE_CHECKING:
 Number = TypeVar("Number", np.uint64, np.uint32, np.uint16, np.uint8)
 Item = TypeVar("Item", np.int64, np.uint64)
 
-#: A line of the cache, in words.
+#: The size of a cache line, in words.
 _LINE: Final = 8
-#: Rows of one pass: what a pass touches stays in the cache of a core until it is written.
+#: Rows per pass, so that the data of a pass stays in a core's cache until it is written.
 _PASS: Final = 10 << 10
 
 
 def records_of(count: int, words: int) -> NDArray[np.uint64]:
-    """uint64[count, words] of zeros, from the start of a line on.
+    """Return a zeroed uint64[count, words], aligned to a cache line.
 
     >>> records_of(3, 4).shape
     (3, 4)
     """
-    # Zeros come from the system as they are used; to write them would cost a pause.
-    room: NDArray[np.uint64] = np.zeros(count * words + _LINE - 1, dtype=np.uint64)
-    address: int = room.__array_interface__["data"][0]
-    start = -(address // room.itemsize) % _LINE
-    return room[start : start + count * words].reshape(count, words)
+    # The OS supplies zeroed pages lazily. Writing the zeros would cause a pause.
+    buffer: NDArray[np.uint64] = np.zeros(count * words + _LINE - 1, dtype=np.uint64)
+    address: int = buffer.__array_interface__["data"][0]
+    start = -(address // buffer.itemsize) % _LINE
+    return buffer[start : start + count * words].reshape(count, words)
 
 
 def passes(count: int) -> Iterator[slice[int, int, None]]:
-    """Slices of about the same length, in order, that are all of ``count``.
+    """Yield slices of about equal length that cover ``range(count)`` in order.
 
     >>> [part.stop for part in passes(20_000)], list(passes(0))
     ([10000, 20000], [])
@@ -53,7 +53,7 @@ def passes(count: int) -> Iterator[slice[int, int, None]]:
 
 
 def run_of(rows: NDArray[np.int64]) -> slice[int, int, None] | None:
-    """Rows that lie one behind the other, as a slice: to write there costs a third.
+    """Return consecutive rows as a slice, or else None. A slice is three times faster to write.
 
     >>> run_of(np.array([4, 5, 6])), run_of(np.array([4, 6, 5, 7]))
     (slice(4, 7, None), None)
@@ -67,7 +67,7 @@ def run_of(rows: NDArray[np.int64]) -> slice[int, int, None] | None:
 
 
 def places_where(marked: NDArray[Number | np.int64 | np.bool_]) -> NDArray[np.int64]:
-    """Where a column is not zero; `np.flatnonzero` says it a microsecond later.
+    """Return the indices of nonzero items, a microsecond faster than `np.flatnonzero`.
 
     >>> places_where(np.array([False, True, True])).tolist()
     [1, 2]
@@ -77,12 +77,12 @@ def places_where(marked: NDArray[Number | np.int64 | np.bool_]) -> NDArray[np.in
 
 
 def taken_at(column: NDArray[Item], places: NDArray[np.int64]) -> NDArray[Item]:
-    """What a column has at ascending places; the column itself if they are all of it."""
+    """Return the items at ascending indices, or the column itself if all are selected."""
     return column if len(places) == len(column) else column.take(places, axis=0)
 
 
 class Field(Generic[Number]):
-    """One thing of all records, to be read and written by row numbers.
+    """One field of all records, read and written by row number.
 
     >>> table = records_of(3, 4)
     >>> stamps = Field(table.reshape(-1), 4, 2)
@@ -91,8 +91,7 @@ class Field(Generic[Number]):
     ([0, 7], [7, 0, 7], 7)
 
     Attributes:
-        column: The same as a column with gaps, for passes over all of it.  Never `take` from it:
-            that copies it first.
+        column: A strided view for full scans. Never `take` from it, since that copies it first.
     """
 
     __slots__ = ("_at", "_flat", "_step", "column")
@@ -104,10 +103,10 @@ class Field(Generic[Number]):
         self.column: NDArray[Number] = flat[at::step]
 
     def take(self, rows: NDArray[np.int64]) -> NDArray[Number]:
-        """What these rows have."""
+        """Return the field's values for these rows."""
         places = rows * self._step
         places += self._at
-        # Rows are in bounds; to check each of them takes a third longer.
+        # Rows are always in range, and bounds checks would take a third longer.
         taken: NDArray[Number] = self._flat.take(places, mode="clip")
         return taken
 

@@ -1,16 +1,16 @@
-"""The rows of a map as columns: where they lie, and which are free.
+"""Allocates the columns of a map and tracks which rows are free.
 
-A *row* here is a number, the place of one entry in every column; it stays the same as long as the
-entry is held.  Row 0 is nobody's: looking up what is not there gives it, and it is older than all.
-A freed row is used again; its *generation* goes up when it is freed, so a handle (row, generation)
-names one entry and never its successor.
+Here a *row* is a number: the index of one entry in every column, stable while the entry is stored.
+Row 0 is reserved. A failed lookup returns it, and it is older than every version. Freed rows are
+reused. Freeing a row increments its *generation*, so a handle (row, generation) never refers to a
+later entry in the same row.
 
-What a merge compares lies in records (`crdt.records`), the *heads* of rows: the hash of the key in
-two words, the stamp and the epoch.  What it replaces beside them is one word, the *mark*: numbers
-of holder and origin, and the status.
+The fields that a merge compares form a record (`crdt.records`), the row's *head*: the two words of
+the key's hash, the stamp and the epoch. The other fields that a merge replaces share one word, the
+*mark*: holder number, origin number and status.
 
-Names of origins and holders are numbered, since they are few.  Keys of strings and values are
-objects; their columns are made when the first of them comes, so who has none pays nothing.
+Origins and holders are few, so they are stored as numbers. Full keys and values are Python objects.
+Their columns are allocated on first use, so a map without them pays nothing.
 """
 
 from __future__ import annotations
@@ -29,16 +29,15 @@ if TYPE_CHECKING:
 #: The lease of a row that has none.
 NEVER: Final = (1 << 32) - 1
 _CAPACITY_MIN: Final = 24
-#: A table grows by half: memory that is asked for and not used costs its reader nothing, but what
-#: is copied stops everybody.
+#: A table grows by half. Allocated but unused memory is free, while copying blocks the process.
 _GROWTH: Final = 1.5
-#: Words of a head, and where the stamp is.
+#: The number of words in a head, and the index of the stamp.
 HEAD_WORDS: Final = 4
 STAMP_WORD: Final = 2
 #: A mark is ``holder << 32 | origin << 16 | status``.
 HOLDER_SHIFT: Final = 32
 ORIGIN_SHIFT: Final = 16
-#: {column: (type, what a free row holds)}
+#: {column: (dtype, value in a free row)}
 _COLUMNS: Final[dict[str, tuple[str, int]]] = {
     "topics": ("u4", 0),
     "generations": ("u4", 0),
@@ -48,7 +47,7 @@ _COLUMNS: Final[dict[str, tuple[str, int]]] = {
 
 
 class RowTable:
-    """Columns of one capacity, and the rows in use.
+    """Holds columns of equal capacity and allocates rows in them.
 
     >>> table = RowTable(capacity=8)
     >>> rows = table.take(2)
@@ -63,14 +62,15 @@ class RowTable:
         epochs: uint64 of the heads.
         origins: uint16 of the marks, numbers of origins; 0 if the row is free.
         statuses: uint8 of the marks.
-        holders: uint32 of the marks, numbers of holders; 0 for nobody.
+        holders: uint32 of the marks, numbers of holders; 0 for no holder.
         topics: uint32[capacity], numbers of topics.
         generations: uint32[capacity].
         leases: uint32[capacity], in ticks; `NEVER` for none.
-        births: uint32[capacity]: when the entry came, in the change log's positions >> 10, up.
-        ids: The full keys, None where not known; the column is None if none is.
-        values: The values, None where empty; the column is None if all are.
-        at: Views of the columns for one item at a time, by the name of the column.
+        births: uint32[capacity]: the log position at which the entry was added >> 10, rounded up.
+        ids: The full keys, None where unknown. The column is None until a key is stored.
+        values: The values, None where empty. The column is None until a value is stored.
+
+    The attributes that end in ``_at`` are memoryviews of the columns, for access to single items.
     """
 
     __slots__ = (
@@ -118,16 +118,16 @@ class RowTable:
     def __init__(self, *, capacity: int = 0) -> None:
         self.capacity = max(capacity + 1, _CAPACITY_MIN)
         self.heads = records_of(self.capacity, HEAD_WORDS)
-        # No hash that anybody asks for is there.
+        # Give row 0 a hash that is never looked up.
         self.heads[0, :STAMP_WORD] = np.iinfo(np.uint64).max
         self.marks: NDArray[np.uint64] = np.zeros(self.capacity, dtype="<u8")
         for name, (kind, free) in _COLUMNS.items():
             setattr(self, name, _column(self.capacity, kind, free))
         self.ids: NDArray[np.object_] | None = None
         self.values: NDArray[np.object_] | None = None
-        #: Rows below this have been used; 0 is nobody's.
+        #: Rows below this have been used; row 0 is reserved.
         self._used = 1
-        #: A stack of freed rows; of it the first `_free_count` count.
+        #: A stack of freed rows. Only the first `_free_count` items are valid.
         self._free: NDArray[np.uint32] = np.empty(16, dtype=np.uint32)
         self._free_count = 0
         self._view()
@@ -137,12 +137,12 @@ class RowTable:
 
     @property
     def end(self) -> int:
-        """All rows in use are below this."""
+        """The exclusive upper bound of the rows in use."""
         return self._used
 
     @property
     def nbytes(self) -> int:
-        """The size of the columns, without what objects refer to."""
+        """The size of the columns in bytes, excluding referenced objects."""
         size: int = self.heads.nbytes + self.marks.nbytes + self._free.nbytes
         for name in _COLUMNS:
             column: NDArray[np.uint64] = getattr(self, name)
@@ -150,21 +150,21 @@ class RowTable:
         return size + sum(column.nbytes for column in (self.ids, self.values) if column is not None)
 
     def rows(self) -> NDArray[np.int64]:
-        """The rows in use, ascending."""
+        """Return the rows in use, ascending."""
         return places_where(self.marks[: self._used])
 
     def live_rows(self) -> NDArray[np.int64]:
-        """The rows in use that are no tombstones, ascending."""
+        """Return the rows in use that are not tombstones, ascending."""
         return places_where(self.statuses[: self._used])
 
     def ended_rows(self) -> NDArray[np.int64]:
-        """The rows in use that are tombstones, ascending."""
+        """Return the tombstones, ascending."""
         ended = self.statuses[: self._used] == 0
         ended &= self.marks[: self._used] > 0
         return places_where(ended)
 
     def reserve(self, count: int) -> bool:
-        """Make room for ``count`` more rows; whether the columns moved."""
+        """Make room for ``count`` more rows. Return whether the columns were reallocated."""
         needed = self._used + count - self._free_count
         if needed <= self.capacity:
             return False
@@ -172,17 +172,17 @@ class RowTable:
         return True
 
     def take(self, count: int) -> NDArray[np.int64]:
-        """Rows to use; there must be room."""
-        again = min(count, self._free_count)
-        self._free_count -= again
+        """Allocate ``count`` rows. Room must have been reserved."""
+        reused = min(count, self._free_count)
+        self._free_count -= reused
         rows = np.empty(count, dtype=np.int64)
-        rows[:again] = self._free[self._free_count : self._free_count + again]
-        rows[again:] = np.arange(self._used, self._used + count - again)
-        self._used += count - again
+        rows[:reused] = self._free[self._free_count : self._free_count + reused]
+        rows[reused:] = np.arange(self._used, self._used + count - reused)
+        self._used += count - reused
         return rows
 
     def take_one(self) -> int:
-        """A row to use; there must be room."""
+        """Allocate one row. Room must have been reserved."""
         if self._free_count:
             self._free_count -= 1
             return int(self._free[self._free_count])
@@ -190,7 +190,7 @@ class RowTable:
         return self._used - 1
 
     def free(self, rows: NDArray[np.int64]) -> None:
-        """Give rows back; their handles are void from now on."""
+        """Release rows and invalidate their handles."""
         self.generations[rows] += np.uint32(1)
         for name, (_, free) in _COLUMNS.items():
             if name != "generations":
@@ -205,16 +205,16 @@ class RowTable:
             longer = np.empty(2 * count, dtype=np.uint32)
             longer[: self._free_count] = self._free[: self._free_count]
             self._free = longer
-        # The lowest on top.
+        # Put the lowest row on top of the stack.
         self._free[self._free_count : count] = rows[::-1]
         self._free_count = count
 
     def keys_of(self, rows: NDArray[np.int64]) -> NDArray[np.uint64]:
-        """uint64[n, 2]: the hashed keys of rows."""
+        """Return the hashed keys of rows as uint64[n, 2]."""
         return self.heads.take(rows, axis=0, mode="clip")[:, :STAMP_WORD].copy()
 
     def put_keys(self, rows: NDArray[np.int64], keys: NDArray[np.uint64]) -> None:
-        """Note the hashed keys of rows, uint64[n, 2]."""
+        """Store the hashed keys of rows, given as uint64[n, 2]."""
         run = run_of(rows)
         where = rows * 2 if run is None else slice(2 * run.start, 2 * run.stop, 2)
         _pairs(self.heads)[where] = _pairs(keys)
@@ -222,7 +222,7 @@ class RowTable:
     def put_versions(
         self, rows: NDArray[np.int64], stamps: NDArray[np.uint64], epochs: NDArray[np.uint64] | None
     ) -> None:
-        """Note stamps and epochs of rows; without epochs they stay."""
+        """Store the stamps of rows, and their epochs unless ``epochs`` is None."""
         run = run_of(rows)
         if run is not None:
             self.heads[run, STAMP_WORD] = stamps
@@ -236,19 +236,19 @@ class RowTable:
             _pairs(self.heads)[rows * 2 + 1] = _pairs(versions)
 
     def end_leases(self, rows: NDArray[np.int64]) -> None:
-        """These have no lease: tombstones, and who comes back from one."""
+        """Clear the leases of rows that were removed or revived."""
         self.leases[rows] = NEVER
 
     # Objects.
 
     def set_id(self, row: int, key: Key) -> None:
-        """Note the full key of a row."""
+        """Store the full key of a row."""
         if self.ids is None:
             self.ids = _no_objects(self.capacity)
         self.ids[row] = key
 
     def set_value(self, row: int, value: bytes) -> None:
-        """Note the value of a row."""
+        """Store the value of a row."""
         if self.values is not None:
             self.values[row] = value or None
         elif value:
@@ -256,13 +256,13 @@ class RowTable:
             self.values[row] = value
 
     def set_ids(self, rows: NDArray[np.int64], keys: NDArray[np.object_]) -> None:
-        """Note the full keys of rows."""
+        """Store the full keys of rows."""
         if self.ids is None:
             self.ids = _no_objects(self.capacity)
         self.ids[rows] = keys
 
     def set_values(self, rows: NDArray[np.int64], values: NDArray[np.object_] | None) -> None:
-        """Note the values of rows; None says that all are empty."""
+        """Store the values of rows. None means that all are empty."""
         if values is None and self.values is None:
             return
         if self.values is None:
@@ -270,17 +270,17 @@ class RowTable:
         self.values[rows] = values
 
     def value_of(self, row: int) -> bytes:
-        """The value of a row."""
+        """Return the value of a row."""
         value: bytes | None = None if self.values is None else self.values[row]
         return value or b""
 
     def values_of(self, rows: NDArray[np.int64]) -> list[bytes]:
-        """The values of rows."""
+        """Return the values of rows."""
         if self.values is None:
             return [b""] * len(rows)
         return [value or b"" for value in self.values.take(rows).tolist()]
 
-    # Inside.
+    # Internals.
 
     def _grow(self, capacity: int) -> None:
         heads = records_of(capacity, HEAD_WORDS)
@@ -315,7 +315,7 @@ class RowTable:
 
 
 def _pairs(words: NDArray[np.uint64]) -> NDArray[np.complex128]:
-    """Each two words as one number, which numpy moves at once."""
+    """View each pair of words as one number, which numpy copies in one step."""
     return words.view(np.complex128).reshape(-1)
 
 
@@ -332,11 +332,11 @@ def _longer(column: NDArray[np.object_] | None, capacity: int) -> NDArray[np.obj
 
 
 def _column(capacity: int, kind: str, free: int) -> NDArray[np.uint64]:
-    """A column of any of the kinds, filled with what a free row holds."""
-    # Zeros come from the system as they are used; to write them would cost a pause.
+    """Return a column of dtype ``kind``, filled with the value for a free row."""
+    # The OS supplies zeroed pages lazily. Writing the zeros would cause a pause.
     return np.full(capacity, free, kind) if free else np.zeros(capacity, kind)
 
 
 def absent(column: NDArray[np.object_]) -> NDArray[np.bool_]:
-    """Where a column of objects has None."""
+    """Return a mask of the items that are None."""
     return np.fromiter((item is None for item in column.tolist()), np.bool_, len(column))

@@ -1,16 +1,16 @@
-"""Rows: versions of entries, in batches of columns.
+"""Rows: versions of entries, in columnar batches.
 
-A row says who (``origin``) wrote what (``status``, ``holder``, ``value``) about which entry
-(``key``), when (``stamp``), and with what right (``epoch``).  (origin, stamp) names the write: two
-rows that share both are the same row.
+A row records one write to an entry (``key``): its content (``status``, ``holder``, ``value``),
+writer (``origin``), time (``stamp``) and authority (``epoch``). (origin, stamp) identifies the
+write: two rows that share both are the same row.
 
-Of two rows of one key the one with the greater `Row.order` wins.  The epoch comes first, since it
-is raised only by the side that has the right to: whatever an old holder wrote in the meantime is
-beaten, whatever the clocks said.  It is a pair (resume, move), compared in that order, in one
-integer.  With a single count of both, a cut-off old holder that moved often would beat the client's
-new one (shown in the tests).
+Of two rows with the same key, the greater `Row.order` wins. The epoch is compared first, since only
+the side with authority over the entry raises it. It thus supersedes all writes of an earlier
+holder, regardless of clocks. An epoch is a pair (resume, move), packed into one integer and
+compared in that order. With a single counter for both, a partitioned old holder that moved often
+would supersede the client's new holder (see `tests/unit/crdt/test_counterexamples.py`).
 
-A batch travels and is stored as columns, since what is done for each row in Python is what costs.
+Batches are sent and stored as columns, because per-row work in Python dominates the cost.
 """
 
 from __future__ import annotations
@@ -43,14 +43,14 @@ if TYPE_CHECKING:
     from numpy.typing import NDArray
 
 Number = TypeVar("Number", np.uint8, np.uint64)
-#: (topic, key, session); only the topic means anything here, and only to the index of topics.
+#: (topic, key, session). This package interprets only the topic, and only for the topic index.
 Key: TypeAlias = tuple[str, str, str]
 
-#: The status of a tombstone.  All others are live and mean nothing here.
+#: The status of a tombstone. All other statuses are live, and opaque to this package.
 REMOVED: Final = 0
 
 EPOCH_PART_MAX: Final = (1 << 32) - 1
-#: More rows than one message may hold; a sender makes parts long before.
+#: The row limit of a message. Senders split deltas into parts well below it.
 ROWS_MAX: Final = 1 << 26
 
 _FIELDS: Final = (
@@ -68,7 +68,7 @@ _FIELDS: Final = (
 
 
 def pack_epoch(resume: int, move: int) -> int:
-    """The epoch of a session's ``resume``-th resumption and its gateway's ``move``-th move.
+    """Return the epoch of a session's ``resume``-th resumption and its gateway's ``move``-th move.
 
     >>> pack_epoch(1, 0) > pack_epoch(0, 99)
     True
@@ -81,12 +81,12 @@ def pack_epoch(resume: int, move: int) -> int:
 
 
 def epoch_resume(epoch: int) -> int:
-    """How often the client had tried to resume the session."""
+    """Return how many times the client had tried to resume the session."""
     return epoch >> 32
 
 
 def epoch_move(epoch: int) -> int:
-    """How often the gateway had attached elsewhere, or refuted, since that resumption."""
+    """Return how many times the gateway had reattached or refuted a row since the resumption."""
     return epoch & EPOCH_PART_MAX
 
 
@@ -103,17 +103,17 @@ class Row(NamedTuple):
 
     @property
     def order(self) -> tuple[int, Stamp, Origin]:
-        """What decides between two versions of one entry: the greater wins.  A total order."""
+        """The key of the total order on versions of an entry. The greater version wins."""
         return (self.epoch, self.stamp, self.origin)
 
     @property
     def live(self) -> bool:
-        """Is the entry there, as opposed to removed?"""
+        """Whether the row is not a tombstone."""
         return self.status != REMOVED
 
 
 class Rows:
-    """A batch of n rows as columns; whoever holds one does not change it.
+    """A batch of n rows in columns. Treat it as immutable.
 
     >>> row = Row(("room:lobby", "alice", "s1"), Stamp(65536), Origin("eu/w1/1"), 0, 1, "g1", b"")
     >>> rows = Rows.of([row])
@@ -125,10 +125,10 @@ class Rows:
     Attributes:
         keys: n keys, (topic, key, session) each.
         stamps: uint64[n].
-        origins: n origins; (origin, stamp) names the write.
+        origins: n origins; (origin, stamp) identifies the write.
         epochs: uint64[n], resume << 32 | move.
         statuses: uint8[n]; `REMOVED` is a tombstone, all else is opaque.
-        holders: n names of who holds the entry, "" for nobody.
+        holders: n holder names; "" for none.
         values: n opaque byte strings.
     """
 
@@ -169,11 +169,11 @@ class Rows:
             == len(self.values)
         ):
             sizes = {name: len(getattr(self, name)) for name in self.__slots__}
-            raise CrdtError("Rows", f"columns differ in length: {sizes}", "give one item for a row")
+            raise CrdtError("Rows", f"columns differ in length: {sizes}", "give one item per row")
 
     @classmethod
     def of(cls, rows: Iterable[Row]) -> Rows:
-        """The batch of these rows, in their order."""
+        """Build a batch from these rows, in the given order."""
         columns = list(zip(*rows, strict=True))
         if not columns:
             return _NO_ROWS
@@ -190,12 +190,12 @@ class Rows:
 
     @staticmethod
     def empty() -> Rows:
-        """The batch of no rows: one for all, since nobody changes it."""
+        """Return the shared empty batch."""
         return _NO_ROWS
 
     @classmethod
     def concat(cls, *batches: Rows) -> Self:
-        """The rows of all batches, one batch after the other."""
+        """Concatenate batches."""
         return cls(
             keys=list(chain.from_iterable(rows.keys for rows in batches)),
             stamps=np.concatenate([_NO_NUMBERS, *(rows.stamps for rows in batches)]),
@@ -209,7 +209,7 @@ class Rows:
         )
 
     def take(self, indices: Sequence[int] | NDArray[np.intp]) -> Rows:
-        """The rows at these indices, in the order of the indices."""
+        """Return the rows at these indices, in the given order."""
         places = np.asarray(indices, dtype=np.intp)
         listed = places.tolist()
         return Rows(
@@ -223,7 +223,7 @@ class Rows:
         )
 
     def row(self, index: int) -> Row:
-        """One row of the batch."""
+        """Return the row at an index."""
         return Row(
             self.keys[index],
             Stamp(int(self.stamps[index])),
@@ -235,7 +235,7 @@ class Rows:
         )
 
     def canonical(self) -> Rows:
-        """These rows sorted by key, of each key only the greatest: what an `apply` would keep."""
+        """Return the greatest row per key, which `apply` would keep, sorted by key."""
         if all(left < right for left, right in pairwise(self.keys)):
             return self
         greatest: dict[Key, Row] = {}
@@ -273,23 +273,23 @@ class Rows:
             and self.values == other.values
         )
 
-    #: Arrays have no hash, and a batch is no key of anything.
+    #: Arrays are not hashable, and a batch is never used as a key.
     __hash__ = None  # type: ignore[assignment]
 
     def __repr__(self) -> str:
         return f"Rows.of({list(self)!r})"
 
     def to_wire(self) -> dict[str, object]:
-        """A plain dict of columns, ready for MessagePack, in the order of the batch."""
+        """Return a dict of columns for MessagePack, in batch order."""
         return _columns_of(self) if self.keys else dict(_NO_COLUMNS)
 
     @classmethod
     def from_wire(cls, obj: object) -> Rows:
-        """The batch that `to_wire` gave ``obj`` for.
+        """Build a batch from the output of `to_wire`.
 
         Raises:
             DecodeError: A field is missing or of the wrong type or length, an index points beyond
-                its table, a number does not fit, a stamp is zero, or a key comes twice.
+                its table, a number does not fit, a stamp is zero, or a key occurs twice.
         """
         if _is_no_columns(obj):
             return _NO_ROWS
@@ -304,10 +304,10 @@ class Rows:
             )
         )
         if len(set(keys)) < count:
-            raise DecodeError("rows.keys", "a key comes twice")
+            raise DecodeError("rows.keys", "a key occurs twice")
         stamps = read_spread(fields["stamps"], count, "rows.stamps")
         if count and not stamps.all():
-            raise DecodeError("rows.stamps", "a stamp is zero, which names no write")
+            raise DecodeError("rows.stamps", "a stamp is zero, which identifies no write")
         statuses = read_numbers(fields["statuses"], count, "rows.statuses")
         if count and int(statuses.max()) > np.iinfo(np.uint8).max:
             raise DecodeError("rows.statuses", "a status has more than 8 bits")
@@ -325,11 +325,11 @@ class Rows:
 def _column(
     numbers: NDArray[np.uint64] | NDArray[np.uint8] | Sequence[int], kind: type[Number]
 ) -> NDArray[Number]:
-    """Whole numbers as a column; `OverflowError` where one does not fit, also of an array."""
+    """Convert integers to a column. Raise `OverflowError` if one does not fit, even in an array."""
     if isinstance(numbers, np.ndarray) and numbers.dtype != kind:
-        # An array would be cast whatever is in it.
+        # numpy would cast an array without checking its values.
         if numbers.dtype.kind not in "iu":
-            raise TypeError(f"{numbers.dtype} is no type of whole numbers")
+            raise TypeError(f"{numbers.dtype} is not an integer type")
         numbers = numbers.tolist()
     column = np.asarray(numbers, dtype=kind)
     if column.ndim != 1:
@@ -353,17 +353,17 @@ def _columns_of(rows: Rows) -> dict[str, object]:
 
 
 def _is_no_columns(obj: object) -> bool:
-    """Is this exactly what an empty batch is on the wire?"""
+    """Return whether ``obj`` is exactly the wire form of an empty batch."""
     if obj != _NO_COLUMNS or not isinstance(obj, dict):
         return False
-    # To `==` False and 0.0 are zeros, too, but they are no counts.
+    # False and 0.0 compare equal to 0, but are not valid here.
     numbers = [obj["count"], *(obj[name]["count"] for name in ("topics", "origins", "holders"))]
     numbers += [obj[name]["least"] for name in ("stamps", "epochs")]
     return all(type(number) is int for number in numbers)
 
 
 def require_unicode(rows: Rows) -> None:
-    """Refuse half a surrogate pair here, at the origin: no message that holds it can be sent."""
+    """Reject lone surrogates at the origin, since no message with one can be encoded."""
     try:
         for parts in zip(*rows.keys, strict=True):
             "".join(parts).encode()
@@ -372,13 +372,13 @@ def require_unicode(rows: Rows) -> None:
     except UnicodeEncodeError as error:
         raise CrdtError(
             "LWWMap.put",
-            f"a key, holder or origin is no valid Unicode ({error.reason})",
-            "refuse such strings where they come in",
+            f"a key, holder or origin is not valid Unicode ({error.reason})",
+            "reject such strings on input",
         ) from error
 
 
 _NO_NUMBERS: Final = np.empty(0, dtype=np.uint64)
-#: Most batches in messages are empty: one object for all of them, here and on the wire.
+#: Most batches in messages are empty, so they share one object and one wire form.
 _NO_ROWS: Final = Rows(
     keys=(), stamps=(), origins=(), epochs=(), statuses=(), holders=(), values=()
 )

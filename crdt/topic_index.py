@@ -1,4 +1,4 @@
-"""Topics by number: all that is known of one is 8 bytes of hash, and where its list begins."""
+"""Indexes rows by topic. A topic is stored as just an 8-byte hash and the head of its list."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ _TOPICS_MIN: Final = 16
 
 
 class TopicIndex:
-    """The rows of each topic, by the hash of the topic; topics without rows take no room.
+    """Maps the hash of a topic to its rows. Topics without rows take no space.
 
-    Two topics may have one hash: whoever asks compares the names, where they are known.
+    Two topics may have the same hash, so the caller compares names where they are stored.
 
     >>> topics = TopicIndex(rows=8)
     >>> numbers = topics.add(np.array([1, 2, 3]), np.array([70, 80, 70], dtype=np.uint64))
@@ -35,7 +35,7 @@ class TopicIndex:
 
     def __init__(self, *, rows: int, topics: int = 0) -> None:
         capacity = max(topics + 1, _TOPICS_MIN)
-        #: uint64[topics, 1]: the hash of each; number 0 is nobody's.
+        #: uint64[topics, 1]: the hash of each topic. Number 0 is reserved.
         self._words: NDArray[np.uint64] = np.zeros((capacity, 1), dtype=np.uint64)
         self._index = KeyIndex(self._words, capacity=topics)
         self._groups = GroupIndex(rows=rows, groups=capacity)
@@ -47,25 +47,25 @@ class TopicIndex:
 
     @property
     def capacity(self) -> int:
-        """Rows below this can be added."""
+        """The exclusive upper bound on row numbers."""
         return self._groups.capacity
 
     @property
     def nbytes(self) -> int:
-        """The size of the columns."""
+        """The size of the columns in bytes."""
         return self._words.nbytes + self._index.nbytes + self._groups.nbytes
 
     def reserve(self, rows: int) -> None:
-        """Make room for rows with numbers below this."""
+        """Make room for row numbers below ``rows``."""
         self._groups.reserve(rows=rows)
 
     def rows_of(self, word: int) -> list[int]:
-        """The rows of a topic, those added last first."""
+        """Return the rows of a topic, most recently added first."""
         number = self._index.find_one(word, word)
         return self._groups.rows_of(number) if number else []
 
     def add(self, rows: NDArray[np.int64], words: NDArray[np.uint64]) -> NDArray[np.int64]:
-        """Put rows into topics; the numbers of those."""
+        """Add rows to topics, and return the topic number of each row."""
         query = words.reshape(-1, 1)
         numbers = self._index.find(query)
         missing = places_where(numbers == 0)
@@ -76,7 +76,7 @@ class TopicIndex:
         return numbers
 
     def _add_topics(self, unknown: NDArray[np.uint64]) -> NDArray[np.int64]:
-        """Numbers for topics that have none; they may come more than once."""
+        """Add new topics, which may contain duplicates, and return the number of each."""
         leading = leaders(unknown.reshape(-1))
         each = places_where(leading == np.arange(len(leading)))
         fresh = unknown.take(each, axis=0)
@@ -86,14 +86,14 @@ class TopicIndex:
         return numbers.take(leading)
 
     def remove(self, rows: NDArray[np.int64], numbers: NDArray[np.int64]) -> None:
-        """Take rows out of the topics that they are in."""
+        """Remove rows from their topics."""
         self._groups.remove(rows, numbers)
         empty = self._groups.empty_of(numbers)
         self._index.delete(self._words.take(empty, axis=0), empty)
         self._free.extend(empty.tolist())
 
     def add_one(self, row: int, word: int) -> int:
-        """Put a row into a topic; the number of that."""
+        """Add a row to a topic, and return the topic's number."""
         number = self._index.find_one(word, word)
         if not number:
             number = int(self._take(np.array([word], dtype=np.uint64))[0])
@@ -102,13 +102,13 @@ class TopicIndex:
         return number
 
     def _take(self, words: NDArray[np.uint64]) -> NDArray[np.int64]:
-        """Numbers for topics that have none."""
+        """Allocate numbers for distinct new topics."""
         count = len(words)
-        again = [self._free.pop() for _ in range(min(count, len(self._free)))]
-        fresh = count - len(again)
+        reused = [self._free.pop() for _ in range(min(count, len(self._free)))]
+        fresh = count - len(reused)
         numbers = np.empty(count, dtype=np.int64)
-        numbers[: len(again)] = again
-        numbers[len(again) :] = np.arange(self._used, self._used + fresh)
+        numbers[: len(reused)] = reused
+        numbers[len(reused) :] = np.arange(self._used, self._used + fresh)
         self._used += fresh
         if self._used > len(self._words):
             longer = np.zeros((max(self._used, len(self._words) * 3 // 2), 1), dtype=np.uint64)

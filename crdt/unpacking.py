@@ -1,8 +1,8 @@
-"""A packed delta as plain rows, where there are few of them.
+"""Converts a small packed delta to plain rows.
 
-A batch in columns costs some hundred microseconds to merge however short it is, and most deltas
-between replicas have a handful of rows.  So those are taken apart and go the way of plain rows,
-which is cheaper below some ten (`crdt.lww_map`).  Both ways refuse the same.
+A packed merge has a fixed cost on the order of 100 us, and most deltas between replicas have a
+handful of rows. Those are unpacked and merged as plain rows (`crdt.lww_map`), which is cheaper
+below about ten rows. Both paths reject the same input.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ if TYPE_CHECKING:
 
 
 def unpack(delta: PackedDelta, entries: Entries, hasher: KeyHasher, seen: VersionVector) -> Delta:
-    """The delta with plain rows, without those that ``seen`` covers.
+    """Return the delta with plain rows, omitting those that ``seen`` covers.
 
     Raises:
-        SecretDiffers: Its keys were hashed under another secret.
-        KeysUnknown: There is an entry that is not known here, without its full key.
-        DecodeError: A full key came with the hash of another one.
+        SecretDiffers: The keys were hashed with a different secret.
+        KeysUnknown: An unknown entry arrived without its full key.
+        DecodeError: A full key does not match its hash.
     """
     rows = delta.rows
     if not len(rows):
@@ -66,16 +66,16 @@ def unpack(delta: PackedDelta, entries: Entries, hasher: KeyHasher, seen: Versio
 
 
 def _full_keys(rows: PackedRows, entries: Entries, hasher: KeyHasher) -> list[Key]:
-    """Those that came, and those that are held of the others."""
-    held = entries.table.ids
+    """Return each row's full key: the received one if present, otherwise the stored one."""
+    stored_ids = entries.table.ids
     given = [None] * len(rows) if rows.ids is None else rows.ids.tolist()
     keys: list[Key] = []
     for (topic_word, word), key in zip(rows.keys.tolist(), given, strict=True):
         if key is None:
             row = entries.find_words((topic_word, word))
-            known = None if held is None or not row else held[row]
-            if known is not None:
-                keys.append(known)
+            stored = None if stored_ids is None or not row else stored_ids[row]
+            if stored is not None:
+                keys.append(stored)
         elif hasher.words_of(key) == (topic_word, word):
             keys.append(key)
         else:

@@ -1,16 +1,15 @@
-"""Version vectors: what somebody has seen.
+"""Version vectors, which record the writes that a replica has seen.
 
-A vector maps an origin to the newest of its stamps that was seen, *without gaps*: whoever has the
-component (o, s) has seen every write of o up to s, or something greater in its place.  An absent
-component is zero, and a zero component is an absent one.
+A vector maps each origin to the newest stamp seen from it, *without gaps*: a replica with the
+component (o, s) has seen every write of o up to s, or a version that supersedes it. An absent
+component is equivalent to zero.
 
-Vectors decide what must be sent and what may be skipped, never which of two writes wins: "greater
-vector wins, else later wall clock" is not associative when clocks differ (shown in the tests).
+Vectors decide what must be sent and what may be skipped, never which of two writes wins. The rule
+"greater vector wins, else later wall clock" is not associative when clocks differ (see
+`tests/unit/crdt/test_counterexamples.py`). An idle origin advances its own component by promises,
+so ``now - stamp_wall(vector[origin])`` also bounds the staleness of that origin's rows.
 
-Since an idle origin moves its own component by promise, ``now - stamp_wall(vector[origin])`` also
-bounds how stale the knowledge of that origin is.
-
-They are values: immutable, comparable, hashable.  They form a lattice under `merge` and `meet`.
+Vectors are immutable, comparable and hashable. They form a lattice under `merge` and `meet`.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ _ZERO: Final = Stamp(0)
 
 
 class Order(Enum):
-    """How one vector stands to another."""
+    """The result of comparing two vectors."""
 
     BEFORE = "before"
     AFTER = "after"
@@ -76,36 +75,36 @@ class VersionVector:
 
     @classmethod
     def at(cls, origin: Origin, stamp: Stamp) -> Self:
-        """The vector of somebody who has seen one origin only, up to this stamp.
+        """Return a vector with a single component.
 
         >>> VersionVector.at(Origin("a"), Stamp(3))
         VersionVector({'a': 3})
         """
         if not 0 <= stamp <= STAMP_MAX:
-            return cls({origin: stamp})  # Which says what is wrong.
+            return cls({origin: stamp})  # Raises the range error.
         return cls._of({origin: stamp} if stamp else {})
 
     def stamps(self) -> Iterable[Stamp]:
-        """The positive components without their origins, in no particular order."""
+        """Return the stamps of the positive components, unordered."""
         return self._components.values()
 
     def origins(self) -> KeysView[Origin]:
-        """The origins of positive components, in no particular order."""
+        """Return the origins of the positive components, unordered."""
         return self._components.keys()
 
     def pairs(self) -> Iterable[tuple[Origin, Stamp]]:
-        """The same as `items`, in no particular order: a sort costs more than most that is done."""
+        """Return `items` unordered, since sorting costs more than most uses of the result."""
         return self._components.items()
 
     def __getitem__(self, origin: Origin) -> Stamp:
         return self._components.get(origin, _ZERO)
 
     def get(self, origin: Origin, default: Stamp = _ZERO) -> Stamp:
-        """The component of an origin, or ``default`` where there is none."""
+        """Return the component of an origin, or ``default`` if it is absent."""
         return self._components.get(origin, default)
 
     def items(self) -> list[tuple[Origin, Stamp]]:
-        """The positive components, sorted by origin."""
+        """Return the positive components, sorted by origin."""
         return sorted(self._components.items())
 
     def __len__(self) -> int:
@@ -131,25 +130,25 @@ class VersionVector:
         return f"VersionVector({dict(self.items())!r})"
 
     def __reduce__(self) -> tuple[type[VersionVector], tuple[dict[Origin, Stamp]]]:
-        # Without the cached hash, which is another one in each process.
+        # Omit the cached hash, which differs between processes.
         return VersionVector, (dict(self.items()),)
 
     def covers(self, origin: Origin, stamp: Stamp) -> bool:
-        """Has the write that (origin, stamp) names been seen?"""
+        """Return whether the write (origin, stamp) has been seen."""
         return self._components.get(origin, _ZERO) >= stamp
 
     def dominates(self, other: VersionVector) -> bool:
-        """Has all that ``other`` has seen been seen here?  True of equals."""
+        """Return whether every component is greater than or equal to that of ``other``."""
         if other is self:
             return True
         mine = self._components
-        for origin, stamp in other._components.items():  # noqa: SIM110 - `all` costs thrice as much
+        for origin, stamp in other._components.items():  # noqa: SIM110 - `all` is three times slower
             if mine.get(origin, 0) < stamp:
                 return False
         return True
 
     def compare(self, other: VersionVector) -> Order:
-        """How this vector stands to ``other``; BEFORE says that ``other`` has seen more."""
+        """Compare with ``other``. BEFORE means that ``other`` has seen more."""
         after, before = self.dominates(other), other.dominates(self)
         if after and before:
             return Order.EQUAL
@@ -158,21 +157,23 @@ class VersionVector:
         return Order.BEFORE if before else Order.CONCURRENT
 
     def merge(self, other: VersionVector) -> VersionVector:
-        """The least vector that dominates both."""
+        """Return the least vector that dominates both."""
         if not other._components:
             return self
-        news = other.beyond(self)
-        return VersionVector._of({**self._components, **news}) if news else self
+        ahead = other.beyond(self)
+        return VersionVector._of({**self._components, **ahead}) if ahead else self
 
     def beyond(self, other: VersionVector) -> dict[Origin, Stamp]:
-        """The components that ``other`` has not seen, in no particular order."""
-        known = other._components.get
+        """Return the components that are ahead of ``other``, unordered."""
+        stamp_of = other._components.get
         return {
-            origin: stamp for origin, stamp in self._components.items() if stamp > known(origin, 0)
+            origin: stamp
+            for origin, stamp in self._components.items()
+            if stamp > stamp_of(origin, 0)
         }
 
     def meet(self, other: VersionVector) -> VersionVector:
-        """The greatest vector that both dominate."""
+        """Return the greatest vector that both dominate."""
         theirs = other._components
         return VersionVector._of(
             {
@@ -183,26 +184,26 @@ class VersionVector:
         )
 
     def with_component(self, origin: Origin, stamp: Stamp) -> VersionVector:
-        """This vector with a component raised to ``stamp``; never lowered."""
+        """Return this vector with one component raised to at least ``stamp``."""
         return self.merge(VersionVector.at(origin, stamp))
 
     def without(self, origins: Iterable[Origin]) -> VersionVector:
-        """This vector with the components of ``origins`` back at zero."""
+        """Return this vector without the components of ``origins``."""
         gone = frozenset(origins)
         return VersionVector._of(
             {origin: stamp for origin, stamp in self._components.items() if origin not in gone}
         )
 
     def to_wire(self) -> dict[str, int]:
-        """A plain dict of the positive components, in the order of origins."""
+        """Return a dict of the positive components, sorted by origin."""
         return dict(self.items())
 
     @classmethod
     def from_wire(cls, obj: object) -> Self:
-        """The vector that `to_wire` gave ``obj`` for.
+        """Build a vector from the output of `to_wire`.
 
         Raises:
-            DecodeError: ``obj`` is no map of strings to integers of 64 bits.
+            DecodeError: ``obj`` is not a map from strings to 64-bit integers.
         """
         if not isinstance(obj, Mapping):
             raise DecodeError("version vector", f"expected a map, got {type(obj).__name__}")
@@ -212,10 +213,10 @@ class VersionVector:
                 raise DecodeError(
                     "version vector", f"an origin is {type(origin).__name__}, not str"
                 )
-            # bool is an int to Python, but not to anybody who sends stamps.
+            # `isinstance` would accept a bool.
             if type(stamp) is not int or not 0 <= stamp <= STAMP_MAX:
                 raise DecodeError(
-                    "version vector", f"a component is {type(stamp).__name__}, no 64-bit integer"
+                    "version vector", f"a component is {type(stamp).__name__}, not a 64-bit integer"
                 )
             if stamp:
                 components[Origin(origin)] = Stamp(stamp)

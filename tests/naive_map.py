@@ -1,6 +1,6 @@
-"""The map as plainly as it can be said: a dict of rows, a list of changes, and the rules.
+"""A minimal reference implementation of the map: a dict of rows, log positions, and the rules.
 
-What `crdt.lww_map` does in columns is compared with this, step by step.
+The tests compare `crdt.lww_map` with it step by step.
 """
 
 from collections.abc import Collection, Iterable
@@ -12,7 +12,7 @@ _NOTHING_SEEN = VersionVector()
 
 
 class NaiveMap:
-    """A last-writer-wins map that looks at everything all the time."""
+    """A last-writer-wins map without indexes."""
 
     def __init__(self, *, drift_ms_max: int) -> None:
         self.drift_ms_max = drift_ms_max
@@ -31,7 +31,7 @@ class NaiveMap:
         anew: VersionVector = _NOTHING_SEEN,
         kept: Collection[Key] = (),
     ) -> list[Row]:
-        """Merge; the rows that changed, in the order applied."""
+        """Merge a delta, and return the changed rows in the order applied."""
         stamps = [delta.clock, *(row.stamp for row in delta.rows)]
         stamps += [stamp for _, stamp in delta.new.items()]
         if stamp_wall(max(stamps)) > wall_ms + self.drift_ms_max:
@@ -40,24 +40,24 @@ class NaiveMap:
             raise BaseNotSeen(delta.base, self.vector)
         origins = list(whole)
         seen = self.vector.without([*origins, *anew.origins()])
-        came: dict[Key, Row] = {}
+        received: dict[Key, Row] = {}
         for row in delta.rows:
             if not seen.covers(row.origin, row.stamp) and (
-                row.key not in came or came[row.key].order < row.order
+                row.key not in received or received[row.key].order < row.order
             ):
-                came.pop(row.key, None)
-                came[row.key] = row
-        outlived = [
+                received.pop(row.key, None)
+                received[row.key] = row
+        obsolete = [
             key
-            for key, row in came.items()
+            for key, row in received.items()
             if key in self.rows
             and row.order < self.rows[key].order
             and anew.covers(self.rows[key].origin, self.rows[key].stamp)
         ]
-        for key in {*outlived, *self.leftovers(came, delta.new, origins, kept)}:
+        for key in {*obsolete, *self.stale_keys(received, delta.new, origins, kept)}:
             self.drop(key)
         changed = []
-        for key, row in came.items():
+        for key, row in received.items():
             if key not in self.rows or self.rows[key].order < row.order:
                 self.rows[key] = row
                 self.note(key)
@@ -75,25 +75,25 @@ class NaiveMap:
                 self.note(key)
         return changed
 
-    def leftovers(
+    def stale_keys(
         self,
-        came: dict[Key, Row],
+        received: dict[Key, Row],
         new: VersionVector,
         origins: Collection[Origin],
         kept: Collection[Key],
     ) -> list[Key]:
-        """Rows of origins to replace that neither came before nor came now, or came lower."""
+        """Return the keys of resynced rows that no part included, or only in a lower version."""
         return [
             key
-            for key, held in self.rows.items()
+            for key, stored in self.rows.items()
             if key not in kept
-            and held.origin in origins
-            and held.stamp <= new[held.origin]
-            and (key not in came or came[key].order < held.order)
+            and stored.origin in origins
+            and stored.stamp <= new[stored.origin]
+            and (key not in received or received[key].order < stored.order)
         ]
 
     def note(self, key: Key) -> None:
-        """The key has changed."""
+        """Record that the key changed."""
         self.position += 1
         self.positions[key] = self.position
 
@@ -102,7 +102,7 @@ class NaiveMap:
         del self.rows[key], self.positions[key]
 
     def missing(self, seen: VersionVector, *, after: int) -> list[Row]:
-        """What somebody lacks, in the order of changes."""
+        """Return the rows that ``seen`` does not cover, in order of change."""
         keys = sorted(self.rows, key=self.positions.__getitem__)
         return [
             self.rows[key]

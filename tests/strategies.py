@@ -1,7 +1,7 @@
-"""Hypothesis strategies: stamps, vectors, rows, deltas, histories, schedules of delivery.
+"""Hypothesis strategies for stamps, vectors, rows, deltas, histories and delivery schedules.
 
-Everything is drawn from small alphabets, so that keys, stamps and origins collide all the time: it
-is in the collisions that merging can go wrong.
+Values come from small alphabets, so that keys, stamps and origins often collide. Collisions are
+where merging can go wrong.
 """
 
 from collections.abc import Sequence
@@ -25,7 +25,7 @@ from crdt import (
     pack_stamp,
 )
 
-#: One name is the beginning of another, and the order of names is not the order of zones.
+#: One name is a prefix of another, and the names are not in sorted order.
 ORIGINS: Final = tuple(Origin(name) for name in ("b/w1/1", "a/w1/1", "a/w1/10", "é/w/1"))
 KEYS: Final[tuple[Key, ...]] = (
     ("room:lobby", "alice", "s1"),
@@ -35,7 +35,7 @@ KEYS: Final[tuple[Key, ...]] = (
     ("", "", ""),
 )
 HOLDERS: Final = ("", "gateway-1", "gateway-2")
-#: No stamp drawn here is further from the wall times drawn here.
+#: Large enough that no generated stamp is rejected.
 DRIFT_MS_MAX: Final = 1_000_000
 WALL_MS: Final = 1_000
 
@@ -66,12 +66,12 @@ wild_rows = st.builds(
 
 
 def batches(row: SearchStrategy[Row] = rows, *, size_max: int = 6) -> SearchStrategy[Rows]:
-    """Batches in which every key comes once, in any order."""
+    """Generate batches of distinct keys, in any order."""
     return st.lists(row, unique_by=lambda drawn: drawn.key, max_size=size_max).map(Rows.of)
 
 
 def deltas(row: SearchStrategy[Row] = rows) -> SearchStrategy[Delta]:
-    """Deltas of any content: well-formed, though no history would have led to most of them."""
+    """Generate well-formed deltas, most of which no real history would produce."""
     wild_vectors = st.dictionaries(
         st.text(max_size=3).map(Origin), st.integers(0, (1 << 64) - 1).map(Stamp), max_size=3
     ).map(VersionVector)
@@ -86,7 +86,7 @@ def deltas(row: SearchStrategy[Row] = rows) -> SearchStrategy[Delta]:
 
 @dataclass(frozen=True)
 class History:
-    """All that was ever written: for each origin its rows, by ascending stamp."""
+    """Every write ever made: the rows of each origin, by ascending stamp."""
 
     rows_of: dict[Origin, list[Row]]
 
@@ -98,7 +98,7 @@ class History:
 
 @st.composite
 def histories(draw: DrawFn, *, length_max: int = 6) -> History:
-    """Histories in which (origin, stamp) names one row."""
+    """Generate histories in which (origin, stamp) identifies one row."""
     rows_of: dict[Origin, list[Row]] = {}
     for origin in ORIGINS[:3]:
         written = sorted(draw(st.lists(stamps, unique=True, max_size=length_max)))
@@ -113,7 +113,7 @@ def histories(draw: DrawFn, *, length_max: int = 6) -> History:
 
 @st.composite
 def maps(draw: DrawFn, history: History) -> LWWMap:
-    """A map that has seen of each origin all up to some stamp, and stray rows beyond."""
+    """Generate a map that has seen a prefix of each origin's writes, plus some stray rows."""
     presences = LWWMap(drift_ms_max=DRIFT_MS_MAX)
     for origin, written in history.rows_of.items():
         seen = written[: draw(st.integers(0, len(written)))]
@@ -127,7 +127,7 @@ def maps(draw: DrawFn, history: History) -> LWWMap:
 
 @st.composite
 def map_triples(draw: DrawFn) -> tuple[LWWMap, LWWMap, LWWMap]:
-    """Three maps of one history."""
+    """Generate three maps from the same history."""
     history = draw(histories())
     return draw(maps(history)), draw(maps(history)), draw(maps(history))
 
@@ -139,7 +139,7 @@ def delta_of(
     new: VersionVector | None = None,
     clock: int = 0,
 ) -> Delta:
-    """A delta of these rows; between empty vectors, unless said otherwise."""
+    """Return a delta of these rows. Both vectors default to empty."""
     return Delta(
         base=VersionVector() if base is None else base,
         new=VersionVector() if new is None else new,
@@ -158,44 +158,44 @@ class Write(NamedTuple):
 
 
 class Send(NamedTuple):
-    """A replica sends another one what that one lacked when it last told its vector."""
+    """A replica sends a peer the rows beyond the vector that the peer last reported."""
 
     sender: int
     receiver: int
 
 
-class Tell(NamedTuple):
-    """A replica tells another one its vector."""
+class Report(NamedTuple):
+    """A replica reports its vector to a peer."""
 
     sender: int
     receiver: int
 
 
 class Deliver(NamedTuple):
-    """The message at a place among those under way arrives; with ``again``, it stays there too."""
+    """The in-flight message at index ``place`` arrives. With ``again``, a copy stays in flight."""
 
     place: int
     again: bool
 
 
 class Lose(NamedTuple):
-    """The message at a place among those under way is lost."""
+    """The in-flight message at index ``place`` is lost."""
 
     place: int
 
 
-Step: TypeAlias = Write | Send | Tell | Deliver | Lose
+Step: TypeAlias = Write | Send | Report | Deliver | Lose
 
 
 def schedules(replica_count: int, *, length_max: int = 40) -> SearchStrategy[list[Step]]:
-    """Writes and messages in any order; messages are lost, doubled and overtaken."""
+    """Generate writes and messages in any order, with loss, duplication and reordering."""
     replicas = st.integers(0, replica_count - 1)
     places = st.integers(0, 10)
     pairs = st.tuples(replicas, replicas).filter(lambda pair: pair[0] != pair[1])
     step: SearchStrategy[Step] = st.one_of(
         st.builds(Write, replicas, keys, epochs, statuses),
         pairs.map(lambda pair: Send(*pair)),
-        pairs.map(lambda pair: Tell(*pair)),
+        pairs.map(lambda pair: Report(*pair)),
         st.builds(Deliver, places, st.booleans()),
         st.builds(Lose, places),
     )

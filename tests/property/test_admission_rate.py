@@ -1,4 +1,4 @@
-"""Who comes in during a storm: however the clients are mixed, the rate holds and all come in."""
+"""Admission during a storm: for any mix of clients, the rate holds and all are admitted."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ _STOCK, _NATIVE = True, False
     ],
     per_s=100,
     burst=1,
-).via("those who waited here came in beside others, and together they were too many")
+).via("waiting and retrying clients must not exceed the rate together")
 @given(
     st.lists(st.tuples(st.integers(0, 300), st.booleans()), max_size=60),
     st.integers(1, 20).map(lambda tens: tens * 10),
     st.integers(1, 5),
 )
-def test_all_come_in_at_the_rate_whether_they_wait_here_or_come_again(
+def test_all_clients_are_admitted_at_the_rate_whether_they_wait_or_retry(
     arrivals: list[tuple[int, bool]], per_s: int, burst: int
 ) -> None:
-    """Stock clients keep their place, native ones come again when they were told to."""
+    """Stock clients wait for a reserved slot. Native clients retry after the given delay."""
     slots = AdmissionRate(per_s=per_s, burst=burst, wait_ms_max=_WAIT_MS_MAX)
     coming = [(float(at), index, is_stock) for index, (at, is_stock) in enumerate(arrivals)]
     heapify(coming)
@@ -53,11 +53,11 @@ def test_all_come_in_at_the_rate_whether_they_wait_here_or_come_again(
         else:
             came.append(at)
     assert len(came) == len(arrivals)
-    # Whoever comes again may find that others have taken the place: once more for each of them.
+    # A retrying client may find its slot taken, at most once per other client.
     assert tries <= len(arrivals) * (len(arrivals) + 1)
     came.sort()
     for first, start in enumerate(came):
         for last in range(first, len(came)):
-            # A moment is a whole millisecond, and each may be rounded.
+            # Both times may be rounded to a whole millisecond.
             most = burst + (came[last] - start + 2) * per_s / 1_000 + 1
             assert last - first + 1 <= most

@@ -1,4 +1,4 @@
-"""Codecs: what is encoded can be decoded, and nothing else can do harm."""
+"""Codecs round-trip valid data and safely reject everything else."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -24,14 +24,14 @@ from crdt import (
 from crdt.hlc import WALL_MS_MAX
 from tests.strategies import batches, deltas, rows, vectors, wild_rows
 
-#: What a map holds when something comes.
-HELD = Delta(
+#: The content of the map before the input under test arrives.
+STORED = Delta(
     VersionVector(),
     VersionVector({Origin("a/w1/1"): Stamp(9)}),
     Rows.of([Row(("room:lobby", "alice", "s1"), Stamp(9), Origin("a/w1/1"), 0, 1, "g", b"")]),
     Stamp(9),
 )
-#: Anything that MessagePack or JSON may bring.
+#: Any value that MessagePack or JSON can decode to.
 wild_objects = st.recursive(
     st.none()
     | st.booleans()
@@ -46,7 +46,7 @@ wild_objects = st.recursive(
 
 @given(delta=deltas(wild_rows) | deltas(rows))
 def test_a_decoded_delta_equals_the_encoded_one(delta: Delta) -> None:
-    """Encoding loses nothing, and decoding finds nothing that was not there."""
+    """A round trip neither loses nor adds anything."""
     decoded = Delta.decode(delta.encode())
     assert decoded == delta
     assert decoded.rows == delta.rows.canonical()
@@ -55,7 +55,7 @@ def test_a_decoded_delta_equals_the_encoded_one(delta: Delta) -> None:
 
 @given(delta=deltas(wild_rows), seed=st.randoms(use_true_random=False))
 def test_equal_deltas_have_equal_bytes(delta: Delta, seed: object) -> None:
-    """The order of rows and the way in which a delta came about leave no trace in its bytes."""
+    """The encoding does not depend on row order, or on how the delta was built."""
     shuffled = list(delta.rows)
     seed.shuffle(shuffled)  # type: ignore[attr-defined]
     other = Delta(delta.base, delta.new, Rows.of(shuffled), delta.clock)
@@ -82,7 +82,7 @@ def test_a_vector_comes_back_from_the_wire(vector: VersionVector) -> None:
 
 
 def decode_or_refuse(data: bytes) -> Delta | None:
-    """What these bytes say; None if they are refused in the one way that is allowed."""
+    """Decode a delta, or return None on `DecodeError`, the only exception allowed."""
     try:
         return Delta.decode(data)
     except DecodeError:
@@ -98,13 +98,13 @@ def decode_or_refuse(data: bytes) -> Delta | None:
 @example(data=b"\x02" + b"\xdf\xff\xff\xff\xff" * 2_000)
 @example(data=b"\x02\xd7\xff\xff\xff\xff\xff\xff\xff\xff\xff")
 def test_arbitrary_bytes_are_refused_and_do_no_harm(data: bytes) -> None:
-    """No bytes crash the decoder, hang it, or make it claim much memory."""
+    """No input makes the decoder crash, hang or allocate much memory."""
     for candidate in (data, b"\x02" + data):
         delta = decode_or_refuse(candidate)
         assert delta is None or Delta.decode(delta.encode()) == delta
 
 
-#: Changes of bytes: where, to what, how.
+#: Byte edits: (position, byte, operation).
 edits = st.lists(
     st.tuples(st.integers(0, 10_000), st.integers(0, 255), st.sampled_from(["set", "cut", "add"])),
     min_size=1,
@@ -113,7 +113,7 @@ edits = st.lists(
 
 
 def damaged(valid: bytes, damage: list[tuple[int, int, str]]) -> bytes:
-    """These bytes with some changes."""
+    """Return the bytes with the edits applied."""
     data = bytearray(valid)
     for drawn, byte, kind in damage:
         place = drawn % (len(data) or 1)
@@ -130,14 +130,14 @@ def damaged(valid: bytes, damage: list[tuple[int, int, str]]) -> bytes:
 def test_damaged_deltas_are_refused_or_still_deltas(
     delta: Delta, damage: list[tuple[int, int, str]]
 ) -> None:
-    """Whatever happens to valid bytes: they are refused, or say something well-formed."""
+    """Corrupted bytes are either rejected or decode to a well-formed delta."""
     decoded = decode_or_refuse(damaged(delta.encode(), damage))
     assert decoded is None or Delta.decode(decoded.encode()) == decoded
 
 
 @given(delta=deltas(wild_rows) | deltas(rows), data=st.data())
 def test_a_packed_delta_comes_back_row_by_row(delta: Delta, data: st.DataObject) -> None:
-    """With the full keys that were left in, and no others."""
+    """Exactly the full keys that were included survive the round trip."""
     packed = LWWMap(drift_ms_max=0).pack(delta)
     if packed.rows.ids is not None:
         for place in data.draw(st.sets(st.integers(0, max(0, len(delta.rows) - 1)))):
@@ -156,7 +156,7 @@ def test_a_packed_delta_comes_back_row_by_row(delta: Delta, data: st.DataObject)
 
 
 def origins_and_holders(delta: PackedDelta) -> list[tuple[str, str]]:
-    """Of each row."""
+    """Return the (origin, holder) of each row."""
     rows = delta.rows
     return [
         (rows.origins[origin], rows.holders[holder])
@@ -165,9 +165,9 @@ def origins_and_holders(delta: PackedDelta) -> list[tuple[str, str]]:
 
 
 def apply_or_refuse(data: bytes) -> None:
-    """What these bytes do to a map: they are refused in a way that is allowed, or merged."""
+    """Check that a map either merges the bytes, or raises `CrdtError` and stays unchanged."""
     presences = LWWMap(drift_ms_max=0)
-    presences.apply(HELD, wall_ms=WALL_MS_MAX)
+    presences.apply(STORED, wall_ms=WALL_MS_MAX)
     before = presences.state().encode()
     try:
         presences.columns.apply_encoded(data, wall_ms=WALL_MS_MAX)
@@ -193,13 +193,13 @@ def test_arbitrary_bytes_do_no_harm_to_a_map(data: bytes) -> None:
 def test_damaged_packed_deltas_are_refused_or_merged(
     delta: Delta, damage: list[tuple[int, int, str]]
 ) -> None:
-    """Whatever happens to valid bytes; what passes for a delta is merged as one."""
+    """Corrupted bytes that still form a delta leave the map consistent."""
     apply_or_refuse(damaged(LWWMap(drift_ms_max=0).pack(delta).encode(), damage))
 
 
 @given(delta=deltas(), data=st.data())
 def test_a_delta_cut_short_is_refused(delta: Delta, data: st.DataObject) -> None:
-    """No beginning of a delta passes for a delta."""
+    """No proper prefix of a delta is a valid delta."""
     whole = delta.encode()
     cut = data.draw(st.integers(0, len(whole) - 1))
     assert decode_or_refuse(whole[:cut]) is None
@@ -215,7 +215,7 @@ def test_a_delta_cut_short_is_refused(delta: Delta, data: st.DataObject) -> None
 def test_wild_objects_are_refused(
     from_wire: Callable[[object], object], wild: object, delta: Delta, data: st.DataObject
 ) -> None:
-    """Any object in the place of any field is refused, or is what could have been there."""
+    """An arbitrary value in any field is either valid there or raises `DecodeError`."""
     candidates = [wild]
     for whole in (delta.to_wire(), delta.rows.to_wire(), delta.base.to_wire()):
         if whole:
@@ -232,6 +232,6 @@ def test_wild_objects_are_refused(
 
 @given(delta=deltas(wild_rows))
 def test_no_array_is_on_the_wire(delta: Delta) -> None:
-    """A decoder may forbid arrays, which are what a few bytes can claim much memory with."""
+    """This lets the decoder forbid arrays, with which a few bytes can request much memory."""
     packed = msgpack.packb(delta.to_wire())
     assert msgpack.unpackb(packed, max_array_len=0) == delta.to_wire()

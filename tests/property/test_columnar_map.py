@@ -1,11 +1,9 @@
-"""The map in columns against the naive one, step by step.
+"""Compares the columnar map with the naive map, step by step.
 
-Three maps take the same steps: the naive one; one by rows, a few at a time; one by encoded packed
-deltas, in whole batches.  The hash of the latter two is a poor one, so that keys crowd into the
-same buckets with the same tags.  Whatever comes (writes, batches with a key twice, parts that no
-vector covers yet, replaced origins, forgotten tombstones and origins, growth, reuse of rows,
-restarts from old snapshots, clocks that are ahead, keys with one hash, damaged bytes), all three
-say the same.
+Three maps take the same steps: the naive one, one fed with plain rows, and one fed with encoded
+packed deltas. The last two use a weak hash, so that keys share buckets and tags. All three must
+agree after writes, duplicate keys, uncovered parts, full resyncs, dropped tombstones and origins,
+growth, row reuse, restarts from old snapshots, fast clocks, hash collisions and corrupted bytes.
 """
 
 from copy import deepcopy
@@ -53,11 +51,11 @@ from tests.strategies import origins as some_origins
 
 DRIFT_MS_MAX = 1_000_000
 WALL_MS = 1_000
-#: Enough that tables grow and batches are not few.
+#: Enough keys to make tables grow and to reach the vectorised code paths.
 KEYS: list[Key] = [
     (f"room:{number % 7}", f"user-{number}", f"session-{number}") for number in range(60)
 ]
-#: Its hash is that of a key above.
+#: Each twin has the same hash as the key it maps to.
 TWINS: dict[Key, Key] = {("room:twin", f"user-{n}", f"twin-{n}"): KEYS[n] for n in range(0, 60, 3)}
 HOLDERS = ("", "gateway-1", "gateway-2")
 MINE = Origin("mine/w/1")
@@ -69,32 +67,32 @@ vectors = st.dictionaries(some_origins, stamps | st.just(Stamp(0)), max_size=3).
 
 
 class PoorHasher(KeyHasher):
-    """A hash under which many keys share a bucket, some a tag as well, and twins all of it."""
+    """A weak hash: many keys share a bucket, some also a tag, and twins collide completely."""
 
     __slots__ = ()
 
     def topic_word(self, topic: str) -> int:
-        """A few values."""
+        """Return one of three values."""
         return super().topic_word(topic) % 3
 
     def words_of(self, key: Key) -> tuple[int, int]:
-        """The same bucket for most, the same tag for some; the same hash only for twins."""
+        """Return a hash that is unique except for twins."""
         key = TWINS.get(key, key)
         number = KEYS.index(key)
         return self.topic_word(key[0]), (number % 5) << 34 | number << 8
 
 
 def consistent(drawn: list[Row], written: dict[tuple[Origin, Stamp], Row]) -> list[Row]:
-    """(origin, stamp) names one write: what was drawn under a known name is that write."""
+    """Replace rows that reuse an (origin, stamp) with the first row that had it."""
     return [written.setdefault((row.origin, row.stamp), row) for row in drawn]
 
 
 class MapsInStep(RuleBasedStateMachine):
-    """One naive map and two in columns."""
+    """Drives one naive map and two columnar maps."""
 
     @initialize(capacity=st.sampled_from([0, 100]), pass_rows=st.sampled_from([7, 10 << 10]))
     def start(self, capacity: int, pass_rows: int) -> None:
-        """Empty maps; one of them may have room in advance, and passes may be short."""
+        """Create empty maps, optionally with preallocated rows and short passes."""
         self.patches = pytest.MonkeyPatch()
         self.patches.setattr(records, "_PASS", pass_rows)
         self.written: dict[tuple[Origin, Stamp], Row] = {}
@@ -105,18 +103,18 @@ class MapsInStep(RuleBasedStateMachine):
         self.start_empty()
 
     def teardown(self) -> None:
-        """Passes are as long as they were."""
+        """Restore the pass length."""
         if hasattr(self, "patches"):
             self.patches.undo()
 
     def start_empty(self) -> None:
-        """The maps in columns have nothing, and nobody has read their log or has a handle."""
+        """Reset the columnar maps, the saved log positions and the handles."""
         self.by_row, self.by_batch = (
             LWWMap(drift_ms_max=DRIFT_MS_MAX, hasher=PoorHasher(), capacity=room)
             for room in (0, self.capacity)
         )
         self.positions = [0]
-        #: {handle: key} of all that were ever given out, and the leases that hold.
+        #: {handle: key} for every handle ever issued, and the current leases.
         self.handed_out: dict[tuple[int, int], Key] = {}
         self.leases: dict[Key, int] = {}
 
@@ -125,13 +123,13 @@ class MapsInStep(RuleBasedStateMachine):
         delta: Delta,
         whole: tuple[Origin, ...] = (),
         *,
-        anew: VersionVector = VersionVector(),  # noqa: B008  # nobody changes it
+        anew: VersionVector = VersionVector(),  # noqa: B008  # immutable
         kept: frozenset[Key] = frozenset(),
         known_keys: bool = True,
     ) -> None:
-        """All three merge a delta, and say the same of it.
+        """Merge a delta into all three maps, and check that their results agree.
 
-        The third may get the full keys of what it knows left out.
+        Unless ``known_keys`` is set, the packed delta omits the full keys of stored entries.
         """
         packed = self.by_batch.pack(delta)
         if not known_keys and packed.rows.ids is not None:
@@ -173,20 +171,20 @@ class MapsInStep(RuleBasedStateMachine):
         for row in changed:
             if not row.live:
                 self.leases.pop(row.key, None)
-        # A lease is that of a handle, which is void now, even if another row came for the key.
+        # Dropping a row ends its handle and lease, even if a new row arrived for the key.
         for row in changes.dropped:
             self.leases.pop(row.key, None)
 
     @rule(drawn=st.lists(rows, max_size=8), base=vectors, new=vectors)
     def merge_a_few(self, drawn: list[Row], base: VersionVector, new: VersionVector) -> None:
-        """A delta from anywhere, with keys that may come twice."""
+        """Merge an arbitrary small delta, possibly with duplicate keys."""
         self.all_apply(
             Delta(base, base.merge(new), Rows.of(consistent(drawn, self.written)), Stamp(1))
         )
 
     @rule(drawn=st.lists(rows, min_size=20, max_size=50), new=vectors)
     def merge_many(self, drawn: list[Row], new: VersionVector) -> None:
-        """A batch that is large enough for passes over arrays."""
+        """Merge a batch large enough for the vectorised code paths."""
         self.all_apply(delta_of(consistent(drawn, self.written), new=new))
 
     @rule(
@@ -198,7 +196,7 @@ class MapsInStep(RuleBasedStateMachine):
     def replace(
         self, parts: list[list[Row]], new: VersionVector, whole: set[Origin], *, known_keys: bool
     ) -> None:
-        """Origins come whole, in parts, from somebody who has seen as much of them."""
+        """Run a multi-part full resync from a sender that has seen at least as much."""
         origins = tuple(sorted(whole))
         vector = self.naive.vector
         target = VersionVector({origin: vector[origin] for origin in origins}).merge(new)
@@ -222,12 +220,12 @@ class MapsInStep(RuleBasedStateMachine):
 
     @rule()
     def snapshot(self) -> None:
-        """The state is kept, for a start that may come much later."""
+        """Save the state for a later restart."""
         self.snapshots.append(deepcopy(self.naive))
 
     @rule(which=st.integers(0, 50))
     def restart(self, which: int) -> None:
-        """All begin again from an old snapshot, or from nothing: rows, vector, and a fresh log."""
+        """Restart all maps with a fresh log, from an old snapshot or empty."""
         old = self.snapshots[which % len(self.snapshots)]
         self.naive = NaiveMap(drift_ms_max=DRIFT_MS_MAX)
         self.start_empty()
@@ -235,8 +233,8 @@ class MapsInStep(RuleBasedStateMachine):
         self.all_apply(delta_of(rows, new=old.vector))
 
     @rule(drawn=st.lists(rows, max_size=8), ahead=st.integers(1, 9), where=st.integers(0, 2))
-    def hear_a_clock_that_is_ahead(self, drawn: list[Row], ahead: int, where: int) -> None:
-        """A stamp beyond the drift bound in a row, a vector or a clock: all of it is refused."""
+    def receive_a_clock_that_is_ahead(self, drawn: list[Row], ahead: int, where: int) -> None:
+        """Check that a stamp too far ahead in a row, vector or clock rejects the whole delta."""
         far = pack_stamp(WALL_MS + DRIFT_MS_MAX + ahead, 0)
         row = Row(KEYS[0], far, MINE, 9, 1, "", b"")
         batch = Rows.of([*consistent(drawn, self.written), *([row] if where == 0 else [])])
@@ -257,12 +255,12 @@ class MapsInStep(RuleBasedStateMachine):
         stamp=stamps,
         place=st.integers(0, 30),
     )
-    def hear_a_key_with_the_hash_of_another(
+    def receive_a_key_with_the_hash_of_another(
         self, drawn: list[Row], twin: Key, stamp: Stamp, place: int
     ) -> None:
-        """Two keys with one hash, one of them held or both in one batch: all of it is refused.
+        """Check that a hash collision, with a stored key or within the batch, rejects the delta.
 
-        A row that the vector covers is news to nobody, whatever its key; so the two are not.
+        Both rows use a fresh origin, because covered rows are skipped regardless of their keys.
         """
         fresh = Origin("twins/w/1")
         both = [Row(key, stamp, fresh, 0, 1, "", b"") for key in (twin, TWINS[twin])]
@@ -279,8 +277,8 @@ class MapsInStep(RuleBasedStateMachine):
                 take()
 
     @rule(drawn=st.lists(rows, max_size=8), data=st.binary(max_size=60), cut=st.integers(0, 400))
-    def hear_damaged_bytes(self, drawn: list[Row], data: bytes, cut: int) -> None:
-        """No beginning of a delta and no other bytes pass for one, and nothing changes."""
+    def receive_damaged_bytes(self, drawn: list[Row], data: bytes, cut: int) -> None:
+        """Check that truncated and arbitrary bytes are rejected and change nothing."""
         delta = delta_of(consistent(drawn, self.written), new=VersionVector())
         whole = self.by_batch.pack(delta).encode()
         for wrong in (whole[: cut % len(whole)], whole + data + b"\x00", b"\x02" + data, data):
@@ -289,7 +287,7 @@ class MapsInStep(RuleBasedStateMachine):
 
     @rule(chosen=st.lists(keys, min_size=1, max_size=30), status=statuses)
     def write_by_hash(self, chosen: list[Key], status: int) -> None:
-        """Local statuses, by hashed key; of a key that comes twice the last counts."""
+        """Write local statuses by hashed key. For a duplicate key, the last write wins."""
         columns = self.by_batch.columns
         first = Stamp(max(self.my_clock, self.naive.vector[MINE]) + 1)
         self.my_clock = Stamp(first + len(chosen))
@@ -314,7 +312,7 @@ class MapsInStep(RuleBasedStateMachine):
 
     @rule(holder=st.sampled_from(HOLDERS[1:]))
     def end_holder(self, holder: str) -> None:
-        """All rows of a holder end at once."""
+        """End all rows of a holder at once."""
         columns = self.by_batch.columns
         first = Stamp(max(self.my_clock, self.naive.vector[MINE]) + 1)
         held = [
@@ -338,7 +336,7 @@ class MapsInStep(RuleBasedStateMachine):
 
     @rule(before=stamps)
     def drop_tombstones(self, before: Stamp) -> None:
-        """Old tombstones are forgotten."""
+        """Drop old tombstones."""
         old = [key for key, row in self.naive.rows.items() if not row.live and row.stamp < before]
         for key in old:
             self.naive.drop(key)
@@ -347,7 +345,7 @@ class MapsInStep(RuleBasedStateMachine):
 
     @rule(origin=some_origins)
     def drop_origin(self, origin: Origin) -> None:
-        """A dead origin goes, and its component with it."""
+        """Drop a dead origin and its component."""
         gone = [key for key, row in self.naive.rows.items() if row.origin == origin]
         for key in gone:
             self.naive.drop(key)
@@ -360,7 +358,7 @@ class MapsInStep(RuleBasedStateMachine):
     @precondition(lambda self: self.naive.rows)
     @rule(chosen=st.lists(keys, max_size=20), until=st.integers(1, 9))
     def lease(self, chosen: list[Key], until: int) -> None:
-        """Rows get a lease by handle; handles given out long ago are void or still good."""
+        """Renew every handle ever issued, and check which ones are reported as invalid."""
         columns = self.by_batch.columns
         found = columns.find(columns.hasher.hash_many(sorted(set(chosen) & set(self.naive.rows))))
         handles = columns.handles(found)
@@ -387,23 +385,22 @@ class MapsInStep(RuleBasedStateMachine):
 
     @rule(at=st.integers(0, 10))
     def run_out(self, at: int) -> None:
-        """Leases that have run out are found, and no others."""
+        """Check that every expired lease is found, and only on live rows."""
         columns = self.by_batch.columns
         over = {columns.entries.row(row).key for row in columns.run_out(at * TICK_MS).tolist()}
         alive = {key for key in self.leases if self.naive.rows[key].live}
-        # A tombstone that was renewed and then written over lives by that lease.
         assert {key for key in alive if self.leases[key] <= at} <= over
         assert all(self.naive.rows[key].live for key in over)
 
     @rule()
     def remember_position(self) -> None:
-        """Somebody reads the log up to here."""
+        """Save the log position for a later read."""
         assert self.by_row.log_position == self.naive.position
         self.positions.append(self.naive.position)
 
     @rule(seen=vectors, which=st.integers(0, 50), limit=st.sampled_from([1, 3, 1000]))
     def read_the_log(self, seen: VersionVector, which: int, limit: int) -> None:
-        """What changed since some position, in parts, is the same everywhere."""
+        """Check that all maps return the same changes since a position, read in parts."""
         after = self.positions[which % len(self.positions)]
         expected = self.naive.missing(seen, after=after)
         for read in (self.by_row.missing, self.packed_missing):
@@ -418,7 +415,7 @@ class MapsInStep(RuleBasedStateMachine):
     def packed_missing(
         self, seen: VersionVector, *, after: int, limit: int
     ) -> tuple[list[Row], int, bool]:
-        """The rows that a packed answer stands for; full keys may be left out of old entries."""
+        """Return `ColumnarMap.missing` as plain rows. Only old entries may lack full keys."""
         columns = self.by_batch.columns
         packed, position, complete = columns.missing(seen, after=after, limit=limit)
         numbers = columns.find(packed.keys)
@@ -432,8 +429,8 @@ class MapsInStep(RuleBasedStateMachine):
         return found, position, complete
 
     @invariant()
-    def all_say_the_same(self) -> None:
-        """Rows, counts, vector, topics, holders and the log."""
+    def maps_agree(self) -> None:
+        """Compare rows, counts, vectors, topics, holders and log positions."""
         every = sorted(self.naive.rows.values())
         live = [row for row in every if row.live]
         for presences in (self.by_row, self.by_batch):
@@ -455,7 +452,7 @@ class MapsInStep(RuleBasedStateMachine):
 
 @pytest.mark.parametrize("examples", parts_of(max(settings().max_examples // 2, 60)))
 def test_any_run_of_the_machine_keeps_the_three_maps_equal(examples: int) -> None:
-    """By row, by batch and by the naive model, step by step."""
+    """The plain, packed and naive maps agree after every step."""
     run_state_machine_as_test(
         MapsInStep, settings=settings(max_examples=examples, stateful_step_count=40)
     )

@@ -1,7 +1,7 @@
-"""Any loss, doubling and overtaking of messages; then quiet, and all are equal.
+"""Replicas converge after any loss, duplication and reordering of messages.
 
-The exchange here is the plainest that can work: each tells its vector now and then, and sends to
-each what that one lacked when it last told.
+The protocol here is the simplest that works: each replica occasionally reports its vector, and
+sends each peer the rows beyond the vector that the peer last reported.
 """
 
 from dataclasses import dataclass, field
@@ -9,26 +9,26 @@ from dataclasses import dataclass, field
 from hypothesis import given
 
 from crdt import BaseNotSeen, Delta, HybridClock, LWWMap, Origin, Row, VersionVector
-from tests.strategies import Deliver, Lose, Send, Step, Tell, Write, schedules
+from tests.strategies import Deliver, Lose, Report, Send, Step, Write, schedules
 
 DRIFT_MS_MAX = 500
 REPLICA_COUNT = 3
-#: One clock is ahead of the others by all that is allowed.
+#: One clock is ahead of the others by the full drift bound.
 WALLS_MS = (1_000, 1_500, 1_000)
 
 
 @dataclass
 class Replica:
-    """A map, its clock, and the vectors that others have told."""
+    """A map, its clock, and the vectors that peers have reported."""
 
     origin: Origin
     wall_ms: int
     clock: HybridClock = field(default_factory=lambda: HybridClock(drift_ms_max=DRIFT_MS_MAX))
     map: LWWMap = field(default_factory=lambda: LWWMap(drift_ms_max=DRIFT_MS_MAX))
-    told: dict[int, VersionVector] = field(default_factory=dict)
+    reported: dict[int, VersionVector] = field(default_factory=dict)
 
     def receive(self, delta: Delta) -> None:
-        """Take a delta, or leave it whole if its base has not been seen."""
+        """Merge a delta, or ignore it if its base has not been seen."""
         self.clock.observe(delta.clock, self.wall_ms)
         try:
             self.map.apply(delta, wall_ms=self.wall_ms)
@@ -36,7 +36,7 @@ class Replica:
             return
 
     def delta_beyond(self, seen: VersionVector) -> Delta:
-        """What somebody lacks who has seen ``seen``."""
+        """Return the delta for a peer with the vector ``seen``."""
         lacking, _, _ = self.map.missing(seen)
         return Delta(seen, self.map.vector, lacking, self.clock.last)
 
@@ -49,32 +49,32 @@ class Exchange:
             Replica(Origin(name), wall_ms)
             for name, wall_ms in zip(("b", "a", "c"), WALLS_MS, strict=True)
         ]
-        self.under_way: list[tuple[int, int, Delta | VersionVector]] = []
+        self.in_flight: list[tuple[int, int, Delta | VersionVector]] = []
         self.written: list[Row] = []
 
     def take(self, step: Step) -> None:
-        """One step of a schedule."""
+        """Execute one step of a schedule."""
         match step:
             case Write():
                 self.write(step)
-            case Tell(sender, receiver):
-                self.under_way.append((sender, receiver, self.replicas[sender].map.vector))
+            case Report(sender, receiver):
+                self.in_flight.append((sender, receiver, self.replicas[sender].map.vector))
             case Send(sender, receiver):
                 replica = self.replicas[sender]
-                delta = replica.delta_beyond(replica.told.get(receiver, VersionVector()))
-                self.under_way.append((sender, receiver, delta))
+                delta = replica.delta_beyond(replica.reported.get(receiver, VersionVector()))
+                self.in_flight.append((sender, receiver, delta))
             case Deliver(place, again):
-                if self.under_way:
-                    place %= len(self.under_way)
-                    self.deliver(*self.under_way[place])
+                if self.in_flight:
+                    place %= len(self.in_flight)
+                    self.deliver(*self.in_flight[place])
                     if not again:
-                        del self.under_way[place]
+                        del self.in_flight[place]
             case Lose(place):
-                if self.under_way:
-                    del self.under_way[place % len(self.under_way)]
+                if self.in_flight:
+                    del self.in_flight[place % len(self.in_flight)]
 
     def write(self, step: Write) -> None:
-        """A replica writes one entry."""
+        """Write one entry at a replica."""
         replica = self.replicas[step.replica]
         delta = replica.map.put(
             keys=[step.key],
@@ -89,27 +89,27 @@ class Exchange:
         replica.receive(delta)
 
     def deliver(self, sender: int, receiver: int, message: Delta | VersionVector) -> None:
-        """A message arrives."""
+        """Deliver a message."""
         if isinstance(message, VersionVector):
-            self.replicas[receiver].told[sender] = message
+            self.replicas[receiver].reported[sender] = message
         else:
             self.replicas[receiver].receive(Delta.decode(message.encode()))
 
     def quiet(self) -> None:
-        """Each pair exchanges what it lacks, as often as it takes for news to cross the ring."""
+        """Sync every pair without faults, often enough for changes to reach all replicas."""
         for _ in range(REPLICA_COUNT - 1):
             for sender in range(REPLICA_COUNT):
                 for receiver in range(REPLICA_COUNT):
                     if sender != receiver:
-                        self.take(Tell(receiver, sender))
-                        self.take(Deliver(len(self.under_way) - 1, again=False))
+                        self.take(Report(receiver, sender))
+                        self.take(Deliver(len(self.in_flight) - 1, again=False))
                         self.take(Send(sender, receiver))
-                        self.take(Deliver(len(self.under_way) - 1, again=False))
+                        self.take(Deliver(len(self.in_flight) - 1, again=False))
 
 
 @given(schedule=schedules(REPLICA_COUNT))
 def test_after_a_quiet_exchange_all_replicas_hold_the_greatest_rows(schedule: list[Step]) -> None:
-    """Whatever was lost, doubled or late before, all end with the greatest row of each key."""
+    """Earlier loss, duplication and delay do not affect the final state."""
     exchange = Exchange()
     for step in schedule:
         exchange.take(step)
@@ -125,11 +125,11 @@ def test_after_a_quiet_exchange_all_replicas_hold_the_greatest_rows(schedule: li
 
 @given(schedule=schedules(REPLICA_COUNT))
 def test_late_messages_change_nothing_after_a_quiet_exchange(schedule: list[Step]) -> None:
-    """What is still under way when all are equal, leaves all equal, and removals removed."""
+    """Messages still in flight after convergence change no row and undo no removal."""
     exchange = Exchange()
     for step in schedule:
         exchange.take(step)
-    late = list(exchange.under_way)
+    late = list(exchange.in_flight)
     exchange.quiet()
     digests = [replica.map.digest() for replica in exchange.replicas]
     for message in [*late, *reversed(late)]:
@@ -139,7 +139,7 @@ def test_late_messages_change_nothing_after_a_quiet_exchange(schedule: list[Step
 
 @given(schedule=schedules(REPLICA_COUNT))
 def test_two_runs_of_one_schedule_are_equal_to_the_byte(schedule: list[Step]) -> None:
-    """Nothing depends on the order of a hash or on an identity."""
+    """Nothing depends on hash order or object identity."""
     first, second = Exchange(), Exchange()
     for step in schedule:
         first.take(step)

@@ -1,7 +1,7 @@
-"""Every lattice type, every law.
+"""Checks the lattice laws for every mergeable type.
 
-A lattice type merges two values into the least that has both.  The laws are what makes it safe to
-deliver anything in any order, any number of times.
+A merge returns the least upper bound of two values. The laws make it safe to deliver messages in
+any order, any number of times.
 """
 
 from collections.abc import Callable
@@ -26,7 +26,7 @@ from tests.strategies import (
 
 @dataclass(frozen=True)
 class Lattice:
-    """A type with a merge, and what the laws need to know of it."""
+    """A mergeable type, with the operations needed to check the laws."""
 
     name: str
     triples: SearchStrategy[tuple[Any, Any, Any]]
@@ -34,7 +34,7 @@ class Lattice:
     #: Equal values, and no others, have equal bytes.
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
-    #: Is the left one below the right one, or equal, by a definition that does not use merge?
+    #: The partial order (left <= right), defined independently of `merge`.
     is_below: Callable[[Any, Any], bool]
     bottom: Callable[[], Any] | None = None
 
@@ -43,28 +43,28 @@ class Lattice:
 
 
 def copy_of(presences: LWWMap) -> LWWMap:
-    """Another map that knows the same."""
+    """Return a new map with the same state."""
     copy = LWWMap(drift_ms_max=DRIFT_MS_MAX)
     copy.apply(presences.state(), wall_ms=WALL_MS)
     return copy
 
 
 def merged(left: LWWMap, right: LWWMap) -> LWWMap:
-    """What ``left`` becomes by the full state of ``right``; both stay as they are."""
+    """Return a copy of ``left`` merged with the full state of ``right``."""
     result = copy_of(left)
     result.apply(right.state(), wall_ms=WALL_MS)
     return result
 
 
 def map_from_bytes(data: bytes) -> LWWMap:
-    """The map whose full state was encoded."""
+    """Build a map from an encoded full state."""
     presences = LWWMap(drift_ms_max=DRIFT_MS_MAX)
     presences.apply(Delta.decode(data), wall_ms=WALL_MS)
     return presences
 
 
 def is_map_below(left: LWWMap, right: LWWMap) -> bool:
-    """Has the right map seen all that the left one has, and a row as great for each key?"""
+    """Return whether ``right`` dominates ``left``, in the vector and in the row of every key."""
     return right.vector.dominates(left.vector) and all(
         (rival := right.get(row.key)) is not None and rival.order >= row.order
         for row in left.all_rows()
@@ -72,19 +72,19 @@ def is_map_below(left: LWWMap, right: LWWMap) -> bool:
 
 
 def vector_bytes(vector: VersionVector) -> bytes:
-    """A vector, encoded within a delta."""
+    """Encode a vector within a delta."""
     return Delta(vector, vector, Rows.empty(), Stamp(0)).encode()
 
 
 def row_bytes(row: Row) -> bytes:
-    """A row, encoded within a delta."""
+    """Encode a row within a delta."""
     nothing = Delta.nothing(row.stamp)
     return Delta(nothing.base, nothing.new, Rows.of([row]), nothing.clock).encode()
 
 
 @st.composite
 def rival_rows(draw: st.DrawFn) -> tuple[Row, Row, Row]:
-    """Three rows of one key, not all of them different; (origin, stamp) names one row."""
+    """Generate three rows of one key, possibly equal. (origin, stamp) identifies a row."""
     row_of = {(row.origin, row.stamp): row for row in draw(st.lists(rows, min_size=1, max_size=6))}
     pool = st.sampled_from([row._replace(key=("t", "k", "s")) for row in row_of.values()])
     return draw(pool), draw(pool), draw(pool)
@@ -125,7 +125,7 @@ every_lattice = pytest.mark.parametrize("lattice", LATTICES, ids=str)
 @every_lattice
 @given(data=st.data())
 def test_merge_is_commutative(lattice: Lattice, data: DataObject) -> None:
-    """It makes no difference who merges whose value."""
+    """The order of the operands does not matter."""
     left, right, _ = data.draw(lattice.triples)
     one, other = lattice.merge(left, right), lattice.merge(right, left)
     assert lattice.encode(one) == lattice.encode(other)
@@ -134,7 +134,7 @@ def test_merge_is_commutative(lattice: Lattice, data: DataObject) -> None:
 @every_lattice
 @given(data=st.data())
 def test_merge_is_associative(lattice: Lattice, data: DataObject) -> None:
-    """It makes no difference what is merged first."""
+    """The grouping of merges does not matter."""
     first, second, third = data.draw(lattice.triples)
     one = lattice.merge(lattice.merge(first, second), third)
     other = lattice.merge(first, lattice.merge(second, third))
@@ -144,7 +144,7 @@ def test_merge_is_associative(lattice: Lattice, data: DataObject) -> None:
 @every_lattice
 @given(data=st.data())
 def test_merge_is_idempotent(lattice: Lattice, data: DataObject) -> None:
-    """What was merged already may be merged again."""
+    """Merging a value again changes nothing."""
     left, right, _ = data.draw(lattice.triples)
     once = lattice.merge(left, right)
     assert lattice.encode(lattice.merge(left, left)) == lattice.encode(left)
@@ -155,7 +155,7 @@ def test_merge_is_idempotent(lattice: Lattice, data: DataObject) -> None:
 @every_lattice
 @given(data=st.data())
 def test_merge_never_goes_down(lattice: Lattice, data: DataObject) -> None:
-    """The result has all that either side had."""
+    """The result is an upper bound of both operands."""
     left, right, _ = data.draw(lattice.triples)
     result = lattice.merge(left, right)
     assert lattice.is_below(left, result)
@@ -165,7 +165,7 @@ def test_merge_never_goes_down(lattice: Lattice, data: DataObject) -> None:
 @every_lattice
 @given(data=st.data())
 def test_merge_is_the_least_upper_bound(lattice: Lattice, data: DataObject) -> None:
-    """Whoever has all that both sides have has all of the result, too."""
+    """Every upper bound of both operands is at or above the result."""
     left, right, third = data.draw(lattice.triples)
     result = lattice.merge(left, right)
     bound = lattice.merge(lattice.merge(third, left), right)
@@ -177,7 +177,7 @@ def test_merge_is_the_least_upper_bound(lattice: Lattice, data: DataObject) -> N
 @pytest.mark.parametrize("lattice", [one for one in LATTICES if one.bottom], ids=str)
 @given(data=st.data())
 def test_bottom_is_neutral(lattice: Lattice, data: DataObject) -> None:
-    """Merging with one who knows nothing changes nothing."""
+    """Merging with the empty value changes nothing."""
     value, _, _ = data.draw(lattice.triples)
     assert lattice.bottom is not None
     assert lattice.encode(lattice.merge(value, lattice.bottom())) == lattice.encode(value)
@@ -188,7 +188,7 @@ def test_bottom_is_neutral(lattice: Lattice, data: DataObject) -> None:
 @every_lattice
 @given(data=st.data())
 def test_encoding_keeps_everything(lattice: Lattice, data: DataObject) -> None:
-    """What is decoded stands neither below nor above what was encoded, and has the same bytes."""
+    """The decoded value is equivalent to the original, and has the same encoding."""
     value, _, _ = data.draw(lattice.triples)
     decoded = lattice.decode(lattice.encode(value))
     assert lattice.is_below(decoded, value)
@@ -198,10 +198,8 @@ def test_encoding_keeps_everything(lattice: Lattice, data: DataObject) -> None:
 
 @every_lattice
 @given(data=st.data())
-def test_values_that_stand_below_each_other_have_equal_bytes(
-    lattice: Lattice, data: DataObject
-) -> None:
-    """Equal values have equal bytes, however they came about, and different ones have not."""
+def test_equivalent_values_have_equal_bytes(lattice: Lattice, data: DataObject) -> None:
+    """Encodings are equal exactly if the values are, however the values were built."""
     left, right, third = data.draw(lattice.triples)
     pairs = [
         (left, right),
@@ -239,7 +237,7 @@ def test_applying_again_reports_no_changes(maps: tuple[LWWMap, LWWMap, LWWMap]) 
 
 @given(data=st.data())
 def test_digests_are_equal_exactly_if_the_rows_are(data: DataObject) -> None:
-    """The digest tells states apart by their rows, not by how they were built."""
+    """The digest depends on the rows, not on how the state was built."""
     left, right, _ = data.draw(map_triples())
     assert (left.digest() == right.digest()) == (left.all_rows() == right.all_rows())
     assert merged(left, right).digest() == merged(right, left).digest()
@@ -247,7 +245,7 @@ def test_digests_are_equal_exactly_if_the_rows_are(data: DataObject) -> None:
 
 @given(left=vectors, right=vectors)
 def test_meet_is_the_greatest_lower_bound(left: VersionVector, right: VersionVector) -> None:
-    """Both sides have all of the meet; absorption ties it to merge."""
+    """Both operands dominate the meet, and the absorption laws hold."""
     meet = left.meet(right)
     assert left.dominates(meet)
     assert right.dominates(meet)

@@ -1,19 +1,18 @@
-"""Replicas of the map against a naive model that keeps all history.
+"""Compares replicas of the map with a naive model that keeps all history.
 
-Three replicas with skewed and jumping clocks write, remove, promise, restart without memory, and
-exchange deltas: by the change log since what the peer acknowledged, or is hoped to have got, or
-beyond a vector that the peer told; whole or in parts.  Messages are lost, doubled and overtaken,
-and rows reach third replicas through any other.  The model remembers every row that reached every
-replica.
+Three replicas with skewed and jumping clocks write, remove, promise, restart empty and exchange
+deltas, whole or in parts. A delta starts from the log position that the peer acknowledged or is
+assumed to have reached, or from a vector that the peer reported. Messages are lost, duplicated and
+reordered, and any replica may relay rows. The model records every row that reached each replica.
 
-What must hold after each step:
+After each step:
 
-- a replica holds of every key the greatest row that was ever delivered to it;
-- whatever write a replica's vector covers, it holds that or a greater one;
-- replicas with equal vectors hold equal rows wherever the vectors cover them;
-- the indexes say what a scan of all rows says;
+- for every key, a replica stores the greatest row ever delivered to it;
+- a replica stores every write that its vector covers, or a greater one;
+- replicas with equal vectors store equal rows wherever the vectors cover them;
+- the indexes agree with a full scan.
 
-and after a quiet exchange: all replicas are equal, and none has lost a row that one of them held.
+After a final exchange without faults, all replicas are equal and no stored row is lost.
 """
 
 from dataclasses import dataclass, field
@@ -46,7 +45,7 @@ from crdt import (
 from tests.long_runs import parts_of
 from tests.strategies import KEYS, epochs, holders, statuses, values
 
-#: The greatest difference of any two clocks, so half of it to either side.
+#: The greatest difference between two clocks, so each may be off by half of it.
 DRIFT_MS_MAX = 100
 REPLICA_COUNT = 3
 #: "b" comes first, so that the order of replicas is not the order of origins.
@@ -62,28 +61,28 @@ offsets_ms = st.integers(-DRIFT_MS_MAX // 2, DRIFT_MS_MAX // 2)
 
 @dataclass
 class Replica:
-    """One life of a replica, and what the model knows of it."""
+    """One incarnation of a replica, and its state in the model."""
 
     origin: Origin
     offset_ms: int
     clock: HybridClock
     map: LWWMap
-    #: {key: the greatest row that ever reached this life}.
+    #: {key: the greatest row that ever reached this incarnation}.
     model: dict[Key, Row] = field(default_factory=dict)
-    #: Every vector that this life has had: what somebody may have been told, late or not.
+    #: Every vector that this incarnation has had. A peer may act on any of them.
     vectors: list[VersionVector] = field(default_factory=lambda: [VersionVector()])
     #: {origin of a peer: every (vector, log position) that it has acknowledged}.
     acknowledged: dict[Origin, list[tuple[VersionVector, int]]] = field(default_factory=dict)
-    #: {origin of a peer: (vector, log position) when a transfer to it began}.  Nobody knows whether
-    #: it arrived; if not, and the peer has not seen as much through others, it refuses the next.
-    hoped: dict[Origin, tuple[VersionVector, int]] = field(default_factory=dict)
+    #: {origin of a peer: (vector, log position) at the start of an unacknowledged transfer}. If it
+    #: was lost, the peer rejects the next one unless it has caught up through other replicas.
+    assumed: dict[Origin, tuple[VersionVector, int]] = field(default_factory=dict)
     #: {number of a transfer: parts applied}.
     parts_applied: dict[int, int] = field(default_factory=dict)
 
 
 @dataclass
 class Transfer:
-    """A delta on its way in parts, towards a vector fixed at its start."""
+    """A multi-part delta in progress, with a target vector fixed at its start."""
 
     number: int
     sender: int
@@ -98,7 +97,7 @@ class Transfer:
 
 @dataclass(frozen=True)
 class Part:
-    """One part of a transfer, under way."""
+    """One part of a transfer, in flight."""
 
     transfer: Transfer
     index: int
@@ -116,22 +115,22 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
         self.replicas: list[Replica] = []
         self.transfers: list[Transfer] = []
         self.transfer_count = 0
-        self.under_way: list[Part] = []
+        self.in_flight: list[Part] = []
         self.applied_since_restart = 0
-        #: All that was ever written, by its name.
+        #: Every write ever made, by (origin, stamp).
         self.written: dict[tuple[Origin, Stamp], Row] = {}
 
-    # What happens.
+    # Steps.
 
     @initialize(offsets=st.tuples(*[offsets_ms] * REPLICA_COUNT))
     def start(self, offsets: tuple[int, ...]) -> None:
-        """All replicas start."""
+        """Start all replicas."""
         self.replicas = [
-            self.born(ZONES[index], 1, offsets[index]) for index in range(REPLICA_COUNT)
+            self.new_replica(ZONES[index], 1, offsets[index]) for index in range(REPLICA_COUNT)
         ]
 
-    def born(self, zone: str, incarnation: int, offset_ms: int) -> Replica:
-        """A new life, without memory."""
+    def new_replica(self, zone: str, incarnation: int, offset_ms: int) -> Replica:
+        """Return a new, empty incarnation."""
         return Replica(
             origin=Origin(f"{zone}/w1/{incarnation}"),
             offset_ms=offset_ms,
@@ -141,7 +140,7 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
 
     @rule(ms=st.integers(1, 200), index=replica_indices, offset_ms=offsets_ms)
     def time_passes(self, ms: int, index: int, offset_ms: int) -> None:
-        """The clocks go on together, and one of them jumps, within the bound."""
+        """Advance all clocks, and make one jump within the drift bound."""
         self.now_ms += ms
         self.replicas[index].offset_ms = offset_ms
 
@@ -152,12 +151,12 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
         ),
     )
     def write(self, index: int, entries: list[tuple[Key, int, int, str, bytes]]) -> None:
-        """A replica writes entries with any epochs; the same key may come twice."""
+        """Write entries with arbitrary epochs, possibly with duplicate keys."""
         self.put(index, entries)
 
     @rule(index=replica_indices, key=hot_keys, status=statuses)
     def write_seen(self, index: int, key: Key, status: int) -> None:
-        """Who writes with the epoch of what it sees wins over what it sees, whatever the clocks."""
+        """Check that a write with the stored row's epoch supersedes it, regardless of clocks."""
         held = self.replicas[index].map.get(key)
         epoch = held.epoch if held is not None else pack_epoch(0, 0)
         self.put(index, [(key, epoch, status, "gateway-1", b"")])
@@ -167,7 +166,7 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
         assert row.status == status
 
     def put(self, index: int, entries: list[tuple[Key, int, int, str, bytes]]) -> None:
-        """Write by the road that all deltas take."""
+        """Write entries by building a delta and applying it."""
         replica = self.replicas[index]
         stamps = replica.clock.tick_many(self.wall_ms(index), len(entries))
         delta = replica.map.put(
@@ -185,7 +184,7 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
 
     @rule(index=replica_indices)
     def promise(self, index: int) -> None:
-        """An idle replica moves its own component."""
+        """Advance an idle replica's own component."""
         replica = self.replicas[index]
         stamp = replica.clock.promise(self.wall_ms(index))
         self.apply(index, replica.map.promise(replica.origin, stamp))
@@ -193,15 +192,17 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
     @precondition(lambda self: self.applied_since_restart >= 4)
     @rule(index=replica_indices)
     def restart(self, index: int) -> None:
-        """A replica loses all memory and comes back as a new origin."""
+        """Restart a replica empty, with a new origin."""
         self.applied_since_restart = 0
         zone, _, incarnation = self.replicas[index].origin.split("/")
-        self.replicas[index] = self.born(zone, int(incarnation) + 1, self.replicas[index].offset_ms)
+        self.replicas[index] = self.new_replica(
+            zone, int(incarnation) + 1, self.replicas[index].offset_ms
+        )
 
     @rule(
         sender=replica_indices,
         step=st.integers(1, REPLICA_COUNT - 1),
-        basis=st.sampled_from(("acknowledged", "hoped", "told")),
+        basis=st.sampled_from(("acknowledged", "assumed", "reported")),
         age=st.integers(0, 3),
         limit=limits,
         part_count=st.integers(1, 3),
@@ -209,19 +210,19 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
     def send(
         self, sender: int, step: int, *, basis: str, age: int, limit: int | None, part_count: int
     ) -> None:
-        """A replica starts to send another one what that one lacks, as far as it was told."""
+        """Start a transfer of the rows that the sender assumes the receiver lacks."""
         replica = self.replicas[sender]
         receiver = (sender + step) % REPLICA_COUNT
         origin = self.replicas[receiver].origin
         if basis == "acknowledged":
             known = replica.acknowledged.get(origin, [(VersionVector(), 0)])
             base, position = known[-1 - age % len(known)]
-        elif basis == "hoped":
-            base, position = replica.hoped.get(origin, (VersionVector(), 0))
+        elif basis == "assumed":
+            base, position = replica.assumed.get(origin, (VersionVector(), 0))
         else:
             vectors = self.replicas[receiver].vectors
             base, position = vectors[-1 - age % len(vectors)], 0
-        replica.hoped[origin] = (replica.map.vector, replica.map.log_position)
+        replica.assumed[origin] = (replica.map.vector, replica.map.log_position)
         self.transfer_count += 1
         self.transfers.append(
             Transfer(
@@ -242,11 +243,11 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
     @precondition(lambda self: self.transfers)
     @rule(place=places, limit=limits)
     def send_on(self, place: int, limit: int | None) -> None:
-        """A transfer goes on, though the sender may know more than at its start."""
+        """Continue a transfer. The sender's state may have changed since it began."""
         self.send_part(self.transfers[place % len(self.transfers)], limit)
 
     def send_part(self, transfer: Transfer, limit: int | None) -> None:
-        """The next part of a transfer goes under way; only the last claims the target."""
+        """Send the next part of a transfer. Only the last part claims the target vector."""
         replica = self.replicas[transfer.sender]
         if replica.origin != transfer.sender_origin:
             self.transfers.remove(transfer)  # The sender has restarted since.
@@ -260,43 +261,43 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
             rows=part_rows,
             clock=replica.clock.last,
         )
-        self.under_way.append(Part(transfer, transfer.part_count, delta, position, complete))
+        self.in_flight.append(Part(transfer, transfer.part_count, delta, position, complete))
         transfer.position = position
         transfer.part_count += 1
         if complete:
             self.transfers.remove(transfer)
 
-    @precondition(lambda self: self.under_way)
+    @precondition(lambda self: self.in_flight)
     @rule(chosen=st.lists(places, min_size=1, max_size=4), again=st.booleans())
     def deliver(self, chosen: list[int], *, again: bool) -> None:
-        """Messages arrive, early or late, and may arrive again."""
+        """Deliver messages in any order, optionally leaving duplicates in flight."""
         for place in chosen:
-            if self.under_way:
-                part = self.under_way[place % len(self.under_way)]
+            if self.in_flight:
+                part = self.in_flight[place % len(self.in_flight)]
                 if not again:
-                    self.under_way.remove(part)
+                    self.in_flight.remove(part)
                 self.on_part(part)
 
-    @precondition(lambda self: self.under_way)
+    @precondition(lambda self: self.in_flight)
     @rule()
     def deliver_all(self) -> None:
-        """All that is under way arrives in the order in which it was sent."""
-        under_way, self.under_way = self.under_way, []
-        for part in under_way:
+        """Deliver all messages in the order they were sent."""
+        in_flight, self.in_flight = self.in_flight, []
+        for part in in_flight:
             self.on_part(part)
 
-    @precondition(lambda self: self.under_way)
+    @precondition(lambda self: self.in_flight)
     @rule(place=places)
     def lose(self, place: int) -> None:
-        """A message is lost."""
-        del self.under_way[place % len(self.under_way)]
+        """Lose a message."""
+        del self.in_flight[place % len(self.in_flight)]
 
     def on_part(self, part: Part) -> None:
-        """A part arrives; the link takes parts of a transfer in their order only."""
+        """Receive a part. The parts of a transfer are accepted only in order."""
         transfer = part.transfer
         replica = self.replicas[transfer.receiver]
         applied = replica.parts_applied.get(transfer.number, 0)
-        # What was meant for an earlier life does no harm, unless it is a later part of something.
+        # A part meant for an earlier incarnation is harmless, unless preceding parts are missing.
         if part.index > applied:
             return
         held = replica.map.digest(), replica.map.vector
@@ -313,13 +314,13 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
             and replica.origin == transfer.receiver_origin
             and sender.origin == transfer.sender_origin
         ):
-            # The order of these is the order of arrival; a sender uses old ones, too.
+            # Acknowledgements are kept in order of arrival. The sender uses old ones too.
             sender.acknowledged.setdefault(replica.origin, [(VersionVector(), 0)]).append(
                 (part.delta.new, part.position)
             )
 
     def apply(self, index: int, delta: Delta) -> None:
-        """The replica merges a delta, and so does the model; the changes are those of the model."""
+        """Merge a delta into the replica and the model, and compare their changes."""
         replica = self.replicas[index]
         replica.clock.observe(delta.clock, self.wall_ms(index))
         before = {row.key: row for row in replica.map.all_rows()}
@@ -339,20 +340,20 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
         assert len(replica.map.apply(delta, wall_ms=self.wall_ms(index))) == 0
 
     def wall_ms(self, index: int) -> int:
-        """What the wall clock of a replica says."""
+        """Return a replica's wall time."""
         return self.now_ms + self.replicas[index].offset_ms
 
-    # What must hold.
+    # Invariants.
 
     @invariant()
     def the_map_is_the_model(self) -> None:
-        """A map's row is the greatest of all that was delivered."""
+        """Check that each stored row is the greatest one delivered for its key."""
         for replica in self.replicas:
             assert {row.key: row for row in replica.map.all_rows()} == replica.model
 
     @invariant()
-    def what_is_covered_is_held(self) -> None:
-        """A covered write is held, or something greater in its place; and nothing is made up."""
+    def covered_writes_are_stored(self) -> None:
+        """Check that covered writes are stored or superseded, and that no row is invented."""
         for replica in self.replicas:
             for (origin, stamp), row in self.written.items():
                 if replica.map.vector.covers(origin, stamp):
@@ -364,7 +365,7 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
 
     @invariant()
     def equal_vectors_mean_equal_covered_rows(self) -> None:
-        """What both vectors cover is the same in both maps."""
+        """Check that maps with equal vectors agree on the covered rows."""
         for left in self.replicas:
             for right in self.replicas:
                 if left.map.vector != right.map.vector:
@@ -380,8 +381,8 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
                         assert one.order < other.order
 
     @invariant()
-    def indexes_say_what_a_scan_says(self) -> None:
-        """Counts, topics, holders and the log agree with the rows."""
+    def indexes_agree_with_a_scan(self) -> None:
+        """Check that counts, topics, holders and the log agree with the rows."""
         for replica in self.replicas:
             every = list(replica.map.all_rows())
             live = [row for row in every if row.status != REMOVED]
@@ -403,7 +404,7 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
             assert (position, complete) == (replica.map.log_position, True)
 
     def teardown(self) -> None:
-        """After a quiet exchange all are equal, and nothing that anybody held is lost."""
+        """Check that a final exchange makes all replicas equal and loses no stored row."""
         if not self.replicas:
             return
         greatest: dict[Key, Row] = {}
@@ -412,7 +413,7 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
                 held = greatest.get(row.key)
                 if held is None or held.order < row.order:
                     greatest[row.key] = row
-        # A ring, twice: what the last one knows comes round to the one before it.
+        # Go round the ring twice, so that the last replica's rows reach its predecessor.
         for sender in [*range(REPLICA_COUNT)] * 2:
             receiver = (sender + 1) % REPLICA_COUNT
             seen = self.replicas[receiver].map.vector
@@ -425,10 +426,10 @@ class ReplicasOfTheMap(RuleBasedStateMachine):
             assert replica.map.digest() == self.replicas[0].map.digest()
 
 
-# More than usual, since little happens in a short run; the soak profile asks for more.
+# Use more examples than the default, since short runs cover little. The soak profile raises it.
 @pytest.mark.parametrize("examples", parts_of(max(settings().max_examples, 200)))
-def test_any_run_of_the_machine_keeps_what_the_module_says(examples: int) -> None:
-    """Replicas that write, gossip, forget and restart in any order."""
+def test_any_run_of_the_machine_keeps_the_invariants(examples: int) -> None:
+    """Replicas write, gossip and restart in any order."""
     run_state_machine_as_test(
         ReplicasOfTheMap, settings=settings(max_examples=examples, stateful_step_count=60)
     )

@@ -1,4 +1,4 @@
-"""What comes from peers: in columns or as plain rows it is the same, and nothing does harm."""
+"""Gossip merges the same way packed or as plain rows, and malformed input does no harm."""
 
 from __future__ import annotations
 
@@ -37,13 +37,13 @@ from tests.unit.core.builders import (
 )
 
 HALL = "default/room:hall"
-#: Who is attached, and what is watched.
-AUDIENCE = Interest(np.array([HASHER.topic_word(LOBBY)], dtype=np.uint64), frozenset({G0}))
+#: The watched topics and the attached gateways.
+INTEREST = Interest(np.array([HASHER.topic_word(LOBBY)], dtype=np.uint64), frozenset({G0}))
 
 
 @st.composite
 def histories(draw: st.DrawFn) -> list[Row]:
-    """Writes of two peers about a few entries, each under a stamp of its own."""
+    """Generate writes by two peers to a few entries, with distinct stamps."""
     rows: list[Row] = []
     for written in range(1, draw(st.integers(2, 24))):
         row = entry(
@@ -60,7 +60,7 @@ def histories(draw: st.DrawFn) -> list[Row]:
 
 @contextmanager
 def plain_up_to(count: int) -> Iterator[None]:
-    """Deltas of more rows are merged in columns."""
+    """Use the packed merge for deltas of more than ``count`` rows."""
     before, module.PLAIN_ROWS_MAX = module.PLAIN_ROWS_MAX, count  # type: ignore[misc]
     try:
         yield
@@ -69,13 +69,13 @@ def plain_up_to(count: int) -> Iterator[None]:
 
 
 def new_store() -> ShardStore:
-    """That of W0."""
+    """Return an empty store for W0."""
     return ShardStore(W0, horizon=Knobs().horizon, hasher=HASHER)
 
 
-def told(changes: Changes | MergedBatch) -> tuple[int, list[tuple[Row, str]]]:
-    """How much changed, and of that what the audience waits for, with who lost a row by it."""
-    news = merge_result_of(changes, AUDIENCE)
+def published(changes: Changes | MergedBatch) -> tuple[int, list[tuple[Row, str]]]:
+    """Return the number of changes, and each row of interest with the holder that lost it."""
+    news = merge_result_of(changes, INTEREST)
     return news.count, [
         (row, loser)
         for row, loser in zip(news.rows, news.losers, strict=True)
@@ -84,12 +84,10 @@ def told(changes: Changes | MergedBatch) -> tuple[int, list[tuple[Row, str]]]:
 
 
 @given(history=histories(), data=st.data())
-def test_in_columns_and_as_plain_rows_it_is_the_same(
-    history: list[Row], data: st.DataObject
-) -> None:
-    """What is held, seen, counted, told and refused, step by step.
+def test_packed_and_plain_merges_agree(history: list[Row], data: st.DataObject) -> None:
+    """Rows, vectors, counters, published changes and rejections agree after every step.
 
-    Deltas come twice, in any order, with gaps, without keys, and from before what was seen.
+    Deltas may be duplicated, reordered or stale, leave gaps, or lack full keys.
     """
     plain, batch = new_store(), new_store()
     for _ in range(data.draw(st.integers(1, 5))):
@@ -111,7 +109,7 @@ def test_in_columns_and_as_plain_rows_it_is_the_same(
         with plain_up_to(0):
             right = batch.merge(PRESENCE, delta, at(0))
         assert (left is None) == (right is None)
-        assert left is None or right is None or told(left) == told(right)
+        assert left is None or right is None or published(left) == published(right)
         assert plain.presence.canonical_bytes() == batch.presence.canonical_bytes()
         assert plain.vectors == batch.vectors
         assert plain.origins() == batch.origins()
@@ -122,7 +120,7 @@ def test_in_columns_and_as_plain_rows_it_is_the_same(
 
 
 def frame_of(delta: PackedDelta) -> bytes:
-    """The messages of a frame with this delta, without its head."""
+    """Return the body of a frame that carries this delta."""
     message = GossipDelta(
         shard=SHARD,
         sender=W1,
@@ -141,7 +139,7 @@ def frame_of(delta: PackedDelta) -> bytes:
 
 
 def receive(body: bytes, receiver: ShardStore) -> None:
-    """The messages come under a right checksum; whatever is refused has changed nothing."""
+    """Deliver a body with a valid checksum, and check that a rejected delta changes nothing."""
     head = (VERSION, (zlib.crc32(body), msgspec.Raw(body)))
     with suppress(RemoteProtocolError):
         for message in decode_frame(msgspec.msgpack.encode(head)):
@@ -165,7 +163,7 @@ def receive(body: bytes, receiver: ShardStore) -> None:
 def test_a_damaged_frame_is_refused_or_merged_and_never_half(
     history: list[Row], edits: list[tuple[int, int]], few: int
 ) -> None:
-    """Whatever is wrong although the checksum is right: a length, a stamp, a hash, an origin."""
+    """A length, stamp, hash or origin is corrupted, but the checksum is valid."""
     receiver = new_store()
     new = VersionVector()
     for row in history:
@@ -180,12 +178,12 @@ def test_a_damaged_frame_is_refused_or_merged_and_never_half(
 
 @given(body=st.binary(max_size=200))
 def test_arbitrary_bytes_under_a_right_checksum_do_no_harm(body: bytes) -> None:
-    """They are no messages."""
+    """Arbitrary bytes do not decode to messages."""
     receive(body, new_store())
 
 
 def test_two_keys_with_one_hash_are_refused_and_counted() -> None:
-    """On both ways; nothing has changed."""
+    """Both merge paths leave the store unchanged."""
 
     class Poor(KeyHasher):
         """Gives all keys of a topic one hash."""
@@ -204,4 +202,4 @@ def test_two_keys_with_one_hash_are_refused_and_counted() -> None:
                 mine.merge(PRESENCE, delta, at(9))
         assert list(mine.presence.live_rows()) == rows[:1]
         assert mine.deltas_refused == 1
-        assert "have one hash" in str(mine.refusal)
+        assert "have the same hash" in str(mine.refusal)

@@ -1,4 +1,4 @@
-"""Phoenix: whatever a client sends, and whatever happens in a room, the laws of the wire hold."""
+"""The Phoenix protocol invariants hold for any client input and any changes in a room."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _frames = st.tuples(_refs, _refs, _topics, _events | st.text(max_size=9), _value
 
 
 def _take(at: Line, data: str | bytes) -> None:
-    """A frame is taken, or refused; nothing else happens."""
+    """Feed in a frame. `FrameRefused` is the only exception allowed."""
     with suppress(FrameRefused):
         turn = at.dialog.receive(data)
         frames_of(turn)
@@ -47,7 +47,7 @@ def _take(at: Line, data: str | bytes) -> None:
 def test_no_text_and_no_bytes_raise_anything_but_a_refusal(
     version: Version, frames: list[str | bytes]
 ) -> None:
-    """Whatever comes in, the connection can go on."""
+    """The connection stays usable after any input."""
     at = line(version)
     for frame in frames:
         _take(at, frame)
@@ -57,7 +57,7 @@ def test_no_text_and_no_bytes_raise_anything_but_a_refusal(
 def test_no_conversation_raises_anything_but_a_refusal(
     version: Version, frames: list[tuple[object, ...]]
 ) -> None:
-    """Frames that make sense one by one, in an order that makes none."""
+    """Well-formed frames arrive in an arbitrary order."""
     at = line(version)
     for join_ref, ref, topic, event, payload in frames:
         said: object = [join_ref, ref, topic, event, payload]
@@ -74,7 +74,7 @@ def test_no_conversation_raises_anything_but_a_refusal(
 
 
 def _entries(draw: st.DrawFn) -> dict[str, Entry]:
-    """Some of a few devices, each showing one of two things."""
+    """Draw a subset of a few devices, each with one of two metadata values."""
     devices = draw(
         st.dictionaries(
             st.sampled_from(["alice/1", "alice/2", "bob/1", "__proto__/1"]),
@@ -95,7 +95,7 @@ def _histories(draw: st.DrawFn) -> list[dict[str, Entry]]:
 def test_a_client_that_follows_diffs_holds_what_a_state_would_give_it(
     history: list[dict[str, Entry]],
 ) -> None:
-    """No ref is in joins and in leaves of one diff, none is told twice, and all adds up."""
+    """No ref joins and leaves in one diff, none joins twice, and the diffs add up to the state."""
     rooms = Rooms()
     follower, newcomer = line(rooms=rooms).joined(), line(rooms=rooms).joined()
     before = history[0]

@@ -1,4 +1,4 @@
-"""One message that promises for both maps: it says and does what two deltas would."""
+"""One `GossipPromise` is equivalent to two empty deltas, one for each map."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ from tests.unit.core.builders import (
 )
 from tests.unit.core.replica.replica_stage import Said, Stage, gossip
 
-#: Lives that are heard of; of that of w2 an older one was there.
+#: The origins in the vectors, including two incarnations of w2.
 ORIGINS = (W0, W1, W2, life("a/w2", 2))
 
 
 @st.composite
 def vectors(draw: st.DrawFn) -> VersionVector:
-    """What somebody has seen; some of it is too far ahead, and some from before the horizon."""
+    """Generate a vector. Components may be too far ahead, or older than the horizon."""
     times = st.sampled_from([0, 1, 50, 900, 1_000_000])
     return VersionVector(
         {Origin(one): stamp(draw(times)) for one in ORIGINS if draw(st.booleans())}
@@ -56,7 +56,7 @@ def rounds(
     silent: bool,
     idle: bool,
 ) -> list[GossipDelta | GossipPromise]:
-    """What a replica with an entry says to a peer that has told what it has seen, in two rounds."""
+    """Return two rounds of gossip from a replica with one entry to a peer with vectors ``told``."""
     rounds = Gossip(W0, SHARD, Knobs(), at(0))
     rounds.note_peers([name(W1)], at(0))
     peer = rounds.heed(W1, at(0), ready=True)
@@ -88,14 +88,14 @@ def rounds(
     silent=st.booleans(),
     idle=st.booleans(),
 )
-def test_one_message_says_what_two_deltas_said(
+def test_one_promise_carries_the_same_as_two_deltas(
     told: tuple[VersionVector | None, VersionVector | None],
     withheld: VersionVector,
     *,
     silent: bool,
     idle: bool,
 ) -> None:
-    """Greeting or promise, whatever is withheld, beside transfers and between them."""
+    """Covers greetings and promises, with withheld origins, during and between transfers."""
     said = rounds(told=told, withheld=withheld, silent=silent, idle=idle)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(module, "_in_one", lambda deltas: deltas)
@@ -112,22 +112,22 @@ def test_one_message_says_what_two_deltas_said(
     assert together == apart
 
 
-def told_of(stage: Stage, said: Said) -> tuple[object, ...]:
-    """All that can be seen of a replica and of what it says."""
+def observed(stage: Stage, said: Said) -> tuple[object, ...]:
+    """Return a replica's observable state and its output."""
     return (said, stage.machine.inspect(), stage.machine.maps()[DURABLE].vector, stage.reports)
 
 
 @given(data=st.data())
-def test_one_message_does_what_two_deltas_did(data: st.DataObject) -> None:
-    """Whatever it claims: it is taken or refused map by map, presence first."""
+def test_one_promise_has_the_same_effect_as_two_deltas(data: st.DataObject) -> None:
+    """Any promise is accepted or rejected separately for each map, presence first."""
     clock = stamp(data.draw(st.sampled_from([0, 1_000, 1_000_000])))
     seen = data.draw(st.tuples(vectors(), vectors()))
     promise = GossipPromise(
         shard=SHARD,
         sender=data.draw(st.sampled_from([W1, life("a/w1", 2), W2])),
         receiver=data.draw(st.sampled_from([None, W0, life("a/w0", 2)])),
-        # Who has seen a stamp of ours has a clock that is no older. A forged one is believed, and
-        # would put us behind ourselves.
+        # A real peer's clock is at or above every stamp of W0 that it has seen. A forged vector is
+        # trusted, and would put W0's clock behind its own component.
         clock=max(clock, *(vector[Origin(W0)] for vector in seen)),
         bases=data.draw(st.tuples(vectors(), vectors())),
         seen=seen,
@@ -138,15 +138,15 @@ def test_one_message_does_what_two_deltas_did(data: st.DataObject) -> None:
     one, two = (Stage(peers=[W1], first=False) for _ in range(2))
     for stage in (one, two):
         stage.hears(W1, gossip(entry(origin=W2, written=3), seen=NOTHING, ready=False))
-    at_once = told_of(one, one.hears(promise.sender, promise))
+    at_once = observed(one, one.hears(promise.sender, promise))
     deltas = [promise.of(which) for which in (PRESENCE, DURABLE)]
-    assert told_of(two, two.hears(promise.sender, *deltas)) == at_once
+    assert observed(two, two.hears(promise.sender, *deltas)) == at_once
     later = 1_000
-    assert told_of(one, one.passes(later)) == told_of(two, two.passes(later))
+    assert observed(one, one.passes(later)) == observed(two, two.passes(later))
 
 
-def test_a_peer_that_has_caught_up_makes_ready_by_one_promise() -> None:
-    """Both maps count, and one message speaks of both."""
+def test_one_promise_from_a_synced_peer_makes_the_replica_ready() -> None:
+    """Readiness needs both maps, and one promise covers both."""
     stage = Stage(peers=[W1], first=False)
     entries = gossip(entry(origin=W1, written=3))
     stage.hears(W1, entries)
@@ -157,7 +157,7 @@ def test_a_peer_that_has_caught_up_makes_ready_by_one_promise() -> None:
 
 
 def promise_of(sender: NodeId, seen: VersionVector) -> GossipPromise:
-    """A peer has seen this of entries, and no choices."""
+    """Return a promise with ``seen`` for the presence map, and an empty vector for intents."""
     return GossipPromise(
         shard=SHARD,
         sender=sender,

@@ -1,4 +1,4 @@
-"""The ladder for slow readers: whatever they do, in whatever order, its promises hold."""
+"""The guarantees of `SlowConsumers` hold for any sequence of client behaviour."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.limits import LAG_MEMORY_MS, LAG_MS_MAX, LAG_STATE_MS
 
 _STOCK, _NATIVE = ConnectionId(1), ConnectionId(2)
-_deeds = st.lists(
+_actions = st.lists(
     st.tuples(
         st.sampled_from(["lag", "read", "wait", "go"]),
         st.sampled_from([_STOCK, _NATIVE]),
@@ -21,15 +21,15 @@ _deeds = st.lists(
 )
 
 
-@given(_deeds)
-def test_nobody_waits_for_ever_and_nobody_gets_what_he_has_no_words_for(
-    deeds: list[tuple[str, ConnectionId, int]],
+@given(_actions)
+def test_every_lag_ends_and_clients_get_only_frames_they_support(
+    actions: list[tuple[str, ConnectionId, int]],
 ) -> None:
-    """Each lag has an end; states keep their distance, and never meet an unread one."""
+    """Full states keep their minimum interval, and are never sent to a lagging client."""
     pacing, now = SlowConsumers(), 0
     behind: dict[ConnectionId, int] = {}
     shown: dict[ConnectionId, int] = {}
-    for deed, who, span in deeds:
+    for action, client, span in actions:
         now += span
         at = Instant(now)
         for lost in pacing.take_lost(at):
@@ -45,27 +45,27 @@ def test_nobody_waits_for_ever_and_nobody_gets_what_he_has_no_words_for(
             assert at >= shown[due] + LAG_STATE_MS
             shown[due] = at
         assert all(at < since + LAG_MS_MAX for since in behind.values())
-        if deed == "lag" and pacing.note_lag(who, at):
-            behind.setdefault(who, at)
-        elif deed == "lag":
-            assert who == _NATIVE
-            pacing.forget(who)
-        elif deed == "read":
-            found = pacing.note_caught_up(who, at, knows_counts=who == _NATIVE)
-            since = behind.pop(who, None)
+        if action == "lag" and pacing.note_lag(client, at):
+            behind.setdefault(client, at)
+        elif action == "lag":
+            assert client == _NATIVE
+            pacing.forget(client)
+        elif action == "read":
+            found = pacing.note_caught_up(client, at, knows_counts=client == _NATIVE)
+            since = behind.pop(client, None)
             if found is not None:
                 assert since is not None
                 assert found[1] == at - since
-                assert found[0] != (LagStep.SPARSE if who == _NATIVE else LagStep.COUNTS)
+                assert found[0] != (LagStep.SPARSE if client == _NATIVE else LagStep.COUNTS)
                 if found[0] is LagStep.SPARSE:
-                    shown[who] = at
-        elif deed == "go":
-            pacing.forget(who)
-            behind.pop(who, None)
-            shown.pop(who, None)
+                    shown[client] = at
+        elif action == "go":
+            pacing.forget(client)
+            behind.pop(client, None)
+            shown.pop(client, None)
         assert pacing.is_paused(_STOCK) == (_STOCK in behind)
         assert not pacing.is_counting(_STOCK)
         assert not pacing.is_sparse(_NATIVE)
-    for who in (_STOCK, _NATIVE):
-        pacing.forget(who)
+    for client in (_STOCK, _NATIVE):
+        pacing.forget(client)
     assert pacing.deadline() is None

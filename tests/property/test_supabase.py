@@ -1,4 +1,4 @@
-"""Supabase: whatever a client sends, it is taken or refused, and others hear nothing but JSON."""
+"""Supabase: any client input is accepted or rejected, and no invalid JSON is broadcast."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ _binary = st.tuples(
 
 
 def _take(at: Line, data: str | bytes) -> None:
-    """A frame is taken, or refused; what goes on to others is JSON, or bytes that say so."""
+    """Feed in a frame, and check that any broadcast is valid JSON or marked as binary."""
     with suppress(FrameRefused):
         turn = at.dialog.receive(data)
         frames_of(turn)
@@ -76,7 +76,7 @@ def _joined(version: Version) -> Line:
 def test_no_text_and_no_bytes_raise_anything_but_a_refusal(
     version: Version, frames: list[str | bytes]
 ) -> None:
-    """Whatever comes in, the connection can go on."""
+    """The connection stays usable after any input."""
     at = _joined(version)
     for frame in frames:
         _take(at, frame)
@@ -86,7 +86,7 @@ def test_no_text_and_no_bytes_raise_anything_but_a_refusal(
 def test_no_conversation_raises_anything_but_a_refusal(
     version: Version, frames: list[tuple[Any, ...]]
 ) -> None:
-    """Frames that make sense one by one, in an order that makes none."""
+    """Well-formed frames arrive in an arbitrary order."""
     at = _joined(version)
     for join_ref, ref, topic, event, payload in frames:
         word: object = [join_ref, ref, topic, event, payload]
@@ -103,10 +103,10 @@ def test_no_conversation_raises_anything_but_a_refusal(
 
 
 @given(st.lists(_binary, max_size=6))
-def test_no_binary_frame_makes_others_hear_what_is_no_json(
+def test_no_binary_frame_broadcasts_invalid_json(
     frames: list[tuple[int, bytes, int]],
 ) -> None:
-    """A payload that claims to be JSON is read before anybody hears it."""
+    """A payload declared as JSON is parsed before it is broadcast."""
     at = _joined(Version.V2)
     for kind, payload, encoding in frames:
         texts = (b"1", b"2", LOBBY.encode(), b"shout", b"")

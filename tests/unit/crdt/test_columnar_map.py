@@ -1,4 +1,4 @@
-"""The map in columns, call by call; see also `tests/property/test_columnar_map.py`."""
+"""Tests for `ColumnarMap`. See also `tests/property/test_columnar_map.py`."""
 
 from dataclasses import replace
 
@@ -44,28 +44,28 @@ class OneHash(KeyHasher):
     __slots__ = ()
 
     def words_of(self, key: Key) -> tuple[int, int]:
-        """The same."""
+        """Return a constant."""
         del key
         return 1, 2
 
 
 def new_map(hasher: KeyHasher | None = None) -> LWWMap:
-    """An empty map."""
+    """Return an empty map."""
     return LWWMap(drift_ms_max=100, hasher=hasher)
 
 
 def row_of(key: Key, stamp: int, *, origin: Origin = A, holder: str = "g", epoch: int = 0) -> Row:
-    """A row."""
+    """Return a live row."""
     return Row(key, Stamp(stamp), origin, epoch, 1, holder, b"")
 
 
 def delta_of(*rows: Row, base: VersionVector = NOTHING, new: int = 0) -> Delta:
-    """A delta that covers those of origin "a" up to ``new``."""
+    """Return a delta that covers origin "a" up to ``new``."""
     return Delta(base, VersionVector({A: Stamp(new)}), Rows.of(rows), Stamp(0))
 
 
 def full_map(count: int = 30) -> LWWMap:
-    """A map with that many rows, stamped from 1."""
+    """Return a map with ``count`` rows, stamped from 1."""
     presences = new_map()
     rows = [row_of(key, stamp) for stamp, key in enumerate(KEYS[:count], 1)]
     presences.apply(delta_of(*rows, new=count), wall_ms=NOW_MS)
@@ -73,19 +73,19 @@ def full_map(count: int = 30) -> LWWMap:
 
 
 def stripped(delta: PackedDelta) -> PackedDelta:
-    """A packed delta without full keys."""
+    """Return the packed delta without its full keys."""
     rows = delta.rows
     fields = {name: getattr(rows, name) for name in rows.__slots__} | {"ids": None}
     return PackedDelta(delta.base, delta.new, type(rows)(**fields), delta.clock)
 
 
 def rows_of(columns: ColumnarMap, *keys: Key) -> NDArray[np.int64]:
-    """Row numbers."""
+    """Return the row numbers of keys."""
     return columns.find(columns.hasher.hash_many(keys))
 
 
 def test_two_keys_with_one_hash_are_never_merged() -> None:
-    """By rows or in columns, beside each other or one after the other; the map is unchanged."""
+    """Both merge paths reject them, in one batch or in two, and leave the map unchanged."""
     presences = new_map(OneHash())
     one, other = row_of(KEYS[0], 1), row_of(KEYS[1], 2)
     both = delta_of(one, other, new=2)
@@ -109,8 +109,8 @@ def test_two_keys_with_one_hash_are_never_merged() -> None:
 
 
 @pytest.mark.parametrize("limit", [None, 2])
-def test_what_somebody_has_had_is_left_out_but_for_some_origins(limit: int | None) -> None:
-    """Up to a position, and whether a vector covers it or not; in parts, too."""
+def test_rows_that_a_peer_has_are_omitted_except_for_some_origins(limit: int | None) -> None:
+    """`Had` applies whether or not a vector covers the rows, and also when reading in parts."""
     source = full_map(3)
     source.apply(delta_of(*(row_of(KEYS[n], n, origin=B) for n in range(3, 6))), wall_ms=NOW_MS)
     position = source.log_position
@@ -126,8 +126,8 @@ def test_what_somebody_has_had_is_left_out_but_for_some_origins(limit: int | Non
     assert found == [3, 4, 5, 9]
 
 
-def test_full_keys_go_only_to_whom_they_may_be_unknown() -> None:
-    """A peer that has all up to a position gets hashes of those entries, and keys of later ones."""
+def test_full_keys_are_sent_only_if_the_peer_may_lack_them() -> None:
+    """Entries added up to the peer's position are sent as hashes, later ones with full keys."""
     sender, receiver = full_map(10), full_map(10)
     after = sender.log_position
     for _ in range(1100):
@@ -154,7 +154,7 @@ def test_full_keys_go_only_to_whom_they_may_be_unknown() -> None:
 
 @pytest.mark.parametrize("limit", [None, 30, 29])
 def test_what_a_peer_has_seen_of_many_changes_is_left_out(limit: int | None) -> None:
-    """All, some or none of them; whether they are read before or after that is known."""
+    """This holds for all, some or no rows seen, whether packed before or after filtering."""
     sender = full_map(30)
     for seen in (0, 17, 29, 30):
         vector = VersionVector({A: Stamp(seen)})
@@ -167,11 +167,7 @@ def test_what_a_peer_has_seen_of_many_changes_is_left_out(limit: int | None) -> 
 
 
 def test_a_lower_row_in_place_of_a_dropped_one_keeps_its_known_key() -> None:
-    """Who replaces an origin may leave out the keys that he was told of; nothing is refused.
-
-    Before, such a row was refused when others came with theirs, and what was held was lost
-    (2026-11-24).
-    """
+    """In a full resync the sender may omit keys that the receiver stores, and include others."""
     presences = new_map()
     held = [row_of(KEYS[number], 5 + number, epoch=9) for number in range(20)]
     covered = row_of(KEYS[29], 4, origin=B)
@@ -193,10 +189,7 @@ def test_a_lower_row_in_place_of_a_dropped_one_keeps_its_known_key() -> None:
 
 
 def test_of_a_row_that_comes_twice_in_a_replacement_only_the_greatest_counts() -> None:
-    """The lower one took the held one away, which the greater one would only have beaten.
-
-    Found by the machine of `tests/property/test_columnar_map.py`, 2026-11-24.
-    """
+    """Otherwise the lower row would drop the stored one, which the greater row only supersedes."""
     by_row, in_columns = new_map(), new_map()
     held = delta_of(*(row_of(key, 20) for key in KEYS), new=20)
     low, high = row_of(KEYS[3], 10), row_of(KEYS[3], 30, origin=B)
@@ -213,8 +206,8 @@ def test_of_a_row_that_comes_twice_in_a_replacement_only_the_greatest_counts() -
 
 
 @pytest.mark.parametrize("size", [5, 30])
-def test_an_origin_comes_whole_in_parts(size: int) -> None:
-    """Nothing is dropped before the last; what came before it stays, and what lost does not."""
+def test_a_full_resync_can_arrive_in_parts(size: int) -> None:
+    """Nothing is dropped before the last part. Rows of earlier parts stay, unless they lost."""
     by_row, in_columns = full_map(), full_map()
     again = [row_of(key, 40 + place) for place, key in enumerate(KEYS[:size], 1)]
     loser = row_of(KEYS[29], 29, origin=B)
@@ -239,13 +232,12 @@ def test_an_origin_comes_whole_in_parts(size: int) -> None:
 
 @pytest.mark.parametrize("in_columns", [False, True])
 @pytest.mark.parametrize("seen", [4, 5])
-def test_what_a_sender_has_seen_and_tells_a_lower_row_for_goes_at_once(
+def test_a_resync_drops_a_seen_row_at_once_if_a_lower_version_arrives(
     seen: int, *, in_columns: bool
 ) -> None:
-    """Else the lower row would lose, what is held go with the last part, and neither be there.
+    """Otherwise the lower row would lose, and the last part would drop the stored row as well.
 
-    The sender has forgotten how the entry ended that is held here; somebody began it anew since
-    (2026-11-24).
+    The sender has dropped the tombstone of the stored row, and the entry was since created again.
     """
     presences = new_map()
     held, lower = row_of(KEYS[0], 5, epoch=9), row_of(KEYS[0], 50, origin=B)
@@ -263,7 +255,7 @@ def test_what_a_sender_has_seen_and_tells_a_lower_row_for_goes_at_once(
 
 
 def test_an_entry_that_is_unknown_without_its_key_is_refused() -> None:
-    """Nothing has changed; with full keys it is taken."""
+    """The map is unchanged, and accepts the same delta with full keys."""
     presences = full_map(1)
     packed = presences.pack(delta_of(row_of(KEYS[5], 40), new=40))
     with pytest.raises(KeysUnknown) as caught:
@@ -274,7 +266,7 @@ def test_an_entry_that_is_unknown_without_its_key_is_refused() -> None:
 
 
 def test_a_map_may_do_without_full_keys() -> None:
-    """Its rows are read in columns; by rows only with a key at hand."""
+    """Its rows can be read packed. Reading plain rows needs the full key."""
     presences = LWWMap(drift_ms_max=100, ids_kept=False)
     packed = stripped(presences.pack(delta_of(row_of(KEYS[5], 4), new=4)))
     assert len(presences.columns.apply(packed, wall_ms=NOW_MS)) == 1
@@ -285,7 +277,7 @@ def test_a_map_may_do_without_full_keys() -> None:
 
 
 def test_hashes_under_another_secret_are_refused() -> None:
-    """They would never meet those of the same keys here."""
+    """They would never match this map's hashes of the same keys."""
     presences = full_map(1)
     foreign = new_map(KeyHasher(b"other")).pack(delta_of(row_of(KEYS[5], 40), new=40))
     with pytest.raises(SecretDiffers, match="same secret"):
@@ -294,7 +286,7 @@ def test_hashes_under_another_secret_are_refused() -> None:
 
 
 def test_a_packed_delta_is_refused_for_the_same_reasons_as_any() -> None:
-    """Too far ahead, or a base not seen; and the map stays as it was."""
+    """A stamp too far ahead or an unseen base leaves the map unchanged."""
     presences = full_map(3)
     far = pack_stamp(NOW_MS + 101, 0)
     for delta, error in (
@@ -307,8 +299,8 @@ def test_a_packed_delta_is_refused_for_the_same_reasons_as_any() -> None:
         assert (presences.rows_total, presences.log_position) == (3, 3)
 
 
-def test_a_merge_says_what_changed_and_what_lost() -> None:
-    """By places in the batch and by rows of the map."""
+def test_a_merge_reports_what_changed_and_what_lost() -> None:
+    """The result has both indices into the batch and row numbers of the map."""
     presences = full_map(3)
     presences.apply(delta_of(row_of(KEYS[1], 50, epoch=9)), wall_ms=NOW_MS)
     batch = delta_of(
@@ -325,7 +317,7 @@ def test_a_merge_says_what_changed_and_what_lost() -> None:
 
 
 def test_a_tie_in_a_batch_is_decided_by_the_name_of_the_origin() -> None:
-    """Both ways; and the same row once more changes nothing."""
+    """The lower name loses, the greater wins, and the same row again changes nothing."""
     presences = new_map()
     presences.apply(delta_of(row_of(KEYS[0], 5, origin=B)), wall_ms=NOW_MS)
     lower = presences.pack(delta_of(row_of(KEYS[0], 5)))
@@ -337,7 +329,7 @@ def test_a_tie_in_a_batch_is_decided_by_the_name_of_the_origin() -> None:
 
 
 def test_a_local_write_takes_stamps_in_order_and_leaves_greater_ones() -> None:
-    """Rows that are unknown are left out, and so is one that is held with a greater stamp."""
+    """Unknown rows and rows with a greater stamp are skipped."""
     presences = full_map(3)
     presences.apply(delta_of(row_of(KEYS[1], 99, origin=B)), wall_ms=NOW_MS)
     columns = presences.columns
@@ -352,7 +344,7 @@ def test_a_local_write_takes_stamps_in_order_and_leaves_greater_ones() -> None:
 
 
 def test_a_large_batch_in_which_a_row_comes_twice_is_written_and_logged() -> None:
-    """The last of both counts, and whoever reads the log gets every row."""
+    """The last occurrence wins, and the log contains every row."""
     count = 12_000
     presences = LWWMap(drift_ms_max=100, ids_kept=False)
     columns = presences.columns
@@ -375,7 +367,7 @@ def test_a_large_batch_in_which_a_row_comes_twice_is_written_and_logged() -> Non
 
 
 def test_a_gateway_that_dies_ends_its_rows_in_one_batch() -> None:
-    """All of them, and no others; then nobody holds them."""
+    """Exactly its rows become tombstones, without a holder."""
     presences = full_map(6)
     presences.apply(delta_of(row_of(KEYS[6], 7, holder="other"), new=7), wall_ms=NOW_MS)
     columns = presences.columns
@@ -387,11 +379,11 @@ def test_a_gateway_that_dies_ends_its_rows_in_one_batch() -> None:
     assert row is not None
     assert (row.status, row.holder, row.value, row.epoch) == (REMOVED, "", b"lost", 0)
     assert (len(presences.holder_rows("g")), len(columns.run_out(10**6))) == (0, 0)
-    assert not len(columns.end_holder("nobody", origin=B, first_stamp=Stamp(90)))
+    assert not len(columns.end_holder("unknown", origin=B, first_stamp=Stamp(90)))
 
 
 def test_a_tombstone_that_came_since_the_last_look_is_dropped_at_its_time() -> None:
-    """Who knows that nothing is old enough need not look again, until something has changed."""
+    """The cached result of a scan does not hide a tombstone that is added later."""
     columns = full_map(6).columns
     ended = np.zeros(1, dtype=np.uint8)
     columns.write(rows_of(columns, KEYS[0]), ended, origin=B, first_stamp=Stamp(30))
@@ -402,7 +394,7 @@ def test_a_tombstone_that_came_since_the_last_look_is_dropped_at_its_time() -> N
 
 
 def test_tombstones_are_dropped_in_bounded_steps() -> None:
-    """So that a pause is bounded, too."""
+    """This bounds the pause."""
     presences = full_map(6)
     presences.columns.end_holder("g", origin=B, first_stamp=Stamp(20))
     assert presences.columns.drop_tombstones(Stamp(26), limit=4) == 4
@@ -411,7 +403,7 @@ def test_tombstones_are_dropped_in_bounded_steps() -> None:
 
 
 def test_more_origins_than_there_are_numbers_are_refused() -> None:
-    """With the advice to forget dead ones; nothing has changed."""
+    """The map is unchanged, and forgetting a dead origin makes room."""
     presences = full_map(1)
     for number in range(1, ORIGINS_MAX):
         presences.columns.entries.origins.number(Origin(f"o{number}"))
@@ -427,8 +419,8 @@ def test_more_origins_than_there_are_numbers_are_refused() -> None:
 
 
 @pytest.mark.parametrize("plain", [True, False])
-def test_who_comes_back_has_no_lease_of_before(*, plain: bool) -> None:
-    """Neither one that stood at the end, nor one that was renewed after it."""
+def test_a_revived_row_has_no_lease(*, plain: bool) -> None:
+    """It inherits neither a lease from before its removal nor one renewed afterwards."""
     presences = new_map()
     columns = presences.columns
 
@@ -451,15 +443,15 @@ def test_who_comes_back_has_no_lease_of_before(*, plain: bool) -> None:
     assert columns.run_out(2_000).tolist() == []
 
 
-def test_a_handle_of_what_was_not_found_is_void() -> None:
-    """Whoever renews it hears that there is no such entry."""
+def test_the_handle_of_an_unknown_key_is_invalid() -> None:
+    """`renew` reports it as invalid."""
     columns = full_map(2).columns
     rows = np.array([0, 1])
     assert columns.renew(columns.handles(rows), 1_000).tolist() == [0]
 
 
 def test_a_write_in_columns_takes_one_status_for_each_row_in_use() -> None:
-    """Others are refused, and a row that has been dropped is left out."""
+    """A wrong length or type is rejected, and dropped rows are skipped."""
     presences = full_map(3)
     columns, before = presences.columns, presences.digest()
     rows = rows_of(columns, *KEYS[:3])
@@ -473,7 +465,7 @@ def test_a_write_in_columns_takes_one_status_for_each_row_in_use() -> None:
 
 
 def test_columns_that_do_not_fit_each_other_are_refused() -> None:
-    """Before any of them is stored."""
+    """Nothing is stored."""
     presences = new_map()
     packed = presences.pack(delta_of(row_of(KEYS[0], 1), row_of(KEYS[1], 2)))
     fields = {name: getattr(packed.rows, name) for name in PackedRows.__slots__}
@@ -483,14 +475,14 @@ def test_columns_that_do_not_fit_each_other_are_refused() -> None:
         ("values", np.array([b"x"], dtype=object)),
     ):
         rows = PackedRows(**fields | {name: column})
-        with pytest.raises(CrdtError, match="another length or type"):
+        with pytest.raises(CrdtError, match="wrong length or type"):
             presences.columns.apply(replace(packed, rows=rows), wall_ms=NOW_MS)
     assert presences.rows_total == 0
 
 
 @pytest.mark.parametrize("known", [True, False])
 def test_a_key_with_the_hash_of_another_is_damage_and_no_collision(*, known: bool) -> None:
-    """Nobody has to change the secret of a cluster for it; both ways say the same."""
+    """Both paths raise `DecodeError`, since the cluster's secret need not be changed."""
     presences = full_map(1) if known else new_map()
     packed = presences.pack(delta_of(row_of(KEYS[0], 9)))
     other = np.full(1, None)
@@ -502,8 +494,8 @@ def test_a_key_with_the_hash_of_another_is_damage_and_no_collision(*, known: boo
         presences.unpack(damaged)
 
 
-def test_room_in_advance_is_what_a_map_of_that_size_takes() -> None:
-    """And a count below zero is refused."""
+def test_capacity_preallocates_the_columns() -> None:
+    """A negative capacity is rejected."""
     assert LWWMap(drift_ms_max=0, capacity=10_000).nbytes > 700_000 > new_map().nbytes
     with pytest.raises(CrdtError, match="capacity is -1"):
         LWWMap(drift_ms_max=0, capacity=-1)

@@ -18,7 +18,7 @@ from crdt.columns import (
     [(0, 1), (255, 1), (256, 2), (65535, 2), (65536, 4), (1 << 32, 8), ((1 << 64) - 1, 8)],
 )
 def test_numbers_take_the_narrowest_width(greatest: int, width: int) -> None:
-    """The greatest of a column decides, and all come back as 64 bits."""
+    """The column's maximum sets the width, and all numbers decode to 64 bits."""
     written = write_numbers([0, greatest])
     assert len(written) == 2 * width
     read = read_numbers(written, 2, "here")
@@ -26,13 +26,13 @@ def test_numbers_take_the_narrowest_width(greatest: int, width: int) -> None:
 
 
 def test_bytes_are_little_endian() -> None:
-    """On every machine."""
+    """The byte order does not depend on the platform."""
     assert write_numbers([1, 256]) == b"\x01\x00\x00\x01"
 
 
 @pytest.mark.parametrize("longest", [0, 1, 255, 256, 70_000])
 def test_texts_come_back_however_long_they_are(longest: int) -> None:
-    """Their lengths take a byte each or more; one that is missing at the end is found."""
+    """Lengths take one byte or more, and a truncated text is detected."""
     texts = ["a", "", "b" * longest, "é"]
     written = write_texts(texts)
     assert read_texts(written, 4, "here") == texts
@@ -41,7 +41,7 @@ def test_texts_come_back_however_long_they_are(longest: int) -> None:
 
 
 def test_a_table_holds_each_text_once() -> None:
-    """Sorted, so that equal columns have equal bytes."""
+    """The table is sorted, so that equal columns have equal bytes."""
     texts = ["b", "a", "b", ""]
     written = write_table(texts)
     assert written == {
@@ -53,7 +53,7 @@ def test_a_table_holds_each_text_once() -> None:
 
 
 def test_a_column_of_another_count_is_refused() -> None:
-    """Neither more nor fewer rows than announced."""
+    """Both too many and too few rows are rejected."""
     for count in (1, 3):
         with pytest.raises(DecodeError, match="here"):
             read_texts(write_texts(["a", "b"]), count, "here")

@@ -29,24 +29,24 @@ NOTHING = VersionVector()
 
 
 def new_map() -> LWWMap:
-    """An empty map that refuses no stamp used here."""
+    """Return an empty map that accepts every stamp used here."""
     return LWWMap(drift_ms_max=1000)
 
 
 def vector(**components: int) -> VersionVector:
-    """A vector by the names of its origins."""
+    """Build a vector from keyword arguments."""
     return VersionVector({Origin(name): Stamp(stamp) for name, stamp in components.items()})
 
 
 def write(
     origin: Origin, stamp: int, *, key: Key = KEY, epoch: int = 0, holder: str = "", status: int = 1
 ) -> Row:
-    """One write."""
+    """Return the row for one write."""
     return Row(key, Stamp(stamp), origin, epoch, status, holder, b"")
 
 
 def delta(base: VersionVector, new: VersionVector, *rows: Row) -> Delta:
-    """A delta; its clock says nothing."""
+    """Return a delta with a zero clock."""
     return Delta(base, new, Rows.of(rows), Stamp(0))
 
 
@@ -54,7 +54,7 @@ OTHER_OF_A, OTHER_OF_B = write(A, 1, key=OTHER), write(B, 1, key=OTHER)
 
 
 def winners_in_every_order(rows: list[Row]) -> set[Row | None]:
-    """Which rows remain when these arrive one by one, over all orders of arrival."""
+    """Return the set of winners over all orders in which these rows can arrive."""
     winners = set()
     for arrival in permutations(rows):
         presences = new_map()
@@ -65,7 +65,7 @@ def winners_in_every_order(rows: list[Row]) -> set[Row | None]:
 
 
 def test_vector_dominance_else_wall_clock_is_not_associative() -> None:
-    """Two newer-by-vector-else-by-wall rules make a cycle; (epoch, stamp, origin) makes none.
+    """Ordering by vector, else by wall clock, has cycles. (epoch, stamp, origin) has none.
 
     ::
 
@@ -94,19 +94,19 @@ def test_vector_dominance_else_wall_clock_is_not_associative() -> None:
 
 
 def test_a_tie_is_decided_by_the_name_of_the_origin() -> None:
-    """Equal epochs and stamps: the greater origin wins everywhere, whoever came first."""
+    """With equal epochs and stamps, the greater origin wins in any order of arrival."""
     tied = [write(A, 7), write(C, 7), write(B, 7)]
     assert winners_in_every_order(tied) == {write(C, 7)}
 
 
 def test_one_integer_as_epoch_lets_a_cut_off_holder_beat_the_client() -> None:
-    """A cut-off old holder that moved often does not beat the client's new one.
+    """A partitioned old holder that moved often does not supersede the client's new holder.
 
-    ::
+    With a single counter::
 
-        old gateway  holds s1 --(cut off)-- moves 5 times: epochs 1, 2, 3, 4, 5
-        client       resumes at the new gateway; knows of no move: epoch 1
-        heal: 5 > 1, so the old gateway, which has no client any more, would have the session
+        old gateway  holds s1 --(partitioned)-- moves 5 times: epochs 1, 2, 3, 4, 5
+        client       resumes at the new gateway, unaware of the moves: epoch 1
+        heal: 5 > 1, so the old gateway would hold the session without having the client
     """
     moves = 5
     assert moves > 0 + 1
@@ -116,13 +116,13 @@ def test_one_integer_as_epoch_lets_a_cut_off_holder_beat_the_client() -> None:
 
 
 def test_a_truncated_delta_with_a_lowered_vector_claims_what_it_never_sent() -> None:
-    """Why a large delta goes in parts that move no vector before the last.
+    """This is why only the last part of a large delta advances the vector.
 
     ::
 
-        A  writes KEY at 1, OTHER at 2, KEY at 3         C  has heard of 1 only
-        A  --rows up to 2, vector lowered to 2--> B      (KEY at 3 did not fit; A ends)
-        C  tells B what B lacks: nothing, since B covers 1.  B has no KEY, for ever.
+        A  writes KEY at 1, OTHER at 2, KEY at 3         C  has received only 1
+        A  --rows up to 2, vector lowered to 2--> B      (KEY at 3 did not fit; A crashes)
+        C  sends B nothing, since B covers 1. B never gets KEY.
     """
     sender, third = new_map(), new_map()
     first = delta(NOTHING, vector(a=1), write(A, 1))
@@ -150,7 +150,7 @@ def test_a_truncated_delta_with_a_lowered_vector_claims_what_it_never_sent() -> 
 
 
 def test_a_lost_delta_is_not_covered_by_the_next() -> None:
-    """A delta whose base was not seen is refused.
+    """A delta with an unseen base is refused.
 
     ::
 
@@ -179,11 +179,11 @@ def test_a_promise_after_a_lost_delta_covers_nothing_either() -> None:
 @pytest.mark.parametrize("every", [2, 3, 5, 7])
 @pytest.mark.parametrize("lost", range(7))
 def test_the_loss_of_one_delta_of_every_few_claims_nothing(every: int, lost: int) -> None:
-    """Wherever one of every few deltas is lost, the vector covers only what is there.
+    """Wherever one of every few deltas is lost, the vector covers only stored rows.
 
     ::
 
-        a  --1--2--X--4--5--X--7-->   what follows a loss is refused, and comes with the repair
+        a  --1--2--X--4--5--X--7-->   deltas after a loss are rejected; a repair resends them
     """
     rows = [write(A, n + 1, key=("room:lobby", f"user{n}", "s")) for n in range(14)]
     presences = new_map()
@@ -209,14 +209,14 @@ def test_the_loss_of_one_delta_of_every_few_claims_nothing(every: int, lost: int
 
 
 def test_a_row_that_comes_to_be_covered_takes_a_new_place_in_the_log() -> None:
-    """Else a peer that got to the same vector by another way is told that it has seen the row.
+    """Otherwise a peer that reached the same vector by another path would never get the row.
 
     ::
 
-        A  has X at 2, stray: the first part of something that C wrote
-        A  --all of the log up to p1--> (lost);  B reaches A's vector through others
+        A  stores X at 2, uncovered: the first part of a transfer of C's writes
+        A  --the log up to p1--> (lost);  B reaches A's vector through other replicas
         A  gets the last part: its vector covers X, and no row has changed
-        A  --what changed after p1--> B: covers X, and must have X in it
+        A  --changes after p1--> B: the delta covers X, so it must contain X
     """
     sender, receiver = new_map(), new_map()
     own = delta(NOTHING, vector(a=1), write(A, 1, key=OTHER))
@@ -243,12 +243,12 @@ def test_a_removal_beats_the_write_that_it_saw_whatever_the_clocks() -> None:
 
 
 def test_rule_1_a_tie_decided_by_local_numbers_would_differ_between_replicas() -> None:
-    """Replicas number origins in the order in which they met them; names are the same everywhere.
+    """Replicas number origins in order of first sight, while names are the same everywhere.
 
     ::
 
-        x  hears of b, then of a: numbers b 1, a 2
-        y  hears of a, then of b: numbers a 1, b 2
+        x  sees b, then a: numbers b 1, a 2
+        y  sees a, then b: numbers a 1, b 2
     """
     tie = [write(A, 5), write(B, 5)]
     winners, numbers = set(), set()
@@ -263,7 +263,7 @@ def test_rule_1_a_tie_decided_by_local_numbers_would_differ_between_replicas() -
 
 
 def test_rule_2_a_delta_beyond_what_was_seen_would_hide_the_lost_one() -> None:
-    """In columns as by rows: the base of the second one was never reached."""
+    """The packed merge also rejects a delta with an unseen base."""
     second = delta(vector(a=1), vector(a=2), write(A, 2, key=OTHER))
     presences = new_map()
     with pytest.raises(BaseNotSeen):
@@ -275,7 +275,7 @@ def test_rule_2_a_delta_beyond_what_was_seen_would_hide_the_lost_one() -> None:
 def test_rule_3_a_clock_that_no_message_pushes_writes_below_a_forgotten_tombstone(
     *, observes: bool
 ) -> None:
-    """Each message carries the sender's clock and moves the receiver's, rows or not.
+    """Each message carries the sender's clock and advances the receiver's, even without rows.
 
     ::
 
@@ -302,7 +302,7 @@ def test_rule_3_a_clock_that_no_message_pushes_writes_below_a_forgotten_tombston
 
 
 def test_rule_4_a_late_message_would_bring_back_what_was_removed_and_forgotten() -> None:
-    """Rows that the vector covers are skipped before anything else, in columns, too."""
+    """Both merge paths skip the rows that the vector covers."""
     presences = new_map()
     late = delta(NOTHING, vector(a=1), write(A, 1))
     presences.apply(late, wall_ms=WALL_MS)
@@ -316,12 +316,12 @@ def test_rule_4_a_late_message_would_bring_back_what_was_removed_and_forgotten()
 def test_rule_5_a_vector_that_moved_with_a_first_part_would_claim_what_died_with_the_sender() -> (
     None
 ):
-    """Parts carry rows above the vector; only the last one moves it.
+    """Parts carry rows above the vector, and only the last part advances it.
 
     ::
 
-        sender    --part 1 of 2--> receiver        dies
-        receiver  claims nothing of it: a third one, who has all, sends both rows
+        sender    --part 1 of 2--> receiver        crashes
+        receiver  claims nothing, so a third replica with the full state sends both rows
     """
     sender, receiver = new_map(), new_map()
     rows = [write(A, 1), write(A, 2, key=OTHER)]
@@ -340,14 +340,14 @@ def test_rule_5_a_vector_that_moved_with_a_first_part_would_claim_what_died_with
 def test_a_target_fixed_when_the_parts_began_would_claim_what_was_never_sent(
     *, sends_what_is_above: bool
 ) -> None:
-    """Of a row that changes while parts are under way, the old version is gone for ever.
+    """If a row changes during a transfer, its old version can never be sent.
 
-    So the last part claims what has been seen when it is sent, not when the first one was.
+    So the last part claims the sender's vector at the time of that part, not of the first.
 
     ::
 
         sender    alice@1 bob@2   --part 1: alice-->     bob@3     --the rest, up to 2-->
-        receiver  claims 1 and 2; another one that claims just those has bob@2: they differ
+        receiver  claims 1 and 2, but differs from a replica with the same vector and bob@2
     """
     sender, receiver, other = new_map(), new_map(), new_map()
     rows = [write(A, 1), write(A, 2, key=OTHER)]
@@ -373,7 +373,7 @@ def test_a_target_fixed_when_the_parts_began_would_claim_what_was_never_sent(
 
 
 def test_rule_6_a_restart_under_the_old_name_would_write_what_all_skip() -> None:
-    """A start without memory is a new origin: its first stamps are nobody's."""
+    """A restart with empty state needs a new origin, so that no vector covers its first stamps."""
     peer = new_map()
     peer.apply(delta(NOTHING, vector(a=5), write(A, 5)), wall_ms=WALL_MS)
     again = write(A, 3, key=OTHER)

@@ -1,4 +1,4 @@
-"""Deltas and their bytes."""
+"""Tests for deltas and their encoding."""
 
 import msgpack
 import pytest
@@ -11,12 +11,12 @@ NEW = VersionVector({A: Stamp(3)})
 
 
 def row_of(session: str, stamp: int) -> Row:
-    """A row of some session."""
+    """Return a row for a session."""
     return Row(("t", "k", session), Stamp(stamp), A, 0, 1, "g", b"v")
 
 
 def test_a_delta_does_not_depend_on_the_order_of_its_rows() -> None:
-    """Neither as a value nor in its bytes; a beaten row of the same key leaves no trace."""
+    """Equality and encoding ignore both row order and superseded rows."""
     rows = [row_of("s1", 2), row_of("s2", 3)]
     one = Delta(BASE, NEW, Rows.of(rows), Stamp(3))
     other = Delta(BASE, NEW, Rows.of([rows[1], row_of("s1", 1), rows[0]]), Stamp(3))
@@ -25,7 +25,7 @@ def test_a_delta_does_not_depend_on_the_order_of_its_rows() -> None:
 
 
 def test_deltas_differ_by_each_of_their_parts() -> None:
-    """Base, new, rows and clock."""
+    """Equality compares base, new, rows and clock."""
     delta = Delta(BASE, NEW, Rows.empty(), Stamp(3))
     assert delta != Delta(NEW, NEW, Rows.empty(), Stamp(3))
     assert delta != Delta(BASE, BASE, Rows.empty(), Stamp(3))
@@ -35,7 +35,7 @@ def test_deltas_differ_by_each_of_their_parts() -> None:
     assert delta != "delta"
 
 
-def test_a_delta_of_nothing_tells_the_time() -> None:
+def test_an_empty_delta_carries_the_clock() -> None:
     """The clock travels without rows."""
     delta = Delta.decode(Delta.nothing(Stamp(7)).encode())
     assert (len(delta.rows), delta.base, delta.clock) == (0, VersionVector(), 7)
@@ -52,7 +52,7 @@ def test_bytes_begin_with_the_version() -> None:
 
 
 def test_a_delta_above_the_size_is_refused_unread() -> None:
-    """The limit counts bytes as they came."""
+    """The limit applies to the encoded size."""
     data = Delta.nothing(Stamp(7)).encode()
     assert Delta.decode(data, size_max=len(data)).clock == 7
     with pytest.raises(DecodeError, match="more than"):
@@ -67,14 +67,14 @@ def test_arrays_are_refused_before_they_are_allocated() -> None:
 
 @pytest.mark.parametrize("clock", [None, -1, True, 1.5, "7"])
 def test_a_clock_that_is_no_stamp_is_refused(clock: object) -> None:
-    """Only integers of 64 bits are."""
+    """A stamp is an unsigned 64-bit integer."""
     whole = Delta.nothing(Stamp(7)).to_wire() | {"clock": clock}
     with pytest.raises(DecodeError, match=r"delta\.clock"):
         Delta.decode(b"\x02" + msgpack.packb(whole))
 
 
 def test_half_a_surrogate_pair_cannot_be_encoded() -> None:
-    """The error is one of ours and says where to refuse such strings."""
+    """Encoding raises `CrdtError` rather than `UnicodeEncodeError`."""
     delta = Delta(BASE, NEW, Rows.of([row_of("\ud800", 2)]), Stamp(3))
     with pytest.raises(CrdtError, match="UTF-8"):
         delta.encode()

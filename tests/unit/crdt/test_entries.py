@@ -1,4 +1,4 @@
-"""What a map holds: rows, indexes and log together."""
+"""Tests for `Entries`: rows, indexes and log together."""
 
 import numpy as np
 
@@ -9,7 +9,7 @@ HASHER = KeyHasher()
 
 
 def put(entries: Entries, key: Key, stamp: int, *, holder: str = "") -> int:
-    """Store a row, one by one."""
+    """Store one row."""
     row = Row(key, Stamp(stamp), Origin("a"), 0, 1, holder, b"")
     words = HASHER.words_of(key)
     origin = entries.origins.number(row.origin)
@@ -17,7 +17,7 @@ def put(entries: Entries, key: Key, stamp: int, *, holder: str = "") -> int:
 
 
 def test_a_holder_without_rows_gives_its_number_back() -> None:
-    """Gateways come and go; what is counted is those that hold something."""
+    """Only gateways that hold a row use up a number."""
     entries = Entries(HASHER)
     for life in range(100):
         put(entries, ("t", "k", "s"), life + 1, holder=f"gateway/{life}")
@@ -27,7 +27,7 @@ def test_a_holder_without_rows_gives_its_number_back() -> None:
 
 
 def test_many_holders_at_once_have_lists_of_their_own() -> None:
-    """However many come in one go."""
+    """The holder index grows as needed."""
     entries = Entries(HASHER)
     for number in range(50):
         put(entries, ("t", "k", str(number)), number + 1, holder=f"g{number}")
@@ -37,7 +37,7 @@ def test_many_holders_at_once_have_lists_of_their_own() -> None:
 
 
 def test_topics_with_one_hash_are_told_apart_by_name() -> None:
-    """Where the names are known."""
+    """This needs the full keys to be stored."""
 
     class OneTopic(KeyHasher):
         __slots__ = ()
@@ -56,7 +56,7 @@ def test_topics_with_one_hash_are_told_apart_by_name() -> None:
 
 
 def test_a_hundred_rows_read_at_once_are_those_read_one_by_one() -> None:
-    """There are two ways to read them, by how many they are."""
+    """Small and large reads use different code paths."""
     entries = Entries(HASHER)
     for number in range(100):
         put(entries, ("t", "k", f"{number:03}"), number + 1, holder=f"g{number % 3}")

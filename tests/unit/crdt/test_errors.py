@@ -1,4 +1,4 @@
-"""Errors carry data, say what to do, and survive the way between processes."""
+"""Errors carry data, give a remedy, and can be pickled."""
 
 import pickle
 
@@ -9,14 +9,14 @@ from crdt import BaseNotSeen, CrdtError, DecodeError, Origin, Stamp, StampTooFar
 ERRORS = [
     CrdtError("somewhere", "something", "do that"),
     StampTooFar(Stamp(1200 << 16), 1000, 100),
-    DecodeError("rows.keys", "a key comes twice"),
+    DecodeError("rows.keys", "a key occurs twice"),
     BaseNotSeen(VersionVector({Origin("a"): Stamp(5)}), VersionVector()),
 ]
 
 
 @pytest.mark.parametrize("error", ERRORS, ids=lambda error: type(error).__name__)
 def test_an_error_survives_pickling(error: CrdtError) -> None:
-    """Its text and its data arrive with it."""
+    """The message and the attributes are preserved."""
     copy = pickle.loads(pickle.dumps(error))  # noqa: S301 - made a line above
     assert type(copy) is type(error)
     assert str(copy) == str(error)
@@ -25,7 +25,7 @@ def test_an_error_survives_pickling(error: CrdtError) -> None:
 
 @pytest.mark.parametrize("error", ERRORS, ids=lambda error: type(error).__name__)
 def test_an_error_is_a_value_error_that_says_where_what_and_what_to_do(error: CrdtError) -> None:
-    """All three parts stand in its text."""
+    """The message contains all three parts."""
     assert isinstance(error, ValueError)
     for part in (error.where, error.problem, error.remedy):
         assert part

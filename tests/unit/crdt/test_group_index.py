@@ -1,4 +1,4 @@
-"""The index of rows by group, call by call."""
+"""Tests for the index of rows by group."""
 
 import random
 
@@ -9,7 +9,7 @@ from crdt.group_index import GroupIndex
 
 
 def test_a_group_without_rows_is_empty() -> None:
-    """The last row that leaves takes its group's head along."""
+    """Removing the last row clears the group's head."""
     index = GroupIndex(rows=8, groups=4)
     index.add_one(3, 2)
     assert not index.is_empty(2)
@@ -21,7 +21,7 @@ def test_a_group_without_rows_is_empty() -> None:
     "leaving", [[1], [2], [3], [1, 2], [2, 3], [1, 3], [1, 2, 3], [3, 2, 1]], ids=str
 )
 def test_neighbours_may_leave_together(leaving: list[int]) -> None:
-    """In one batch, in any order, at either end of the list or all of it."""
+    """One batch can remove any part of a list, in any order."""
     index = GroupIndex(rows=8, groups=4)
     index.add(np.array([1, 2, 3, 4]), np.array([1, 1, 1, 2]))
     index.remove(np.array(leaving), np.array([1] * len(leaving)))
@@ -30,7 +30,7 @@ def test_neighbours_may_leave_together(leaving: list[int]) -> None:
 
 
 def test_batches_and_single_rows_agree_with_a_dict_of_sets() -> None:
-    """Whatever comes and goes, by one or by many, and while the columns grow."""
+    """Rows are added and removed at random, singly and in batches, while the columns grow."""
     rng = random.Random(7)
     index = GroupIndex(rows=4, groups=2)
     group_of: dict[int, int] = {}

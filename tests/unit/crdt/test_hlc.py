@@ -1,4 +1,4 @@
-"""The hybrid clock, call by call."""
+"""Tests for the hybrid clock."""
 
 import pytest
 
@@ -7,14 +7,14 @@ from crdt.hlc import COUNTER_MAX, STAMP_MAX, WALL_MS_MAX
 
 
 def clock_at(wall_ms: int) -> HybridClock:
-    """A clock with a drift bound of 100 ms that has ticked once."""
+    """Return a clock with a drift bound of 100 ms that has ticked once."""
     clock = HybridClock(drift_ms_max=100)
     clock.tick(wall_ms)
     return clock
 
 
 def test_a_stamp_unpacks_to_what_was_packed() -> None:
-    """Milliseconds stand above the counter, at both ends of their ranges."""
+    """Both fields round-trip at both ends of their ranges."""
     for wall_ms, counter in [(0, 0), (1, 2), (WALL_MS_MAX, COUNTER_MAX)]:
         stamp = pack_stamp(wall_ms, counter)
         assert (stamp_wall(stamp), stamp_counter(stamp)) == (wall_ms, counter)
@@ -25,7 +25,7 @@ def test_a_stamp_unpacks_to_what_was_packed() -> None:
     ("wall_ms", "counter"), [(-1, 0), (WALL_MS_MAX + 1, 0), (0, -1), (0, COUNTER_MAX + 1)]
 )
 def test_a_stamp_out_of_range_is_refused(wall_ms: int, counter: int) -> None:
-    """What does not fit 48 and 16 bits is no stamp."""
+    """The wall time must fit in 48 bits, and the counter in 16."""
     with pytest.raises(CrdtError, match="give"):
         pack_stamp(wall_ms, counter)
 
@@ -44,7 +44,7 @@ def test_a_later_wall_time_starts_the_counter_again() -> None:
 
 
 def test_a_wall_clock_that_jumps_back_lets_the_counter_grow() -> None:
-    """However far back, ticks go on from where the clock was."""
+    """Ticks continue from the last stamp, however large the jump."""
     clock = clock_at(1_000_000)
     assert clock.tick(5) == pack_stamp(1_000_000, 1)
     assert clock.tick(6) == pack_stamp(1_000_000, 2)
@@ -69,7 +69,7 @@ def test_many_ticks_are_consecutive() -> None:
 
 
 def test_a_tick_exceeds_what_was_observed() -> None:
-    """Who writes after seeing x stamps it after x, though its wall clock is behind."""
+    """A write made after seeing x is stamped after x, even if the wall clock is behind."""
     clock = clock_at(1000)
     clock.observe(pack_stamp(1100, 9), 1000)
     assert clock.tick(1000) == pack_stamp(1100, 10)
@@ -91,7 +91,7 @@ def test_a_stamp_from_too_far_ahead_is_refused_and_moves_nothing() -> None:
 
 
 def test_a_clock_that_starts_from_a_wrong_stamp_refuses_to_tick() -> None:
-    """What no jump back explains would be refused by every reader, so it is not written."""
+    """Every reader would reject such a stamp, and no jump back explains it."""
     clock = HybridClock(drift_ms_max=100, last=pack_stamp(2000, 0))
     with pytest.raises(StampTooFar):
         clock.tick(1000)
@@ -115,7 +115,7 @@ def test_a_promise_covers_every_tick_so_far_and_none_to_come() -> None:
 
 
 def test_a_promise_of_an_idle_clock_follows_the_wall() -> None:
-    """A later promise says more; a wall clock that jumped back takes nothing back."""
+    """Promises advance with the wall clock, and do not regress when it jumps back."""
     clock = clock_at(1000)
     assert clock.promise(2000) == pack_stamp(2000, 0)
     assert clock.promise(1500) == pack_stamp(2000, 0)
@@ -123,8 +123,8 @@ def test_a_promise_of_an_idle_clock_follows_the_wall() -> None:
 
 
 @pytest.mark.parametrize("wall_ms", [-1, WALL_MS_MAX + 1])
-def test_a_wall_time_that_is_none_is_refused(wall_ms: int) -> None:
-    """Seconds below zero, or microseconds by mistake, do not become stamps."""
+def test_a_wall_time_out_of_range_is_refused(wall_ms: int) -> None:
+    """Negative times, and microseconds passed by mistake, are rejected."""
     clock = clock_at(1000)
     calls = (clock.tick, clock.promise, lambda wall: clock.observe(Stamp(1), wall))
     for call in calls:
@@ -133,8 +133,8 @@ def test_a_wall_time_that_is_none_is_refused(wall_ms: int) -> None:
     assert clock.last == pack_stamp(1000, 0)
 
 
-def test_a_clock_that_cannot_be_is_refused() -> None:
-    """A bound below zero and a stamp of more than 64 bits say what is wrong."""
+def test_invalid_clock_arguments_are_refused() -> None:
+    """The errors name the negative drift bound and the oversized stamp."""
     with pytest.raises(CrdtError, match="drift_ms_max is -1"):
         HybridClock(drift_ms_max=-1)
     with pytest.raises(CrdtError, match="64 bits"):

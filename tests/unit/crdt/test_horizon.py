@@ -1,4 +1,4 @@
-"""The horizon: what may be forgotten, and the shortest histories that go wrong with less."""
+"""Tests for the horizon, with the shortest histories that fail if state is dropped earlier."""
 
 from dataclasses import dataclass, field, replace
 
@@ -24,44 +24,44 @@ HORIZON = Horizon(
 
 
 def at(wall_ms: int) -> Stamp:
-    """The first stamp of a millisecond."""
+    """Return the first stamp of a millisecond."""
     return pack_stamp(wall_ms, 0)
 
 
 def row(key: Key, wall_ms: int, *, status: int = 1, origin: Origin = H, epoch: int = 0) -> Row:
-    """A write at a time."""
+    """Return a row written at this time."""
     return Row(key, at(wall_ms), origin, epoch, status, "g", b"")
 
 
 @dataclass
 class Replica:
-    """A map, and when it heard whom; one clock for everything."""
+    """A map and the activity of its origins. Instants and wall times use the same clock."""
 
     retention_ms: int = HORIZON.retention_ms
     map: LWWMap = field(default_factory=lambda: LWWMap(drift_ms_max=20))
-    heard: HeardOrigins = field(default_factory=lambda: HeardOrigins(HORIZON))
+    liveness: HeardOrigins = field(default_factory=lambda: HeardOrigins(HORIZON))
 
     def take(self, delta: Delta, now: int, whole: tuple[Origin, ...] = ()) -> None:
-        """Merge, and note who was heard."""
+        """Merge a delta, and record which origins advanced."""
         before = self.map.vector
         self.map.apply(delta, wall_ms=now, whole=whole)
-        self.heard.note(before, self.map.vector, instant_ms=now, wall_ms=now)
+        self.liveness.note(before, self.map.vector, instant_ms=now, wall_ms=now)
 
-    def hear(self, *rows: Row, now: int) -> None:
-        """The home writes, or only says that it lives."""
+    def receive(self, *rows: Row, now: int) -> None:
+        """Receive rows from the home, or only a promise."""
         self.take(Delta(NOTHING, VersionVector({H: at(now)}), Rows.of(rows), at(now)), now)
 
-    def believed(self, now: int) -> VersionVector:
-        """What counts of the vector."""
-        return self.heard.believed(self.map.vector, instant_ms=now)
+    def trusted(self, now: int) -> VersionVector:
+        """Return the vector without the origins beyond the horizon."""
+        return self.liveness.trusted(self.map.vector, instant_ms=now)
 
     def sync(self, sender: "Replica", now: int) -> None:
-        """Take from a peer what it lacks, origins beyond the horizon as a whole."""
-        base, new = self.believed(now), sender.believed(now)
+        """Fetch missing rows from a peer, with a full resync of origins beyond the horizon."""
+        base, new = self.trusted(now), sender.trusted(now)
         rows, _, _ = sender.map.missing(base)
         spoken_for = [place for place, origin in enumerate(rows.origins) if new[origin]]
         delta = Delta(base, new, rows.take(spoken_for), at(now))
-        whole = self.heard.whole(base, new, self.map.vector, instant_ms=now)
+        whole = self.liveness.whole(base, new, self.map.vector, instant_ms=now)
         self.take(delta, now, tuple(whole))
 
     def forget(self, now: int) -> None:
@@ -70,7 +70,7 @@ class Replica:
 
 
 def test_a_horizon_shorter_than_what_a_home_keeps_alive_is_refused() -> None:
-    """The safety inequality; at its bound it is taken."""
+    """The minimum horizon itself is accepted."""
     spans = {
         "client_lease_ms": 100,
         "gateway_lease_ms": 10,
@@ -80,7 +80,7 @@ def test_a_horizon_shorter_than_what_a_home_keeps_alive_is_refused() -> None:
         "margin_ms": 10,
     }
     assert Horizon(horizon_ms=410, **spans).retention_ms == 410 + 400
-    with pytest.raises(CrdtError, match="409 ms are less than the 410 ms"):
+    with pytest.raises(CrdtError, match="409 ms is less than the 410 ms"):
         Horizon(horizon_ms=409, **spans)
     with pytest.raises(CrdtError, match="graces_ms: it is -1"):
         Horizon(horizon_ms=1000, **(spans | {"graces_ms": -1}))
@@ -94,18 +94,18 @@ def test_a_tombstone_dropped_before_a_third_replica_speaks_for_its_home_leaves_a
 
     ::
 
-        home  --write at 10--> x, y          (x is cut off)
+        home  --write at 10--> x, y          (x is partitioned)
         home  --remove at 20--> y            y drops the tombstone after ``kept_ms``
         x     --within its horizon--> z, fresh: the row
         y     --beyond the component that z got--> z: the tombstone, if it is still there
     """
     x, y, z = Replica(), Replica(kept_ms), Replica()
     for replica in (x, y):
-        replica.hear(row(KEY, 10), now=10)
-    y.hear(row(KEY, 20, status=REMOVED), now=20)
+        replica.receive(row(KEY, 10), now=10)
+    y.receive(row(KEY, 20, status=REMOVED), now=20)
     now = 10 + HORIZON.horizon_ms - 1
     for moment in (600, now):
-        y.hear(now=moment)
+        y.receive(now=moment)
         y.forget(moment)
     z.sync(x, now)
     assert z.map.get(KEY) == row(KEY, 10)
@@ -120,7 +120,7 @@ def test_a_tombstone_dropped_before_a_third_replica_speaks_for_its_home_leaves_a
 def test_a_home_that_keeps_a_replaced_row_alive_needs_the_client_lease_in_the_retention(
     kept_ms: int,
 ) -> None:
-    """The end must outlast the holder that does not know of it yet.
+    """The tombstone must outlast a holder that has not received it yet.
 
     ::
 
@@ -131,85 +131,85 @@ def test_a_home_that_keeps_a_replaced_row_alive_needs_the_client_lease_in_the_re
     y = Replica(kept_ms)
     ended = row(KEY, 10, status=REMOVED, origin=Origin("other/w/1"), epoch=1 << 32)
     y.take(Delta(NOTHING, VersionVector({ended.origin: at(10)}), Rows.of([ended]), at(10)), 10)
-    # The old holder was attached to its home behind a cut, and gives up within the client lease.
+    # The old holder is partitioned together with its home, and gives up within the client lease.
     now = 10 + HORIZON.horizon_ms + HORIZON.client_lease_ms // 2
     y.forget(now)
-    y.hear(row(KEY, now, epoch=0), now=now)
+    y.receive(row(KEY, now, epoch=0), now=now)
     held = y.map.get(KEY)
     assert held is not None
     assert held.live == (kept_ms < HORIZON.retention_ms)
 
 
-def test_an_origin_unheard_for_longer_than_the_horizon_is_replaced_as_a_whole() -> None:
-    """What ended meanwhile is gone though its tombstone is, too; what was written later is spared.
+def test_an_origin_silent_for_longer_than_the_horizon_gets_a_full_resync() -> None:
+    """Rows that ended meanwhile are dropped even without a tombstone. Later writes are kept.
 
     ::
 
-        home  --two rows--> x, y     (x is cut off for longer than a tombstone is kept)
+        home  --two rows--> x, y     (x is partitioned for longer than a tombstone is kept)
         home  --one ends, one stays, one more--> y
         y     --all rows of the home--> x
     """
     x, y = Replica(), Replica()
     for replica in (x, y):
-        replica.hear(row(KEY, 10), row(OTHER, 11), now=11)
+        replica.receive(row(KEY, 10), row(OTHER, 11), now=11)
     third: Key = ("room:lobby", "carol", "s3")
-    y.hear(row(KEY, 20, status=REMOVED), row(third, 21), now=21)
+    y.receive(row(KEY, 20, status=REMOVED), row(third, 21), now=21)
     now = 21 + HORIZON.retention_ms + 1
-    y.hear(now=now - 5)
+    y.receive(now=now - 5)
     y.forget(now)
     assert y.map.get(KEY) is None
     later = row(("room:lobby", "dora", "s4"), now)
     x.map.apply(Delta(NOTHING, NOTHING, Rows.of([later]), at(now)), wall_ms=now)
-    assert x.heard.beyond(x.map.vector, instant_ms=now) == [H]
+    assert x.liveness.beyond(x.map.vector, instant_ms=now) == [H]
     x.sync(y, now)
     assert [held.key for held in x.map.live_rows()] == [OTHER, third, later.key]
     assert x.map.vector == y.map.vector
 
 
-def test_who_has_not_heard_an_origin_within_the_horizon_does_not_speak_for_it() -> None:
-    """Else its old rows would come to somebody who has no way to know that they ended."""
+def test_an_origin_beyond_the_horizon_is_not_relayed() -> None:
+    """Otherwise its old rows would reach a replica that cannot learn that they ended."""
     x, z = Replica(), Replica()
-    x.hear(row(KEY, 10), now=10)
+    x.receive(row(KEY, 10), now=10)
     now = 10 + HORIZON.horizon_ms
     z.sync(x, now)
     assert (z.map.rows_total, z.map.vector) == (0, NOTHING)
 
 
-def test_an_origin_is_not_replaced_by_what_somebody_has_seen_less_of() -> None:
-    """It would take away what is newer; it waits for a better peer."""
+def test_an_origin_is_not_resynced_from_a_peer_that_has_seen_less() -> None:
+    """That would drop newer rows, so the replica waits for a more current peer."""
     x, y = Replica(), Replica()
-    y.hear(row(KEY, 10), now=10)
-    x.hear(row(KEY, 20, status=REMOVED), now=20)
+    y.receive(row(KEY, 10), now=10)
+    x.receive(row(KEY, 20, status=REMOVED), now=20)
     with pytest.raises(CrdtError, match="seen here up to"):
         x.map.apply(y.map.state(), wall_ms=30, whole=[H])
-    assert x.heard.whole(NOTHING, y.map.vector, x.map.vector, instant_ms=5000) == []
+    assert x.liveness.whole(NOTHING, y.map.vector, x.map.vector, instant_ms=5000) == []
 
 
-def test_a_component_that_comes_late_was_heard_when_it_was_new() -> None:
-    """What a third one relays after a cut does not make a silent origin look alive."""
+def test_a_late_component_is_backdated_for_the_horizon() -> None:
+    """A component relayed after a partition does not make a silent origin look active."""
     replica = Replica()
     state = Delta(NOTHING, VersionVector({H: at(10)}), Rows.empty(), at(10))
     replica.take(state, 900)
-    assert replica.heard.beyond(replica.map.vector, instant_ms=1009) == []
-    assert replica.heard.beyond(replica.map.vector, instant_ms=1010) == [H]
-    replica.heard.keep_only([])
-    assert replica.heard.beyond(replica.map.vector, instant_ms=900) == [H]
+    assert replica.liveness.beyond(replica.map.vector, instant_ms=1009) == []
+    assert replica.liveness.beyond(replica.map.vector, instant_ms=1010) == [H]
+    replica.liveness.keep_only([])
+    assert replica.liveness.beyond(replica.map.vector, instant_ms=900) == [H]
 
 
 def test_a_dead_origin_goes_with_its_rows_and_its_component() -> None:
-    """Not before the last row is gone; the number that it had is used again."""
+    """The component stays until the last row is dropped. The origin's number is then reused."""
     replica = Replica()
-    replica.hear(row(KEY, 10), row(OTHER, 11), now=11)
+    replica.receive(row(KEY, 10), row(OTHER, 11), now=11)
     columns = replica.map.columns
     assert columns.forget_origins([H]) == []
     assert [len(replica.map.drop_origin(H, limit=limit)) for limit in (1, None)] == [1, 1]
-    assert columns.forget_origins([H, Origin("stranger")]) == [H, Origin("stranger")]
+    assert columns.forget_origins([H, Origin("unknown")]) == [H, Origin("unknown")]
     assert (replica.map.vector, replica.map.rows_total) == (NOTHING, 0)
     assert columns.entries.origins.number(Origin("new")) == 1
 
 
 def test_what_may_be_dropped_is_older_than_the_retention() -> None:
-    """And never before the beginning of time."""
+    """The limits never go below stamp 0."""
     assert stamp_wall(HORIZON.drop_before(5000)) == 5000 - HORIZON.retention_ms
     assert HORIZON.drop_before(10) == 0
     assert at(4000) <= HORIZON.over_at(5000) < at(4001)
@@ -230,7 +230,7 @@ def test_what_may_be_dropped_is_older_than_the_retention() -> None:
 def test_each_span_lengthens_the_least_horizon_and_the_retention(
     name: str, horizon_by: int, retention_by: int
 ) -> None:
-    """None of them may be left out of the inequality: a longer span needs a longer horizon."""
+    """Every duration is a term of the minimum horizon."""
     least = replace(HORIZON, horizon_ms=100 + 10 + 50 + 200 + 2 * 20 + 10)
     with pytest.raises(CrdtError):
         replace(least, horizon_ms=least.horizon_ms - 1)
@@ -243,17 +243,17 @@ def test_each_span_lengthens_the_least_horizon_and_the_retention(
 
 
 def seen_at(wall_ms: int) -> VersionVector:
-    """A vector that has seen the home up to then."""
+    """Return a vector that covers the home up to this time."""
     return VersionVector({H: at(wall_ms)})
 
 
-def test_an_origin_that_was_never_heard_is_silent() -> None:
-    """Whatever the time."""
+def test_an_untracked_origin_is_silent() -> None:
+    """This holds even at instant 0."""
     assert HeardOrigins(HORIZON).is_silent(H, instant_ms=0, after_ms=1_000)
 
 
 def test_an_origin_is_silent_when_its_component_has_not_advanced_for_so_long() -> None:
-    """Not before, and not after the next advance."""
+    """Silence starts exactly at the limit, and ends with the next advance."""
     found = HeardOrigins(HORIZON)
     found.note(NOTHING, seen_at(10), instant_ms=20, wall_ms=20)
     assert not found.is_silent(H, instant_ms=1_019, after_ms=1_000)
@@ -262,39 +262,39 @@ def test_an_origin_is_silent_when_its_component_has_not_advanced_for_so_long() -
     assert not found.is_silent(H, instant_ms=1_030, after_ms=1_000)
 
 
-def test_a_component_that_does_not_advance_is_no_word() -> None:
-    """What is told again proves nothing."""
+def test_an_unchanged_component_does_not_end_the_silence() -> None:
+    """Receiving the same component again does not count as activity."""
     found = HeardOrigins(HORIZON)
     found.note(NOTHING, seen_at(10), instant_ms=20, wall_ms=20)
     found.note(seen_at(10), seen_at(10), instant_ms=2_000, wall_ms=2_000)
     assert found.is_silent(H, instant_ms=2_000, after_ms=1_000)
 
 
-def test_old_news_were_heard_when_they_were_new() -> None:
-    """A replica that fills itself does not take the long dead for living."""
+def test_a_late_component_does_not_end_the_silence() -> None:
+    """A bootstrapping replica does not mistake long-dead origins for active ones."""
     found = HeardOrigins(HORIZON)
     found.note(NOTHING, seen_at(10), instant_ms=5_000, wall_ms=5_000)
     assert found.is_silent(H, instant_ms=5_000, after_ms=1_000)
     assert not found.is_silent(H, instant_ms=5_000, after_ms=6_000)
 
 
-def test_a_little_age_is_what_clocks_may_differ_by() -> None:
-    """Within the drift bound it counts as new."""
+def test_clock_drift_does_not_backdate_a_component() -> None:
+    """A component within the drift bound counts as current."""
     found = HeardOrigins(HORIZON)
     found.note(NOTHING, seen_at(480), instant_ms=500, wall_ms=500)
     assert not found.is_silent(H, instant_ms=1_499, after_ms=1_000)
 
 
-def test_older_news_never_make_an_origin_less_heard() -> None:
-    """The latest sign counts."""
+def test_the_last_activity_never_moves_back() -> None:
+    """The latest activity counts."""
     found = HeardOrigins(HORIZON)
     found.meet(H, instant_ms=9_000)
     found.note(NOTHING, seen_at(5_000), instant_ms=9_001, wall_ms=9_001)
     assert not found.is_silent(H, instant_ms=9_999, after_ms=1_000)
 
 
-def test_the_silence_of_somebody_just_met_counts_from_then() -> None:
-    """Meeting again changes nothing."""
+def test_the_silence_of_a_new_origin_counts_from_the_first_meet() -> None:
+    """A second `meet` changes nothing."""
     found = HeardOrigins(HORIZON)
     found.meet(H, instant_ms=100)
     found.meet(H, instant_ms=900)
@@ -302,8 +302,8 @@ def test_the_silence_of_somebody_just_met_counts_from_then() -> None:
     assert found.is_silent(H, instant_ms=1_100, after_ms=1_000)
 
 
-def test_of_several_origins_the_latest_sign_is_known() -> None:
-    """None if there never was one."""
+def test_last_returns_the_latest_activity_of_several_origins() -> None:
+    """`last` returns None if none of them was ever active."""
     found = HeardOrigins(HORIZON)
     other = Origin("b/w1.1")
     assert found.last([H, other]) is None

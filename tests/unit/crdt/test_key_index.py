@@ -1,4 +1,4 @@
-"""From hashed keys to rows."""
+"""Tests for the hash table from keys to rows."""
 
 import random
 
@@ -12,7 +12,7 @@ ROWS = 1500
 
 
 def keys_with(kind: str) -> NDArray[np.uint64]:
-    """Keys for rows 1 to `ROWS`, no two the same; row 0 has one that nobody asks for."""
+    """Return distinct keys for rows 1 to `ROWS`. The key of row 0 is never looked up."""
     rng = np.random.default_rng(3)
     words = 1 if kind == "one word" else 2
     keys = rng.integers(0, 1 << 63, (ROWS + 1, words), dtype=np.uint64)
@@ -32,7 +32,7 @@ def keys_with(kind: str) -> NDArray[np.uint64]:
     "kind", ["random", "one word", "crowded buckets", "equal tags", "equal last words"]
 )
 def test_an_index_agrees_with_a_dict(kind: str) -> None:
-    """Whatever comes and goes, by one or by many, however poor the hash."""
+    """Keys are inserted and deleted at random, singly and in batches, even with a weak hash."""
     keys = keys_with(kind)
     rng = random.Random(kind)
     index = KeyIndex(keys)
@@ -68,7 +68,7 @@ def test_an_index_agrees_with_a_dict(kind: str) -> None:
 @pytest.mark.parametrize("kind", ["random", "crowded buckets", "equal tags"])
 @pytest.mark.parametrize("count", [3, ROWS, 12 * ROWS])
 def test_a_record_comes_with_its_row(kind: str, count: int) -> None:
-    """However the row was found, in how many passes; zeros where there is none."""
+    """This holds for every lookup path and number of passes. Unknown keys give zeros."""
     records = np.zeros((ROWS + 1, 4), dtype=np.uint64)
     records[:, :2] = keys_with(kind)
     records[1:, 2:] = np.random.default_rng(4).integers(1, 1 << 63, (ROWS, 2), dtype=np.uint64)
@@ -83,8 +83,8 @@ def test_a_record_comes_with_its_row(kind: str, count: int) -> None:
     assert index.find(records[asked, :2]).tolist() == expected.tolist()
 
 
-def test_a_table_full_of_turnover_is_as_it_was() -> None:
-    """Deleting leaves no marks: buckets count down to zero, and the size stays."""
+def test_churn_does_not_degrade_the_table() -> None:
+    """Deletion leaves no markers: overflow counts return to zero, and the table does not grow."""
     keys = keys_with("random")
     index = KeyIndex(keys, capacity=ROWS)
     size = index.nbytes
@@ -101,8 +101,8 @@ def test_a_table_full_of_turnover_is_as_it_was() -> None:
     assert index.find(keys[1:]).tolist() == every.tolist()
 
 
-def test_room_in_advance_means_no_growth() -> None:
-    """And without it the table grows with its keys."""
+def test_a_preallocated_table_does_not_grow() -> None:
+    """Without preallocation, the table grows to the same size."""
     keys = keys_with("random")
     index, grown = KeyIndex(keys, capacity=ROWS), KeyIndex(keys)
     assert grown.nbytes < index.nbytes

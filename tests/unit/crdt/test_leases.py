@@ -9,7 +9,7 @@ from crdt.row_table import NEVER, RowTable
 
 
 def table_of(count: int) -> RowTable:
-    """A table with live rows."""
+    """Return a table with ``count`` live rows."""
     table = RowTable(capacity=count)
     rows = table.take(count)
     table.origins[rows] = 1
@@ -18,7 +18,7 @@ def table_of(count: int) -> RowTable:
 
 
 def test_a_lease_that_is_not_renewed_runs_out() -> None:
-    """At its end, not before; a row without a lease never does."""
+    """It expires at its end, not earlier. A row without a lease never expires."""
     table = table_of(4)
     assert renew(table, handles_of(table, np.array([1, 2])), 1000).tolist() == []
     renew(table, handles_of(table, np.array([2])), 1001)
@@ -28,7 +28,7 @@ def test_a_lease_that_is_not_renewed_runs_out() -> None:
 
 
 def test_a_handle_of_a_row_that_was_dropped_is_void_for_ever() -> None:
-    """Though the row is used again; the handles beside it are good."""
+    """It stays invalid when the row is reused, and other handles stay valid."""
     table = table_of(3)
     old = handles_of(table, np.array([1, 2, 3]))
     table.free(np.array([2]))
@@ -39,7 +39,7 @@ def test_a_handle_of_a_row_that_was_dropped_is_void_for_ever() -> None:
 
 
 def test_a_tombstone_does_not_run_out() -> None:
-    """Even if a renewal crossed its end."""
+    """This holds even if a renewal raced with the removal."""
     table = table_of(2)
     table.statuses[1] = 0
     renew(table, Handles(np.array([1]), np.array([0], dtype=np.uint32)), 100)
@@ -47,7 +47,7 @@ def test_a_tombstone_does_not_run_out() -> None:
 
 
 def test_leases_beyond_one_pass_are_found() -> None:
-    """In the last rows of a large table, too."""
+    """The scan reaches the last rows of a large table."""
     count = (1 << 18) + 5
     table = table_of(count)
     renew(table, handles_of(table, np.array([3, count])), 100)
@@ -56,7 +56,7 @@ def test_leases_beyond_one_pass_are_found() -> None:
 
 @pytest.mark.parametrize("instant_ms", [-200, 1 << 40])
 def test_an_instant_that_no_tick_can_hold_is_refused(instant_ms: int) -> None:
-    """Before the start, or decades after it."""
+    """Negative instants, and instants decades ahead, are out of range."""
     with pytest.raises(CrdtError, match="instant_ms"):
         run_out(table_of(1), instant_ms)
     with pytest.raises(CrdtError, match="instant_ms"):

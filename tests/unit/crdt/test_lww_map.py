@@ -1,4 +1,4 @@
-"""The map, call by call."""
+"""Tests for `LWWMap`."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -30,31 +30,31 @@ NOW_MS = 1000
 
 
 def new_map() -> LWWMap:
-    """An empty map with a drift bound of 100 ms."""
+    """Return an empty map with a drift bound of 100 ms."""
     return LWWMap(drift_ms_max=100)
 
 
 def row_of(
     key: Key, stamp: int, *, origin: Origin = A, epoch: int = 0, status: int = 1, holder: str = "g"
 ) -> Row:
-    """A row; its value tells its stamp."""
+    """Return a row with its stamp as its value."""
     return Row(key, Stamp(stamp), origin, epoch, status, holder, str(stamp).encode())
 
 
 def delta_of(*rows: Row, base: VersionVector | None = None, new: int = 0) -> Delta:
-    """A delta of some rows, which covers those of origin "a" up to ``new``."""
+    """Return a delta of these rows that covers origin "a" up to ``new``."""
     return Delta(base or VersionVector(), VersionVector({A: Stamp(new)}), Rows.of(rows), Stamp(0))
 
 
 def map_of(*rows: Row, new: int = 0) -> LWWMap:
-    """A map with these rows."""
+    """Return a map with these rows."""
     presences = new_map()
     presences.apply(delta_of(*rows, new=new), wall_ms=NOW_MS)
     return presences
 
 
 def put(presences: LWWMap, *keys: Key, stamps: list[int], status: int = 1) -> Delta:
-    """A delta that writes keys as origin "a"."""
+    """Return a delta that writes keys as origin "a"."""
     count = len(keys)
     return presences.put(
         keys=keys,
@@ -80,7 +80,7 @@ def test_put_makes_a_delta_and_changes_nothing() -> None:
 
 
 def test_the_next_put_builds_on_the_last() -> None:
-    """Only the component of its own origin is its base."""
+    """Its base contains only the component of its own origin."""
     presences = map_of(row_of(BOB, 9, origin=B), new=5)
     delta = put(presences, ALICE, stamps=[7])
     assert (delta.base, delta.new) == (VersionVector({A: Stamp(5)}), VersionVector({A: Stamp(7)}))
@@ -95,26 +95,26 @@ def test_a_put_of_nothing_is_a_delta_of_nothing() -> None:
 
 @pytest.mark.parametrize("stamps", [[5, 6], [7, 7], [8, 7]])
 def test_stamps_that_do_not_ascend_from_what_was_seen_are_refused(stamps: list[int]) -> None:
-    """A stamp that the vector covers would be skipped by everybody."""
+    """Every replica would skip a stamp that the vector covers."""
     presences = map_of(new=5)
     with pytest.raises(CrdtError, match="does not exceed"):
         put(presences, ALICE, BOB, stamps=stamps)
 
 
 def test_a_put_of_uneven_columns_is_refused() -> None:
-    """One stamp for each key."""
+    """Each key needs one stamp."""
     with pytest.raises(CrdtError, match="length"):
         put(new_map(), ALICE, BOB, stamps=[5])
 
 
 def test_a_put_of_half_a_surrogate_pair_is_refused() -> None:
-    """It could never be sent, and would hold up all that is sent with it."""
+    """It could never be encoded, and would block every row in the same message."""
     with pytest.raises(CrdtError, match="Unicode"):
         put(new_map(), ("room:\ud800", "k", "s"), stamps=[5])
 
 
 def test_a_promise_moves_the_vector_without_rows() -> None:
-    """And never back."""
+    """A promise below the current component is rejected."""
     presences = map_of(row_of(ALICE, 5), new=5)
     promise = presences.promise(A, Stamp(9))
     assert presences.vector[A] == 5
@@ -125,7 +125,7 @@ def test_a_promise_moves_the_vector_without_rows() -> None:
 
 
 def test_apply_reports_what_changed_and_what_it_replaced() -> None:
-    """A new version, and a key that was unknown."""
+    """The delta has a new version of a stored key, and a new key."""
     presences = map_of(row_of(ALICE, 5), new=5)
     changes = presences.apply(delta_of(row_of(BOB, 7), row_of(ALICE, 6), new=7), wall_ms=NOW_MS)
     assert list(changes.rows) == [row_of(BOB, 7), row_of(ALICE, 6)]
@@ -134,7 +134,7 @@ def test_apply_reports_what_changed_and_what_it_replaced() -> None:
 
 
 def test_apply_reports_rows_that_lost_beside_those_that_beat_them() -> None:
-    """So that a home can tell the holder that somebody wrote about its session."""
+    """A replica needs this to notify a holder that its write was superseded."""
     held = row_of(ALICE, 5, epoch=2)
     presences = map_of(held, row_of(BOB, 6, origin=B))
     late = row_of(ALICE, 9, epoch=1, origin=B)
@@ -144,7 +144,7 @@ def test_apply_reports_rows_that_lost_beside_those_that_beat_them() -> None:
 
 
 def test_of_one_key_twice_in_a_batch_the_greatest_wins() -> None:
-    """Whatever their order, and one change is reported."""
+    """One change is reported, in either order."""
     first, second = row_of(ALICE, 5), row_of(ALICE, 6)
     for pair in ([first, second], [second, first]):
         presences = new_map()
@@ -167,7 +167,7 @@ def test_a_tombstone_is_a_row_that_is_not_live() -> None:
 
 
 def test_a_topic_gives_live_rows_or_what_a_vector_lacks() -> None:
-    """A snapshot has no tombstones; a difference has, and leaves out what was seen."""
+    """A snapshot has no tombstones. A difference includes them, and omits covered rows."""
     gone = row_of(BOB, 6, status=REMOVED)
     presences = map_of(row_of(ALICE, 5), gone, row_of(HOME, 7), new=7)
     assert list(presences.topic_rows("room:lobby")) == [row_of(ALICE, 5)]
@@ -178,7 +178,7 @@ def test_a_topic_gives_live_rows_or_what_a_vector_lacks() -> None:
 
 
 def test_holders_and_origins_find_their_live_rows() -> None:
-    """A row that changes hands leaves its old holder; a removed one leaves both."""
+    """A row leaves the index of its old holder. A tombstone is returned by neither query."""
     presences = map_of(row_of(ALICE, 5, holder="g1"), row_of(BOB, 6, holder="g1"))
     presences.apply(
         delta_of(
@@ -196,7 +196,7 @@ def test_holders_and_origins_find_their_live_rows() -> None:
 
 
 def test_the_log_is_read_in_parts() -> None:
-    """From position to position, in the order of latest changes."""
+    """Each read continues from the returned position, in order of latest change."""
     presences = map_of(row_of(ALICE, 5), row_of(BOB, 6), row_of(HOME, 7), new=7)
     presences.apply(put(presences, ALICE, stamps=[8]), wall_ms=NOW_MS)
     nothing = VersionVector()
@@ -208,7 +208,7 @@ def test_the_log_is_read_in_parts() -> None:
 
 
 def test_the_log_leaves_out_what_was_seen() -> None:
-    """And a limit counts only what is taken."""
+    """Only returned rows count towards the limit."""
     presences = map_of(row_of(ALICE, 5), row_of(BOB, 6), row_of(HOME, 7, origin=B), new=6)
     rows, position, complete = presences.missing(VersionVector({A: Stamp(6)}), limit=1)
     assert ([row.key for row in rows], position, complete) == ([HOME], 3, True)
@@ -217,7 +217,7 @@ def test_the_log_leaves_out_what_was_seen() -> None:
 
 
 def test_a_base_that_was_not_seen_is_refused_and_nothing_changes() -> None:
-    """Else a lost delta would count as seen, and its rows would never be sent again."""
+    """Otherwise a lost delta would count as seen, and its rows would never be sent again."""
     presences = map_of(row_of(ALICE, 5), new=5)
     before = presences.state().encode()
     delta = delta_of(row_of(BOB, 8), base=VersionVector({A: Stamp(7)}), new=8)
@@ -243,7 +243,7 @@ NEAR = pack_stamp(NOW_MS + 100, 9)
 def test_far_future_stamp_refuses_the_whole_delta_and_moves_nothing(
     delta_at: Callable[[Stamp], Delta],
 ) -> None:
-    """In the clock, in any row, or in a component; at the bound it is still taken."""
+    """The stamp may be in the clock, a row or a component. At the bound it is accepted."""
     presences = new_map()
     with pytest.raises(StampTooFar) as caught:
         presences.apply(delta_at(FAR), wall_ms=NOW_MS)
@@ -257,7 +257,7 @@ def test_far_future_stamp_refuses_the_whole_delta_and_moves_nothing(
 
 
 def test_pruning_forgets_tombstones_alone() -> None:
-    """Counted where there was one; gone from the topic and the log."""
+    """Each existing tombstone is counted once, and removed from its topic and the log."""
     presences = map_of(row_of(ALICE, 5, status=REMOVED), row_of(BOB, 6), new=6)
     assert presences.prune([ALICE, HOME, ALICE]) == 1
     assert (presences.get(ALICE), presences.rows_total, len(presences)) == (None, 1, 1)
@@ -266,7 +266,7 @@ def test_pruning_forgets_tombstones_alone() -> None:
 
 
 def test_a_row_pruned_before_its_last_part_is_not_missed_when_that_comes() -> None:
-    """The vector moves over what is no longer there."""
+    """The vector can advance over a pending row that was dropped."""
     presences = map_of(row_of(ALICE, 5, status=REMOVED), row_of(BOB, 6))
     assert presences.prune([ALICE]) == 1
     assert len(presences.apply(delta_of(new=6), wall_ms=NOW_MS)) == 0
@@ -274,7 +274,7 @@ def test_a_row_pruned_before_its_last_part_is_not_missed_when_that_comes() -> No
 
 
 def test_pruning_refuses_a_live_row_and_forgets_nothing() -> None:
-    """The tombstones beside it stay, too."""
+    """The tombstones in the same call are kept too."""
     presences = map_of(row_of(ALICE, 5, status=REMOVED), row_of(BOB, 6), new=6)
     with pytest.raises(CrdtError, match="live"):
         presences.prune([ALICE, BOB])
@@ -291,7 +291,7 @@ def test_a_late_message_does_not_bring_back_what_was_pruned() -> None:
 
 
 def test_a_full_state_rebuilds_the_map() -> None:
-    """Rows, tombstones and vector; its clock is the greatest stamp in it."""
+    """The state has rows, tombstones and the vector. Its clock is its greatest stamp."""
     presences = map_of(row_of(ALICE, 5), row_of(BOB, 9, origin=B, status=REMOVED), new=6)
     state = presences.state()
     assert (state.base, state.new, state.clock) == (VersionVector(), presences.vector, 9)
@@ -313,7 +313,7 @@ def test_a_digest_leaves_the_vector_out() -> None:
 
 
 def test_plain_rows_change_entries_of_which_only_the_hash_is_known() -> None:
-    """All of a delta or nothing: its own full keys are those of what it replaces."""
+    """The delta's full keys are used for the replaced rows, so the merge cannot fail halfway."""
     presences = LWWMap(drift_ms_max=1_000, ids_kept=False)
     packed = presences.pack(delta_of(row_of(ALICE, 5)))
     nameless = packed.rows.with_ids(np.array([0]), np.array([None]))
@@ -324,17 +324,17 @@ def test_plain_rows_change_entries_of_which_only_the_hash_is_known() -> None:
     assert [row.stamp for row in lost.winners] == [7]
 
 
-def test_stamps_of_numpy_go_into_no_vector() -> None:
-    """No message could carry them."""
+def test_numpy_stamps_are_converted_to_int() -> None:
+    """numpy integers could not be encoded in a message."""
     presences = new_map()
     stamps = np.array([5], dtype=np.uint64)
-    delta = put(presences, ALICE, stamps=stamps)  # type: ignore[arg-type]  # and yet some do
+    delta = put(presences, ALICE, stamps=stamps)  # type: ignore[arg-type]  # but callers do it
     presences.apply(delta, wall_ms=NOW_MS)
     assert Delta.decode(presences.state().encode()).new == presences.vector
 
 
 def test_a_row_without_a_stamp_is_refused_and_not_skipped() -> None:
-    """It names no write."""
+    """Stamp 0 identifies no write."""
     with pytest.raises(CrdtError, match="a stamp is zero"):
         new_map().apply(delta_of(row_of(ALICE, 0), row_of(BOB, 3)), wall_ms=NOW_MS)
 
@@ -346,13 +346,13 @@ def test_a_map_with_a_drift_bound_below_zero_is_refused() -> None:
 
 
 def test_a_map_contains_what_it_has_a_row_of() -> None:
-    """A tombstone is a row, too; what was never heard of is not there."""
+    """A tombstone counts as a row. An unknown key does not."""
     presences = map_of(row_of(ALICE, 1), row_of(BOB, 2, status=REMOVED))
     assert [key in presences for key in (ALICE, BOB, HOME)] == [True, True, False]
 
 
 def test_a_promise_moves_the_vector_and_one_with_an_unseen_base_is_refused() -> None:
-    """A delta without rows takes a short way, under the same rules."""
+    """A delta without rows takes a fast path with the same rules."""
     presences = map_of(row_of(ALICE, 1), new=1)
     changes = presences.apply(delta_of(base=VersionVector({A: Stamp(1)}), new=5), wall_ms=NOW_MS)
     assert len(changes) == 0
@@ -366,7 +366,7 @@ def test_a_promise_moves_the_vector_and_one_with_an_unseen_base_is_refused() -> 
 
 
 def test_all_keys_are_those_of_rows_and_of_tombstones() -> None:
-    """Nobody who has many to ask for need ask one by one."""
+    """This lets callers test many keys without a lookup for each."""
     assert new_map().keys() == frozenset()
     presences = map_of(row_of(ALICE, 1), row_of(BOB, 2, status=REMOVED))
     assert presences.keys() == {ALICE, BOB}
@@ -374,7 +374,7 @@ def test_all_keys_are_those_of_rows_and_of_tombstones() -> None:
     assert presences.keys() == {ALICE}
 
 
-def test_a_promise_on_its_short_way_does_what_apply_does() -> None:
+def test_take_promise_agrees_with_apply() -> None:
     """It moves the vector and nothing else, and is refused for the same reasons."""
     short, long = map_of(row_of(ALICE, 1), new=1), map_of(row_of(ALICE, 1), new=1)
     promise = delta_of(base=long.vector, new=7)

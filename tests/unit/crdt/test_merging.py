@@ -1,4 +1,4 @@
-"""The merge of a batch: planned first, carried out then."""
+"""Tests for the two phases of a packed merge: `plan` and `carry_out`."""
 
 import pytest
 
@@ -21,13 +21,13 @@ A = Origin("a")
 
 
 def batch(*stamps: int, key: str = "k") -> PackedRows:
-    """Versions of one key."""
+    """Return a batch of versions of one key."""
     rows = [Row(("t", key, "s"), Stamp(stamp), A, 0, 1, f"g{stamp}", b"") for stamp in stamps]
     return PackedRows.of(Rows.of(rows), HASHER)
 
 
 def test_a_plan_changes_nothing() -> None:
-    """So that a refusal can come at any point of it."""
+    """So the batch can be rejected at any point during planning."""
     entries = Entries(HASHER)
     before = entries.nbytes
     planned = plan(entries, batch(5), VersionVector(), ids_kept=True)
@@ -38,7 +38,7 @@ def test_a_plan_changes_nothing() -> None:
 
 @pytest.mark.parametrize("known", [True, False])
 def test_a_key_that_comes_twice_changes_once(*, known: bool) -> None:
-    """To its greatest version, whether it was known or new; the loser leaves no holder behind."""
+    """The greatest version wins, for a stored or a new key. The losers' holders are released."""
     entries = Entries(HASHER)
     if known:
         carry_out(entries, plan(entries, batch(1), VersionVector(), ids_kept=True))
@@ -49,7 +49,7 @@ def test_a_key_that_comes_twice_changes_once(*, known: bool) -> None:
 
 
 def test_covered_rows_are_skipped_before_anything_else() -> None:
-    """Even before it is asked whether their keys are known."""
+    """They are skipped even before the check for unknown keys."""
     entries = Entries(HASHER)
     rows = batch(5)
     bare = PackedRows(**{name: getattr(rows, name) for name in rows.__slots__} | {"ids": None})
@@ -61,7 +61,7 @@ def test_covered_rows_are_skipped_before_anything_else() -> None:
 
 
 def test_a_row_without_a_stamp_is_refused() -> None:
-    """It names no write, and would take a place for nothing."""
+    """Stamp 0 identifies no write, and the row would waste a slot."""
     entries = Entries(HASHER)
     with pytest.raises(CrdtError, match="a stamp is zero"):
         plan(entries, batch(0, 5), VersionVector(), ids_kept=True)

@@ -1,10 +1,10 @@
-"""Numbers for names."""
+"""Tests for the interning of names."""
 
 from crdt.names import Names
 
 
 def test_a_name_that_was_forgotten_gives_its_number_to_the_next() -> None:
-    """And is unknown; nobody's number stays nobody's."""
+    """The forgotten name is unknown, and number 0 stays reserved."""
     names = Names[str]("")
     first, second = names.number("a"), names.number("b")
     names.forget(first)
@@ -14,7 +14,7 @@ def test_a_name_that_was_forgotten_gives_its_number_to_the_next() -> None:
 
 
 def test_numbers_are_given_to_many_names_at_once() -> None:
-    """To those that have none, and it is said which; nobody's stays 0."""
+    """Newly assigned numbers are reported, and the null name stays 0."""
     names = Names[str]("")
     names.number("a")
     assert names.numbers(["b", "", "a", "c"]) == ([2, 0, 1, 3], [2, 3])

@@ -1,4 +1,4 @@
-"""Orders and repeats of whole numbers."""
+"""Tests for sorting integers and finding duplicates."""
 
 import numpy as np
 import pytest
@@ -9,7 +9,7 @@ from crdt.ordering import leaders, order_of, repeats
 @pytest.mark.parametrize("count", [0, 1, 2, 700, 70_000])
 @pytest.mark.parametrize("below", [1, 100, 1 << 16, (1 << 16) + 1, 1 << 32])
 def test_an_order_is_that_of_a_stable_sort(count: int, below: int) -> None:
-    """However great the numbers are, and however often they repeat."""
+    """This holds for any range of numbers, with any number of duplicates."""
     numbers = np.random.default_rng(count).integers(0, below, count)
     assert order_of(numbers).tolist() == np.argsort(numbers, kind="stable").tolist()
     assert order_of(numbers[::-1].copy()).tolist() == (
@@ -20,9 +20,9 @@ def test_an_order_is_that_of_a_stable_sort(count: int, below: int) -> None:
 @pytest.mark.parametrize("count", [2, 3, 500, 2001, 60_000])
 @pytest.mark.parametrize("crowd", [1, 3, 1 << 20])
 def test_a_word_that_comes_twice_is_found_wherever_it_is(count: int, crowd: int) -> None:
-    """Among words that differ in their low bits, and among words that do not."""
+    """The other words may or may not share their low bits."""
     rng = np.random.default_rng(count)
-    # Each is another one: the upper half counts.
+    # The upper half is a counter, so all words are distinct.
     words = np.arange(count, dtype=np.uint64) << np.uint64(32)
     words |= rng.integers(0, crowd, count, dtype=np.uint64)
     rng.shuffle(words)
@@ -35,7 +35,7 @@ def test_a_word_that_comes_twice_is_found_wherever_it_is(count: int, crowd: int)
 
 
 def test_few_words_repeat_or_not() -> None:
-    """None and one never do."""
+    """Zero words, or one, contain no duplicate."""
     assert [repeats(np.array(words, dtype=np.uint64)) for words in ([], [5], [5, 5], [5, 6])] == [
         False,
         False,
@@ -47,7 +47,7 @@ def test_few_words_repeat_or_not() -> None:
 @pytest.mark.parametrize("count", [0, 1, 2, 70, 500, 70_000])
 @pytest.mark.parametrize("crowd", [1, 3, 1 << 20])
 def test_equal_words_have_one_leader_which_is_one_of_them(count: int, crowd: int) -> None:
-    """Whether each comes once or many times, and whatever bits they differ in."""
+    """This holds for any number of duplicates, whichever bits the words differ in."""
     rng = np.random.default_rng(count)
     for shift in (0, 16, 32, 48):
         words = rng.integers(0, max(count // 2, 1), count).astype(np.uint64) << np.uint64(shift)

@@ -24,23 +24,23 @@ HASHER = KeyHasher(b"secret")
 
 
 def row_of(session: str, stamp: int, *, value: bytes = b"", holder: str = "g") -> Row:
-    """A row."""
+    """Return a live row."""
     key = ("room:lobby", "alice", session)
     return Row(key, Stamp(stamp), Origin("a"), 1 << 32, 1, holder, value)
 
 
 def packed(*rows: Row) -> PackedRows:
-    """A batch."""
+    """Pack these rows."""
     return PackedRows.of(Rows.of(rows), HASHER)
 
 
 def delta_of(rows: PackedRows) -> PackedDelta:
-    """A delta that covers nothing."""
+    """Return a delta that covers nothing."""
     return PackedDelta(VersionVector(), VersionVector(), rows, Stamp(7))
 
 
 def test_a_decoded_delta_is_the_encoded_one() -> None:
-    """Column by column; full keys and values only where there are some."""
+    """Every column round-trips, including omitted full keys and empty values."""
     whole = packed(row_of("s1", 5, value=b"x"), row_of("s2", 900_000, holder=""))
     assert whole.ids is not None
     whole.ids[1] = None
@@ -53,7 +53,7 @@ def test_a_decoded_delta_is_the_encoded_one() -> None:
 
 
 def test_a_row_takes_few_bytes_and_no_python_object() -> None:
-    """16 for the hash, and what differs of the rest."""
+    """A row takes 16 bytes for the hash, plus the fields that vary."""
     rows = [row_of(f"s{number}", 1_000_000 + number) for number in range(2000)]
     whole = packed(*rows)
     bare = PackedRows(**{name: getattr(whole, name) for name in whole.__slots__} | {"ids": None})
@@ -61,7 +61,7 @@ def test_a_row_takes_few_bytes_and_no_python_object() -> None:
 
 
 def test_rows_that_were_listed_are_the_same_batch() -> None:
-    """With and without full keys and values."""
+    """This holds with and without full keys and values."""
     whole = packed(row_of("s1", 5, value=b"x"), row_of("s2", 900_000, holder=""))
     bare = PackedRows(
         **{name: getattr(whole, name) for name in whole.__slots__} | {"ids": None, "values": None}
@@ -74,7 +74,7 @@ def test_rows_that_were_listed_are_the_same_batch() -> None:
     "wild", [{"key": b"short"}, {"stamp": 0}, {"stamp": 1 << 64}, {"epoch": -1}, {"status": 256}]
 )
 def test_a_listed_row_with_a_wild_number_or_hash_is_refused(wild: dict[str, Any]) -> None:
-    """Before anything is made of it."""
+    """`of_listed` raises instead of building a batch."""
     rows = packed(row_of("s1", 5), row_of("s2", 6))
     first, second = rows.listed()
     with pytest.raises(DecodeError, match="packed rows"):
@@ -82,20 +82,20 @@ def test_a_listed_row_with_a_wild_number_or_hash_is_refused(wild: dict[str, Any]
 
 
 def test_names_that_no_row_has_are_not_sent() -> None:
-    """A part of a batch has the names of the whole until then."""
+    """A subset of a batch keeps all the batch's names until it is encoded."""
     rows = packed(*(row_of(f"s{number}", 5 + number, holder=f"g{number}") for number in range(9)))
     part = PackedDelta.decode(delta_of(rows.take(np.array([3]))).encode()).rows
     assert (part.holders, part.holder_of.tolist()) == (("g3",), [0])
 
 
 def test_of_rows_with_one_hash_the_greatest_is_known() -> None:
-    """Wherever it stands."""
+    """Its position in the batch does not matter."""
     rows = packed(row_of("s1", 5), row_of("s2", 6), row_of("s1", 7))
     assert rows.greatest_places().tolist() == [1, 2]
 
 
 def test_half_a_surrogate_pair_is_refused() -> None:
-    """It cannot be written."""
+    """It cannot be encoded as UTF-8."""
     with pytest.raises(CrdtError, match="UTF-8"):
         delta_of(packed(row_of("\ud800", 5))).encode()
 
@@ -112,21 +112,21 @@ def test_half_a_surrogate_pair_is_refused() -> None:
         (
             "holders",
             {"count": 2, "table": {"text": "aa", "lengths": b"\x01\x01"}, "index": b"\x00\x01"},
-            "packed.holders: a name comes twice",
+            "packed.holders: a name occurs twice",
         ),
         (
             "holders",
             {"count": 1, "table": {"text": "a", "lengths": b"\x01"}, "index": b"\x00\x01"},
             "packed.holders: index 1 is beyond a table of 1",
         ),
-        ("ids.places", b"\x01\x00", "packed.ids.places: they do not ascend below 2"),
-        ("ids.places", b"\x00\x02", "packed.ids.places: they do not ascend below 2"),
+        ("ids.places", b"\x01\x00", "packed.ids.places: expected ascending indices below 2"),
+        ("ids.places", b"\x00\x02", "packed.ids.places: expected ascending indices below 2"),
         ("values.count", 3, "packed.values.count"),
         ("extra", 1, "packed"),
     ],
 )
 def test_a_damaged_batch_is_refused_with_its_place(path: str, wild: object, where: str) -> None:
-    """Each check of each field says where it failed."""
+    """Each error names the invalid field."""
     whole: dict[str, Any] = packed(row_of("s1", 5, value=b"x"), row_of("s2", 6)).to_wire() or {}
     name, _, inner = path.partition(".")
     whole[name] = whole[name] | {inner: wild} if inner else wild
@@ -136,7 +136,7 @@ def test_a_damaged_batch_is_refused_with_its_place(path: str, wild: object, wher
 
 
 def test_other_versions_and_sizes_are_refused_before_anything_else() -> None:
-    """By the first byte, and by the length."""
+    """The first byte and the length are checked before parsing."""
     data = delta_of(packed(row_of("s1", 5))).encode()
     assert data[0] == PACKED_VERSION
     for wrong in (b"", b"\x02" + data[1:]):
@@ -144,7 +144,7 @@ def test_other_versions_and_sizes_are_refused_before_anything_else() -> None:
             PackedDelta.decode(wrong)
     with pytest.raises(DecodeError, match="more than 10"):
         PackedDelta.decode(data, size_max=10)
-    with pytest.raises(DecodeError, match="no MessagePack map"):
+    with pytest.raises(DecodeError, match="not a MessagePack map"):
         PackedDelta.decode(data[:1] + b"\xdd\xff\xff\xff\xff" * 1000)
     fields = msgpack.unpackb(data[1:])
     with pytest.raises(DecodeError, match=r"packed delta\.clock"):

@@ -9,7 +9,7 @@ from crdt.records import Field, passes, records_of, run_of
 @pytest.mark.parametrize("count", [1, 24, 5000, 300_000])
 @pytest.mark.parametrize("words", [1, 2, 4])
 def test_no_record_lies_across_two_lines_of_the_cache(count: int, words: int) -> None:
-    """Wherever the memory comes from, small or large; and all of it is zero."""
+    """Both small and large allocations are aligned and zeroed."""
     records = records_of(count, words)
     assert records.shape == (count, words)
     assert records.__array_interface__["data"][0] % 64 == 0
@@ -30,8 +30,8 @@ def test_passes_are_all_of_a_batch_in_order(count: int) -> None:
 @pytest.mark.parametrize(
     "rows", [[], [4, 6], [4, 6, 5, 7], [5, 4], [4, 4, 6], [7, 6, 5], [4, 5, 6, 6]]
 )
-def test_only_rows_one_behind_the_other_are_a_run(rows: list[int]) -> None:
-    """Neither those with gaps, nor in another order, nor with one that comes twice."""
+def test_only_consecutive_rows_are_a_run(rows: list[int]) -> None:
+    """Gaps, a different order and duplicates all rule out a run."""
     assert run_of(np.array(rows, dtype=np.int64)) is None
 
 

@@ -1,4 +1,4 @@
-"""The columns, and which rows are free."""
+"""Tests for the allocation of columns and rows."""
 
 import numpy as np
 
@@ -6,7 +6,7 @@ from crdt.row_table import NEVER, RowTable, absent
 
 
 def test_a_freed_row_is_as_new_but_for_its_generation() -> None:
-    """Whoever holds a handle to what was there before sees that it is void."""
+    """The new generation invalidates handles to the previous entry."""
     table = RowTable(capacity=4)
     rows = table.take(3)
     table.stamps[rows], table.statuses[rows], table.leases[rows] = 7, 1, 9
@@ -21,7 +21,7 @@ def test_a_freed_row_is_as_new_but_for_its_generation() -> None:
 
 
 def test_columns_keep_what_they_hold_when_they_grow() -> None:
-    """Views of single items follow."""
+    """The memoryviews point to the new columns."""
     table = RowTable()
     rows = table.take(5)
     table.stamps[rows] = np.arange(5) + 10
@@ -35,7 +35,7 @@ def test_columns_keep_what_they_hold_when_they_grow() -> None:
 
 
 def test_objects_cost_nothing_until_the_first_of_them_comes() -> None:
-    """Empty values are no objects."""
+    """Empty values do not allocate the column."""
     table = RowTable(capacity=100)
     rows = table.take(3)
     size = table.nbytes
@@ -49,8 +49,8 @@ def test_objects_cost_nothing_until_the_first_of_them_comes() -> None:
     assert table.nbytes > size
 
 
-def test_rows_in_use_are_told_from_free_ones_and_live_from_removed() -> None:
-    """By origin and by status."""
+def test_free_live_and_removed_rows_are_distinguished() -> None:
+    """A row in use has an origin, and a live row also has a nonzero status."""
     table = RowTable()
     rows = table.take(3)
     table.origins[rows] = 1
@@ -62,7 +62,7 @@ def test_rows_in_use_are_told_from_free_ones_and_live_from_removed() -> None:
 
 
 def test_rows_in_a_run_are_written_as_any_others() -> None:
-    """Keys, stamps and epochs, with or without the latter; no other row is touched."""
+    """Keys, stamps and optional epochs are stored, and no other row is touched."""
     keys = np.arange(12, dtype=np.uint64).reshape(6, 2)
     numbers = np.arange(6, dtype=np.uint64)
     held = []

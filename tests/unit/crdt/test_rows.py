@@ -22,12 +22,12 @@ A = Origin("a")
 
 
 def row_of(session: str, *, stamp: int = 1, epoch: int = 0, status: int = 1) -> Row:
-    """A row of some session in one topic."""
+    """Return a row for a session."""
     return Row(("t", "k", session), Stamp(stamp), A, epoch, status, "g", b"v")
 
 
 def test_an_epoch_unpacks_to_what_was_packed() -> None:
-    """Resumptions stand above moves, at both ends of their ranges."""
+    """Both fields round-trip at both ends of their ranges."""
     for resume, move in [(0, 0), (1, 2), ((1 << 32) - 1, (1 << 32) - 1)]:
         epoch = pack_epoch(resume, move)
         assert (epoch_resume(epoch), epoch_move(epoch)) == (resume, move)
@@ -57,7 +57,7 @@ def test_a_row_is_live_unless_removed() -> None:
 
 
 def test_a_batch_gives_back_its_rows() -> None:
-    """By iteration and by index, as plain Python numbers."""
+    """Iteration and indexing both return plain Python integers."""
     drawn = [row_of("s1", stamp=(1 << 64) - 1), row_of("s2", epoch=(1 << 64) - 1, status=255)]
     batch = Rows.of(drawn)
     assert list(batch) == drawn
@@ -71,7 +71,7 @@ def test_a_batch_gives_back_its_rows() -> None:
 
 
 def test_batches_are_joined_and_picked_from() -> None:
-    """In the order asked for, with repetition; nothing joined is the empty batch."""
+    """`take` keeps order and duplicates, and `concat` of nothing is the empty batch."""
     one, other = Rows.of([row_of("s1"), row_of("s2")]), Rows.of([row_of("s3")])
     assert Rows.concat(one, other) == Rows.of([row_of("s1"), row_of("s2"), row_of("s3")])
     assert Rows.concat() == Rows.empty()
@@ -81,7 +81,7 @@ def test_batches_are_joined_and_picked_from() -> None:
 
 
 def test_batches_are_equal_if_all_columns_are() -> None:
-    """A difference in any column is one, and a batch is no list."""
+    """Every column is compared, and a batch never equals a list."""
     row = row_of("s1")
     changed = [
         row._replace(key=("t", "k", "x")),
@@ -99,7 +99,7 @@ def test_batches_are_equal_if_all_columns_are() -> None:
 
 
 def test_columns_of_different_length_are_refused() -> None:
-    """The message says which ones."""
+    """The message lists the lengths."""
     with pytest.raises(CrdtError, match="'stamps': 2"):
         Rows(
             keys=[("t", "k", "s")],
@@ -130,7 +130,7 @@ def test_arrays_are_not_cast_to_what_they_do_not_hold(wild: object) -> None:
 
 
 def test_a_canonical_batch_is_sorted_and_has_each_key_once() -> None:
-    """Of rows with one key the greatest stays, wherever it stood."""
+    """The greatest row of each key is kept, regardless of its position."""
     old, new = row_of("s1", stamp=1), row_of("s1", stamp=2)
     other = row_of("s0")
     for drawn in ([new, other, old], [old, other, new]):
@@ -140,7 +140,7 @@ def test_a_canonical_batch_is_sorted_and_has_each_key_once() -> None:
 
 
 def test_rows_come_back_from_the_wire_with_any_text() -> None:
-    """Lengths count code points, so letters beyond ASCII stay where they belong."""
+    """Lengths count code points, so non-ASCII text is split correctly."""
     batch = Rows.of(
         [
             row_of("é")._replace(holder="ギ", value=bytes(300)),
@@ -169,7 +169,7 @@ def test_rows_come_back_from_the_wire_with_any_text() -> None:
         ("keys", {"text": "kk", "lengths": b"\x01\x02"}, "rows.keys"),
         ("keys", {"text": "kk", "lengths": b"\xff" * 16}, "rows.keys"),
         ("keys", {"text": "kk"}, "rows.keys"),
-        ("sessions", {"text": "ss", "lengths": b"\x01\x01"}, "rows.keys: a key comes twice"),
+        ("sessions", {"text": "ss", "lengths": b"\x01\x01"}, "rows.keys: a key occurs twice"),
         ("values", {"bytes": "vv", "lengths": b"\x01\x01"}, "rows.values"),
         ("holders.index", b"\x00\x01", "rows.holders"),
         ("holders.count", 3, "rows.holders"),
@@ -182,7 +182,7 @@ def test_rows_come_back_from_the_wire_with_any_text() -> None:
     ],
 )
 def test_a_damaged_batch_is_refused_with_its_place(path: str, wild: object, where: str) -> None:
-    """Each check of each field says where it failed."""
+    """Each error names the invalid field."""
     whole: dict[str, Any] = Rows.of([row_of("s1"), row_of("s2")]).to_wire()
     name, _, inner = path.partition(".")
     whole[name] = whole[name] | {inner: wild} if inner else wild
@@ -196,8 +196,10 @@ def test_a_damaged_batch_is_refused_with_its_place(path: str, wild: object, wher
     ("column", "field"),
     [("topics", "count"), ("origins", "count"), ("holders", "count"), ("stamps", "least")],
 )
-def test_what_only_equals_an_empty_batch_is_refused(column: str, field: str, zero: object) -> None:
-    """Python takes False and 0.0 for 0, but they are no counts."""
+def test_an_empty_batch_with_non_integer_zeros_is_refused(
+    column: str, field: str, zero: object
+) -> None:
+    """False and 0.0 compare equal to 0, but are not valid counts."""
     wire: dict[str, Any] = Rows.empty().to_wire()
     wire[column] = {**wire[column], field: zero}
     with pytest.raises(DecodeError, match=f"rows.{column}.{field}"):

@@ -1,4 +1,4 @@
-"""Topics by number."""
+"""Tests for the index of rows by topic."""
 
 import numpy as np
 
@@ -6,7 +6,7 @@ from crdt.topic_index import TopicIndex
 
 
 def test_many_topics_come_and_go_and_leave_no_room_taken() -> None:
-    """Numbers are used again, so that the table does not grow with what was."""
+    """Topic numbers are reused, so churn does not grow the table."""
     topics = TopicIndex(rows=2001)
     rows = np.arange(1, 2001)
     for turn in range(5):
@@ -20,7 +20,7 @@ def test_many_topics_come_and_go_and_leave_no_room_taken() -> None:
 
 
 def test_one_row_at_a_time_is_the_same() -> None:
-    """Known topic or new one."""
+    """`add_one` handles both existing and new topics."""
     topics = TopicIndex(rows=4)
     assert topics.add_one(1, 70) == topics.add_one(2, 70) != topics.add_one(3, 80)
     topics.reserve(100)

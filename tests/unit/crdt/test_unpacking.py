@@ -1,4 +1,4 @@
-"""A packed delta as plain rows."""
+"""Tests for converting a packed delta to plain rows."""
 
 import numpy as np
 import pytest
@@ -30,14 +30,14 @@ ROWS = [
 
 
 def new_map(*rows: Row) -> LWWMap:
-    """A map that holds these rows, and has seen nothing beside."""
+    """Return a map with these rows and an empty vector."""
     found = LWWMap(drift_ms_max=100, hasher=HASHER)
     found.apply(delta_of(*rows), wall_ms=0)
     return found
 
 
 def delta_of(*rows: Row, new: VersionVector | None = None) -> Delta:
-    """A delta with these rows that claims nothing."""
+    """Return a delta with these rows, by default with empty vectors."""
     nothing = VersionVector()
     return Delta(nothing, nothing if new is None else new, Rows.of(rows), Stamp(9))
 
@@ -45,7 +45,7 @@ def delta_of(*rows: Row, new: VersionVector | None = None) -> Delta:
 def packed(
     *rows: Row, keys: list[Key | None] | None = None, secret: bytes = b"secret"
 ) -> PackedDelta:
-    """The same packed, with other full keys beside the hashes if some are given."""
+    """Return a packed delta. ``keys`` replaces its full keys, but not its hashes."""
     delta = LWWMap(drift_ms_max=100, hasher=KeyHasher(secret)).pack(delta_of(*rows))
     if keys is not None:
         ids = np.fromiter(keys, dtype=np.object_, count=len(keys))
@@ -54,34 +54,34 @@ def packed(
 
 
 def test_rows_come_out_as_they_went_in() -> None:
-    """In their order, with all that was beside them."""
+    """Row order, vectors and clock are preserved."""
     found = new_map().unpack(packed(*ROWS))
     assert list(found.rows) == ROWS
     assert (found.base, found.new, found.clock) == (VersionVector(), VersionVector(), 9)
 
 
 def test_a_delta_without_rows_has_none() -> None:
-    """As most have."""
+    """This is the common case."""
     nothing = PackedDelta.nothing(Stamp(7))
     assert new_map().unpack(nothing) == Delta.nothing(Stamp(7))
     assert PackedDelta.decode(nothing.encode()) == nothing
 
 
-def test_a_key_that_did_not_come_is_the_one_that_is_held() -> None:
-    """Known by its hash."""
+def test_an_omitted_key_is_taken_from_the_stored_row() -> None:
+    """The key is looked up by its hash."""
     newer = ROWS[0]._replace(stamp=Stamp(8))
     assert list(new_map(*ROWS).unpack(packed(newer, keys=[None])).rows) == [newer]
 
 
 def test_an_entry_that_is_not_known_and_has_no_key_is_refused() -> None:
-    """Nobody guesses what it may be; how many there are is told."""
+    """The error reports the number of such rows."""
     with pytest.raises(KeysUnknown, match="2 rows") as caught:
         new_map(ROWS[0]).unpack(packed(*ROWS, keys=[None, None, None]))
     assert caught.value.count == 2
 
 
 def test_what_has_been_seen_is_left_out_and_needs_no_key() -> None:
-    """It may be of an end that was forgotten; unless the origin's rows come anew."""
+    """The entry's tombstone may have been dropped. In a full resync the key is required."""
     mine = new_map()
     mine.apply(
         Delta(VersionVector(), VersionVector({ONE: Stamp(6)}), Rows.empty(), Stamp(6)), wall_ms=0
@@ -94,7 +94,7 @@ def test_what_has_been_seen_is_left_out_and_needs_no_key() -> None:
 
 
 def test_a_key_with_the_hash_of_another_one_is_refused() -> None:
-    """On both ways: it would never be found again."""
+    """Both merge paths reject it, since the row could never be looked up."""
     wrong = packed(ROWS[0], keys=[ROWS[1].key])
     mine = new_map()
     with pytest.raises(DecodeError, match="hash of another key"):
@@ -105,7 +105,7 @@ def test_a_key_with_the_hash_of_another_one_is_refused() -> None:
 
 
 def test_hashes_under_another_secret_are_refused_with_what_to_do() -> None:
-    """On both ways."""
+    """Both merge paths reject them."""
     foreign = packed(*ROWS, secret=b"terces")
     mine = new_map()
     for merge in (mine.unpack, lambda delta: mine.columns.apply(delta, wall_ms=0)):
@@ -114,8 +114,8 @@ def test_hashes_under_another_secret_are_refused_with_what_to_do() -> None:
     assert mine.rows_total == 0
 
 
-def test_batches_are_equal_if_they_say_the_same() -> None:
-    """Whatever numbers their names have."""
+def test_batches_are_equal_if_their_rows_are() -> None:
+    """The numbering of origins and holders does not matter."""
     one = packed(*ROWS).rows
     renamed = PackedRows.of(Rows.of(ROWS[::-1]), HASHER).take(np.array([2, 1, 0]))
     assert renamed.origins != one.origins

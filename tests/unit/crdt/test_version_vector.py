@@ -1,4 +1,4 @@
-"""Version vectors, call by call."""
+"""Tests for version vectors."""
 
 import pickle
 
@@ -10,12 +10,12 @@ A, B, C = Origin("a"), Origin("b"), Origin("c")
 
 
 def vector(**components: int) -> VersionVector:
-    """A vector by the names of its origins."""
+    """Build a vector from keyword arguments."""
     return VersionVector({Origin(name): Stamp(stamp) for name, stamp in components.items()})
 
 
 def test_a_zero_component_equals_an_absent_one() -> None:
-    """Zero is before every write, so it says nothing."""
+    """Zero is before every write, so it covers nothing."""
     assert vector(a=1, b=0) == vector(a=1)
     assert hash(vector(a=1, b=0)) == hash(vector(a=1))
     assert (len(vector(b=0)), bool(vector(b=0)), vector(b=0)[B]) == (0, False, 0)
@@ -47,7 +47,7 @@ def test_a_vector_reads_like_a_map() -> None:
     ],
 )
 def test_vectors_compare(left: VersionVector, right: VersionVector, order: Order) -> None:
-    """Who has seen at least as much everywhere comes after; else they are concurrent."""
+    """A vector is after another if it dominates it. If neither does, they are concurrent."""
     assert left.compare(right) is order
 
 
@@ -59,7 +59,7 @@ def test_a_component_covers_all_up_to_it() -> None:
 
 
 def test_merge_and_meet_take_each_component_alone() -> None:
-    """The least upper and the greatest lower bound."""
+    """They are the least upper bound and the greatest lower bound."""
     left, right = vector(a=3, b=1), vector(a=2, c=5)
     assert left.merge(right) == vector(a=3, b=1, c=5)
     assert left.meet(right) == vector(a=2)
@@ -67,7 +67,7 @@ def test_merge_and_meet_take_each_component_alone() -> None:
 
 
 def test_a_component_is_raised_and_never_lowered() -> None:
-    """The result is another vector; this one stays."""
+    """The original vector is unchanged."""
     seen = vector(a=3)
     assert seen.with_component(A, Stamp(2)) == vector(a=3)
     assert seen.with_component(B, Stamp(2)) == vector(a=3, b=2)
@@ -75,7 +75,7 @@ def test_a_component_is_raised_and_never_lowered() -> None:
 
 
 def test_origins_can_be_left_out() -> None:
-    """Unknown ones do not matter."""
+    """Unknown origins are ignored."""
     assert vector(a=1, b=2, c=3).without([A, C, Origin("x")]) == vector(b=2)
 
 
@@ -89,7 +89,7 @@ def test_a_component_of_more_than_64_bits_is_refused(stamp: int) -> None:
 
 
 def test_a_vector_of_one_origin_is_like_any_other() -> None:
-    """And a zero component is an absent one there, too."""
+    """`at` also treats a zero component as absent."""
     assert VersionVector.at(A, Stamp(3)) == vector(a=3)
     assert VersionVector.at(A, Stamp(0)) == VersionVector()
     assert sorted(vector(a=3, b=1).stamps()) == [1, 3]
@@ -98,7 +98,7 @@ def test_a_vector_of_one_origin_is_like_any_other() -> None:
 @pytest.mark.parametrize(
     "wild", [None, [], {"a": -1}, {"a": True}, {"a": "1"}, {1: 1}, {"a": 2**64}]
 )
-def test_what_is_no_vector_is_refused_from_the_wire(wild: object) -> None:
+def test_a_malformed_vector_is_refused(wild: object) -> None:
     """Neither wrong types nor numbers out of range become components."""
     with pytest.raises(DecodeError, match="version vector"):
         VersionVector.from_wire(wild)
@@ -110,14 +110,14 @@ def test_a_zero_from_the_wire_is_an_absent_component() -> None:
 
 
 def test_a_vector_survives_pickling() -> None:
-    """Also after its hash was asked for."""
+    """This holds after its hash has been cached."""
     seen = vector(a=1, b=2)
     hash(seen)
     assert pickle.loads(pickle.dumps(seen)) == seen  # noqa: S301 - made a line above
 
 
 def test_a_vector_can_be_walked_without_sorting_it() -> None:
-    """For what does not depend on the order."""
+    """`origins` and `pairs` serve callers that need no order."""
     seen = vector(b=2, a=1)
     assert sorted(seen.origins()) == ["a", "b"]
     assert sorted(seen.pairs()) == seen.items()
