@@ -1,14 +1,14 @@
-"""The machines and the simulated world compiled to C, for runs of hours: ``build/compiled``.
+"""Compiles the machines and the simulator to C in ``build/compiled``, for runs that take hours.
 
 ::
 
     python -m tests.compiled
     PYTHONPATH=build/compiled presence sim --seeds 10000
 
-The sources are copied as they are, and mypyc compiles most of them where they lie. So what runs is
-this code, in two thirds of the time, and nothing else in the project knows of it. A run must leave
-the same verdict either way, down to the hash of all that happened; some seeds show it before this
-ends.
+The sources are copied unchanged, and mypyc compiles most of the copies in place. The same code then
+runs in two thirds of the time, and nothing else in the project depends on the build. Compiled and
+interpreted runs must give the same verdict, down to the hash of all events. The script checks this
+on a few seeds.
 """
 
 from __future__ import annotations
@@ -30,15 +30,15 @@ _console: Final = Console(stderr=True)
 _HERE: Final = ROOT / "build" / "compiled"
 _PACKAGES: Final = ("crdt", "presence_actors")
 _COMPILED: Final = ("crdt", "presence_actors/core", "presence_actors/sim")
-#: Seeds that are compared.
+#: The number of seeds to compare.
 _COMPARED: Final = 24
-#: Classes whose fields are looked up when the program runs, some by names that only a type checker
-#: has. mypyc takes neither.
+#: Matches classes that have their fields inspected at run time, some with annotations imported only
+#: for type checking. mypyc supports neither.
 _LOOKS_UP_FIELDS: Final = re.compile(
     r"\(msgspec\.Struct\b|if TYPE_CHECKING:(.|\n)*(@dataclass|\(NamedTuple\))"
 )
 
-#: A compiler that is handed many files at once takes them one after the other, on one core.
+#: The build script compiles files in parallel. By default they are compiled in turn, on one core.
 _BUILD: Final = """
 import os
 import sys
@@ -83,11 +83,11 @@ def _build() -> None:
         command = [sys.executable, "-c", _BUILD, *modules]
         done = subprocess.run(command, cwd=_HERE, stdout=file, stderr=file, check=False)
     if done.returncode:
-        sys.exit(f"that failed; {log.relative_to(ROOT)} says why")
+        sys.exit(f"the build failed; see {log.relative_to(ROOT)}")
 
 
 def _verdicts(name: str, path: Path) -> list[str]:
-    """What some seeds come to with the packages that lie in a folder."""
+    """Return the verdicts of the compared seeds, using the packages in ``path``."""
     journal = _HERE / f"{name}.jsonl"
     journal.unlink(missing_ok=True)
     command = [sys.executable, "-m", "presence_actors.cli", "sim", "--jobs", "2"]
@@ -103,11 +103,11 @@ def _verdicts(name: str, path: Path) -> list[str]:
 
 
 def main() -> int:
-    """Build, and compare; 1 if anything differs."""
+    """Build and compare. Return 1 if the verdicts differ."""
     _build()
     _console.print(f"comparing {_COMPARED} seeds")
     if _verdicts("interpreted", ROOT) != _verdicts("compiled", _HERE):
-        _console.print("the compiled code does something else: see the journals there")
+        _console.print("the compiled code behaves differently: see the journals in build/compiled")
         return 1
     return 0
 

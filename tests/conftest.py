@@ -1,8 +1,7 @@
-"""What holds for every test: guards around the pure folders, and the Hypothesis profiles.
+"""Setup shared by all tests: I/O guards for the pure folders, and the Hypothesis profiles.
 
-A test in ``unit/``, ``property/`` or ``simulation/`` that starts Ray, opens a socket or waits by
-the clock would be slow, and would fail now and then for reasons that are not its subject. The
-guards turn that into a failure at once, with a sentence that says where such a test belongs.
+A test in ``unit/``, ``property/`` or ``simulation/`` that starts Ray, opens a socket or sleeps
+would be slow and flaky. The guards fail such a test at once, and name the folder where it belongs.
 """
 
 import asyncio
@@ -19,23 +18,23 @@ from typing import Any, NoReturn
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
-# A shell that runs the tests in the background has them ignore Ctrl-C, and their children inherit
-# that; some of these children are sent one.
+# A shell starts background jobs with SIGINT ignored, and child processes inherit that. Some tests
+# send SIGINT to their children, so restore the handler.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# Whatever the shell says: otherwise each process that a test starts compiles the source anew.
+# Always cache bytecode. Otherwise each process that a test starts recompiles the source.
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 TESTS = Path(__file__).parent
 PURE_FOLDERS = ("unit", "property", "simulation")
-RAY_BELONGS = "what needs a cluster belongs in tests/integration/ray/"
+RAY_BELONGS = "a test that needs a cluster belongs in tests/integration/ray/"
 
-# No deadline in any profile: on a busy machine it would fail a test for what its neighbour does.
-# pytest-timeout ends what hangs.
+# No profile has a deadline, which would fail tests at random on a busy machine. pytest-timeout
+# stops tests that hang.
 settings.register_profile("dev", deadline=None)
-# The same examples in every run and nothing remembered, so that a red run is red for its commit.
+# CI uses fixed examples and no database, so that a failure depends only on the commit.
 settings.register_profile(
     "ci",
     deadline=None,
@@ -66,7 +65,7 @@ settings.load_profile(_profile_name())
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Leave all seeds of a test but the first to `make test-all`."""
+    """Mark all seeds of a test but the first as slow, leaving them to `make test-all`."""
     first: dict[object, object] = {}
     for item in items:
         if isinstance(item, pytest.Function) and hasattr(item, "callspec"):
@@ -98,10 +97,13 @@ def _guard_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
         proto: int = -1,
         fileno: int | None = None,
     ) -> None:
-        # A loop wakes itself through a socket pair, which comes with descriptors of its own:
-        # `asyncio.run` works, a connection does not.
+        # An event loop wakes itself through a socket pair, which wraps existing descriptors.
+        # Allowing those lets `asyncio.run` work, while connections still fail.
         if fileno is None:
-            _refuse("socket.socket", "what needs a connection belongs in tests/integration/links/")
+            _refuse(
+                "socket.socket",
+                "a test that needs a connection belongs in tests/integration/links/",
+            )
         make(self, family, type, proto, fileno)
 
     monkeypatch.setattr(socket.socket, "__init__", guarded)
@@ -111,12 +113,12 @@ def _guard_sleeps(monkeypatch: pytest.MonkeyPatch) -> None:
     sleep = asyncio.sleep
 
     async def guarded(delay: float, result: Any = None) -> Any:
-        # Zero only lets other tasks run and waits for no clock.
+        # A zero delay only yields to other tasks.
         if delay > 0:
             _refuse(
                 "asyncio.sleep",
-                "hand time in with the event, or wait for one; what needs a real clock belongs in "
-                "tests/integration/",
+                "pass the time in with the event, or wait for an event; a test that needs a real "
+                "clock belongs in tests/integration/",
             )
         return await sleep(delay, result)
 
@@ -126,21 +128,21 @@ def _guard_sleeps(monkeypatch: pytest.MonkeyPatch) -> None:
         "sleep",
         _refused(
             "time.sleep",
-            "time is an argument here; what needs a real clock belongs in tests/integration/",
+            "pass the time in; a test that needs a real clock belongs in tests/integration/",
         ),
     )
 
 
 @pytest.fixture(autouse=True)
 def guards(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """No Ray, no connection and no waiting in the pure folders."""
+    """Forbid Ray, sockets and sleeping in the pure folders."""
     path = request.node.path
     if not path.is_relative_to(TESTS) or path.relative_to(TESTS).parts[0] not in PURE_FOLDERS:
         yield
         return
     _guard_sockets(monkeypatch)
     _guard_sleeps(monkeypatch)
-    # Only when it is loaded already: to import Ray here would cost every run a third of a second.
+    # Patch Ray only if it is loaded. Importing it would add a third of a second to every run.
     if "ray" in sys.modules:
         monkeypatch.setattr(sys.modules["ray"], "init", _refused("ray.init", RAY_BELONGS))
     yield

@@ -1,11 +1,11 @@
-"""Finds where a module depends on the order of hashes: built-in `hash(`, and walks through sets.
+"""Finds code that depends on hash order: calls of the built-in `hash`, and iteration over sets.
 
-Both change with PYTHONHASHSEED, so that two runs of one seed would differ. A set is what is written
-as one (a literal, a comprehension, `set(...)`, an operation on one), and what the module annotates
-or assigns as one: a name within its function, `self.name` within its class. What another module
-makes is not seen.
+Both vary with PYTHONHASHSEED, so two runs of the same seed would differ. The check recognises set
+expressions (literals, comprehensions, `set(...)`, set operations), and names annotated or assigned
+as sets: a local within its function, `self.name` within its class. It misses sets that come from
+other modules.
 
-`__hash__` may call `hash`: dictionaries need it, and they keep the order of insertion.
+`__hash__` may call `hash`: dictionaries need it, and they keep insertion order.
 """
 
 import ast
@@ -13,7 +13,7 @@ import re
 
 
 def set_walks(name: str, tree: ast.Module) -> list[str]:
-    """Where this module depends on the order of hashes."""
+    """Return the places where a module depends on hash order."""
     for node in ast.walk(tree):
         if isinstance(node, ast.ClassDef):
             node.body = [
@@ -26,14 +26,14 @@ def set_walks(name: str, tree: ast.Module) -> list[str]:
     return visitor.broken
 
 
-#: Calls whose result does not depend on the order of what they are given.
+#: Functions with a result that does not depend on the order of their input.
 ORDER_FREE = {"all", "any", "frozenset", "len", "max", "min", "set", "sorted", "sum"}
-#: Calls that walk through what they are given, in its order.
+#: Functions that expose the order of their input.
 ORDER_BOUND = {"dict", "enumerate", "filter", "iter", "list", "map", "reversed", "tuple", "zip"}
 
 
 class _SetWalks(ast.NodeVisitor):
-    """One walk over a module; `broken` is what it found."""
+    """Visits one module and collects the findings in `broken`."""
 
     def __init__(self, name: str) -> None:
         self.broken: list[str] = []
@@ -42,7 +42,7 @@ class _SetWalks(ast.NodeVisitor):
         self._attributes: list[set[str]] = [set()]
 
     def visit_ClassDef(self, node: ast.ClassDef) -> None:
-        """A class has attributes of its own."""
+        """Visit a class with its set attributes in scope."""
         attributes: set[str] = set()
         for inner in ast.walk(node):
             if isinstance(inner, ast.AnnAssign) and _is_set_annotation(inner.annotation):
@@ -56,7 +56,7 @@ class _SetWalks(ast.NodeVisitor):
         self._attributes.pop()
 
     def visit_FunctionDef(self, node: ast.FunctionDef | ast.AsyncFunctionDef) -> None:
-        """A function has names of its own."""
+        """Visit a function with its set variables in scope."""
         names = {
             argument.arg
             for argument in (*node.args.posonlyargs, *node.args.args, *node.args.kwonlyargs)
@@ -77,12 +77,12 @@ class _SetWalks(ast.NodeVisitor):
     visit_AsyncFunctionDef = visit_FunctionDef  # noqa: N815 - the name that ast calls
 
     def visit_For(self, node: ast.For) -> None:
-        """The loop."""
+        """Check the iterable of a loop."""
         self._walked(node.iter)
         self.generic_visit(node)
 
     def visit_ListComp(self, node: ast.ListComp | ast.DictComp) -> None:
-        """Comprehensions that keep the order of what they walk through."""
+        """Check comprehensions that preserve the order of their input."""
         for part in node.generators:
             self._walked(part.iter)
         self.generic_visit(node)
@@ -90,23 +90,23 @@ class _SetWalks(ast.NodeVisitor):
     visit_DictComp = visit_ListComp  # noqa: N815 - the name that ast calls
 
     def visit_GeneratorExp(self, node: ast.GeneratorExp) -> None:
-        """As a list, unless the call around it is free of order (`visit_Call` steps over those)."""
+        """Check a generator like a list. `visit_Call` skips those passed to `ORDER_FREE` calls."""
         for part in node.generators:
             self._walked(part.iter)
         self.generic_visit(node)
 
     def visit_Starred(self, node: ast.Starred) -> None:
-        """Unpacking."""
+        """Check an unpacked value."""
         self._walked(node.value)
         self.generic_visit(node)
 
     def visit_YieldFrom(self, node: ast.YieldFrom) -> None:
-        """Delegation."""
+        """Check the iterable of a ``yield from``."""
         self._walked(node.value)
         self.generic_visit(node)
 
     def visit_Call(self, node: ast.Call) -> None:
-        """Built-in `hash`, and calls that walk through their arguments."""
+        """Check for the built-in `hash`, and for calls that iterate over their arguments."""
         match node.func:
             case ast.Name(id="hash"):
                 self._mark(node, "built-in hash() differs from process to process")

@@ -1,14 +1,14 @@
-"""Runs of state machines that may be very long."""
+"""Splits long runs of Hypothesis state machines to bound their memory use."""
 
 from typing import Final
 
 __all__ = ["parts_of"]
 
-#: Hypothesis keeps a record of all examples of a run, which was 1 MB for some of them.
+#: Hypothesis keeps a record of every example in a run, and some records take 1 MB.
 _PART_MAX: Final = 1_000
 
 
 def parts_of(examples: int) -> list[int]:
-    """How many examples each part of a run has, so that it fits into memory."""
+    """Split a number of examples into parts that fit in memory, and return their sizes."""
     parts = -(-examples // _PART_MAX)
     return [examples // parts] * parts

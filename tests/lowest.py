@@ -1,4 +1,4 @@
-"""Print the lowest versions that `pyproject.toml` allows, of what the tests without Ray need."""
+"""Prints the lowest versions that `pyproject.toml` allows, for running the tests without Ray."""
 
 import re
 import sys

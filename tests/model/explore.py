@@ -1,9 +1,9 @@
-"""Search for histories that end badly: all of them within bounds, or many at random.
+"""Searches for failing histories, either exhaustively within bounds or at random.
 
-A step is an event or a round. Two worlds that differ only in how long ago they began are one
-(`canonical`), so what is old enough to have no meaning any more makes no difference, and the
-search ends although time does not. After each history the world is left in peace, fully
-connected, for longer than anything is kept; then it must be as the truth says.
+A step is an event or a round. Worlds that differ only in absolute time count as one state
+(`canonical`), and ages are capped where they stop mattering. The search therefore terminates
+although time is unbounded. After each history the world *settles*: it runs fully connected and
+without faults for longer than any state is retained. It must then match the ground truth.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import permutations
 
-from tests.model.parts import Gateway, Life, Message, Rules, Spans
+from tests.model.parts import Gateway, Incarnation, Message, Rules, Spans
 from tests.model.sameness import canonical
 from tests.model.world import World
 
@@ -22,15 +22,15 @@ __all__ = ["Exploration", "Scope", "explore", "play", "shrink", "wander"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scope:
-    """What may happen in a search.
+    """The bounds of a search.
 
     Attributes:
-        workers: How many workers there are.
-        places: For each gateway the worker that it prefers.
-        sessions: How many devices there are; each starts at the gateway of its number.
-        events: The names of the events that may happen; ``cut`` lets rounds be cut.
-        events_max: How many events in one history, rounds apart.
-        rounds_max: How many rounds.
+        workers: The number of workers.
+        places: The preferred worker of each gateway.
+        sessions: The number of devices. Each starts at the gateway with its number.
+        events: The names of the allowed events. ``cut`` allows partitions in rounds.
+        events_max: The maximum number of events in a history, excluding rounds.
+        rounds_max: The maximum number of rounds.
     """
 
     workers: int = 2
@@ -42,7 +42,7 @@ class Scope:
     drift: int = 0
 
     def begin(self, rules: Rules, spans: Spans | None = None) -> World:
-        """Everybody knows everybody."""
+        """Return the initial world, in which all replicas are in sync."""
         world = World(rules, spans or Spans.safe(drift=self.drift))
         for name in range(self.workers):
             world.start(name, 1, skew=name % 2 * self.drift)
@@ -50,7 +50,7 @@ class Scope:
         for session in range(self.sessions):
             gateway = world.gateways[session % len(self.places)]
             gateway.holds[session] = (0, 0)
-            world.clients[session] = (0, gateway.life)
+            world.clients[session] = (0, gateway.incarnation)
         for _ in range(2):
             world.round(all_edges(world))
         return world
@@ -58,46 +58,52 @@ class Scope:
 
 @dataclass(slots=True)
 class Exploration:
-    """What a search found."""
+    """The result of a search."""
 
     states: int = 0
     steps: int = 0
-    #: Whether no step led beyond what was seen.
+    #: Whether the search ran to its end.
     complete: bool = False
-    troubles: list[str] = field(default_factory=list)
+    violations: list[str] = field(default_factory=list)
     history: list[str] = field(default_factory=list)
 
     def timeline(self) -> str:
-        """The history that ended badly, a line for each step."""
+        """Format the failing history, one line per step."""
         lines = [f"  {number:2} {step}" for number, step in enumerate(self.history, 1)]
-        return "\n".join([*lines, "     then peace, and:", *(f"     ! {t}" for t in self.troubles)])
+        return "\n".join(
+            [*lines, "     after settling:", *(f"     ! {t}" for t in self.violations)]
+        )
 
 
-# Steps have names; a history is a list of them, and can be played again.
+# A step is a string. A history is a list of steps and can be replayed.
 
 
-def all_edges(world: World, apart: frozenset[Life] = frozenset()) -> list[tuple[Life, Life]]:
-    """Everybody to everybody."""
-    lives = sorted(replica.life for replica in world.replicas if replica.life not in apart)
-    return list(permutations(lives, 2))
+def all_edges(
+    world: World, apart: frozenset[Incarnation] = frozenset()
+) -> list[tuple[Incarnation, Incarnation]]:
+    """Return the edges of a full mesh, without the replicas in ``apart``."""
+    incarnations = sorted(
+        replica.incarnation for replica in world.replicas if replica.incarnation not in apart
+    )
+    return list(permutations(incarnations, 2))
 
 
-def _edges(world: World, spoken: str) -> list[tuple[Life, Life]]:
-    """``0-1,1>2``: who talks to whom, by places in the order of lives."""
-    lives = sorted(replica.life for replica in world.replicas)
-    edges: list[tuple[Life, Life]] = []
-    for pair in filter(None, spoken.split(",")):
+def _edges(world: World, topology: str) -> list[tuple[Incarnation, Incarnation]]:
+    """Parse a topology like ``0-1,1>2``. The numbers index the sorted incarnations."""
+    incarnations = sorted(replica.incarnation for replica in world.replicas)
+    edges: list[tuple[Incarnation, Incarnation]] = []
+    for pair in filter(None, topology.split(",")):
         left, mark, right = pair[0], pair[1], pair[2]
-        if max(int(left), int(right)) >= len(lives):
+        if max(int(left), int(right)) >= len(incarnations):
             continue
-        edges.append((lives[int(left)], lives[int(right)]))
+        edges.append((incarnations[int(left)], incarnations[int(right)]))
         if mark == "-":
-            edges.append((lives[int(right)], lives[int(left)]))
+            edges.append((incarnations[int(right)], incarnations[int(left)]))
     return edges
 
 
 def take(world: World, step: str) -> bool:
-    """Carry out a step; whether it could be."""
+    """Execute a step, and return whether it was possible."""
     verb, *arguments = step.split()
     numbers = [int(argument) for argument in arguments if argument.isdecimal()]
     match verb:
@@ -105,8 +111,8 @@ def take(world: World, step: str) -> bool:
             unheard = frozenset(
                 int(argument[1:]) for argument in arguments if argument.startswith("!")
             )
-            spoken = next((a for a in arguments if not a.startswith("!")), "")
-            edges = all_edges(world) if spoken == "all" else _edges(world, spoken)
+            topology = next((a for a in arguments if not a.startswith("!")), "")
+            edges = all_edges(world) if topology == "all" else _edges(world, topology)
             world.round(edges, unheard=unheard)
             return True
         case "leave" | "hop":
@@ -122,7 +128,7 @@ def take(world: World, step: str) -> bool:
 def _move_client(world: World, verb: str, numbers: list[int]) -> bool:
     session = numbers[0]
     resume, at = world.clients[session]
-    holder = next((g for g in world.gateways if g.life == at), None)
+    holder = next((g for g in world.gateways if g.incarnation == at), None)
     if verb == "leave":
         if holder is None or session not in holder.holds:
             return False
@@ -130,14 +136,14 @@ def _move_client(world: World, verb: str, numbers: list[int]) -> bool:
         world.clients[session] = (resume, None)
         return True
     goal = world.gateway(numbers[1])
-    if at == goal.life:
+    if at == goal.incarnation:
         return False
     if holder is not None and session in holder.holds:
         holder.lost[session] = world.now
     goal.lost.pop(session, None)
     goal.holds[session] = (resume + 1, goal.attachment)
-    world.clients[session] = (resume + 1, goal.life)
-    world.attempts[session, resume + 1] = goal.life
+    world.clients[session] = (resume + 1, goal.incarnation)
+    world.attempts[session, resume + 1] = goal.incarnation
     return True
 
 
@@ -145,16 +151,16 @@ def _move_gateway(world: World, verb: str, numbers: list[int]) -> bool:
     gateway = world.gateway(numbers[0])
     if verb == "attach":
         goal = world.newest(numbers[1])
-        if goal is None or goal.asleep or gateway.home == goal.life:
+        if goal is None or goal.asleep or gateway.home == goal.incarnation:
             return False
         world.contact(gateway, goal)
         return True
-    name, life = gateway.life
+    name, incarnation = gateway.incarnation
     world.gateways.remove(gateway)
-    world.gateways.append(Gateway((name, life + 1), gateway.place))
-    world.gateways.sort(key=lambda one: one.life)
+    world.gateways.append(Gateway((name, incarnation + 1), gateway.place))
+    world.gateways.sort(key=lambda one: one.incarnation)
     for session, (resume, at) in world.clients.items():
-        if at == gateway.life:
+        if at == gateway.incarnation:
             world.clients[session] = (resume, None)
     return True
 
@@ -163,12 +169,12 @@ def _move_worker(world: World, verb: str, name: int) -> bool:
     newest = world.newest(name)
     if newest is None:
         return False
-    running = [replica for replica in world.replicas if replica.life[0] == name]
+    running = [replica for replica in world.replicas if replica.incarnation[0] == name]
     match verb:
         case "restart" | "twin":
             if verb == "restart":
                 world.replicas.remove(newest)
-            world.start(name, newest.life[1] + 1, skew=newest.skew)
+            world.start(name, newest.incarnation[1] + 1, skew=newest.skew)
         case "end":
             if len(running) == 1:
                 return False
@@ -179,7 +185,7 @@ def _move_worker(world: World, verb: str, name: int) -> bool:
             newest.asleep = False
         case _:
             return False
-    world.replicas.sort(key=lambda replica: replica.life)
+    world.replicas.sort(key=lambda replica: replica.incarnation)
     return True
 
 
@@ -194,10 +200,10 @@ def _move_message(world: World, verb: str, numbers: list[int]) -> bool:
             return verb == "drop"
         world.receive(receiver, message)
         return True
-    lives = sorted(replica.life for replica in world.replicas)
-    if max(numbers[:2]) >= len(lives):
+    incarnations = sorted(replica.incarnation for replica in world.replicas)
+    if max(numbers[:2]) >= len(incarnations):
         return False
-    sender, receiver = (world.replica(lives[number]) for number in numbers[:2])
+    sender, receiver = (world.replica(incarnations[number]) for number in numbers[:2])
     if sender is None or receiver is None or sender.asleep or receiver.asleep:
         return False
     message = world.delta(sender, receiver)
@@ -223,29 +229,33 @@ def _last_part(message: Message) -> Message:
 # Searches.
 
 
-class _Peace:
-    """Leaves worlds in peace, and remembers which ones ended well."""
+class _Settler:
+    """Lets worlds settle, and caches the states that settled correctly."""
 
     def __init__(self) -> None:
         self._good: set[tuple[Hashable, int]] = set()
 
-    def troubles(self, world: World) -> list[str]:
-        """What is wrong in the end, whether an old life ends or goes on unheard."""
+    def violations(self, world: World) -> list[str]:
+        """Return the final violations, with old incarnations either stopped or isolated."""
         found = self._settle(world.clone(), frozenset())
-        newest = {replica.life[0]: replica.life for replica in world.replicas}
+        newest = {replica.incarnation[0]: replica.incarnation for replica in world.replicas}
         apart = frozenset(
-            replica.life for replica in world.replicas if replica.life != newest[replica.life[0]]
+            replica.incarnation
+            for replica in world.replicas
+            if replica.incarnation != newest[replica.incarnation[0]]
         )
         if found or not apart:
             return found
         return self._settle(world.clone(), apart)
 
-    def _settle(self, world: World, apart: frozenset[Life]) -> list[str]:
+    def _settle(self, world: World, apart: frozenset[Incarnation]) -> list[str]:
         spans = world.spans
         span = spans.retention + spans.horizon + 6
         if not apart:
-            newest = {replica.life[0]: replica.life for replica in world.replicas}
-            world.replicas = [r for r in world.replicas if r.life == newest[r.life[0]]]
+            newest = {replica.incarnation[0]: replica.incarnation for replica in world.replicas}
+            world.replicas = [
+                r for r in world.replicas if r.incarnation == newest[r.incarnation[0]]
+            ]
         for replica in world.replicas:
             replica.asleep = False
         world.wire.clear()
@@ -257,32 +267,32 @@ class _Peace:
             if key in self._good and not apart:
                 break
             passed.append(key)
-            if state == before:  # Nothing will ever change again.
-                if found := world.troubles(apart=apart):
+            if state == before:  # A fixed point.
+                if found := world.violations(apart=apart):
                     return found
                 break
             before = state
-            if apart:  # What a life says that nobody hears is not known to be over.
+            if apart:  # An isolated incarnation cannot learn that its rows have ended.
                 world.broken.clear()
-            if left == span - early and (ghosts := _early(world.troubles(apart=apart))):
+            if left == span - early and (ghosts := _early(world.violations(apart=apart))):
                 return ghosts
             world.round(all_edges(world, apart))
         else:
-            if found := world.troubles(apart=apart):
+            if found := world.violations(apart=apart):
                 return found
         if not apart:
             self._good.update(passed)
         return []
 
 
-def _early(troubles: Sequence[str]) -> list[str]:
-    """What must be right soon; what is only to be forgotten may take its time."""
-    return [trouble for trouble in troubles if "never" not in trouble]
+def _early(violations: Sequence[str]) -> list[str]:
+    """Keep the violations that must clear quickly. Garbage collection may take longer."""
+    return [violation for violation in violations if "never" not in violation]
 
 
 def explore(scope: Scope, rules: Rules, spans: Spans | None = None) -> Exploration:
-    """All histories of a scope, the short ones first, up to the first that ends badly."""
-    result, peace = Exploration(), _Peace()
+    """Try all histories of a scope, shortest first, until one fails."""
+    result, settler = Exploration(), _Settler()
     first = scope.begin(rules, spans)
     origin: dict[Hashable, tuple[Hashable, str]] = {}
     start = canonical(first)
@@ -303,8 +313,8 @@ def explore(scope: Scope, rules: Rules, spans: Spans | None = None) -> Explorati
                     continue
                 if best is None:
                     origin[key] = (before, step)
-                    if found := peace.troubles(after):
-                        result.troubles = found
+                    if found := settler.violations(after):
+                        result.violations = found
                         result.history = _history(origin, key)
                         result.states = len(seen)
                         return result
@@ -325,7 +335,7 @@ def _history(origin: dict[Hashable, tuple[Hashable, str]], key: Hashable) -> lis
 
 
 def steps(world: World, scope: Scope, rounds: int, events: int) -> Iterator[str]:
-    """What may happen next."""
+    """Yield the possible next steps."""
     if rounds < scope.rounds_max:
         yield from _rounds(world, scope)
     if events < scope.events_max:
@@ -345,13 +355,13 @@ def _rounds(world: World, scope: Scope) -> Iterator[str]:
     silences = [""]
     if "unheard" in scope.events:
         silences += [f" !{name}" for name in range(len(scope.places))]
-    for spoken in topologies:
+    for topology in topologies:
         for silence in silences:
-            yield f"round {spoken}{silence}"
+            yield f"round {topology}{silence}"
 
 
 def _events(world: World, scope: Scope, name: str) -> Iterator[str]:
-    places, lives = range(len(scope.places)), range(len(world.replicas))
+    places, incarnations = range(len(scope.places)), range(len(world.replicas))
     match name:
         case "leave":
             yield from (f"leave {session}" for session in range(scope.sessions))
@@ -363,9 +373,9 @@ def _events(world: World, scope: Scope, name: str) -> Iterator[str]:
             yield from (f"attach {p} {worker}" for p in places for worker in range(scope.workers))
         case "send" | "part":
             if len(world.wire) < 2:
-                yield from (f"{name} {one} {other}" for one, other in permutations(lives, 2))
+                yield from (f"{name} {one} {other}" for one, other in permutations(incarnations, 2))
         case "deliver":
-            # Links break long before a message is as late as that.
+            # Links break long before a message is a horizon late.
             for number, message in enumerate(world.wire):
                 if world.now - message.sent < world.spans.horizon:
                     yield f"{name} {number}"
@@ -377,39 +387,39 @@ def _events(world: World, scope: Scope, name: str) -> Iterator[str]:
 
 
 def wander(scope: Scope, rules: Rules, *, seed: int, histories: int) -> Exploration:
-    """Many histories at random, each as long as the scope allows; the first that ends badly."""
+    """Try random histories of the scope's full length until one fails."""
     rng = random.Random(seed)
-    result, peace = Exploration(), _Peace()
+    result, settler = Exploration(), _Settler()
     for _ in range(histories):
         world = scope.begin(rules)
         history: list[str] = []
         calm = rng.choice((0.2, 0.4, 0.6))
-        spoken = "all"
+        topology = "all"
         for _ in range(scope.rounds_max):
             while rng.random() > calm:
                 choices = [s for name in scope.events for s in _events(world, scope, name)]
                 if choices and take(world, step := rng.choice(choices)):
                     history.append(step)
             if rng.random() < 0.3:
-                spoken = rng.choice(list(_topologies_at_random(world, rng)))
-            step = f"round {spoken if _fits(world, spoken) else 'all'}"
+                topology = rng.choice(list(_topologies_at_random(world, rng)))
+            step = f"round {topology if _fits(world, topology) else 'all'}"
             if "unheard" in scope.events and rng.random() < 0.2:
                 step += f" !{rng.randrange(len(scope.places))}"
             take(world, step)
             history.append(step)
             result.steps += 1
-        if peace.troubles(world):
+        if settler.violations(world):
             result.history = shrink(scope, rules, history)
-            result.troubles = play(scope, rules, result.history)
+            result.violations = play(scope, rules, result.history)
             return result
     result.complete = True
     return result
 
 
-def _fits(world: World, spoken: str) -> bool:
+def _fits(world: World, topology: str) -> bool:
     count = len(world.replicas)
-    numbers = [int(mark) for mark in spoken if mark.isdecimal()]
-    return spoken == "all" or max(numbers, default=0) < count
+    numbers = [int(mark) for mark in topology if mark.isdecimal()]
+    return topology == "all" or max(numbers, default=0) < count
 
 
 def _topologies_at_random(world: World, rng: random.Random) -> Iterator[str]:
@@ -424,15 +434,15 @@ def _topologies_at_random(world: World, rng: random.Random) -> Iterator[str]:
 def play(
     scope: Scope, rules: Rules, history: Sequence[str], spans: Spans | None = None
 ) -> list[str]:
-    """What is wrong in the end of one history; a step that cannot happen is left out."""
+    """Replay a history, skipping impossible steps, and return the final violations."""
     world = scope.begin(rules, spans)
     for step in history:
         take(world, step)
-    return _Peace().troubles(world)
+    return _Settler().violations(world)
 
 
 def shrink(scope: Scope, rules: Rules, history: Sequence[str]) -> list[str]:
-    """A part of a history that ends badly, from which no step can be left out."""
+    """Shrink a failing history until no step can be removed."""
     best = list(history)
     size = max(1, len(best) // 2)
     while size:

@@ -1,8 +1,9 @@
-"""For each rule of the model a history that ends badly without it.
+"""For each rule of the model, a history that fails without it.
 
-Found by searches (`wander`, `explore`) and shrunk, or made by hand where chance is slow to find it.
-A worker is named by its place among the lives that run. ``round 0>1`` lets worker 0 speak to 1 and
-nobody else to anybody; ``!0`` lets no replica hear gateway 0. See `tests.model.explore.take`.
+The histories are found by `wander` or `explore` and shrunk, or written by hand where random search
+is slow. A worker is identified by its index among the running incarnations. In ``round 0>1`` the
+only delta goes from worker 0 to 1. ``!0`` cuts gateway 0 off from all replicas. See
+`tests.model.explore.take`.
 """
 
 from __future__ import annotations
@@ -12,14 +13,14 @@ from typing import Final, NamedTuple
 from tests.model.explore import Scope
 from tests.model.parts import Spans
 
-__all__ = ["BELIEVED_AGAIN", "HISTORIES", "LACKING", "History"]
+__all__ = ["HISTORIES", "LACKING", "RESTORED", "History"]
 
-#: A horizon far beyond all else: what is to be right soon must be so before anything is forgotten.
+#: A very long horizon, so that garbage collection cannot hide a violation that must clear quickly.
 _LONG: Final = Spans(horizon=12, retention=24)
 
 
 class History(NamedTuple):
-    """Steps, and where they happen."""
+    """A sequence of steps and the scope to replay it in."""
 
     steps: tuple[str, ...]
     scope: Scope
@@ -80,7 +81,7 @@ HISTORIES: Final[dict[str, History]] = {
     "count_rows": _history(
         "restart 0", "round ", "part 0 1", "restart 0", "crash 0", "crash 1", scope=_PAIR
     ),
-    "heard_when_new": _history(
+    "backdate": _history(
         "leave 0",
         "round 0>3",
         "restart 2",
@@ -94,9 +95,9 @@ HISTORIES: Final[dict[str, History]] = {
         "round 0>3",
         scope=Scope(workers=4, places=(0,)),
     ),
-    "drop_old_lives": _history("twin 0", scope=_THREE),
-    "drop_only_old_lives": _history(*["round "] * 4, scope=_THREE),
-    "sweep_old_lives": _history("crash 0", "restart 0", spans=_LONG, scope=_THREE),
+    "drop_old_incarnations": _history("twin 0", scope=_THREE),
+    "drop_only_old_incarnations": _history(*["round "] * 4, scope=_THREE),
+    "sweep_old_incarnations": _history("crash 0", "restart 0", spans=_LONG, scope=_THREE),
     "fresh_origin": _history("twin 0", scope=_THREE),
     "same_epoch": _history(*["round all !0"] * 3, scope=_THREE),
     "refute_own_only": _history(
@@ -138,10 +139,11 @@ HISTORIES: Final[dict[str, History]] = {
 _APART: Final = "round 3>1,1>2,2>1,3>2,1>3,2>3"
 _TWO_SIDES: Final = "round 1>3,3>1,0>2,2>0"
 
-#: An old life runs on and a newer one ends its rows, though their holder is there. When the old
-#: life is heard again, they are back, and rightly so; then they end, which not everybody hears.
-BELIEVED_AGAIN: Final[dict[str, History]] = {
-    "who has it back sleeps while it ends": _history(
+#: An old incarnation keeps running, and a newer one ends its rows although their holder is alive.
+#: The rows rightly return when the old one is reachable again. Then they really end, and some
+#: replicas miss that.
+RESTORED: Final[dict[str, History]] = {
+    "a replica with the restored row sleeps while it ends": _history(
         "twin 2",
         _ALL,
         *["round 1>3,2>0,0>2,3>1"] * 10,
@@ -151,7 +153,7 @@ BELIEVED_AGAIN: Final[dict[str, History]] = {
         *[_ALL] * 2,
         scope=_THREE,
     ),
-    "word of it is a moment late": _history(
+    "the restored row arrives a moment late": _history(
         "twin 0",
         "round 0>1,3>2,1>0,2>3",
         *[_APART] * 2,
@@ -162,7 +164,7 @@ BELIEVED_AGAIN: Final[dict[str, History]] = {
         "round 2>3,3>1,2>0,1>2,0>2,3>2",
         scope=_THREE,
     ),
-    "word of it is almost a horizon late": _history(
+    "the restored row arrives almost a horizon late": _history(
         "twin 0",
         _ALL,
         f"{_TWO_SIDES} !0",
@@ -178,8 +180,9 @@ BELIEVED_AGAIN: Final[dict[str, History]] = {
     ),
 }
 
-#: Worker 1 has heard the newer life end session 2, which is at the older one, and hears only the
-#: older one from then on. It must not speak for the newer one, so nobody refutes that end.
+#: The newer incarnation ends session 2, which lives at the older one. Worker 1 receives that
+#: tombstone, and afterwards messages from the older incarnation only. It must not relay rows of the
+#: newer one, so the tombstone is never refuted.
 LACKING: Final = _history(
     "twin 2",
     _ALL,

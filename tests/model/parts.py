@@ -1,14 +1,14 @@
-"""Parts of the model of one shard: rules that can be switched off, spans, lives, messages."""
+"""The data types of the shard model: switchable rules, durations, nodes and messages."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-#: (name, life): of a worker or of a gateway.
-Life = tuple[int, int]
+#: (name, incarnation number) of a worker or a gateway.
+Incarnation = tuple[int, int]
 #: {origin: stamp}.
-Vector = dict[Life, int]
+Vector = dict[Incarnation, int]
 
 #: Stamps in one tick of the clock.
 TICK: Final = 64
@@ -21,9 +21,9 @@ class Row(NamedTuple):
     resume: int
     move: int
     stamp: int
-    origin: Life
+    origin: Incarnation
     live: bool
-    holder: Life
+    holder: Incarnation
 
 
 NOTHING: Final = Row(-1, 0, 0, (0, 0), live=False, holder=(0, 0))
@@ -31,7 +31,7 @@ NOTHING: Final = Row(-1, 0, 0, (0, 0), live=False, holder=(0, 0))
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Spans:
-    """All times, in ticks; the defaults are the shortest that are allowed."""
+    """All durations, in ticks. The defaults are the shortest allowed."""
 
     client_lease: int = 1
     unreachable_max: int = 1
@@ -42,133 +42,133 @@ class Spans:
 
     @classmethod
     def safe(cls, *, drift: int = 0) -> Spans:
-        """The shortest horizon and retention for this drift."""
+        """Return the shortest safe horizon and retention for this drift."""
         outlasts = 3 + 2 * drift
         return cls(drift=drift, horizon=outlasts, retention=2 * outlasts)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
-    """What is believed to be needed; each is one sentence of the design."""
+    """One switch for each rule of the design."""
 
-    #: Rows of an origin unheard for the horizon are replaced as a whole by somebody who heard it.
+    #: An origin that was silent for the horizon gets a full resync from a peer that trusts it.
     replace: bool = True
-    #: Who has not heard an origin within the horizon does not speak for it.
+    #: A replica does not relay an origin that has been silent for the horizon.
     be_silent: bool = True
-    #: Nor is anything replaced by what somebody has seen less of.
+    #: A full resync is not accepted from a sender that has seen less of the origin.
     not_by_less: bool = True
-    #: Rows above the sender's component are spared.
+    #: A full resync keeps the rows above the sender's component.
     spare_above: bool = True
-    #: What came in earlier parts of a transfer is not replaced by its last one.
+    #: The last part of a transfer keeps the rows of its earlier parts.
     keep_parts: bool = True
-    #: Earlier parts of the same transfer only: one that broke off begins again.
+    #: Only parts of the same transfer count. An interrupted transfer starts over.
     by_transfer: bool = True
-    #: An origin of which only rows are held, no component, is counted like the others.
+    #: An origin with stored rows but no component is subject to the horizon too.
     count_rows: bool = True
-    #: A component that comes late was heard when it was new.
-    heard_when_new: bool = True
-    #: Rows of an old life that was not heard within the horizon go, if a newer one was heard.
-    drop_old_lives: bool = True
-    #: Not without a newer life: a silent worker may come back.
-    drop_only_old_lives: bool = True
-    #: The new life of a worker ends what no gateway announced again.
-    sweep_old_lives: bool = True
-    #: Each life stamps under an origin of its own.
+    #: A component that arrives late counts as activity at the time of its stamp.
+    backdate: bool = True
+    #: An incarnation's rows are dropped after a horizon of silence, if a newer one was seen.
+    drop_old_incarnations: bool = True
+    #: They are kept if there is no newer incarnation, since a silent worker may come back.
+    drop_only_old_incarnations: bool = True
+    #: A worker's new incarnation ends the rows that no gateway announces again.
+    sweep_old_incarnations: bool = True
+    #: Each incarnation has its own origin.
     fresh_origin: bool = True
-    #: An end in the holder's place carries the row's own epoch.
+    #: A tombstone written on the holder's behalf keeps the row's epoch.
     same_epoch: bool = True
-    #: A holder refutes an end of its own resume number and no other one: it has been replaced.
+    #: A holder refutes only tombstones with its own resume number. Any other means it was replaced.
     refute_own_only: bool = True
     #: A replica ends rows that name an attached gateway and are not in its set.
     whole_set: bool = True
-    #: Also those that a later merge brings.
+    #: This includes rows that arrive in a later merge.
     whole_set_later: bool = True
     #: A gateway attaches with a greater move than before.
     move_on_attach: bool = True
-    #: So do the ends that it has not told yet.
+    #: Its unsent tombstones get the greater move too.
     move_ends: bool = True
     #: A replica ends the rows of a gateway that is silent for too long.
     end_silent: bool = True
     #: Covered rows are skipped before anything else.
     skip_covered: bool = True
-    #: The vector moves with the last part.
+    #: Only the last part advances the vector.
     vector_last: bool = True
-    #: A message for another life of the receiver is dropped.
+    #: A message for another incarnation of the receiver is dropped.
     for_this_life: bool = True
-    #: Not a rule but which of two forms `count_rows` has. Such an origin was heard when who sent
-    #: the first of its rows had heard it, and is replaced past the horizon only, like any other;
-    #: or (False) it was heard when its rows were stamped, and is replaced at once.
+    #: Not a rule, but the variant of `count_rows`. If True, such an origin's last activity is taken
+    #: from the sender of its first row, and it is resynced only past the horizon, like any other.
+    #: If False, the activity is taken from the stamps of its rows, and it is resynced at once.
     by_teller: bool = True
 
 
 @dataclass(slots=True)
 class Replica:
-    """One life of a worker."""
+    """One incarnation of a worker."""
 
-    life: Life
-    origin: Life
+    incarnation: Incarnation
+    origin: Incarnation
     since: int
     rows: dict[int, Row] = field(default_factory=dict)
     vector: Vector = field(default_factory=dict)
-    #: {origin: the tick it was last heard}.
-    heard: Vector = field(default_factory=dict)
-    #: {origin with live rows and no component: the tick it was last heard, by `Rules.by_teller`}.
+    #: {origin: the tick of its last activity}.
+    active: Vector = field(default_factory=dict)
+    #: The same for origins with live rows and no component; see `Rules.by_teller`.
     bare: Vector = field(default_factory=dict)
-    #: {gateway: the tick of its last beat, here}, and what it held then.
-    attached: dict[Life, int] = field(default_factory=dict)
-    #: {gateway: the tick of its last beat anywhere, as far as is known}.
-    beats: dict[Life, int] = field(default_factory=dict)
+    #: {gateway: the tick of its last beat at this replica}.
+    attached: dict[Incarnation, int] = field(default_factory=dict)
+    #: {gateway: the tick of its last known beat at any replica}.
+    beats: dict[Incarnation, int] = field(default_factory=dict)
     clock: int = 0
     skew: int = 0
-    #: {(sender, transfer, key): the version that came in a part}.
-    came: dict[tuple[Life, int, int], Row] = field(default_factory=dict)
+    #: {(sender, transfer, key): the version received in a part}.
+    received: dict[tuple[Incarnation, int, int], Row] = field(default_factory=dict)
     asleep: bool = False
-    #: {session: the (resume, move, stamp) of the greatest end that was here}, and {session: what
-    #: was live here a tick ago}; nobody acts on them.
+    #: For the checks only: {session: (resume, move, stamp) of the greatest tombstone ever stored},
+    #: and {session: the row that was live one tick ago}.
     ends: dict[int, tuple[int, int, int]] = field(default_factory=dict)
-    shown: dict[int, Row] = field(default_factory=dict)
+    last_live: dict[int, Row] = field(default_factory=dict)
 
     def clone(self) -> Replica:
-        """A copy that changes alone."""
+        """Return an independent copy."""
         return Replica(
-            self.life,
+            self.incarnation,
             self.origin,
             self.since,
             dict(self.rows),
             dict(self.vector),
-            dict(self.heard),
+            dict(self.active),
             dict(self.bare),
             dict(self.attached),
             dict(self.beats),
             self.clock,
             self.skew,
-            dict(self.came),
+            dict(self.received),
             self.asleep,
             dict(self.ends),
-            dict(self.shown),
+            dict(self.last_live),
         )
 
 
 @dataclass(slots=True)
 class Gateway:
-    """One life of a gateway."""
+    """One incarnation of a gateway."""
 
-    life: Life
+    incarnation: Incarnation
     #: The worker that it prefers.
     place: int
-    home: Life | None = None
+    home: Incarnation | None = None
     #: {session: (resume, move)}.
     holds: dict[int, tuple[int, int]] = field(default_factory=dict)
-    #: {session: (resume, move)}: ends that no replica has acknowledged.
+    #: {session: (resume, move)}: tombstones that no replica has acknowledged.
     ended: dict[int, tuple[int, int]] = field(default_factory=dict)
-    #: {session: the tick its client was last heard}, if it went elsewhere.
+    #: {session: the tick of its client's last message}, for clients that moved elsewhere.
     lost: dict[int, int] = field(default_factory=dict)
     attachment: int = 0
 
     def clone(self) -> Gateway:
-        """A copy that changes alone."""
+        """Return an independent copy."""
         return Gateway(
-            self.life,
+            self.incarnation,
             self.place,
             self.home,
             dict(self.holds),
@@ -179,17 +179,17 @@ class Gateway:
 
 
 class Message(NamedTuple):
-    """A delta on its way."""
+    """A delta in flight."""
 
-    sender: Life
-    receiver: Life
+    sender: Incarnation
+    receiver: Incarnation
     base: Vector
     new: Vector
     rows: tuple[Row, ...]
     keys: tuple[int, ...]
     clock: int
-    beats: dict[Life, int]
-    #: Parts of one transfer have one number; 0: it is whole.
+    beats: dict[Incarnation, int]
+    #: The number shared by the parts of a transfer; 0 for a delta in one piece.
     transfer: int = 0
     is_part: bool = False
     #: The tick at which it was sent.

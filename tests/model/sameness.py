@@ -1,4 +1,4 @@
-"""When two worlds of the model are one: if they differ in age only, they have the same future."""
+"""Canonicalises model states: worlds that differ only in absolute time have the same future."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ _AGED: Final = -10_000
 
 
 def canonical(world: World) -> Hashable:
-    """A value that is equal for worlds with the same future."""
+    """Return a value that is equal for worlds with the same future."""
     zero = world.now * TICK
     oldest = zero - (world.spans.retention + 2) * TICK
-    found = {row.stamp for _, row in world.stood}
+    found = {row.stamp for _, row in world.backed}
     found.update(stamp for replica in world.replicas for stamp in _stamps(replica))
     found.update(stamp for message in world.wire for stamp in _stamps_on_wire(message))
     old_ones = sorted((stamp for stamp in found if stamp < oldest), reverse=True)
@@ -33,22 +33,22 @@ def canonical(world: World) -> Hashable:
     return (
         tuple(
             (
-                replica.life,
+                replica.incarnation,
                 tuple(
                     (k, r.resume, r.move, age(r.stamp), r.origin, r.live, r.holder)
                     for k, r in sorted(replica.rows.items())
                 ),
                 tuple((o, age(s)) for o, s in sorted(replica.vector.items())),
-                tuple((o, old(t, horizon)) for o, t in sorted(replica.heard.items())),
+                tuple((o, old(t, horizon)) for o, t in sorted(replica.active.items())),
                 tuple((o, old(t, horizon)) for o, t in sorted(replica.bare.items())),
                 tuple((g, old(t, unreachable)) for g, t in sorted(replica.attached.items())),
                 tuple((g, old(t, unreachable)) for g, t in sorted(replica.beats.items())),
-                tuple(sorted((w, age(r.stamp)) for w, r in replica.came.items())),
+                tuple(sorted((w, age(r.stamp)) for w, r in replica.received.items())),
                 max(replica.clock - zero, -TICK),
                 old(replica.since, unreachable),
                 replica.asleep,
                 tuple((k, *end[:2], age(end[2])) for k, end in sorted(replica.ends.items())),
-                tuple(sorted(k for k, r in replica.shown.items() if replica.rows.get(k) == r)),
+                tuple(sorted(k for k, r in replica.last_live.items() if replica.rows.get(k) == r)),
             )
             for replica in world.replicas
         ),
@@ -71,7 +71,7 @@ def canonical(world: World) -> Hashable:
         tuple(
             sorted(
                 (k, r.resume, r.move, age(r.stamp), r.origin, old(tick, world.spans.retention + 3))
-                for (k, r), tick in world.stood.items()
+                for (k, r), tick in world.backed.items()
             )
         ),
         tuple(world.broken),
@@ -79,10 +79,10 @@ def canonical(world: World) -> Hashable:
 
 
 def _gateways(world: World, old: Callable[[int, int], int]) -> Hashable:
-    """What gateways hold, and since when they miss somebody, up to where it makes no difference."""
+    """Return the gateways' state, with the ages of lost clients capped at the client lease."""
     return tuple(
         (
-            g.life,
+            g.incarnation,
             g.home,
             g.attachment,
             tuple(sorted(g.holds.items())),
@@ -94,7 +94,7 @@ def _gateways(world: World, old: Callable[[int, int], int]) -> Hashable:
 
 
 def _stamps(replica: Replica) -> Iterator[int]:
-    rows: list[Row] = [*replica.rows.values(), *replica.came.values()]
+    rows: list[Row] = [*replica.rows.values(), *replica.received.values()]
     yield from (row.stamp for row in rows)
     yield from replica.vector.values()
     yield from (stamp for _, _, stamp in replica.ends.values())
