@@ -1,5 +1,5 @@
-# The same tools in the same versions as `make check`: the hooks run what is in .venv.
-# Fast ones only; the types and the imports are left to `make check`.
+# The hooks run the tools in .venv, so their versions match `make check`.
+# Only fast checks run here; `make check` also checks types and imports.
 repos:
   - repo: local
     hooks:

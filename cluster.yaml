@@ -1,26 +1,26 @@
-# A presence cluster on machines of your own, for Ray's launcher:
+# Runs a presence cluster on your own machines with Ray's cluster launcher:
 #
 #     ray up cluster.yaml
 #     ray exec cluster.yaml '~/presence-actors/.venv/bin/presence up --address auto --host 0.0.0.0 \
 #         --jwt-key-file KEY'
 #     ray down cluster.yaml
 #
-# One such cluster is one zone: one failure domain, inside one network. Never stretch it over a link
-# that breaks: where a cut lasts longer than Ray's patience, Ray ends the actors on one side. Zones
-# are separate clusters.
+# One cluster is one zone: a single failure domain within one network. Never stretch it over an
+# unreliable link: if a partition outlasts Ray's health checks, Ray kills the actors on one side.
+# Use a separate cluster for each zone.
 #
-# KEY is a file on the head: the key of the clients' tokens, 32 bytes or more, at mode 0600.
+# KEY is a file on the head with the key of client tokens: 32 bytes or more, mode 0600.
 #
-# Needs on every machine: Python 3.11, make, rsync, and the user below with your key. Needs here: a
-# token, made once by `ray get-auth-token --generate`; then `chmod 600 ~/.ray/auth_token`, and
-# `export RAY_AUTH_MODE=token` in each shell that talks to the cluster.
+# Every machine needs Python 3.11, make, rsync, and the user below with your SSH key. The launching
+# machine needs a token: run `ray get-auth-token --generate` and `chmod 600 ~/.ray/auth_token` once,
+# and `export RAY_AUTH_MODE=token` in each shell that connects to the cluster.
 
 cluster_name: presence-zone-a
 
 provider:
   type: local
-  # Addresses in a private network. Ray runs what it is told, so none of its ports may be open to
-  # others; clients reach the gateways' ports only.
+  # Use addresses in a private network. Ray executes any code it receives, so never expose its
+  # ports. Clients need only the gateways' ports.
   head_ip: 10.0.0.1
   worker_ips: [10.0.0.2, 10.0.0.3]
 
@@ -28,12 +28,12 @@ auth:
   ssh_user: presence
   ssh_private_key: ~/.ssh/presence_cluster
 
-# All of them, always: machines of one's own do not come and go with load.
+# Always use all machines: a fixed set of machines does not scale with load.
 min_workers: 2
 max_workers: 2
 
-# The token is copied from the machine that launches; it stands in no file of the project.
-# The launcher warns that it is a file and not a folder; it is copied correctly all the same.
+# The token is copied from the launching machine and is not stored in the project.
+# The launcher warns that it is a file and not a folder, but copies it correctly.
 file_mounts:
   ~/.ray/auth_token: ~/.ray/auth_token
   ~/presence-actors: .
@@ -44,35 +44,35 @@ rsync_exclude:
   - build
 
 setup_commands:
-  # A token that others on the machine can read protects nothing.
+  # Other users of the machine must not be able to read the token.
   - chmod 600 ~/.ray/auth_token
   - make -C ~/presence-actors venv
-  # The launcher says just `ray`: without it in the path of a login shell, `ray down` would leave the
-  # processes running and say nothing.
+  # The launcher runs plain `ray`. If that is not on a login shell's PATH, `ray down` silently
+  # leaves the processes running.
   - mkdir -p ~/.local/bin && ln -sf ~/presence-actors/.venv/bin/ray ~/.local/bin/ray
   - grep -qs presence-actors ~/.profile || echo 'PATH=$HOME/.local/bin:$PATH # presence-actors' >> ~/.profile
 
-# What the settings below are for, the same on each node unless said otherwise:
-#   ulimit -n                         a gateway holds a descriptor per client; the usual 1024 is too few
-#   RAY_AUTH_MODE=token               whoever reaches a port of Ray can run code, so ask for the token
-#   RAY_enable_autoscaler_v2=0        (head) the new autoscaler takes the head of a local cluster for a
-#                                     stranger: it starts one worker less and asks for it for ever
+# Reasons for the settings below. They apply to every node unless marked (head):
+#   ulimit -n                         a gateway needs a descriptor per client; the usual 1024 is too few
+#   RAY_AUTH_MODE=token               without a token, access to a port of Ray allows running code
+#   RAY_enable_autoscaler_v2=0        (head) autoscaler v2 does not recognise a local cluster's head:
+#                                     it starts one worker too few and keeps requesting it forever
 #   RAY_gcs_rpc_server_reconnect_timeout_s=600
-#                                     nodes wait ten minutes for a head that restarts, not one
+#                                     nodes wait ten minutes instead of one for a restarting head
 #   RAY_health_check_*                (head) a node counts as dead after about 15 s of silence: longer
-#                                     than a hiccup, sooner than the default minute. Presence itself
-#                                     does not wait for this: its own links notice within a second
-#   RAY_worker_niceness=0             actors run at the priority of other programs; Ray's default, 15,
-#                                     lets links break on a busy machine
-#   RAY_memory_monitor_refresh_ms=0   Ray ends no actors when another program takes the memory
+#                                     than a brief stall, sooner than the default minute. Presence does
+#                                     not wait for this: peer links detect a failure within a second
+#   RAY_worker_niceness=0             actors run at normal priority; with Ray's default of 15, links
+#                                     time out on a busy machine
+#   RAY_memory_monitor_refresh_ms=0   Ray kills no actors when another program exhausts the memory
 #   RAY_task_events_report_interval_ms=0
-#                                     nobody looks at single calls; reporting them costs 8 % of each
-#   --object-store-memory             data goes over links of our own and not through Ray's store, so
+#                                     task events are unused; reporting them costs 8 % of each call
+#   --object-store-memory             data travels over peer links, not through Ray's object store, so
 #                                     100 MB is plenty; the default takes 30 % of the memory
-#   --dashboard-host=127.0.0.1        (head) open to the machine itself only; look through `ray dashboard`
-#   --disable-usage-stats             (head) no statistics are reported to Ray's makers
-#   RAY_USAGE_STATS_REPORT_URL=       (head) nor that they are switched off
-#   --resources                       names the zone, so that `ray status` says which cluster this is
+#   --dashboard-host=127.0.0.1        (head) listens on loopback only; open it with `ray dashboard`
+#   --disable-usage-stats             (head) sends no usage statistics to Ray's developers
+#   RAY_USAGE_STATS_REPORT_URL=       (head) also suppresses the report that statistics are disabled
+#   --resources                       names the zone, so that `ray status` identifies the cluster
 #                                     and an actor can be pinned to it
 #   --port=6379                       (head) below 10000: Ray's own workers use 10002 to 19999
 head_start_ray_commands:
