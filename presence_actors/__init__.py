@@ -1,7 +1,7 @@
-"""presence-actors: who is here right now, honest when networks break.
+"""presence-actors: tracks which users are online, and reports uncertainty during partitions.
 
-The public API is what this module names. It is loaded on first use, so that a program which needs
-one part does not load the others; nothing here loads Ray.
+The names in `__all__` are the public API and must stay compatible; start with `connect`. They are
+imported on first use, so that a program loads only the parts it needs. None of them imports Ray.
 """
 
 from __future__ import annotations
@@ -80,13 +80,13 @@ __all__ = [
     "connect",
 ]
 
-_HOMES = ("client", "core.vocabulary", "errors", "config")
+_MODULES = ("client", "core.vocabulary", "errors", "config")
 
 
 def __getattr__(name: str) -> object:
     if name in __all__:
-        for home in _HOMES:
-            module = importlib.import_module(f"{__name__}.{home}")
+        for submodule in _MODULES:
+            module = importlib.import_module(f"{__name__}.{submodule}")
             if name in vars(module):
                 found: object = getattr(module, name)
                 globals()[name] = found

@@ -1,8 +1,8 @@
-"""Every knob with its unit, default and constraint; nothing here reads the environment.
+"""Defines every setting with its unit, default and constraint. Never reads the environment.
 
-`Knobs.check` holds the constraints; `load` builds knobs from a mapping of texts such as the
-``PRESENCE_*`` variables, which only `cli` reads. People write ``10s`` or ``250ms``; code has
-integers of milliseconds.
+`Knobs.check` enforces the constraints. `load_knobs` builds `Knobs` from a mapping of strings, such
+as the ``PRESENCE_KNOB_*`` variables, which only `cli` reads. Users write ``10s`` or ``250ms``; code
+uses integer milliseconds.
 """
 
 from __future__ import annotations
@@ -49,60 +49,62 @@ _DURATION: Final = re.compile(r"\d+(\.\d+)?|(\d+(\.\d+)?\s*(ms|min|m|s|h|d)\s*)+
 
 
 class Knobs(msgspec.Struct, frozen=True, kw_only=True):
-    """All times that an operator may turn, in milliseconds."""
+    """The timing settings that an operator can change, in milliseconds."""
 
-    #: A client's beat, told in `welcome`; the client adds +-20 % jitter.
+    #: A client's heartbeat interval, sent in `welcome`. The client adds +-20 % jitter.
     heartbeat_ms: int = 25_000
-    #: How long a gateway believes in a silent connection.
+    #: How long a gateway treats a silent connection as alive.
     client_lease_ms: int = 60_000
-    #: A device on which nothing was done for so long shows `away`.
+    #: A device that is idle for this long shows `away`.
     auto_away_ms: int = 600_000
-    #: How long a lost session may come back without anybody hearing of it.
+    #: How long a disconnected session can resume without causing a presence event.
     grace_connection_ms: int = 15_000
-    #: The same for the sessions of a lost gateway.
+    #: The same grace period for the sessions of a lost gateway.
     grace_gateway_ms: int = 30_000
-    #: A gateway's beat to each of its workers, and how long a replica believes in a silent gateway.
+    #: The interval of a gateway's heartbeat to each of its workers, and how long a replica treats a
+    #: silent gateway as alive.
     gateway_beat_ms: int = 500
     gateway_lease_ms: int = 3_000
-    #: After this silence a gateway turns to another replica.
+    #: A gateway switches to another replica after this much silence from its current one.
     peer_silence_ms: int = 1_000
-    #: After this silence of a home its entries show `unreachable`; until then its gateways may
-    #: have moved to another replica, and nobody need know.
+    #: Entries show `unreachable` after this much silence from their home replica. Until then, their
+    #: gateways can move to another replica without subscribers noticing.
     unreachable_after_ms: int = 3_000
-    #: After this a silent gateway's entries end.
+    #: A gateway's entries are removed after this much silence from the gateway.
     unreachable_ms_max: int = 120_000
-    #: Shortest distance of two gossip rounds, and the longest (an idle round is a promise).
+    #: The shortest and longest interval between gossip rounds. An idle round sends a promise.
     gossip_interval_ms: int = 20
     gossip_idle_ms: int = 250
-    #: An unanswered gossip delta or segment is sent again after this.
+    #: An unacknowledged gossip delta or segment is resent after this time.
     resend_ms: int = 500
-    #: So far apart are the frames of one topic to its subscribers, at least, and those of a gateway
-    #: to its replicas when it has much to say. What changes in between is gathered.
+    #: The minimum interval between frames of one topic to its subscribers, and between frames of a
+    #: busy gateway to its replicas. Changes in between are batched.
     gateway_tick_ms: int = 20
-    #: Writes towards replicas, and changes towards gateways and clients, are gathered this long.
+    #: Batching delay for writes to replicas, and for changes sent to gateways and clients.
     flush_ms: int = 5
-    #: How long a topic that nobody watches any more is kept warm.
+    #: How long a gateway keeps following a topic after its last subscriber has left.
     interest_linger_ms: int = 10_000
-    #: How long a new subscriber or a poll waits for a topic before it gets a view `starting`.
+    #: How long a new subscriber or a query waits for a topic before it gets a `starting` view.
     snapshot_wait_ms: int = 1_000
-    #: How long a restarted replica waits for the gateways' announcements when no peer can tell.
+    #: How long a restarted replica waits for the gateways' announcements if no peer can sync it.
     startup_grace_ms: int = 3_000
-    #: How long a user must show something else before app servers are told of it.
+    #: How long a user's new status must last before a webhook reports it.
     webhook_debounce_ms: int = 2_000
-    #: How long an origin may be unheard before its rows must be replaced as a whole; ends are
-    #: kept for as long, and for the leases and graces on top (`crdt.horizon`).
+    #: How long an origin may be silent before its rows need a full resync. Tombstones are kept for
+    #: this long plus the leases and grace periods (`crdt.horizon`).
     horizon_ms: int = 3_600_000
-    #: Bound on the difference of any two clocks.
+    #: Upper bound on the difference between any two clocks.
     drift_ms_max: int = 2_000
-    #: A client's reconnect: full jitter up to the first, then exponential to the second.
+    #: A client's reconnect delay: full jitter up to the first value, then exponential backoff up to
+    #: the second.
     reconnect_jitter_ms: int = 10_000
     reconnect_ms_max: int = 60_000
 
     def check(self) -> Knobs:
-        """These knobs, if they respect all constraints.
+        """Validate the settings and return them.
 
         Raises:
-            ConfigError: naming the knob, its value and the constraint it breaks.
+            ConfigError: Names the setting, its value and the violated constraint.
         """
         for name in self.__struct_fields__:
             value = getattr(self, name)
@@ -126,7 +128,7 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def horizon(self) -> Horizon:
-        """The spans that decide what may be forgotten."""
+        """The durations that determine what a replica may discard."""
         return Horizon(
             horizon_ms=self.horizon_ms,
             client_lease_ms=self.client_lease_ms,
@@ -139,17 +141,17 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def graces_ms(self) -> int:
-        """All graces that may follow one another."""
+        """The sum of the grace periods that can follow one another."""
         return self.grace_connection_ms + self.grace_gateway_ms
 
     @property
     def margin_ms(self) -> int:
-        """For what is on its way between replicas, and for what is done only now and then."""
+        """A margin for messages in flight between replicas, and for periodic work."""
         return self.unreachable_after_ms + self.resend_ms
 
     @property
     def outlasts_ms(self) -> int:
-        """How long an entry may be written by somebody who has not heard what beat it elsewhere."""
+        """How long a node can keep writing an entry, unaware that it was superseded elsewhere."""
         return (
             self.client_lease_ms
             + self.graces_ms
@@ -159,79 +161,79 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def returns_ms(self, outage_ms: int) -> int:
-        """How long clients take to come back, once gateways have started, after such an outage.
+        """Return how long clients take to reconnect once gateways are back after an outage.
 
-        A client that has failed for long waits for longer, up to `reconnect_ms_max`. On top comes
-        the time that lies between the starts of two gateways.
+        A client's backoff grows with the outage, up to `reconnect_ms_max`. The result also allows
+        for gateways starting at different times.
         """
         backoff_ms = min(self.reconnect_jitter_ms + 2 * outage_ms, self.reconnect_ms_max)
         return backoff_ms + self.startup_grace_ms
 
     @property
     def stall_ms(self) -> int:
-        """Who runs so much later than it was to must not judge others' silence yet.
+        """How late a machine must run to count as stalled and stop trusting its peers' silence.
 
-        Their last word may have been a beat old when the stall began.
+        A peer's last message may already have been one heartbeat old when the stall began.
         """
         return self.peer_silence_ms - self.gateway_beat_ms
 
     @property
     def forget_interval_ms(self) -> int:
-        """How often a replica looks for what it may forget."""
+        """How often a replica looks for state that it may discard."""
         return max(self.gossip_idle_ms, self.horizon_ms // 360)
 
-    def _require(self, name: str, least: int, words: str) -> None:
+    def _require(self, name: str, least: int, formula: str) -> None:
         value: int = getattr(self, name)
         if value < least:
-            raise ConfigError(name, value, f"must be at least {words} = {least}")
+            raise ConfigError(name, value, f"must be at least {formula} = {least}")
 
 
 class SocketLibrary(StrEnum):
-    """Which library serves the WebSockets of a gateway; HTTP is aiohttp's in either case."""
+    """The library that serves a gateway's WebSockets. aiohttp serves HTTP in either case."""
 
     PICOWS = "picows"
     AIOHTTP = "aiohttp"
 
 
 class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """The shape of one zone's cluster."""
+    """The configuration of one zone's cluster."""
 
     zone: str = "a"
     workers: int = 2
     shards: int = 16
     replicas: int = 2
     gateways: int = 2
-    #: Where gateways serve clients: `port`, `port` + 1, ...
+    #: The address at which gateways serve clients. They use `port`, `port` + 1, ...
     host: str = "127.0.0.1"
     port: int = 4000
-    #: What serves their WebSockets.
+    #: The library that serves the gateways' WebSockets.
     sockets: SocketLibrary = SocketLibrary.PICOWS
-    #: Whether picows' gateways send to many clients by one system call, where the kernel allows it.
+    #: With picows: whether to send to many clients in one system call, if the kernel allows it.
     io_uring: bool = True
-    #: What clients call the gateways where they come through proxies, such as
-    #: `wss://presence.example`; `{n}` stands for the number of each. Empty: `host` and its port.
+    #: The gateways' URL for clients that connect through proxies, such as `wss://presence.example`.
+    #: `{n}` is replaced by the gateway's index. If empty, `host` and the gateway's port are used.
     public_url: str = ""
-    #: Networks of such proxies: they are believed who it is that they speak for.
+    #: Networks of proxies that are trusted to report the client's address.
     proxies: list[str] = []
-    #: Where peer links listen.
+    #: The host that peer links listen on.
     link_host: str = "127.0.0.1"
-    #: The first worker's links; the next worker's have the next port. 0: any free ones.
+    #: The link port of the first worker; the others use the following ports. 0 picks free ports.
     link_port: int = 0
-    #: `HOST:PORT` of peer links of workers of other zones, to join them; any of them will do.
+    #: The link addresses (`HOST:PORT`) of other zones to join. Any one worker of a zone is enough.
     join: list[str] = []
-    #: Whether reading over HTTP wants the token of an app server, with the scope for it.
+    #: Whether HTTP reads require an app server's token with the read scope.
     reads_need_scope: bool = False
-    #: Where app servers are told of users who come, go or change their status; empty: nowhere.
+    #: The URL that is notified when users come online, go offline or change status; empty for none.
     webhook: str = ""
     #: Whether faults may be injected into peer links; loopback only.
     faults: bool = False
     knobs: Knobs = Knobs()
 
     def check(self) -> ClusterConfig:
-        """This configuration, if it makes sense.
+        """Validate the configuration and return it.
 
         Raises:
-            ConfigError: naming the knob, its value and the constraint it breaks.
+            ConfigError: Names the setting, its value and the violated constraint.
         """
         check_zone(self.zone)
         for name in ("workers", "shards", "replicas", "gateways"):
@@ -279,19 +281,19 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
             raise ConfigError(
                 "link_port",
                 self.link_port,
-                f"must keep clear of the gateways' ports {self.port} to "
+                f"must not overlap the gateways' ports {self.port} to "
                 f"{self.port + self.gateways - 1}",
             )
 
 
 def parse_address(name: str, text: str) -> tuple[str, int]:
-    """Host and port of an address as people write it.
+    """Parse `HOST:PORT` into a host and a port.
 
     >>> parse_address("join", "127.0.0.1:4050"), parse_address("join", "[::1]:4050")
     (('127.0.0.1', 4050), ('::1', 4050))
 
     Raises:
-        ConfigError: if it is none.
+        ConfigError: The text is invalid.
     """
     host, _, port = text.strip().rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
@@ -301,13 +303,13 @@ def parse_address(name: str, text: str) -> tuple[str, int]:
 
 
 def parse_network(name: str, text: str) -> Network:
-    """A network as people write it; an address is one of its own.
+    """Parse a network in CIDR notation. A bare address is a network of one host.
 
     >>> parse_network("proxies", "10.0.0.0/8"), parse_network("proxies", "::1")
     (IPv4Network('10.0.0.0/8'), IPv6Network('::1/128'))
 
     Raises:
-        ConfigError: if it is none.
+        ConfigError: The text is invalid.
     """
     try:
         return ipaddress.ip_network(text.strip())
@@ -316,10 +318,10 @@ def parse_network(name: str, text: str) -> Network:
 
 
 def check_zone(zone: str) -> str:
-    """This name, if a zone can have it.
+    """Validate a zone name and return it.
 
     Raises:
-        ConfigError: It cannot.
+        ConfigError: The name is invalid.
     """
     if not re.fullmatch(r"[a-z0-9-]{1,16}", zone):
         raise ConfigError("zone", zone, "must be 1 to 16 of a-z, 0-9 and -")
@@ -327,7 +329,7 @@ def check_zone(zone: str) -> str:
 
 
 def parse_duration(name: str, text: str) -> int:
-    """Milliseconds of a duration as people write it.
+    """Parse a duration into milliseconds.
 
     >>> parse_duration("lease", "10s"), parse_duration("lease", "1m30s")
     (10000, 90000)
@@ -335,7 +337,7 @@ def parse_duration(name: str, text: str) -> int:
     250
 
     Raises:
-        ConfigError: if it is none.
+        ConfigError: The text is invalid.
     """
     if not _DURATION.fullmatch(text.strip()):
         raise ConfigError(name, text, "must be a duration such as 250ms, 10s, 5m or 1h30m")
@@ -343,10 +345,10 @@ def parse_duration(name: str, text: str) -> int:
 
 
 def load_knobs(settings: Mapping[str, str], *, prefix: str = "PRESENCE_KNOB_") -> Knobs:
-    """Knobs from texts such as ``{"PRESENCE_KNOB_CLIENT_LEASE": "60s"}``; the rest by default.
+    """Build `Knobs` from overrides such as ``{"PRESENCE_KNOB_CLIENT_LEASE": "60s"}``.
 
     Raises:
-        ConfigError: on an unknown knob, a value that is no duration, or a broken constraint.
+        ConfigError: A setting is unknown, is not a duration, or violates a constraint.
     """
     values: dict[str, int] = {}
     for key in sorted(settings):
@@ -355,14 +357,14 @@ def load_knobs(settings: Mapping[str, str], *, prefix: str = "PRESENCE_KNOB_") -
         short = key.removeprefix(prefix).lower()
         name = next(
             (
-                known
-                for known in Knobs.__struct_fields__
-                if short in (known, known.removesuffix("_ms"), known.replace("_ms_max", "_max"))
+                field
+                for field in Knobs.__struct_fields__
+                if short in (field, field.removesuffix("_ms"), field.replace("_ms_max", "_max"))
             ),
             None,
         )
         if name is None:
-            known = ", ".join(Knobs.__struct_fields__)
-            raise ConfigError(key, settings[key], f"is no knob; the knobs are {known}")
+            names = ", ".join(Knobs.__struct_fields__)
+            raise ConfigError(key, settings[key], f"is not a setting; choose one of {names}")
         values[name] = parse_duration(key, settings[key])
     return Knobs(**values).check()

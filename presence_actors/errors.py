@@ -1,34 +1,34 @@
-"""Every error that this package raises on purpose.
+"""The exceptions that this package raises.
 
-    PresenceError                      root; .definite: did it certainly not happen?
-    ├── ConfigError                    a knob, its value, the constraint it breaks
+    PresenceError                      base class; .definite: certainly had no effect
+    ├── ConfigError                    a setting, its value, the violated constraint
     ├── UsageError                     the caller's fault (also a ValueError)
-    ├── Unavailable                    indefinite unless said otherwise; .retry_after_ms
+    ├── Unavailable                    indefinite by default; .retry_after_ms
     │   ├── GatewayBusy                definite: refused at the limit
     │   └── ShardUnreachable           indefinite
-    ├── SessionLost                    the lease ran out or another connection took the session
+    ├── SessionLost                    the lease expired or another connection took over
     └── ProtocolError                  abstract
-        ├── LocalProtocolError         we would have broken the protocol
-        └── RemoteProtocolError        the peer did; .peer, .reason
+        ├── LocalProtocolError         this side would have violated the protocol
+        └── RemoteProtocolError        the peer violated it; .peer, .reason
             └── VersionRefused
 
-`InvariantBroken` stands outside the tree: nobody may treat our own fault as an ordinary refusal.
+`InvariantBroken` is outside the tree, so that a bug is never handled as an ordinary refusal.
 
-Each error carries data, and its text says what is wrong, where, and what to do. They survive
-pickling, since some of them cross process boundaries inside Ray.
+Each error carries data, and its message states what is wrong, where, and what to do. All can be
+pickled, because some cross process boundaries inside Ray.
 """
 
 from collections.abc import Sequence
 
 
 class PresenceError(Exception):
-    """The root of the tree."""
+    """The base class of all expected errors."""
 
-    #: True when the operation certainly had no effect. When in doubt: False.
+    #: True if the operation certainly had no effect; False if it may have had one.
     definite: bool = False
 
     def __reduce__(self) -> tuple[object, ...]:
-        """Rebuild from the attributes: keyword-only constructors do not pickle by themselves."""
+        """Pickle by attributes: the default fails for keyword-only constructors."""
         return (_rebuild, (type(self), dict(self.__dict__)))
 
 
@@ -39,7 +39,7 @@ def _rebuild(kind: type[PresenceError], attributes: dict[str, object]) -> Presen
 
 
 class ConfigError(PresenceError):
-    """A knob has a value that breaks its constraint."""
+    """A setting has a value that violates its constraint."""
 
     definite = True
 
@@ -54,7 +54,7 @@ class ConfigError(PresenceError):
 
 
 class UsageError(PresenceError, ValueError):
-    """The caller asked for something that this call does not do."""
+    """The caller made an invalid or unsupported request."""
 
     definite = True
 
@@ -68,9 +68,9 @@ class UsageError(PresenceError, ValueError):
 
 
 class Unavailable(PresenceError):
-    """Nobody could answer in time; whether it happened is unknown unless `definite`.
+    """No response arrived in time. The operation may have taken effect unless `definite`.
 
-    `where` is empty if `what` says it all.
+    `where` is empty if `what` needs no location.
     """
 
     def __init__(self, *, what: str, where: str, retry_after_ms: int | None = None) -> None:
@@ -85,17 +85,17 @@ class Unavailable(PresenceError):
 
 
 class GatewayBusy(Unavailable):
-    """The gateway is at a limit and refused before it did anything."""
+    """The gateway is at a limit and refused the request without processing it."""
 
     definite = True
 
 
 class ShardUnreachable(Unavailable):
-    """No replica of a shard answers."""
+    """No replica of a shard responds."""
 
 
 class SessionLost(PresenceError):
-    """The session's lease ran out, or another connection took the session."""
+    """The session's lease expired, or another connection took over the session."""
 
     def __init__(self, *, session: str, reason: str) -> None:
         super().__init__()
@@ -107,11 +107,11 @@ class SessionLost(PresenceError):
 
 
 class ProtocolError(PresenceError):
-    """The rules of a protocol are, or would be, broken. Abstract: raise one of its children."""
+    """A protocol was, or would have been, violated. Abstract: raise a subclass."""
 
 
 class LocalProtocolError(ProtocolError):
-    """We would have broken the protocol; nothing was sent and nothing has changed."""
+    """This side would have violated the protocol. Nothing was sent or changed."""
 
     definite = True
 
@@ -125,11 +125,11 @@ class LocalProtocolError(ProtocolError):
 
 
 class RemoteProtocolError(ProtocolError):
-    """The peer broke the protocol; what it sent was refused and changed nothing.
+    """The peer violated the protocol. Its message was refused and changed nothing.
 
     Attributes:
-        peer: Who, as far as is known: a node id, or an address.
-        code: One word for counters and for the refusal that is sent to the peer.
+        peer: The peer's node id if known, otherwise its address.
+        code: A short identifier, used in counters and in the refusal sent to the peer.
         reason: What was wrong.
         remedy: What to do about it.
     """
@@ -148,14 +148,14 @@ class RemoteProtocolError(ProtocolError):
 
 
 class VersionRefused(RemoteProtocolError):
-    """The peer speaks no version of the protocol that we speak."""
+    """The peer and this side have no protocol version in common."""
 
     def __init__(self, *, peer: str, theirs: int, ours: Sequence[int]) -> None:
-        spoken = ", ".join(str(version) for version in ours)
+        supported = ", ".join(str(version) for version in ours)
         super().__init__(
             peer=peer,
             code="version",
-            reason=f"speaks protocol version {theirs}; this side speaks {spoken}",
+            reason=f"speaks protocol version {theirs}; this side speaks {supported}",
             remedy="run releases that share a version on both sides",
         )
         self.theirs = theirs
@@ -163,7 +163,7 @@ class VersionRefused(RemoteProtocolError):
 
 
 class InvariantBroken(Exception):
-    """An invariant of ours does not hold. The actor that sees it must end.
+    """An internal invariant is violated. The actor that detects this must exit.
 
     Unlike `assert`, it cannot be stripped by `python -O`.
     """

@@ -1,4 +1,4 @@
-"""`presence` in the process of the test, where a refusal takes no new Python."""
+"""Runs `presence` inside the test process, which avoids starting an interpreter."""
 
 import signal
 import subprocess

@@ -1,4 +1,4 @@
-"""Where this machine is found, by itself and by others."""
+"""Finds the addresses at which local and remote programs reach this machine."""
 
 import socket
 from collections.abc import Iterator
@@ -7,29 +7,29 @@ from typing import Final
 
 import psutil
 
-__all__ = ["bracketed", "is_everywhere", "local_host", "outer_address"]
+__all__ = ["bracketed", "external_address", "is_wildcard", "local_host"]
 
-#: {host that listens on all addresses: the loopback address of the same family}.
-_EVERYWHERE: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  # compared, not bound
+#: {wildcard host: the loopback address of the same family}.
+_WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  # compared, not bound
 _ROUTES: Final = Path("/proc/net")
 
 
-def is_everywhere(host: str) -> bool:
-    """Whether a server that listens at this host does so on all addresses of its machine."""
-    return host in _EVERYWHERE
+def is_wildcard(host: str) -> bool:
+    """Return whether a server bound to `host` listens on all addresses of its machine."""
+    return host in _WILDCARDS
 
 
 def local_host(host: str) -> str:
-    """Where programs of the same machine find a server that listens at this host.
+    """Return the address at which local programs reach a server bound to `host`.
 
     >>> local_host("0.0.0.0"), local_host("10.0.0.4")
     ('127.0.0.1', '10.0.0.4')
     """
-    return _EVERYWHERE.get(host, host)
+    return _WILDCARDS.get(host, host)
 
 
 def bracketed(host: str) -> str:
-    """A host as URLs have it.
+    """Format a host for use in a URL.
 
     >>> bracketed("::1"), bracketed("10.0.0.4")
     ('[::1]', '10.0.0.4')
@@ -37,23 +37,23 @@ def bracketed(host: str) -> str:
     return f"[{host}]" if ":" in host else host
 
 
-def outer_address(host: str, routes: Path = _ROUTES) -> str | None:
-    """Where other machines find a server that listens on all addresses; None if that is not clear.
+def external_address(host: str, routes: Path = _ROUTES) -> str | None:
+    """Return the address at which other machines reach a wildcard host, or None if unknown.
 
-    It is the address of the interface that leads to other networks. Nothing is sent to find out.
+    Uses the address of the interface that has the default route. No packet is sent.
 
     Args:
         host: `0.0.0.0`, or `::` for IPv6.
-        routes: Where the kernel lists its routes.
+        routes: The folder with the kernel's routing tables.
     """
     family = socket.AF_INET6 if host == "::" else socket.AF_INET
-    ways = _default_routes_6(routes) if host == "::" else _default_routes(routes)
+    defaults = _default_routes_6(routes) if host == "::" else _default_routes(routes)
     interfaces = psutil.net_if_addrs()
-    for _metric, interface in sorted(ways):
-        for known in interfaces.get(interface, []):
-            # An address with a scope (%) is good on one cable only.
-            if known.family == family and "%" not in known.address:
-                return known.address
+    for _metric, interface in sorted(defaults):
+        for assigned in interfaces.get(interface, []):
+            # An address with a scope (%) is link-local.
+            if assigned.family == family and "%" not in assigned.address:
+                return assigned.address
     return None
 
 

@@ -1,8 +1,7 @@
-"""A running cluster as its operator holds it: start, look, break on purpose, end.
+"""Starts, inspects and stops a cluster, and injects faults into it.
 
-Used by the command line, the demo, benchmarks and tests. All calls block and have an end; call
-them from a thread where a loop must go on (`asyncio.to_thread`). One process is attached to one
-Ray at a time.
+Used by the command line, the demo, benchmarks and tests. Every call blocks for a bounded time; in
+an event loop, use `asyncio.to_thread`. A process can be connected to only one Ray at a time.
 """
 
 import contextlib
@@ -34,11 +33,11 @@ from presence_actors.actors.directory import (
 from presence_actors.actors.inspections import has_clients
 from presence_actors.actors.preconditions import (
     already_running,
-    of_older_release,
+    older_release_error,
     require_free_ports,
     require_none_running,
-    require_sound_edge,
-    require_sound_webhook,
+    require_valid_edge,
+    require_valid_webhook,
 )
 from presence_actors.actors.ray_version import require_ray
 from presence_actors.actors.ray_watchdog import RayWatchdog
@@ -61,20 +60,20 @@ if TYPE_CHECKING:
     from ray.actor import ActorHandle
 
 _CALL_SECONDS: Final = 3.0
-#: The supervisor may wait for the actors, each with a time-out of its own, before it answers.
+#: The supervisor may wait for several actors, each with its own timeout, before it replies.
 _SUPERVISOR_SECONDS: Final = 10.0
 _LINK_SECRET_BYTES: Final = 32
 
 
 class Cluster:
-    """One zone's cluster. Made by `start` or `attach`."""
+    """Controls the cluster of one zone. Create it with `start` or `attach`."""
 
     def __init__(
-        self, state: ClusterState, folder: StateFolder, guard: RayWatchdog | None = None
+        self, state: ClusterState, folder: StateFolder, watchdog: RayWatchdog | None = None
     ) -> None:
         self._state = state
         self._folder = folder
-        self._guard = guard
+        self._watchdog = watchdog
 
     @classmethod
     def start(  # noqa: PLR0913  # once per cluster, from configuration
@@ -92,57 +91,57 @@ class Cluster:
         tied: bool = False,
         progress: Progress = lambda _stage: None,
     ) -> Self:
-        """Start a cluster; it outlives this process unless it is tied to it.
+        """Start a cluster. It outlives this process unless `tied` is set.
 
-        One that joins another zone (`config.join`) has that zone's secret; it waits a while for
-        contact, and goes on without it where nobody answers (`unreached`).
+        A cluster that joins another zone (`config.join`) needs that zone's secret. It waits briefly
+        for a link, and starts anyway if the zone does not respond (see `unreached`).
 
         Args:
-            config: Its shape.
-            state_dir: Where this zone is remembered.
-            address: Of a Ray to join, `HOST:PORT` or `auto`; None starts one of our own.
-            link_secret: What peer links prove to each other. Without it: that of the zone that is
-                joined, if it was started on this machine (its state folder is beside this one),
-                or else a new one.
-            token_key: What clients' tokens are signed with.
-            allowed_origins: Web origins that may connect beside the gateways' own.
-            webhook_key: Signs what app servers are told (`config.webhook`); several sign all of it.
-            wait: Whether to return only once all gateways are ready.
-            timeout_s: How long all of that may take.
-            tied: Whether our own Ray ends when this process does, even if by a crash. Say `stop`
-                before an orderly end all the same.
-            progress: Told what is being waited for.
+            config: The cluster's configuration.
+            state_dir: The state folder of this zone.
+            address: A running Ray to use, `HOST:PORT` or `auto`. None starts a local Ray.
+            link_secret: Authenticates peer links. Defaults to a new secret or, with `config.join`,
+                to that of the joined zone, which must then have its state folder next to
+                `state_dir`.
+            token_key: The key that client tokens are signed with.
+            allowed_origins: Web origins that may connect, in addition to the gateways' own.
+            webhook_key: Signs webhooks (`config.webhook`). Several keys each sign every request.
+            wait: Whether to wait until all gateways are ready.
+            timeout_s: Time limit for the whole start.
+            tied: Whether the local Ray stops when this process exits or crashes. Still call `stop`
+                before a normal exit.
+            progress: Called with a short description of what the start is waiting for.
 
         Raises:
-            PresenceError: It cannot be, or the zone that it joins refuses it; nothing of it is left
+            PresenceError: The cluster cannot start, or the joined zone refuses it. Nothing is left
                 running.
         """
         require_ray()
         config.check()
         if link_secret is None and config.join:
             link_secret = find_secret(config, state_dir.parent)
-        require_sound_edge(config, token_key, allowed_origins)
+        require_valid_edge(config, token_key, allowed_origins)
         webhook_keys = [webhook_key] if isinstance(webhook_key, bytes) else webhook_key or ()
-        require_sound_webhook(config, webhook_keys)
+        require_valid_webhook(config, webhook_keys)
         folder = StateFolder(state_dir)
         with folder.locked():
             require_none_running(folder)
             if address is None:
                 require_free_ports(config)
-            guard = RayWatchdog(state_dir) if address is None else None
+            watchdog = RayWatchdog(state_dir) if address is None else None
             deadline = time.monotonic() + timeout_s
             try:
                 ours = None
-                if guard is not None:
+                if watchdog is not None:
                     ours = local_ray.start(
                         state_dir,
-                        begun=guard.watch,
-                        waiting=lambda: progress("Ray"),
+                        on_spawn=watchdog.watch,
+                        on_wait=lambda: progress("Ray"),
                         timeout_s=timeout_s,
                     )
                 address = address if ours is None else ours.address
                 state = ClusterState(config=config, address=str(address), local_ray=ours)
-                cluster = cls(state, folder, guard)
+                cluster = cls(state, folder, watchdog)
                 settings = Settings(
                     config=config,
                     link_secret=Secret(link_secret or secrets.token_bytes(_LINK_SECRET_BYTES)),
@@ -155,24 +154,24 @@ class Cluster:
                 if wait:
                     cluster._wait_or_end(progress, timeout_s=deadline - time.monotonic())
             except BaseException:
-                _release(guard)
+                _release(watchdog)
                 folder.forget()
                 raise
             if not tied:
-                _release(guard)
+                _release(watchdog)
         return cluster
 
     @classmethod
     def find(cls, zone: str, *, state_dir: Path, address: str | None = None) -> Self:
-        """The cluster that was started before, whatever has become of it; not yet connected to.
+        """Look up a cluster that was started earlier, running or not, without connecting to it.
 
         Args:
-            zone: Its name.
-            state_dir: Where this zone is remembered.
-            address: Of its Ray, where it was started from another machine.
+            zone: The zone's name.
+            state_dir: The state folder of this zone.
+            address: The address of its Ray, if the cluster was started from another machine.
 
         Raises:
-            UsageError: None is known.
+            UsageError: No cluster is recorded in `state_dir`, and no address is given.
         """
         require_ray()
         folder = StateFolder(state_dir)
@@ -189,132 +188,134 @@ class Cluster:
 
     @classmethod
     def attach(cls, zone: str, *, state_dir: Path, address: str | None = None) -> Self:
-        """The cluster that was started before and runs; arguments as for `find`.
+        """Connect to a running cluster. Takes the same arguments as `find`.
 
         Raises:
-            UsageError: There is none.
-            Unavailable: Its Ray does not answer.
+            UsageError: There is no such cluster.
+            Unavailable: Its Ray does not respond.
         """
         cluster = cls.find(zone, state_dir=state_dir, address=address)
         cluster.connect()
         return cluster
 
     def connect(self) -> None:
-        """Connect this process to the cluster; raises as `attach`."""
+        """Connect this process to the cluster. Raises the same errors as `attach`."""
         ours = self._state.local_ray
         if ours is not None and not local_ray.is_running(ours):
             raise UsageError(
                 f"cluster {self.config.zone} was started here, but its Ray is gone",
-                remedy=f"clear away what it left: {command_for(self.config.zone, 'down')}",
+                remedy=f"clean up with: {command_for(self.config.zone, 'down')}",
             )
         self._connect()
         self._learn_config()
 
     def disconnect(self) -> None:
-        """Disconnect this process; the cluster goes on."""
+        """Disconnect this process. The cluster keeps running."""
         connection.close()
 
     @property
     def config(self) -> ClusterConfig:
-        """Its shape."""
+        """The cluster's configuration."""
         return self._state.config
 
     @property
     def gateway_urls(self) -> list[str]:
-        """Where clients connect, for those gateways that are open."""
-        return [known.url for known in self.descriptions() if known.url is not None]
+        """The URLs of the gateways that are listening for clients."""
+        return [
+            description.url for description in self.descriptions() if description.url is not None
+        ]
 
     @property
     def link_addresses(self) -> list[str]:
-        """Where the workers' peer links listen: other zones join at any of them."""
+        """The addresses of the workers' peer links. Another zone can join at any of them."""
         return [
-            f"{known.link_address[0]}:{known.link_address[1]}"
-            for known in self.descriptions()
-            if known.role == "worker" and known.link_address is not None
+            f"{description.link_address[0]}:{description.link_address[1]}"
+            for description in self.descriptions()
+            if description.role == "worker" and description.link_address is not None
         ]
 
     @property
     def unreached(self) -> dict[str, str]:
-        """Addresses of other zones to join that there is no link with, and why."""
+        """The addresses in `config.join` that have no open link, each with the reason."""
         return Contact(self.config, self.descriptions()).missing()
 
     def descriptions(self) -> list[Description]:
-        """What each actor last said of itself, as the supervisor knows it."""
+        """Return the latest description that the supervisor has of each actor."""
         described: list[Description] = self._ask_supervisor("describe")
         return described
 
     def settings(self) -> Settings:
-        """What it was started with, secrets included."""
+        """Return the settings that the cluster was started with, including secrets."""
         settings: Settings = self._ask_supervisor("settings")
         return settings
 
     def directory(self) -> Directory:
-        """The supervisor's directory."""
+        """Return the supervisor's directory."""
         directory: Directory = self._ask_supervisor("directory")
         return directory
 
     def inspect(self) -> dict[str, Inspection | None]:
-        """A picture of each actor by name, such as `worker-0`; None for one that is silent."""
+        """Return each actor's inspection by name (`worker-0`), or None if it does not respond."""
         calls: dict[str, Any] = {}
         for seat in seats_of(self.config):
             handle = self._find(seat.actor_name)
             calls[seat.actor_name] = None if handle is None else handle.inspect.remote()
         deadline = time.monotonic() + _CALL_SECONDS
-        pictures: dict[str, Inspection | None] = {}
+        inspections: dict[str, Inspection | None] = {}
         for name, call in calls.items():
-            pictures[name] = None
+            inspections[name] = None
             with contextlib.suppress(RayError):
                 if call is not None:
                     left = max(0.1, deadline - time.monotonic())
-                    pictures[name] = ray.get(call, timeout=left)
-        return pictures
+                    inspections[name] = ray.get(call, timeout=left)
+        return inspections
 
     def wait_ready(
         self, progress: Progress = lambda _stage: None, *, timeout_s: float = READY_SECONDS
     ) -> None:
-        """Return once all gateways answer that they are ready, and zones to join were given time.
+        """Wait until all gateways are ready, then wait briefly for links to the joined zones.
 
         Raises:
-            Unavailable: One is not, in all that time.
-            UsageError: One cannot start, and says why, or a zone to join refuses us.
+            Unavailable: An actor is not ready within `timeout_s`.
+            UsageError: An actor reports that it cannot start, or a joined zone refuses this one.
         """
-        wait_until_ready(self.config, self._described_or_none, progress, timeout_s=timeout_s)
+        wait_until_ready(self.config, self._descriptions_or_empty, progress, timeout_s=timeout_s)
 
     def kill_worker(self, index: int, *, hard: bool = False) -> None:
-        """End a worker's process: through Ray, or hard with signal 9. Ray starts it anew."""
+        """Kill a worker's process through Ray, or with SIGKILL if `hard`. Ray restarts it."""
         self._kill(Seat(self.config.zone, "worker", index), hard=hard)
 
     def kill_gateway(self, index: int, *, hard: bool = False) -> None:
-        """End a gateway's process, as `kill_worker`."""
+        """Kill a gateway's process, like `kill_worker`."""
         self._kill(Seat(self.config.zone, "gateway", index), hard=hard)
 
     def ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
-        """What an actor answers.
+        """Call a method of an actor and return the result.
 
         Raises:
-            Unavailable: There is no such actor, or it does not answer.
+            Unavailable: The actor does not exist or does not respond.
         """
         call = getattr(self._require(seat.actor_name), method).remote(*arguments)
         with connection.translated(f"{seat.node_name} of cluster {self.config.zone}"):
             return ray.get(call, timeout=_CALL_SECONDS)
 
     def supervisor_process_id(self) -> int:
-        """The process of the supervisor's present life."""
+        """Return the process id of the supervisor's current incarnation."""
         process_id: int = self._ask_supervisor("process_id")
         return process_id
 
     def kill_supervisor(self) -> None:
-        """End the supervisor's process; Ray starts it anew."""
+        """Kill the supervisor's process. Ray restarts it."""
         ray.kill(self._require(SUPERVISOR), no_restart=False)
 
     def cut(self, source: str, target: str, *, one_way: bool = False) -> list[str]:
-        """Cut the links between two actors, silently; `one_way`: only from the first to the second.
+        """Silently drop all frames between two actors; if `one_way`, only those from `source`.
 
         Returns:
-            As `inject`.
+            The same as `inject`.
 
         Raises:
-            UsageError: The cluster takes no faults, or there is no such actor.
+            UsageError: The cluster does not allow faults, or an actor does not exist.
         """
         return self.inject("cut", source, target, one_way=one_way)
 
@@ -328,106 +329,114 @@ class Cluster:
         delay_ms: int = 0,
         loss: float = 0.0,
     ) -> list[str]:
-        """Put a fault in force until `heal`, also over restarts of the actors.
+        """Inject a fault. It lasts until `heal`, even if the actors restart.
 
         Returns:
-            The actors that could not be told; they will be, before they talk to anybody again.
+            The actors that could not be reached. They receive the fault before they communicate
+            with any peer again.
         """
         one, other = find_node(self.config, source), find_node(self.config, target)
         if one == other:
             raise UsageError(f"{source} and {target} are the same actor")
         if self.config.zone not in (zone_of(one), zone_of(other)):
-            raise UsageError(f"neither {source} nor {target} is of zone {self.config.zone}")
-        ways = [(one, other)] if one_way else [(one, other), (other, one)]
+            raise UsageError(f"neither {source} nor {target} is in zone {self.config.zone}")
+        directions = [(one, other)] if one_way else [(one, other), (other, one)]
         return self._inject(
-            [Fault(kind, source, target, delay_ms=delay_ms, loss=loss) for source, target in ways]
+            [
+                Fault(kind, source, target, delay_ms=delay_ms, loss=loss)
+                for source, target in directions
+            ]
         )
 
     def cut_zone(self, zone: str, workers: int) -> list[str]:
-        """Cut all links between our workers and those of another zone, silently, until `heal`.
+        """Silently drop all frames between this zone's workers and another's, until `heal`.
 
         Args:
             zone: The other zone.
-            workers: How many it has.
+            workers: The number of workers in that zone.
 
         Returns:
-            As `inject`.
+            The same as `inject`.
         """
         if zone == self.config.zone:
-            raise UsageError(f"zone {zone} cannot be cut from itself", remedy="say two zones")
+            raise UsageError(
+                f"zone {zone} cannot be partitioned from itself", remedy="name two zones"
+            )
         ours = [seat.node_name for seat in seats_of(self.config) if seat.role == "worker"]
         theirs = [NodeName(f"{zone}/w{index}") for index in range(workers)]
-        ways = [*product(ours, theirs), *product(theirs, ours)]
-        return self._inject([Fault("cut", source, target) for source, target in ways])
+        directions = [*product(ours, theirs), *product(theirs, ours)]
+        return self._inject([Fault("cut", source, target) for source, target in directions])
 
     def _inject(self, faults: list[Fault]) -> list[str]:
-        untold: list[str] = self._ask_supervisor("inject", faults)
-        return untold
+        unreached: list[str] = self._ask_supervisor("inject", faults)
+        return unreached
 
     def heal(self) -> list[str]:
-        """End all faults; returns as `inject`."""
-        untold: list[str] = self._ask_supervisor("heal")
-        return untold
+        """Remove all faults. Return the actors that could not be reached, like `inject`."""
+        unreached: list[str] = self._ask_supervisor("heal")
+        return unreached
 
     def retire_zone(self, zone: str) -> list[str]:
-        """Give another zone up: its people leave here, and it is no longer waited for.
+        """Retire another zone: this zone reports its users as gone and stops waiting for it.
 
         Returns:
-            As `inject`.
+            The same as `inject`.
 
         Raises:
-            UsageError: It is this very zone, or none that is known.
+            UsageError: `zone` is this zone, or is unknown.
         """
         if zone == self.config.zone:
             raise UsageError(
-                f"zone {zone} cannot retire itself", remedy="say it in another zone: --zone"
+                f"zone {zone} cannot retire itself", remedy="run this in another zone with --zone"
             )
         self._require_known(zone)
-        untold: list[str] = self._ask_supervisor("retire_zone", zone)
-        return untold
+        unreached: list[str] = self._ask_supervisor("retire_zone", zone)
+        return unreached
 
     def restore_zone(self, zone: str) -> list[str]:
-        """Expect a zone again that was retired; returns and raises as `retire_zone`."""
+        """Undo `retire_zone`. Returns and raises the same."""
         self._require_known(zone)
-        untold: list[str] = self._ask_supervisor("restore_zone", zone)
-        return untold
+        unreached: list[str] = self._ask_supervisor("restore_zone", zone)
+        return unreached
 
     def _require_known(self, zone: str) -> None:
-        """Refuse a zone that was never heard of, by a slip of the keyboard, say."""
+        """Refuse an unknown zone, such as a mistyped name."""
         directory = self.directory()
-        known = sorted({*directory.retired, *(report.zone for report in directory.zones)})
-        if zone not in known:
+        zones = sorted({*directory.retired, *(report.zone for report in directory.zones)})
+        if zone not in zones:
             raise UsageError(
                 f"zone {self.config.zone} knows no zone {zone}",
-                remedy=f"say one of {', '.join(known)}" if known else "no other zone has joined it",
+                remedy=f"choose one of {', '.join(zones)}"
+                if zones
+                else "no other zone has joined it",
             )
 
     def is_alive(self) -> bool:
-        """Whether a Ray of our own still runs; of any other Ray nothing is known."""
+        """Return whether the local Ray is running. An external Ray is assumed to be."""
         ours = self._state.local_ray
         return ours is None or local_ray.is_running(ours)
 
     def stop(self) -> None:
-        """End the cluster, and our own Ray process by process; nothing is left behind.
+        """Stop the cluster and every process of its local Ray, and clean up after them.
 
         Raises:
-            Unavailable: Its Ray is not ours and does not answer, so its actors may still run.
+            Unavailable: The Ray is external and does not respond, so the actors may still run.
         """
         with self._folder.locked():
             if self._state.local_ray is None:
                 self._connect()
             self._folder.note_end(self._last_end())
             self._end()
-            _release(self._guard)
+            _release(self._watchdog)
 
-    # Inside.
+    # Private methods.
 
     def _begin(self, settings: Settings, progress: Progress) -> None:
         try:
             self._connect()
-            self._require_newness()
+            self._require_no_supervisor()
         except BaseException:
-            # Nothing of ours is there yet; what is there is somebody else's.
+            # This call has created no actors yet, so existing ones belong to another cluster.
             self._end_local()
             raise
         try:
@@ -451,13 +460,13 @@ class Cluster:
         progress("the supervisor")
         compose.create_supervisor(settings)
 
-    def _require_newness(self) -> None:
-        """A Ray that we join may have a cluster of this name, started from another machine."""
+    def _require_no_supervisor(self) -> None:
+        """Refuse to start if the Ray already hosts this zone, started from another machine."""
         if self._find(SUPERVISOR) is not None:
             raise already_running(self.config.zone)
 
     def _last_end(self) -> WallMs | None:
-        """Since when clients will have nowhere to be; None if there are none."""
+        """Return the time at which clients lose this cluster, or None if it has no clients."""
         ours = self._state.local_ray
         if ours is not None and not local_ray.is_running(ours):
             return self._folder.read_end()
@@ -478,20 +487,20 @@ class Cluster:
         connection.close()
         if self._state.local_ray is not None:
             local_ray.stop(self._state.local_ray)
-        remembered = self._folder.read()
-        other = None if remembered is None else remembered.local_ray
-        # Another cluster of that name may run here, which nobody could end any more.
+        stored = self._folder.read()
+        other = None if stored is None else stored.local_ray
+        # Keep the state of another running cluster of this name. Otherwise it could not be stopped.
         if other is None or other == self._state.local_ray or not local_ray.is_running(other):
             self._folder.forget()
 
     def _end_actors(self) -> None:
         supervisor = self._find(SUPERVISOR)
         if supervisor is not None:
-            # It goes first, or it would re-create what is being ended.
+            # Stop the supervisor first. Otherwise it would re-create the killed actors.
             with contextlib.suppress(RayError):
                 ray.get(supervisor.stop.remote(), timeout=_CALL_SECONDS)
             ray.kill(supervisor, no_restart=True)
-        for name in compose.actor_names(self.config.zone):  # Its shape may not be known.
+        for name in compose.actor_names(self.config.zone):  # The configuration may be unknown.
             handle = self._find(name)
             if handle is not None:
                 ray.kill(handle, no_restart=True)
@@ -513,11 +522,11 @@ class Cluster:
             ray.kill(self._require(seat.actor_name), no_restart=False)
             return
         if self._state.local_ray is None:
-            raise UsageError("only processes of our own Ray, on this machine, can be killed hard")
+            raise UsageError("only processes of a local Ray can be killed hard")
         handle: Any = self._require(seat.actor_name)
         with connection.translated(seat.actor_name):
-            known = ray.get(handle.describe.remote(), timeout=_CALL_SECONDS)
-        os.kill(known.process_id, signal.SIGKILL)
+            description = ray.get(handle.describe.remote(), timeout=_CALL_SECONDS)
+        os.kill(description.process_id, signal.SIGKILL)
 
     def _find(self, name: str) -> "ActorHandle[Any] | None":
         try:
@@ -534,17 +543,17 @@ class Cluster:
     def _ask_supervisor(self, method: str, *arguments: object) -> Any:  # noqa: ANN401
         ask = getattr(self._require(SUPERVISOR), method, None)
         if ask is None:
-            raise of_older_release(self.config.zone)
+            raise older_release_error(self.config.zone)
         with connection.translated(f"{SUPERVISOR} of cluster {self.config.zone}"):
             return ray.get(ask.remote(*arguments), timeout=_SUPERVISOR_SECONDS)
 
-    def _described_or_none(self) -> list[Description]:
+    def _descriptions_or_empty(self) -> list[Description]:
         try:
             return self.descriptions()
         except Unavailable:
             return []
 
 
-def _release(guard: RayWatchdog | None) -> None:
-    if guard is not None:
-        guard.release()
+def _release(watchdog: RayWatchdog | None) -> None:
+    if watchdog is not None:
+        watchdog.release()

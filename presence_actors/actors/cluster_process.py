@@ -1,7 +1,7 @@
-"""A cluster held by a process of its own.
+"""Controls a cluster from a child process.
 
-One process is attached to one Ray at a time. Whoever wants two zones at once, as the demo and the
-tests do, holds one directly and each other one like this.
+A process can be connected to only one Ray at a time. To run several zones at once, the demo and the
+tests use a `Cluster` for one zone and a `ClusterProcess` for each of the others.
 """
 
 import contextlib
@@ -19,27 +19,27 @@ from presence_actors.config import ClusterConfig
 from presence_actors.errors import PresenceError, Unavailable
 
 _END_SECONDS: Final = 40.0
-#: How often a start says that it still waits.
-_TELL_SECONDS: Final = 0.2
+#: Interval between calls of the progress callback during a start.
+_PROGRESS_SECONDS: Final = 0.2
 
-#: What may be asked for: a method's name and arguments, or a property's name.
-_Question = tuple[str, tuple[Any, ...], dict[str, Any]]
+#: The name and arguments of a method, or the name of a property.
+_Request = tuple[str, tuple[Any, ...], dict[str, Any]]
 
 
 class ClusterProcess:
-    """As `Cluster`, and ends when this process does. Made by `start`."""
+    """Proxies a `Cluster` that stops when this process exits. Create it with `start`."""
 
     def __init__(self, config: ClusterConfig) -> None:
         self.config = config
-        # A fresh interpreter: a fork would share this one's attachment to Ray.
+        # Spawn a fresh interpreter: a fork would share this process's connection to Ray.
         context = multiprocessing.get_context("spawn")
-        self._pipe, theirs = context.Pipe()
+        self._pipe, child_end = context.Pipe()
         self._process = context.Process(
-            target=_serve, args=(theirs,), name=f"zone {config.zone}", daemon=False
+            target=_serve, args=(child_end,), name=f"zone {config.zone}", daemon=False
         )
         self._lock = threading.Lock()
         self._process.start()
-        theirs.close()
+        child_end.close()
 
     @classmethod
     def start(
@@ -51,21 +51,21 @@ class ClusterProcess:
         allowed_origins: Sequence[str] = (),
         progress: Callable[[], object] = lambda: None,
     ) -> Self:
-        """Start a cluster; arguments and errors as for `Cluster.start`.
+        """Start a cluster. Raises the same errors as `Cluster.start`.
 
         Args:
-            config: Its shape.
-            state_dir: Where this zone is remembered.
-            token_key: What clients' tokens are signed with.
+            config: The cluster's configuration.
+            state_dir: The state folder of this zone.
+            token_key: The key that client tokens are signed with.
             allowed_origins: Web origins that may connect.
-            progress: Called now and then while it starts; what it raises ends the start.
+            progress: Called periodically during the start. An exception from it aborts the start.
         """
         cluster = cls(config)
         try:
-            cluster._ask(
+            cluster._call(
                 "start",
                 config,
-                meanwhile=progress,
+                on_wait=progress,
                 state_dir=state_dir,
                 token_key=token_key,
                 allowed_origins=allowed_origins,
@@ -77,72 +77,72 @@ class ClusterProcess:
 
     @property
     def gateway_urls(self) -> list[str]:
-        """Where clients connect."""
-        urls: list[str] = self._ask("gateway_urls")
+        """The URLs that clients connect to."""
+        urls: list[str] = self._call("gateway_urls")
         return urls
 
     @property
     def link_addresses(self) -> list[str]:
-        """Where other zones may join."""
-        addresses: list[str] = self._ask("link_addresses")
+        """The addresses at which other zones can join."""
+        addresses: list[str] = self._call("link_addresses")
         return addresses
 
     def descriptions(self) -> list[Description]:
-        """What each actor last said of itself."""
-        described: list[Description] = self._ask("descriptions")
+        """Return the latest description of each actor."""
+        described: list[Description] = self._call("descriptions")
         return described
 
     def inspect(self) -> dict[str, Inspection | None]:
-        """A picture of each actor by name."""
-        pictures: dict[str, Inspection | None] = self._ask("inspect")
-        return pictures
+        """Return each actor's inspection by name."""
+        inspections: dict[str, Inspection | None] = self._call("inspect")
+        return inspections
 
     def supervisor_process_id(self) -> int:
-        """The process of the supervisor's present life."""
-        process_id: int = self._ask("supervisor_process_id")
+        """Return the process id of the supervisor's current incarnation."""
+        process_id: int = self._call("supervisor_process_id")
         return process_id
 
     def wait_ready(self) -> None:
-        """Return once all gateways answer that they are ready."""
-        self._ask("wait_ready")
+        """Wait until all gateways are ready."""
+        self._call("wait_ready")
 
     def kill_worker(self, index: int, *, hard: bool = False) -> None:
-        """End a worker's process."""
-        self._ask("kill_worker", index, hard=hard)
+        """Kill a worker's process."""
+        self._call("kill_worker", index, hard=hard)
 
     def kill_gateway(self, index: int, *, hard: bool = False) -> None:
-        """End a gateway's process."""
-        self._ask("kill_gateway", index, hard=hard)
+        """Kill a gateway's process."""
+        self._call("kill_gateway", index, hard=hard)
 
     def disconnect(self) -> None:
-        """Let go of its Ray, before that one is ended by force, say."""
-        self._ask("disconnect")
+        """Disconnect from the cluster's Ray, for example before that Ray is killed."""
+        self._call("disconnect")
 
     def stop(self) -> None:
-        """End the cluster and the process that holds it; harmless when that has ended."""
+        """Stop the cluster and the child process. Safe to call after the child has exited."""
         try:
-            # A holder that has ended has taken its Ray with it.
+            # If the child has exited, its Ray has stopped with it.
             with contextlib.suppress(Unavailable):
-                self._ask("stop")
+                self._call("stop")
         finally:
             self._end()
 
-    def _ask(
+    def _call(
         self,
         method: str,
-        *arguments: Any,  # noqa: ANN401  # any method's
-        meanwhile: Callable[[], object] = lambda: None,
+        *arguments: Any,  # noqa: ANN401  # depends on the method
+        on_wait: Callable[[], object] = lambda: None,
         **named: Any,  # noqa: ANN401
     ) -> Any:  # noqa: ANN401
         with self._lock:
             try:
                 self._pipe.send((method, arguments, named))
-                while not self._pipe.poll(_TELL_SECONDS):
-                    meanwhile()
+                while not self._pipe.poll(_PROGRESS_SECONDS):
+                    on_wait()
                 failed, answer = self._pipe.recv()
             except (EOFError, OSError) as error:
                 raise Unavailable(
-                    what="the process that holds it has ended", where=f"zone {self.config.zone}"
+                    what="the controlling process has exited", where=f"zone {self.config.zone}"
                 ) from error
         if failed:
             raise answer
@@ -157,15 +157,15 @@ class ClusterProcess:
 
 
 def _serve(pipe: Connection) -> None:
-    """Hold a cluster for whoever is at the other end; end it when they are gone."""
-    # Ctrl-C in the terminal reaches this process as well; when to end, the other one says.
+    """Run a cluster for the parent process, and stop it when the pipe closes."""
+    # Ctrl-C in the terminal also reaches this process, but the parent decides when to stop.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     cluster: Cluster | None = None
     stopped = False
     with contextlib.suppress(EOFError, OSError):
         while not stopped:
-            question: _Question = pipe.recv()
-            method, arguments, named = question
+            request: _Request = pipe.recv()
+            method, arguments, named = request
             try:
                 if cluster is None:
                     cluster = Cluster.start(*arguments, tied=True, **named)

@@ -1,4 +1,4 @@
-"""A start that is repeated: the cluster that runs will do, if it is the one that is asked for."""
+"""Lets a repeated start reuse the running cluster if the options are the same."""
 
 from pathlib import Path
 from typing import Final
@@ -12,22 +12,22 @@ from presence_actors.errors import UsageError
 
 __all__ = ["differences", "find_running"]
 
-#: {field of a cluster's configuration: its option, where that is called otherwise}.
+#: {field of `ClusterConfig`: its command-line option}, where the names differ.
 _OPTIONS: Final = {"proxies": "proxy", "knobs": "knob"}
 
 
-def find_running(asked: Settings, *, state_dir: Path, address: str | None) -> Cluster | None:
-    """The cluster that was started from here and runs, connected; None if there is none.
+def find_running(requested: Settings, *, state_dir: Path, address: str | None) -> Cluster | None:
+    """Connect to the running cluster that was started from this machine, or return None.
 
     Args:
-        asked: What is asked for. An empty link secret stands for any.
-        state_dir: Where this zone is remembered.
-        address: Of the Ray that is asked for; None for one of our own.
+        requested: The requested settings. An empty link secret matches any secret.
+        state_dir: The state folder of this zone.
+        address: The address of the requested Ray; None for a local Ray.
 
     Raises:
-        UsageError: It runs with other options.
+        UsageError: The cluster is running with different options.
     """
-    zone = asked.config.zone
+    zone = requested.config.zone
     state = StateFolder(state_dir).read()
     if state is None:
         return None
@@ -35,32 +35,32 @@ def find_running(asked: Settings, *, state_dir: Path, address: str | None) -> Cl
     if ours is not None and not local_ray.is_running(ours):
         return None
     cluster = Cluster.attach(zone, state_dir=state_dir)
-    differing = differences(asked, cluster.settings())
+    differing = differences(requested, cluster.settings())
     if address != (state.address if ours is None else None):
         differing.append("--address")
     if differing:
         cluster.disconnect()
         raise UsageError(
-            f"cluster {zone} is already running, with another {', '.join(differing)} "
+            f"cluster {zone} is already running with different {', '.join(differing)} "
             f"({command_for(zone, 'status')})",
             remedy=f"stop it with: {command_for(zone, 'down')}",
         )
     return cluster
 
 
-def differences(asked: Settings, running: Settings) -> list[str]:
-    """The options of `presence up` that make two clusters differ."""
+def differences(requested: Settings, running: Settings) -> list[str]:
+    """Return the options of `presence up` in which two clusters differ."""
     options = [
         "--" + _OPTIONS.get(name, name).replace("_", "-")
         for name in ClusterConfig.__struct_fields__
-        if getattr(asked.config, name) != getattr(running.config, name)
+        if getattr(requested.config, name) != getattr(running.config, name)
     ]
-    if asked.link_secret.value and asked.link_secret != running.link_secret:
+    if requested.link_secret.value and requested.link_secret != running.link_secret:
         options.append("--secret-file")
-    if asked.token_key != running.token_key:
+    if requested.token_key != running.token_key:
         options.append("--jwt-key-file")
-    if {*asked.allowed_origins} != {*running.allowed_origins}:
+    if {*requested.allowed_origins} != {*running.allowed_origins}:
         options.append("--origin")
-    if asked.webhook_keys != running.webhook_keys:
+    if requested.webhook_keys != running.webhook_keys:
         options.append("--webhook-key-file")
     return options

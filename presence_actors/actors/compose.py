@@ -1,4 +1,4 @@
-"""How our classes become Ray actors: names, lifetimes, resources, places. The only `ray.remote`."""
+"""Creates Ray actors, with names, lifetimes, resources and placement. The only `ray.remote`."""
 
 from typing import TYPE_CHECKING, Any, Final
 
@@ -11,52 +11,52 @@ from presence_actors.actors.settings import Settings, namespace_of
 if TYPE_CHECKING:
     from ray.actor import ActorHandle
 
-#: Actors mostly wait. Not 0: Ray then ignores soft affinity.
+#: Actors are mostly idle. With 0, Ray would ignore soft affinity.
 _CPUS: Final = 0.01
 
 
 def create_actor(seat: Seat, settings: Settings, *, first: bool) -> "ActorHandle[Any]":
-    """The actor at a seat, created if there is none.
+    """Return the actor at a seat, creating it if necessary.
 
     Args:
-        seat: Which place.
-        settings: What the cluster is like.
-        first: Whether this is the very first life at this seat, which has nobody to learn from.
+        seat: The actor's role and index.
+        settings: The cluster's configuration and secrets.
+        first: Whether this is the seat's first incarnation, which has no earlier state to recover.
     """
     options = _options(seat.actor_name, settings)
     nodes = sorted(node["NodeID"] for node in _ray_nodes() if node["Alive"])
     if len(nodes) > 1:
-        # Seat by seat over the machines, so that two replicas seldom meet on one. Soft: where a
-        # machine is lost for good, the actor moves.
+        # Place seats round-robin, so that two replicas rarely share a machine. The affinity is
+        # soft, so an actor moves if its machine is permanently lost.
         node = nodes[seat.index % len(nodes)]
         options["scheduling_strategy"] = NodeAffinitySchedulingStrategy(node, soft=True)
     return _create(_class_of(seat.role), options, seat, settings, first=first)
 
 
 def create_supervisor(settings: Settings) -> "ActorHandle[Any]":
-    """The supervisor of a cluster, created if there is none."""
+    """Return the cluster's supervisor, creating it if necessary."""
     from presence_actors.actors.supervisor import SupervisorActor  # noqa: PLC0415
 
     return _create(SupervisorActor, _options(SUPERVISOR, settings), settings, create_actor)
 
 
 def find_actor(name: str, zone: str) -> "ActorHandle[Any]":
-    """The actor with this name.
+    """Return the actor with this name.
 
     Raises:
-        ValueError: There is none.
+        ValueError: The actor does not exist.
     """
     return ray.get_actor(name, namespace=namespace_of(zone))
 
 
 def actor_names(zone: str) -> list[str]:
-    """The names of all actors of a zone."""
-    known: list[dict[str, str]] = ray.util.list_named_actors(all_namespaces=True)
-    return sorted(one["name"] for one in known if one["namespace"] == namespace_of(zone))
+    """Return the names of all actors of a zone."""
+    actors: list[dict[str, str]] = ray.util.list_named_actors(all_namespaces=True)
+    return sorted(one["name"] for one in actors if one["namespace"] == namespace_of(zone))
 
 
 def _class_of(role: Role) -> type:
-    # Imported late: each process needs only the class of its own seat.
+    # Imported lazily: each process needs only the class of its own seat.
     if role == "worker":
         from presence_actors.actors.worker import WorkerActor  # noqa: PLC0415
 
@@ -86,7 +86,7 @@ def _options(name: str, settings: Settings) -> dict[str, Any]:
         "get_if_exists": True,
         "lifetime": "detached",
         "max_restarts": -1,
-        # A call that was lost is not repeated behind our back: callers have time-outs of their own.
+        # Ray must not retry lost calls: callers have their own timeouts.
         "max_task_retries": 0,
         "num_cpus": _CPUS,
     }

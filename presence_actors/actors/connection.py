@@ -1,4 +1,4 @@
-"""This process's connection to Ray: one at a time."""
+"""Manages this process's connection to Ray. There is at most one at a time."""
 
 import contextlib
 import logging
@@ -12,52 +12,52 @@ from typing import Any, Final
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
-from presence_actors.actors.ray_version import other_release
+from presence_actors.actors.ray_version import version_mismatch
 from presence_actors.actors.settings import namespace_of
 from presence_actors.errors import PresenceError, Unavailable, UsageError
 
 _ENDING_SIGNALS: Final = frozenset({signal.SIGINT, signal.SIGTERM})
 _REACH_SECONDS: Final = 5.0
-#: Ray's own patience with what answers but lets nobody in, such as a Ray with another token. By
-#: default it is minutes.
-_PATIENCE: Final = {
+#: Ray's timeouts for a server that is reachable but rejects the connection, such as a Ray with a
+#: different token. The defaults are minutes.
+_CONNECT_TIMEOUTS: Final = {
     "RAY_gcs_server_port_wait_time_s": "1",
     "RAY_gcs_rpc_server_connect_timeout_s": "2",
     "RAY_py_gcs_connect_timeout_s": "5",
 }
 _LOOPBACK_ONLY: Final = "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"
 
-#: What stood in the environment before, to be put back at the end.
-_before: Final[dict[str, str | None]] = {}
+#: Original values of the environment variables that `open_to` sets; `close` restores them.
+_saved_environment: Final[dict[str, str | None]] = {}
 
-#: The address of the Ray that we are connected to; empty if that was somebody else's doing.
+#: The address of the connected Ray; empty unless `open_to` made the connection.
 _connected: Final[list[str]] = []
 
 
 def open_to(address: str, *, zone: str, settings: Mapping[str, str]) -> None:
-    """Connect this process to the Ray at `address`; nothing to do when it is connected to it.
+    """Connect this process to the Ray at `address`, unless it is already connected to it.
 
     Args:
-        address: `HOST:PORT`, or `auto` for the Ray of this machine.
-        zone: Whose actors we are about to name.
-        settings: What Ray wants to read in the environment.
+        address: `HOST:PORT`, or `auto` for the Ray on this machine.
+        zone: Selects the namespace in which actors are looked up.
+        settings: Environment variables that Ray needs.
 
     Raises:
-        Unavailable: Nobody answers there, or not to us.
+        Unavailable: Ray is unreachable or rejects the connection.
         UsageError: The process is connected to another Ray.
     """
     if ray.is_initialized():
         if _connected and _connected != [address]:
             raise UsageError(
-                f"this process is connected to the Ray at {_connected[0]}, and one at a time is "
-                "all that Ray allows",
+                f"this process is connected to the Ray at {_connected[0]}, and Ray allows "
+                "only one connection at a time",
                 remedy="disconnect from it first, or use another process",
             )
         return
     if address != "auto":
         _require_reachable(address)
-    for key, value in {**_PATIENCE, **settings}.items():
-        _before.setdefault(key, os.environ.get(key))
+    for key, value in {**_CONNECT_TIMEOUTS, **settings}.items():
+        _saved_environment.setdefault(key, os.environ.get(key))
         os.environ[key] = value
     _reread_settings()
     try:
@@ -67,19 +67,19 @@ def open_to(address: str, *, zone: str, settings: Mapping[str, str]) -> None:
                 namespace=namespace_of(zone),
                 log_to_driver=False,
                 logging_level=logging.ERROR,
-                # Else Ray looks for a node at this machine's outer address, and finds none.
+                # Otherwise Ray looks for a node at this machine's external address and finds none.
                 _node_ip_address=address.rpartition(":")[0] if address.startswith("127.") else None,
             )
-    # Ray raises whatever its layers happen to raise: ConnectionError, RuntimeError, RpcError...
+    # Ray has no single exception type for this: ConnectionError, RuntimeError, RpcError...
     except Exception as error:
         close()
-        mismatch = other_release(str(error), address)
+        mismatch = version_mismatch(str(error), address)
         if mismatch is not None:
             raise mismatch from error
         first_line = str(error).strip().partition("\n")[0]
         raise Unavailable(
-            what=f"Ray does not let us in ({first_line}); does it want a token? See RAY_AUTH_MODE "
-            "and RAY_AUTH_TOKEN_PATH",
+            what=f"Ray refused the connection ({first_line}); if it needs a token, set "
+            "RAY_AUTH_MODE and RAY_AUTH_TOKEN_PATH",
             where=address,
         ) from error
     _connected.append(address)
@@ -87,10 +87,11 @@ def open_to(address: str, *, zone: str, settings: Mapping[str, str]) -> None:
 
 @contextlib.contextmanager
 def uninterrupted() -> Iterator[None]:
-    """Hold signals back until Ray has connected or disconnected: halfway, they make it crash.
+    """Defer SIGINT and SIGTERM while Ray connects or disconnects: an interruption crashes Ray.
 
-    A mask alone does not do: any other thread takes the signal, and Python runs the handler here.
-    Ray's own handlers are kept out, since they would print a stack and end the process at once.
+    A signal mask is not enough, because another thread would receive the signal and Python would
+    run the handler in this one. Ray's own handlers are disabled, because they print a stack trace
+    and exit immediately.
     """
     if threading.current_thread() is not threading.main_thread():
         yield
@@ -114,7 +115,7 @@ def uninterrupted() -> Iterator[None]:
 
 @contextlib.contextmanager
 def _without_handlers_of_ray() -> Iterator[None]:
-    """Keep `ray.init` from handling SIGTERM, in Python and in C++; it has no option for that."""
+    """Stop `ray.init` from installing its SIGTERM handlers (Python and C++). Ray has no option."""
     private: Any = ray._private  # noqa: SLF001
     utils, constants = private.utils, private.ray_constants
     before = utils.set_sigterm_handler, constants.RAY_DISABLE_FAILURE_SIGNAL_HANDLER
@@ -127,26 +128,26 @@ def _without_handlers_of_ray() -> Iterator[None]:
 
 
 def close() -> None:
-    """Disconnect; the cluster goes on."""
+    """Disconnect from Ray. The cluster keeps running."""
     with uninterrupted():
         ray.shutdown()
     _connected.clear()
-    for key, value in _before.items():
+    for key, value in _saved_environment.items():
         if value is None:
             os.environ.pop(key, None)
         else:
             os.environ[key] = value
-    _before.clear()
+    _saved_environment.clear()
     _reread_settings()
 
 
 @contextlib.contextmanager
 def translated(where: str) -> Iterator[None]:
-    """What Ray says of a call that failed, as an error of ours.
+    """Translate Ray's exceptions for a failed call into this package's errors.
 
     Raises:
-        PresenceError: The call raised it.
-        Unavailable: There was no answer, or not in time.
+        PresenceError: The remote method raised it.
+        Unavailable: The call got no response, or timed out.
     """
     try:
         yield
@@ -165,7 +166,7 @@ def _require_reachable(address: str) -> None:
     host, _, port = address.rpartition(":")
     try:
         if not host or not port.isdecimal():
-            raise OSError("HOST:PORT or auto is wanted")  # noqa: TRY301
+            raise OSError("expected HOST:PORT or auto")  # noqa: TRY301
         with socket.create_connection((host.strip("[]"), int(port)), timeout=_REACH_SECONDS):
             return
     except (OSError, OverflowError) as error:
@@ -176,10 +177,10 @@ def _require_reachable(address: str) -> None:
 
 
 def _reread_settings() -> None:
-    """Have Ray look at the environment again.
+    """Make Ray read the environment again.
 
-    It reads it when it is imported, and keeps the first token that it saw for the whole process.
-    There is no public way to change its mind later.
+    Ray reads the environment on import and caches the first token for the whole process. It has no
+    public API to reload either.
     """
     library: Any = ray._raylet  # noqa: SLF001
     library.Config.initialize("")

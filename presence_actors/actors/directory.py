@@ -1,11 +1,11 @@
-"""Who is where: what the supervisor knows of every actor, and tells them all.
+"""Defines the directory: the list of actors that the supervisor keeps and sends to all of them.
 
-A *seat* is a place in the cluster that survives restarts (`a/w0`); the directory says which life
-sits there now and at which address its peer links listen. It also carries the faults that are to
-be injected, so that a restarted actor stays as cut off as it was.
+A *seat* is a position in the cluster that survives restarts (`a/w0`). The directory maps each seat
+to its current incarnation and the address of its peer links. It also lists the injected faults, so
+that a partitioned actor stays partitioned after a restart.
 
-Everything here is data. `cluster_changed` and `targets` turn a directory into what a machine and
-a link hub need.
+This module does no I/O. `cluster_changed` converts a directory for a machine, and `targets`
+converts it for a link hub.
 """
 
 import re
@@ -27,7 +27,7 @@ SUPERVISOR = "supervisor"
 
 
 class Seat(msgspec.Struct, frozen=True, order=True):
-    """A place in the cluster: its role and its number."""
+    """A position in the cluster: a zone, a role and an index."""
 
     zone: str
     role: Role
@@ -35,7 +35,7 @@ class Seat(msgspec.Struct, frozen=True, order=True):
 
     @property
     def node_name(self) -> NodeName:
-        """Its name among nodes, such as `a/w0`."""
+        """The node name, such as `a/w0`."""
         return NodeName(f"{self.zone}/{self.role[0]}{self.index}")
 
     @property
@@ -45,13 +45,13 @@ class Seat(msgspec.Struct, frozen=True, order=True):
 
 
 def seats_of(config: ClusterConfig) -> list[Seat]:
-    """All seats of a cluster, workers first."""
+    """Return all seats of a cluster, workers first."""
     workers = [Seat(config.zone, "worker", index) for index in range(config.workers)]
     return workers + [Seat(config.zone, "gateway", index) for index in range(config.gateways)]
 
 
 def is_worker(node: str) -> bool:
-    """Whether a node id or name is of a worker's seat, in whatever zone.
+    """Return whether a node id or node name belongs to a worker, in any zone.
 
     >>> is_worker("b/w0/00ff"), is_worker("b/g0")
     (True, False)
@@ -60,7 +60,7 @@ def is_worker(node: str) -> bool:
 
 
 def find_seat(config: ClusterConfig, text: str) -> Seat:
-    """The seat that somebody means by `w0`, `a/w0` or `worker-0`.
+    """Return the seat named by `w0`, `a/w0` or `worker-0`.
 
     Raises:
         UsageError: There is no such seat.
@@ -69,12 +69,14 @@ def find_seat(config: ClusterConfig, text: str) -> Seat:
     for seat in seats:
         if text in (seat.node_name, seat.actor_name, seat.node_name.rpartition("/")[2]):
             return seat
-    known = ", ".join(seat.node_name.rpartition("/")[2] for seat in seats)
-    raise UsageError(f"there is no actor {text!r} in zone {config.zone}", remedy=f"say {known}")
+    names = ", ".join(seat.node_name.rpartition("/")[2] for seat in seats)
+    raise UsageError(
+        f"there is no actor {text!r} in zone {config.zone}", remedy=f"choose one of {names}"
+    )
 
 
 def find_node(config: ClusterConfig, text: str) -> NodeName:
-    """The node that somebody means: a seat of this cluster, or `b/w0` of another zone.
+    """Return the node named by `text`: a seat of this zone, or one of another, such as `b/w0`.
 
     Raises:
         UsageError: There is no such seat.
@@ -85,27 +87,27 @@ def find_node(config: ClusterConfig, text: str) -> NodeName:
 
 
 class WorkerEntry(msgspec.Struct, frozen=True):
-    """The life at a worker's seat."""
+    """The current incarnation at a worker's seat."""
 
     name: NodeName
     node: NodeId
-    #: The Ray node that it ran on when the cluster began; empty if it came later.
+    #: The Ray node that the worker ran on when the cluster started; empty if the worker was late.
     host: str
-    #: None until it has come for the first time.
+    #: None until the worker has started for the first time.
     link_address: tuple[str, int] | None
 
 
 class GatewayEntry(msgspec.Struct, frozen=True):
-    """The life at a gateway's seat."""
+    """The current incarnation at a gateway's seat."""
 
     name: NodeName
     node: NodeId
-    #: Where clients find it.
+    #: The URL that clients connect to.
     url: str
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """What is wrong with the way from one node to another; the way back is another fault."""
+    """A fault in one direction of a link. The reverse direction needs its own fault."""
 
     kind: FaultKind
     source: NodeName
@@ -115,24 +117,24 @@ class Fault(msgspec.Struct, frozen=True):
 
 
 class Directory(msgspec.Struct, frozen=True):
-    """All lives and faults, as of `version`; a greater version is newer."""
+    """All incarnations and faults as of `version`. A greater version is newer."""
 
     version: int = 0
     workers: tuple[WorkerEntry, ...] = ()
     gateways: tuple[GatewayEntry, ...] = ()
     faults: tuple[Fault, ...] = ()
-    #: Zones that an operator has given up.
+    #: Zones that an operator has retired.
     retired: tuple[str, ...] = ()
-    #: What our workers know of the others.
+    #: This zone's latest report of each other zone.
     zones: tuple[ZoneReport, ...] = ()
 
     def with_version(self, version: int) -> Self:
-        """The same content under another version."""
+        """Return a copy with a different version."""
         return msgspec.structs.replace(self, version=version)
 
 
 class Description(msgspec.Struct, frozen=True):
-    """What an actor says of itself."""
+    """An actor's report of its identity, addresses and health."""
 
     name: NodeName
     node: NodeId
@@ -145,16 +147,16 @@ class Description(msgspec.Struct, frozen=True):
     link_address: tuple[str, int] | None
     #: Gateways: None until clients can connect.
     url: str | None
-    #: Why it cannot start; it keeps trying.
+    #: The error that keeps the actor from starting. The actor keeps retrying.
     trouble: str | None
-    #: Workers of a zone that joins others: how it stands with their addresses.
+    #: Workers: the state of the link to each address in `config.join`.
     seeds: tuple[SeedInfo, ...] = ()
-    #: Workers: what they know of other zones.
+    #: Workers: their latest report of each other zone.
     zones: tuple[ZoneReport, ...] = ()
 
 
 class Inspection(msgspec.Struct, frozen=True):
-    """A picture of one actor for people and tests; `view` is what its machine's `inspect` gave."""
+    """One actor's state, for operators and tests. `view` comes from its machine's `inspect`."""
 
     description: Description
     view: object
@@ -163,7 +165,7 @@ class Inspection(msgspec.Struct, frozen=True):
 
 
 def url_for_clients(config: ClusterConfig, seat: Seat, url: str) -> str:
-    """What clients call the gateway at this seat, which listens at `url`.
+    """Return the public URL of the gateway at `seat`, which listens at `url`.
 
     >>> config = ClusterConfig(public_url="wss://g{n}.presence.example")
     >>> url_for_clients(config, Seat("a", "gateway", 1), "ws://10.0.0.4:4001")
@@ -173,7 +175,7 @@ def url_for_clients(config: ClusterConfig, seat: Seat, url: str) -> str:
 
 
 def cluster_changed(directory: Directory) -> ClusterChanged:
-    """The directory as machines want it: names and places, whatever life sits there."""
+    """Convert the directory to an event for machines: names and addresses, no incarnations."""
     return ClusterChanged(
         [Worker(entry.name, entry.host, entry.link_address) for entry in directory.workers],
         {entry.name: entry.url for entry in directory.gateways},
@@ -184,12 +186,12 @@ def cluster_changed(directory: Directory) -> ClusterChanged:
 
 
 def is_same_cluster(one: ClusterChanged, other: ClusterChanged) -> bool:
-    """Whether they differ in their versions at most."""
+    """Return whether two events are equal apart from their versions."""
     return msgspec.structs.replace(one, version=other.version) == other
 
 
 def targets(directory: Directory, *, name: NodeName, role: Role) -> dict[str, tuple[str, int]]:
-    """Whom a node dials: gateways all workers; of two workers the smaller name the greater."""
+    """Return the workers to dial: all for a gateway, those with a greater name for a worker."""
     return {
         entry.name: entry.link_address
         for entry in directory.workers

@@ -1,4 +1,4 @@
-"""Emptying a gateway: its clients go to the others, and nobody hears of it."""
+"""Drains a gateway: its clients move to other gateways without causing presence events."""
 
 from __future__ import annotations
 
@@ -15,17 +15,19 @@ from presence_actors.errors import Unavailable, UsageError
 
 __all__ = ["drain", "end_drain", "require_another", "wait_until_empty"]
 
-_LOOK_SECONDS: Final = 0.25
-#: How long clients may take to be gone after the last of them was sent away.
-_MORE_SECONDS: Final = 10.0
+_POLL_SECONDS: Final = 0.25
+#: How long clients may take to disconnect after the last one was asked to move.
+_DISCONNECT_SECONDS: Final = 10.0
 
 
 def drain(cluster: Cluster, gateway: str, *, spread_ms: int) -> str:
-    """Have a gateway send its clients away, evenly over this time, and take nobody in; its name.
+    """Start draining a gateway and return its node name.
+
+    The gateway refuses new clients and disconnects its current ones evenly over `spread_ms`.
 
     Raises:
-        UsageError: There is no such gateway, or no other one that takes clients in.
-        Unavailable: It does not answer.
+        UsageError: The gateway does not exist, or no other gateway accepts clients.
+        Unavailable: The gateway does not respond.
     """
     seat = _gateway(cluster, gateway)
     require_another(cluster.config, seat, cluster.inspect())
@@ -34,17 +36,17 @@ def drain(cluster: Cluster, gateway: str, *, spread_ms: int) -> str:
 
 
 def require_another(
-    config: ClusterConfig, leaving: Seat, pictures: Mapping[str, Inspection | None]
+    config: ClusterConfig, leaving: Seat, inspections: Mapping[str, Inspection | None]
 ) -> None:
-    """The clients of a gateway that is to be emptied have another one to go to.
+    """Check that the clients of a gateway have another gateway to move to.
 
     Args:
-        config: The cluster's.
-        leaving: The gateway to be emptied.
-        pictures: What the actors say, by their names.
+        config: The cluster's configuration.
+        leaving: The gateway to drain.
+        inspections: Each actor's inspection by name.
 
     Raises:
-        UsageError: They have none.
+        UsageError: No other gateway accepts clients.
     """
     others = [seat for seat in seats_of(config) if seat.role == "gateway" and seat != leaving]
     if not others:
@@ -54,47 +56,47 @@ def require_another(
         )
     closed: list[Seat] = []
     for seat in others:
-        picture = pictures.get(seat.actor_name)
-        if picture is None or not isinstance(picture.view, GatewayView):
+        inspection = inspections.get(seat.actor_name)
+        if inspection is None or not isinstance(inspection.view, GatewayView):
             continue
-        if picture.view.draining is not None:
+        if inspection.view.draining is not None:
             closed.append(seat)
-        elif picture.description.url is not None:
+        elif inspection.description.url is not None:
             return
     remedy = f"wait until one does: {command_for(config.zone, 'status')}"
     if closed:
         undo = f"drain {closed[0].node_name.rpartition('/')[2]} --undo"
-        remedy = f"have one do so first: {command_for(config.zone, undo)}"
-    raise UsageError(f"no gateway beside {leaving.node_name} takes clients in", remedy=remedy)
+        remedy = f"undo a drain first: {command_for(config.zone, undo)}"
+    raise UsageError(f"no gateway other than {leaving.node_name} accepts clients", remedy=remedy)
 
 
 def end_drain(cluster: Cluster, gateway: str) -> str:
-    """Have a gateway take clients in again; returns and raises as `drain`."""
+    """Make a gateway accept clients again. Returns and raises like `drain`."""
     seat = _gateway(cluster, gateway)
     cluster.ask(seat, "end_drain")
     return seat.node_name
 
 
 def wait_until_empty(cluster: Cluster, gateway: str, *, spread_ms: int) -> None:
-    """Returns when no client is connected to a gateway any more.
+    """Wait until a gateway has no connections.
 
     Raises:
-        Unavailable: Some still are, long after all were sent away.
+        Unavailable: Clients are still connected long after the last one was asked to move.
     """
     seat = _gateway(cluster, gateway)
-    deadline = time.monotonic() + spread_ms / 1_000 + _MORE_SECONDS
+    deadline = time.monotonic() + spread_ms / 1_000 + _DISCONNECT_SECONDS
     while left := _connections(cluster.ask(seat, "inspect")):
         if time.monotonic() > deadline:
             raise Unavailable(what=f"{left} clients are still connected", where=seat.node_name)
-        time.sleep(_LOOK_SECONDS)
+        time.sleep(_POLL_SECONDS)
 
 
-def _connections(picture: Inspection) -> int:
-    return picture.view.connections if isinstance(picture.view, GatewayView) else 0
+def _connections(inspection: Inspection) -> int:
+    return inspection.view.connections if isinstance(inspection.view, GatewayView) else 0
 
 
 def _gateway(cluster: Cluster, text: str) -> Seat:
     seat = find_seat(cluster.config, text)
     if seat.role != "gateway":
-        raise UsageError(f"{seat.node_name} is no gateway", remedy="say one, such as g0")
+        raise UsageError(f"{seat.node_name} is not a gateway", remedy="name a gateway, such as g0")
     return seat

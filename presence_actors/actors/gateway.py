@@ -1,11 +1,11 @@
-"""A gateway: one process that clients connect to."""
+"""The gateway actor: a process that clients connect to."""
 
 import asyncio
 import secrets
 
 from presence_actors.actors.addresses import bracketed
 from presence_actors.actors.directory import Description, Directory, Inspection, Seat
-from presence_actors.actors.process import Process, end_process, end_with, log_to_stderr
+from presence_actors.actors.process import Process, end_process, exit_on_failure, log_to_stderr
 from presence_actors.actors.ray_node import link_host, public_host, ray_node
 from presence_actors.actors.settings import Settings
 from presence_actors.core.gateway import GatewayMachine
@@ -15,7 +15,7 @@ from presence_actors.edge.server import EdgeServer
 
 
 class GatewayActor:
-    """Hosts a `GatewayMachine` behind an `EdgeServer`. Starts by itself, as `WorkerActor`."""
+    """Hosts a `GatewayMachine` behind an `EdgeServer`. Starts itself, like `WorkerActor`."""
 
     def __init__(self, seat: Seat, settings: Settings, *, first: bool) -> None:  # noqa: ARG002
         log_to_stderr()
@@ -57,34 +57,34 @@ class GatewayActor:
             sockets=config.sockets,
         )
         self._starting = asyncio.get_running_loop().create_task(self._process.start(self._open))
-        end_with(self._starting)
+        exit_on_failure(self._starting)
 
     async def describe(self) -> Description:
-        """Who, where, and whether anything is wrong."""
+        """Return this actor's identity, addresses and health."""
         return self._process.describe()
 
     async def directory(self) -> Directory:
-        """The directory that is in force here."""
+        """Return the current directory."""
         return self._process.directory()
 
     async def set_directory(self, directory: Directory) -> int:
-        """Take a newer directory; the version in force."""
+        """Apply a directory if it is newer. Return the current version."""
         return self._process.set_directory(directory)
 
     async def inspect(self) -> Inspection:
-        """A picture for people."""
+        """Return this actor's state, for operators and tests."""
         return self._process.inspect()
 
     async def drain(self, spread_ms: int) -> None:
-        """Send the clients to the other gateways, evenly over this time; take nobody in."""
-        self._driver.drain("this gateway is being emptied", spread_ms=spread_ms)
+        """Refuse new clients, and move the current ones elsewhere evenly over `spread_ms`."""
+        self._driver.drain("this gateway is draining", spread_ms=spread_ms)
 
     async def end_drain(self) -> None:
-        """Take clients in again."""
+        """Accept clients again."""
         self._driver.end_drain()
 
     async def stop(self) -> None:
-        """Send the clients elsewhere and close all connections."""
+        """Ask the clients to reconnect elsewhere, and close all connections."""
         await self._server.stop()
 
     async def _open(self) -> str:

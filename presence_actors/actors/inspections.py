@@ -1,4 +1,4 @@
-"""What the pictures of actors say together."""
+"""Summarises the inspections of several actors."""
 
 from collections.abc import Iterable
 
@@ -6,7 +6,7 @@ from presence_actors.actors.directory import Inspection
 from presence_actors.core.views import GatewayView
 
 
-def has_clients(pictures: Iterable[Inspection | None]) -> bool:
-    """Whether any gateway says that it holds sessions."""
-    views = [picture.view for picture in pictures if picture is not None]
+def has_clients(inspections: Iterable[Inspection | None]) -> bool:
+    """Return whether any gateway reports sessions."""
+    views = [inspection.view for inspection in inspections if inspection is not None]
     return any(isinstance(view, GatewayView) and view.sessions > 0 for view in views)

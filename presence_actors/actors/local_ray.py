@@ -1,10 +1,10 @@
-"""A Ray of our own on this machine: started as our child, ended process by process.
+"""Starts a local Ray as a child process, and stops exactly its processes.
 
-`ray stop` is not used: it ends every Ray that it can see, whoever started it. All processes of our
-Ray inherit a variable that names its folder, which no other Ray ever has. Numbers of processes and
-times tell less: after a restart of the machine they are somebody else's.
+`ray stop` is not used, because it stops every Ray on the machine. Instead, all processes of a local
+Ray inherit an environment variable with the name of its unique folder. Process ids and start times
+are less reliable: after a reboot they can match unrelated processes.
 
-All its ports are on loopback, and each caller needs a token of this cluster's own.
+A local Ray listens on loopback only, and requires a token generated for this cluster.
 """
 
 import contextlib
@@ -26,54 +26,54 @@ import psutil
 
 from presence_actors.errors import Unavailable
 
-TOKEN_FILE: Final = "ray_token"  # noqa: S105  # a name
+TOKEN_FILE: Final = "ray_token"  # noqa: S105  # a file name
 LOG_FILE: Final = "ray.log"
-#: Without this file in its home, Ray's head asks the metadata services of clouds where it runs,
-#: also with `--disable-usage-stats`.
+#: Without this file in its home folder, Ray's head queries cloud metadata services, even with
+#: `--disable-usage-stats`.
 LAUNCHER_FILE: Final = "ray_bootstrap_config.yaml"
 
 _POLL_SECONDS: Final = 0.05
-#: So many lines of Ray's log are quoted when it does not start.
+#: Number of log lines to quote when Ray fails to start.
 _LAST_LINES: Final = 3
 _TERMINATE_SECONDS: Final = 10.0
 _STARTED: Final = b"Ray runtime started"
 _TOKEN_BYTES: Final = 32
-#: Where Ray's head writes its address.
+#: The file to which Ray's head writes its address.
 _ADDRESS_FILE: Final = "ray_current_cluster"
-#: More than our actors ever use together, so that a small machine runs them all.
+#: More than all actors request together, so that they fit on a small machine.
 _CPUS: Final = 8
 _DESCRIPTORS: Final = 65_536
 _OBJECT_STORE_BYTES: Final = 100_000_000
 
-#: In the environment of each process of a Ray of ours: its folder.
+#: Environment variable that marks every process of a local Ray. Its value is the Ray's folder.
 _MARK: Final = "PRESENCE_RAY_FOLDER"
 
-#: {process id: heads that are children of this very process}, to be waited for at their end.
+#: {process id: head started by this process}, kept so that `stop` can reap the child.
 _children: Final[dict[int, "subprocess.Popen[bytes]"]] = {}
 
 _SETTINGS: Final = {
-    # Ray only listens on loopback when it believes that it will never be joined by other machines;
-    # that is what this says.
+    # Declares a single-machine cluster. Only then does Ray restrict itself to loopback.
     "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
     # Actors serve clients: they are not background work.
     "RAY_worker_niceness": "0",
-    # Ray would end our actors when another program takes the memory, although they use little.
+    # Otherwise Ray kills the actors, which use little memory, when another program exhausts it.
     "RAY_memory_monitor_refresh_ms": "0",
-    # Nobody looks at single calls; reporting them costs 8 % of each.
+    # Task events are unused, and reporting them costs 8 % of each call.
     "RAY_task_events_report_interval_ms": "0",
-    # Otherwise the head reports to Ray's makers that its usage statistics are switched off.
+    # Otherwise the head reports to Ray's developers that usage statistics are disabled.
     "RAY_USAGE_STATS_REPORT_URL": "",
     "RAY_health_check_initial_delay_ms": "5000",
     "RAY_health_check_period_ms": "1000",
     "RAY_health_check_timeout_ms": "2000",
     "RAY_health_check_failure_threshold": "5",
-    # Our gateways have said goodbye by then; draining would wait for the detached actors, in vain.
+    # The gateways have already closed their connections at shutdown. Ray's drain would only wait
+    # for the detached actors, which never exit.
     "RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S": "0",
 }
 
 
 class LocalRay(msgspec.Struct, frozen=True):
-    """A Ray that we started: enough to find its processes again, and only them."""
+    """A Ray started by `start`, with enough data to find exactly its processes again."""
 
     address: str
     process_id: int
@@ -82,7 +82,7 @@ class LocalRay(msgspec.Struct, frozen=True):
 
 
 def settings_of(state_dir: Path) -> dict[str, str]:
-    """What must stand in the environment of whoever talks to the Ray of this state directory."""
+    """Return the environment variables needed to connect to the local Ray of `state_dir`."""
     token = {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN_PATH": str(state_dir / TOKEN_FILE)}
     return {**_SETTINGS, **token}
 
@@ -90,20 +90,20 @@ def settings_of(state_dir: Path) -> dict[str, str]:
 def start(
     state_dir: Path,
     *,
-    begun: Callable[[LocalRay], None] = lambda _ray: None,
-    waiting: Callable[[], None] = lambda: None,
+    on_spawn: Callable[[LocalRay], None] = lambda _ray: None,
+    on_wait: Callable[[], None] = lambda: None,
     timeout_s: float = 60.0,
 ) -> LocalRay:
-    """Start a Ray on free ports and wait until it answers.
+    """Start a Ray on free ports and wait until it is running.
 
     Args:
-        state_dir: Where its token and its log go.
-        begun: Told of its first process at once; the address is not known by then.
-        waiting: Called now and then until it answers.
-        timeout_s: How long that may take.
+        state_dir: The folder for its token and log.
+        on_spawn: Called as soon as the first process exists. The address is still empty.
+        on_wait: Called periodically until Ray is running.
+        timeout_s: Time limit for the start.
 
     Raises:
-        Unavailable: It does not start; nothing of it is left.
+        Unavailable: Ray failed to start. Nothing is left running.
     """
     write_secret(state_dir / TOKEN_FILE, secrets.token_hex(_TOKEN_BYTES).encode())
     folder = Path(tempfile.mkdtemp(prefix="presence-ray-"))
@@ -111,27 +111,27 @@ def start(
     log_path = state_dir / LOG_FILE
     _raise_descriptor_limit()
     with log_path.open("wb") as log:
-        process = subprocess.Popen(  # noqa: S603  # our own interpreter and words of ours
-            [sys.executable, "-m", "ray.scripts.scripts", *_words(folder)],
+        process = subprocess.Popen(  # noqa: S603  # this interpreter, with trusted arguments
+            [sys.executable, "-m", "ray.scripts.scripts", *_start_arguments(folder)],
             env=_environment(state_dir, folder),
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=subprocess.STDOUT,
-            # A session of its own: Ctrl-C in the terminal does not reach it.
+            # A separate session keeps Ctrl-C in the terminal from reaching Ray.
             start_new_session=True,
         )
     _children[process.pid] = process
     started = LocalRay("", process.pid, str(folder))
     try:
-        begun(started)
+        on_spawn(started)
         deadline = time.monotonic() + timeout_s
         while (address := _started_at(process, log_path, folder)) is None:
             if time.monotonic() > deadline:
-                raise Unavailable(  # noqa: TRY301  # ends it like any other failure
-                    what=f"Ray did not start in {timeout_s:g} s (--timeout gives more)",
+                raise Unavailable(  # noqa: TRY301  # cleaned up like any other failure
+                    what=f"Ray did not start in {timeout_s:g} s (increase --timeout)",
                     where="",
                 )
-            waiting()
+            on_wait()
             time.sleep(_POLL_SECONDS)
     except BaseException:
         stop(started)
@@ -140,14 +140,14 @@ def start(
 
 
 def stop(ray: LocalRay) -> None:
-    """End every process of this Ray and no other, and remove its files; harmless when gone."""
+    """Stop exactly the processes of this Ray and remove its files. Safe if already stopped."""
     head = _head_of(ray)
     processes = processes_of(ray)
     if head is not None:
         with contextlib.suppress(psutil.NoSuchProcess):
             head.terminate()
         psutil.wait_procs(processes, timeout=_TERMINATE_SECONDS)
-    for process in processes_of(ray, known=processes):
+    for process in processes_of(ray, include=processes):
         with contextlib.suppress(psutil.NoSuchProcess):
             process.kill()
     psutil.wait_procs(processes, timeout=_TERMINATE_SECONDS)
@@ -159,25 +159,25 @@ def stop(ray: LocalRay) -> None:
 
 
 def is_running(ray: LocalRay) -> bool:
-    """Whether the head process is still there."""
+    """Return whether the head process is running."""
     return _head_of(ray) is not None
 
 
 def processes_of(
-    ray: LocalRay, *, known: list[psutil.Process] | None = None
+    ray: LocalRay, *, include: list[psutil.Process] | None = None
 ) -> list[psutil.Process]:
-    """All living processes of this Ray, and `known` ones."""
-    found = {process.pid: process for process in known or [] if process.is_running()}
+    """Return the running processes of this Ray, plus those in `include` that are running."""
+    found = {process.pid: process for process in include or [] if process.is_running()}
     for process in psutil.process_iter():
-        if _is_of(process, ray):
+        if _belongs_to(process, ray):
             found[process.pid] = process
     return [process for process in found.values() if not _is_zombie(process)]
 
 
 def write_secret(path: Path, content: bytes) -> None:
-    """Write a file that only its owner can read, at no moment anybody else.
+    """Atomically write a file that only its owner can ever read.
 
-    Whoever is interrupted, or has no room on the disk, leaves what was there before.
+    An interruption or a full disk leaves the previous content in place.
     """
     descriptor, name = tempfile.mkstemp(dir=path.parent, prefix=f"{path.name}.")
     written = Path(name)
@@ -190,7 +190,7 @@ def write_secret(path: Path, content: bytes) -> None:
 
 
 def _raise_descriptor_limit() -> None:
-    """A gateway holds a descriptor for each client, and children inherit the limit."""
+    """Raise the limit on open files, which children inherit. A gateway needs one per client."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _DESCRIPTORS if hard == resource.RLIM_INFINITY else min(hard, _DESCRIPTORS)
     if soft != resource.RLIM_INFINITY and soft < wanted:
@@ -202,20 +202,21 @@ def _environment(state_dir: Path, folder: Path) -> dict[str, str]:
         **os.environ,
         **settings_of(state_dir),
         _MARK: str(folder),
-        # Ray renames its processes. Otherwise that wipes the mark from their visible environment.
+        # Ray renames its processes, which would otherwise erase `_MARK` from their environment as
+        # other processes see it.
         "SPT_NOENV": "1",
-        # The home with `LAUNCHER_FILE`; packages of `pip install --user` stay in the real one.
+        # This home has `LAUNCHER_FILE`. Packages from `pip install --user` stay in the real home.
         "HOME": str(folder),
         "PYTHONUSERBASE": site.getuserbase(),
     }
 
 
-def _words(folder: Path) -> list[str]:
+def _start_arguments(folder: Path) -> list[str]:
     return [
         "start",
         "--head",
         "--block",
-        # A free one: several clusters share a machine.
+        # Pick a free port: several clusters can share a machine.
         "--port=0",
         "--node-ip-address=127.0.0.1",
         f"--temp-dir={folder}",
@@ -230,9 +231,9 @@ def _words(folder: Path) -> list[str]:
 
 
 def written_address(folder: Path) -> str | None:
-    """The address that Ray's head has written into its folder, `HOST:PORT`; None until it has.
+    """Return the `HOST:PORT` that Ray's head wrote to its folder, or None if it has not yet.
 
-    Ray creates the file empty and then fills it, both after it has said that it runs.
+    Ray first logs that it has started, then creates an empty file, then fills it.
     """
     with contextlib.suppress(FileNotFoundError):
         address = (folder / _ADDRESS_FILE).read_text().strip()
@@ -241,14 +242,14 @@ def written_address(folder: Path) -> str | None:
 
 
 def _started_at(process: subprocess.Popen[bytes], log_path: Path, folder: Path) -> str | None:
-    """The address of a Ray that has started; None while it starts."""
+    """Return Ray's address, or None while Ray is still starting."""
     if process.poll() is not None:
-        raise Unavailable(what=f"Ray ended at its start: {_last_words(log_path)}", where="")
+        raise Unavailable(what=f"Ray exited during startup: {_log_tail(log_path)}", where="")
     return written_address(folder) if _STARTED in log_path.read_bytes() else None
 
 
-def _last_words(log_path: Path) -> str:
-    """The end of a log that is removed with everything else of a start that failed."""
+def _log_tail(log_path: Path) -> str:
+    """Return the last lines of the log, which is itself removed after a failed start."""
     lines = log_path.read_text(errors="replace").split("\n")
     return " | ".join([line.strip() for line in lines if line.strip()][-_LAST_LINES:])
 
@@ -256,16 +257,16 @@ def _last_words(log_path: Path) -> str:
 def _head_of(ray: LocalRay) -> psutil.Process | None:
     with contextlib.suppress(psutil.Error):
         process = psutil.Process(ray.process_id)
-        if _is_of(process, ray) and not _is_zombie(process):
+        if _belongs_to(process, ray) and not _is_zombie(process):
             return process
     return None
 
 
-def _is_of(process: psutil.Process, ray: LocalRay) -> bool:
+def _belongs_to(process: psutil.Process, ray: LocalRay) -> bool:
     try:
         return process.environ().get(_MARK) == ray.folder
     except (psutil.Error, OSError):
-        return False  # Somebody else's, or gone.
+        return False  # The process belongs to another user or has exited.
 
 
 def _is_zombie(process: psutil.Process) -> bool:

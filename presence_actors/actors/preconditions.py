@@ -1,4 +1,4 @@
-"""What must hold before a cluster is started; each is refused here, with what to do about it."""
+"""Checks the preconditions for starting a cluster. Each error names the remedy."""
 
 import socket
 from collections.abc import Iterator, Sequence
@@ -12,53 +12,53 @@ from presence_actors.errors import ConfigError, UsageError
 
 
 def already_running(zone: str) -> UsageError:
-    """The refusal of a second cluster of that name."""
+    """Return the error for starting a second cluster with the same name."""
     return UsageError(
         f"cluster {zone} is already running ({command_for(zone, 'status')})",
         remedy=f"stop it with: {command_for(zone, 'down')}",
     )
 
 
-def of_older_release(zone: str) -> UsageError:
-    """The error for a cluster whose actors do not know what is asked."""
+def older_release_error(zone: str) -> UsageError:
+    """Return the error for a cluster that is too old to have the requested actor method."""
     return UsageError(
         f"cluster {zone} was started by an older release of presence-actors",
-        remedy=f"end it with: {command_for(zone, 'down')}",
+        remedy=f"stop it with: {command_for(zone, 'down')}",
     )
 
 
 def require_none_running(folder: StateFolder) -> None:
-    """No cluster of this zone runs; what one left that is gone is cleared away.
+    """Check that no cluster of this zone is running, and clean up after a dead one.
 
     Raises:
-        UsageError: One does.
+        UsageError: A cluster is running.
     """
     state = folder.read()
     if state is None:
         return
     if state.local_ray is None or local_ray.is_running(state.local_ray):
         raise already_running(state.config.zone)
-    # Its Ray is gone, with the machine's last start, say. What it left is ours to clear.
+    # The local Ray is gone, for example after a reboot. Remove its remaining processes and files.
     local_ray.stop(state.local_ray)
 
 
 def require_free_ports(config: ClusterConfig) -> None:
-    """The ports of gateways and of links, where those are chosen, can be listened on.
+    """Check that the gateway ports and any fixed link ports can be bound.
 
     Raises:
-        ConfigError: One cannot.
+        ConfigError: A port cannot be bound.
     """
-    for knob, host, port in _ports(config):
+    for setting, host, port in _ports(config):
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         with socket.socket(family) as probe:
-            # As the actors will: a connection of an earlier one that lingers is no obstacle.
+            # Bind like the actors do, so that connections in TIME_WAIT do not count.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
                 probe.bind((host, port))
             except OSError as error:
-                option = f"--{knob.replace('_', '-')}"
+                option = f"--{setting.replace('_', '-')}"
                 raise ConfigError(
-                    knob,
+                    setting,
                     port,
                     f"cannot be listened on at {host} ({error.strerror}); free it or choose "
                     f"another with {option}",
@@ -68,19 +68,19 @@ def require_free_ports(config: ClusterConfig) -> None:
 def _ports(config: ClusterConfig) -> Iterator[tuple[str, str, int]]:
     for index in range(config.gateways):
         yield "port", config.host, config.port + index
-    # Where links listen elsewhere than here, only those who will do so can tell.
+    # A link host other than loopback may be on another machine, so only the workers can check it.
     if config.link_port and is_loopback(config.link_host):
         for index in range(config.workers):
             yield "link_port", config.link_host, config.link_port + index
 
 
-def require_sound_edge(
+def require_valid_edge(
     config: ClusterConfig, token_key: bytes | None, allowed_origins: Sequence[str]
 ) -> None:
-    """What the gateways would refuse, each in its own process and log, is refused here.
+    """Refuse settings early that each gateway would otherwise refuse only in its own log.
 
     Raises:
-        ConfigError: Clients could not be served like this, or not safely.
+        ConfigError: The settings are invalid or unsafe for serving clients.
     """
     TokenVerifier(token_key)
     check_origins(allowed_origins)
@@ -88,15 +88,15 @@ def require_sound_edge(
         raise ConfigError(
             "host",
             config.host,
-            "needs --jwt-key-file: without a key anybody may call himself anything, so gateways "
+            "needs --jwt-key-file: without a key a client can claim any identity, so gateways "
             "listen on a loopback address only",
         )
     if config.faults and not is_loopback(config.link_host):
-        raise ConfigError("faults", True, "only where peer links listen on loopback: --link-host")  # noqa: FBT003
+        raise ConfigError("faults", True, "requires --link-host to be a loopback address")  # noqa: FBT003
 
 
-def require_sound_webhook(config: ClusterConfig, keys: Sequence[bytes]) -> None:
-    """App servers are told of nothing that they cannot verify.
+def require_valid_webhook(config: ClusterConfig, keys: Sequence[bytes]) -> None:
+    """Check that webhooks will be signed, so that app servers can verify them.
 
     Raises:
         ConfigError: There is an address without a key, or a key without an address.

@@ -1,7 +1,7 @@
-"""The life of one actor's process: a machine, its host and its peer links, put together.
+"""Connects a machine, its host and its peer links within one actor's process.
 
-The way of a message: link hub -> frame -> messages -> `MessagesReceived` -> machine -> `Send` ->
-frame -> link hub. Ray is not on it, and this module does not import it.
+The path of a message: link hub -> frame -> messages -> `MessagesReceived` -> machine -> `Send` ->
+frame -> link hub. Ray is not on this path, and this module does not import Ray.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ from presence_actors.wire.peer import decode_frame, encode_frame
 
 _log = logging.getLogger(__name__)
 
-#: Distance of two attempts to start: a port is taken until the earlier life has quite gone.
+#: Delay between attempts to start. A port stays in use until the previous incarnation has exited.
 _RETRY_SECONDS: Final = 0.25
 _PORT_LAST: Final = 65_535
 
@@ -53,33 +53,33 @@ HostEvent = ProcessEvent | PeerLinked
 
 
 class Host(Protocol):
-    """What drives the machine of this process."""
+    """Drives the machine of this process."""
 
     def start(self) -> None:
         """Set the machine's timer."""
         ...
 
     def post(self, event: Any) -> None:  # noqa: ANN401  # `HostEvent`, at a gateway `ProcessEvent`
-        """Have the machine handle an event."""
+        """Pass an event to the machine."""
         ...
 
     def close(self) -> None:
-        """Take no more events."""
+        """Stop accepting events."""
         ...
 
 
 class Process:
-    """One life at a seat: what an actor is beside its machine.
+    """Runs one incarnation at a seat: everything that an actor needs besides its machine.
 
-    `node` is the name of this life and `born` its first moment; make the machine with them, and
-    hand it over to `drive` before `start`.
+    `node` is the id of this incarnation and `born` its start time. Create the machine with both,
+    and call `drive` before `start`.
 
     Args:
-        seat: Which place this is.
-        settings: What the cluster is like.
+        seat: The actor's role and index.
+        settings: The cluster's configuration and secrets.
         ray_node: The Ray node that this process runs on.
-        link_host: Where peer links listen.
-        limits: Times and sizes of the links.
+        link_host: The host that peer links listen on.
+        limits: Timeouts and size limits of the links.
     """
 
     def __init__(
@@ -119,36 +119,36 @@ class Process:
             clock=clock,
         )
         self._seeds = [parse_address("join", text) for text in config.join] if is_worker else []
-        #: Workers of other zones that the machine wants to be linked with.
-        self._far_targets: dict[str, tuple[str, int]] = {}
+        #: Workers of other zones that the machine has requested links to.
+        self._remote_targets: dict[str, tuple[str, int]] = {}
         self._directory = Directory()
         self._link_address: tuple[str, int] | None = None
         self._url: str | None = None
-        self._trouble: str | None = None
-        #: Lives whose frames could not be read: each is logged once.
+        self._start_error: str | None = None
+        #: Incarnations that sent an undecodable frame, so that each is logged only once.
         self._garbled: set[NodeId] = set()
 
     def drive(self, host: Host, inspect: Callable[[], object]) -> None:
-        """Take the host of the machine, and what gives a picture of the machine."""
+        """Set the machine's host, and the function that inspects the machine."""
         self._host = host
         self._inspect = inspect
 
     async def start(self, open_edge: Callable[[], Awaitable[str]] | None = None) -> None:
-        """Listen for peers, then, at a gateway, for clients; tried until it works.
+        """Listen for peers and then, on a gateway, for clients. Retry until both succeed.
 
         Args:
-            open_edge: Opens the door for clients and returns its URL.
+            open_edge: Starts the server for clients and returns its URL.
         """
-        self._link_address = (self._link_host, await self._tried(self._hub.start))
+        self._link_address = (self._link_host, await self._retry(self._hub.start))
         if self._host is not None:
             self._host.start()
         if open_edge is not None:
-            self._url = await self._tried(open_edge)
+            self._url = await self._retry(open_edge)
         tune_collector()
         _log.info("ActorStarted node=%s links=%s url=%s", self.node, self._link_address, self._url)
 
     def set_directory(self, directory: Directory) -> int:
-        """Take a directory unless it is an old one; the version that is in force now."""
+        """Apply a directory if it is newer. Return the current version."""
         if directory.version <= self._directory.version:
             return self._directory.version
         old, self._directory = self._directory, directory
@@ -157,29 +157,29 @@ class Process:
         changed = cluster_changed(directory)
         if not is_same_cluster(changed, cluster_changed(old)):
             self._post(changed)
-        # Not earlier: who greets another zone must be able to say who is here.
+        # Dial other zones only once there is a directory: the greeting lists this zone's workers.
         self._hub.set_seeds(self._seeds)
         return directory.version
 
     def dial(self, effect: Dial) -> None:
-        """Keep links to these workers of other zones, too."""
-        self._far_targets = {
+        """Keep links to these workers of other zones, in addition to the links within the zone."""
+        self._remote_targets = {
             str(name): (host, port)
             for name, (host, port) in effect.targets.items()
-            if host and 0 < port <= _PORT_LAST  # What another zone says must not end this process.
+            if host and 0 < port <= _PORT_LAST  # Bad input from a zone must not crash the actor.
         }
         self._set_targets()
 
     def report(self, effect: Report) -> None:
-        """Write into the log what only people can mend."""
+        """Log a problem that only an operator can fix."""
         _log.warning("%s sender=%s reason=%r", effect.event, effect.peer, effect.reason)
 
     def directory(self) -> Directory:
-        """The directory that is in force."""
+        """Return the current directory."""
         return self._directory
 
     def describe(self) -> Description:
-        """What the supervisor wants to know."""
+        """Return this actor's identity, addresses and health, for the supervisor."""
         return Description(
             name=self._seat.node_name,
             node=self.node,
@@ -189,35 +189,35 @@ class Process:
             directory_version=self._directory.version,
             link_address=self._link_address,
             url=self._url,
-            trouble=self._trouble,
+            trouble=self._start_error,
             seeds=tuple(self._hub.seeds()),
         )
 
     def inspect(self) -> Inspection:
-        """A picture for people."""
+        """Return this actor's state, for operators and tests."""
         return Inspection(self.describe(), self._inspect(), self._hub.links(), self._own_faults())
 
     def send(self, to: NodeName, messages: list[PeerMessage]) -> None:
-        """Send messages in one frame; without a link they are lost, which the machines expect."""
+        """Send messages in one frame. Without a link they are dropped, which machines tolerate."""
         self._hub.send(to, encode_frame(messages))
 
     async def close(self) -> None:
-        """Take nothing more, and close all links."""
+        """Stop accepting events and close all links."""
         if self._host is not None:
             self._host.close()
         await self._hub.close()
 
-    async def _tried(self, attempt: Callable[[], Awaitable[Result]]) -> Result:
+    async def _retry(self, attempt: Callable[[], Awaitable[Result]]) -> Result:
         while True:
             try:
                 result = await attempt()
             except PresenceError as error:
-                if self._trouble != str(error):
+                if self._start_error != str(error):
                     _log.error("StartFailed node=%s reason=%r", self.node, str(error))
-                self._trouble = str(error)
+                self._start_error = str(error)
                 await asyncio.sleep(_RETRY_SECONDS)
             else:
-                self._trouble = None
+                self._start_error = None
                 return result
 
     def _on_frame(self, sender: NodeId, payload: bytes) -> None:
@@ -230,14 +230,14 @@ class Process:
             return
         self._post(MessagesReceived(sender, messages))
 
-    def _on_link(self, node: NodeId, is_open: bool, _reason: str) -> None:  # noqa: FBT001  # the hub's
-        # Of our own zone as well: a new life learns of other zones from whoever was here before.
+    def _on_link(self, node: NodeId, is_open: bool, _reason: str) -> None:  # noqa: FBT001  # a callback
+        # Includes workers of this zone: a new incarnation learns about other zones from them.
         if is_open and is_worker(node):
             self._post(PeerLinked(node))
 
     def _set_targets(self) -> None:
-        near = targets(self._directory, name=self._seat.node_name, role=self._seat.role)
-        self._hub.set_targets({**self._far_targets, **near})
+        local = targets(self._directory, name=self._seat.node_name, role=self._seat.role)
+        self._hub.set_targets({**self._remote_targets, **local})
 
     def _post(self, event: HostEvent) -> None:
         if self._host is not None:
@@ -256,18 +256,18 @@ class Process:
 
     def _apply(self, fault: Fault, peer: NodeName) -> None:
         faults = self._faults
-        leaves = fault.source == self._seat.node_name
+        outgoing = fault.source == self._seat.node_name
         if faults is None:
             return
         match fault.kind:
             case "cut":
-                faults.cut(peer, "out" if leaves else "in")
-            case "delay" if leaves:
+                faults.cut(peer, "out" if outgoing else "in")
+            case "delay" if outgoing:
                 faults.delay(peer, fault.delay_ms, "out")
-            case "loss" if leaves:
+            case "loss" if outgoing:
                 faults.loss(peer, fault.loss, "out")
             case _:
-                # Delay and loss happen once, where the frames leave.
+                # Only the sender applies delay and loss. Otherwise they would count twice.
                 pass
 
     def _own_faults(self) -> list[Fault]:
@@ -276,7 +276,7 @@ class Process:
 
 
 def _by_peer(faults: tuple[Fault, ...], name: NodeName) -> dict[NodeName, list[Fault]]:
-    """The faults that concern a node, by who is at the other end."""
+    """Return the faults that affect a node, grouped by peer."""
     result: dict[NodeName, list[Fault]] = {}
     for fault in faults:
         if name in (fault.source, fault.target):
@@ -286,16 +286,16 @@ def _by_peer(faults: tuple[Fault, ...], name: NodeName) -> dict[NodeName, list[F
 
 
 def end_process(_error: BaseException) -> None:
-    """End this process, whose machine is broken. Ray starts the actor anew, as after any crash.
+    """Exit because the machine has failed. Ray restarts the actor, as after any crash.
 
-    The host has written the flight recorder's tail to the log by now.
+    The host has already written the tail of the flight recorder to the log.
     """
     logging.shutdown()
     os._exit(1)
 
 
-def end_with(task: "asyncio.Task[None]") -> None:
-    """Have the process end if this task fails: an actor that is half dead helps nobody."""
+def exit_on_failure(task: "asyncio.Task[None]") -> None:
+    """Exit the process if this task fails, so that the actor never runs half broken."""
 
     def finished(task: "asyncio.Task[None]") -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
@@ -306,7 +306,7 @@ def end_with(task: "asyncio.Task[None]") -> None:
 
 
 def log_to_stderr() -> None:
-    """Have our log written where Ray keeps the output of each process."""
+    """Send this package's log to standard error, which Ray stores for each process."""
     handler = logging.StreamHandler(sys.stderr)
     formatter = logging.Formatter("%(asctime)s.%(msecs)03dZ %(levelname)s %(message)s")
     formatter.converter = time.gmtime

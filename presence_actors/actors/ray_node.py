@@ -1,44 +1,44 @@
-"""Where this process runs, as Ray knows it."""
+"""Looks up this process's node, addresses and restart state in Ray."""
 
 import warnings
 from typing import Final
 
 import ray
 
-from presence_actors.actors.addresses import is_everywhere, local_host, outer_address
+from presence_actors.actors.addresses import external_address, is_wildcard, local_host
 from presence_actors.config import ClusterConfig
 from presence_actors.edge.auth.origins import is_loopback
 
-#: As a host to listen on: the address of the Ray node, whichever it turns out to be.
+#: A placeholder host that stands for the address of the Ray node that the actor runs on.
 NODE_HOST: Final = "node"
 
 
 def ray_node() -> str:
-    """The Ray node of this process."""
+    """Return the id of the Ray node that this process runs on."""
     return str(ray.get_runtime_context().get_node_id())
 
 
 def is_restarted() -> bool:
-    """Whether an earlier life of this actor has ended, and Ray has started this one."""
+    """Return whether Ray started this incarnation to replace an earlier one."""
     with warnings.catch_warnings():
-        # What this asks inside Ray has a newer name there.
+        # This property uses a deprecated name inside Ray.
         warnings.simplefilter("ignore")
         return bool(ray.get_runtime_context().was_current_actor_reconstructed)
 
 
 def link_host(config: ClusterConfig) -> str:
-    """Where this process's peer links listen, and are dialled."""
+    """Return the host on which this process's peer links listen and are dialled."""
     return _node_address() if config.link_host == NODE_HOST else config.link_host
 
 
 def public_host(config: ClusterConfig) -> str:
-    """What clients call the machine of this gateway."""
-    if not is_everywhere(config.host):
+    """Return the host at which clients reach this gateway."""
+    if not is_wildcard(config.host):
         return config.host
     node = _node_address()
-    # The address in Ray is IPv4. A Ray of our own has a loopback one, which is of no use elsewhere.
+    # Ray's node address is IPv4. For a local Ray it is loopback, which other machines cannot reach.
     if config.host == "::" or is_loopback(node):
-        return outer_address(config.host) or local_host(config.host)
+        return external_address(config.host) or local_host(config.host)
     return node
 
 

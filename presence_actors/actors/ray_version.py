@@ -1,4 +1,4 @@
-"""The releases of Ray that will do, here and at the other end."""
+"""Checks the versions of the installed Ray and of the Ray to connect to."""
 
 import re
 from importlib import metadata
@@ -6,21 +6,21 @@ from typing import Final
 
 from presence_actors.errors import UsageError
 
-#: Token authentication and the restart behaviour that we rely on, measured with it.
+#: The release on which token authentication and the required restart behaviour were verified.
 RAY_MIN: Final = (2, 60)
 
-#: How Ray spells both sides when they differ: the cluster's versions first, then ours.
+#: Ray's message for a version mismatch: first the cluster's versions, then this process's.
 _MISMATCH: Final = re.compile(
     r"Version mismatch.*?Ray: (\S+)\s+Python: (\S+).*?Ray: (\S+)\s+Python: (\S+)", re.DOTALL
 )
 
 
-def other_release(refusal: str, address: str) -> UsageError | None:
-    """The error for a Ray of another release, or on another Python; None if that is not the reason.
+def version_mismatch(refusal: str, address: str) -> UsageError | None:
+    """Return an error if `refusal` reports a different Ray or Python version, otherwise None.
 
     Args:
-        refusal: What Ray says when a process cannot connect.
-        address: Of that Ray.
+        refusal: Ray's error message for a failed connection.
+        address: The address of that Ray.
     """
     found = _MISMATCH.search(refusal)
     if found is None:
@@ -41,13 +41,13 @@ def other_release(refusal: str, address: str) -> UsageError | None:
 
 
 def require_ray(version: str | None = None) -> None:
-    """Pass if Ray is installed and new enough.
+    """Check that Ray is installed and recent enough.
 
     Args:
-        version: What to judge; by default the installed one, which is not imported for it.
+        version: The version to check. Defaults to the installed one, read without importing Ray.
 
     Raises:
-        UsageError: It is too old, or not there.
+        UsageError: Ray is too old or not installed.
     """
     least = ".".join(str(part) for part in RAY_MIN)
     remedy = f'install one: pip install "ray>={least}"'

@@ -1,9 +1,8 @@
-"""Ends our Ray when the process that it depends on is gone, however that came about.
+"""Stops a local Ray when the process that owns it exits, for any reason.
 
-A process that is killed, or that crashes inside Ray (as one does that is interrupted while it
-connects), cannot clean up after itself. So this runs beside it as a small process of its own, at
-the reading end of a pipe: the end of the pipe is the end of the other process, unless a word came
-before it.
+A process cannot clean up if it is killed or crashes inside Ray, which happens when it is
+interrupted while connecting. The watchdog is therefore a small separate process that reads a pipe
+from the owner. At end of file it stops Ray, unless the owner has sent `release`.
 """
 
 import subprocess
@@ -21,40 +20,40 @@ _END_SECONDS: Final = 30.0
 
 
 class RayWatchdog:
-    """Watches over a Ray on behalf of this process.
+    """Starts and controls the watchdog process.
 
     Args:
-        state_dir: Where the cluster is remembered; forgotten together with its Ray.
+        state_dir: The cluster's state folder, which the watchdog clears when it stops Ray.
     """
 
     def __init__(self, state_dir: Path) -> None:
-        self._process = subprocess.Popen(  # noqa: S603  # our own interpreter and words of ours
+        self._process = subprocess.Popen(  # noqa: S603  # this interpreter, trusted arguments
             [sys.executable, "-m", __name__, str(state_dir)],
             stdin=subprocess.PIPE,
-            # A session of its own: Ctrl-C must not end it together with what it watches.
+            # A separate session keeps Ctrl-C from killing the watchdog together with its owner.
             start_new_session=True,
         )
 
     def watch(self, ray: LocalRay) -> None:
-        """From now on, end this Ray together with this process."""
+        """Have the watchdog stop this Ray when this process exits."""
         pipe = self._process.stdin
         if pipe is not None:
             pipe.write(msgspec.json.encode(ray) + b"\n")
             pipe.flush()
 
     def release(self) -> None:
-        """The Ray may outlive this process, or is ended already. Harmless when said twice."""
+        """End the watchdog without stopping Ray. Safe to call twice."""
         if self._process.returncode is None:
             self._process.communicate(_RELEASE, timeout=_END_SECONDS)
 
 
 def main() -> None:
-    """Wait for the end of the pipe; end Ray unless released."""
+    """Read the pipe until end of file, then stop Ray unless released."""
     state_dir = Path(sys.argv[1])
-    said = sys.stdin.buffer.readlines()
-    if _RELEASE in said:
+    lines = sys.stdin.buffer.readlines()
+    if _RELEASE in lines:
         return
-    for line in said:
+    for line in lines:
         stop(msgspec.json.decode(line, type=LocalRay))
     StateFolder(state_dir).forget()
 

@@ -1,4 +1,4 @@
-"""Whether a cluster has started: what its actors say, and what its gateways answer."""
+"""Waits for a cluster to start, by polling the actors' descriptions and the gateways."""
 
 import time
 import urllib.error
@@ -13,15 +13,15 @@ from presence_actors.config import ClusterConfig
 from presence_actors.errors import Unavailable, UsageError
 
 Progress = Callable[[str], None]
-"""Told in a few words what is being waited for."""
+"""A callback that receives a short description of what a start is waiting for."""
 
-#: How long a start may take with its Ray, and how long actors may take on a Ray that runs.
+#: Time limits for a start that includes Ray, and for starting the actors on a running Ray.
 START_SECONDS: Final = 180.0
 READY_SECONDS: Final = 90.0
 _POLL_SECONDS: Final = 0.1
-#: An actor that cannot start for so long will not, e.g. because another program has its port.
-_TROUBLE_SECONDS: Final = 3.0
-#: How long a start waits for the zones that it joins, once its own actors are there.
+#: A start error that lasts this long counts as permanent, e.g. another program has the port.
+_START_ERROR_SECONDS: Final = 3.0
+#: How long a start waits for the zones that it joins, after its own actors are ready.
 _CONTACT_SECONDS: Final = 5.0
 
 
@@ -32,17 +32,17 @@ def wait_until_ready(
     *,
     timeout_s: float,
 ) -> None:
-    """Return once all actors are ready, and the zones to join have been given some time.
+    """Wait until all actors are ready, then wait briefly for links to the joined zones.
 
     Raises:
-        Unavailable: An actor is not ready when the time is up.
-        UsageError: An actor cannot start, and says why, or a zone to join refuses this one.
+        Unavailable: An actor is not ready within `timeout_s`.
+        UsageError: An actor reports that it cannot start, or a joined zone refuses this one.
     """
     _wait_for_actors(config, describe, progress, timeout_s=timeout_s)
     deadline = time.monotonic() + _CONTACT_SECONDS
     while time.monotonic() < deadline:
         contact = Contact(config, describe())
-        contact.require_welcome()
+        contact.require_not_refused()
         missing = contact.missing()
         if not missing:
             return
@@ -58,43 +58,43 @@ def _wait_for_actors(
     timeout_s: float,
 ) -> None:
     deadline = time.monotonic() + timeout_s
-    troubled_since: dict[str, float] = {}
+    failing_since: dict[str, float] = {}
     while True:
         described = describe()
-        Contact(config, described).require_welcome()
+        Contact(config, described).require_not_refused()
         waiting = not_ready(config, described)
         if not waiting:
             return
         progress(", ".join(waiting))
         now = time.monotonic()
-        for known in described:
-            if known.trouble is None:
-                troubled_since.pop(known.name, None)
-            elif now - troubled_since.setdefault(known.name, now) > _TROUBLE_SECONDS:
-                raise UsageError(f"{known.name} cannot start: {known.trouble}")
+        for actor in described:
+            if actor.trouble is None:
+                failing_since.pop(actor.name, None)
+            elif now - failing_since.setdefault(actor.name, now) > _START_ERROR_SECONDS:
+                raise UsageError(f"{actor.name} cannot start: {actor.trouble}")
         if now > deadline:
             raise Unavailable(
-                what=f"not ready in time (--timeout gives more): {', '.join(waiting)}",
+                what=f"not ready in time (increase --timeout): {', '.join(waiting)}",
                 where=f"cluster {config.zone}",
             )
         time.sleep(_POLL_SECONDS)
 
 
 def not_ready(config: ClusterConfig, described: Sequence[Description]) -> list[str]:
-    """The actors that do not listen yet, and the gateways that do not say that they are ready."""
-    by_name = {known.name: known for known in described}
+    """Return the actors that are not listening yet, and the gateways that fail `/readyz`."""
+    by_name = {actor.name: actor for actor in described}
     waiting: list[str] = []
     for seat in seats_of(config):
-        known = by_name.get(seat.node_name)
-        listens = known is not None and known.link_address is not None
-        url = known.url if known is not None else None
+        actor = by_name.get(seat.node_name)
+        listens = actor is not None and actor.link_address is not None
+        url = actor.url if actor is not None else None
         serves = seat.role == "worker" or (url is not None and _is_ready(url))
         if not listens or not serves:
             waiting.append(seat.actor_name)
     return waiting
 
 
-#: Gateways are near: a proxy that the environment names does not know them.
+#: Ignores proxies set in the environment: the gateways are on the local network.
 _direct: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 

@@ -1,4 +1,4 @@
-"""What every actor is given at its creation, and keeps over restarts."""
+"""The settings that every actor receives on creation and keeps across restarts."""
 
 from typing import Final
 
@@ -7,7 +7,7 @@ import msgspec
 from presence_actors.config import ClusterConfig
 from presence_actors.core.instants import WallMs
 
-#: What peer links call themselves in handshakes, in every zone alike.
+#: The service name in the handshake of peer links. It is the same in every zone.
 SERVICE: Final = "presence"
 
 
@@ -21,25 +21,25 @@ class Secret(msgspec.Struct, frozen=True):
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """The shape of the cluster and its secrets.
+    """The cluster's configuration and secrets.
 
-    They reach the actors as arguments of their constructors, through Ray: whoever can talk to this
-    Ray could run code as us anyway, and a restart by Ray needs nobody to hand them over again.
+    Ray passes them to the actors as constructor arguments, and passes them again on a restart. This
+    exposes nothing new: access to this Ray already allows running code as the actors' user.
     """
 
     config: ClusterConfig
-    #: Peer links prove to each other that they know it.
+    #: The shared secret that authenticates peer links.
     link_secret: Secret
-    #: What clients' tokens are signed with; None: gateways are open, on loopback only.
+    #: The key of client tokens. With None, gateways need no signed token and use loopback only.
     token_key: Secret | None = None
-    #: Web origins that may connect beside the gateway's own.
+    #: Web origins that may connect, in addition to the gateway's own.
     allowed_origins: tuple[str, ...] = ()
-    #: When an earlier life of the cluster ended whose clients may come back; None if none is known.
+    #: When the previous cluster stopped, if it had clients that may reconnect; otherwise None.
     ended: WallMs | None = None
-    #: Each notice to app servers is signed with all of them (`config.webhook`).
+    #: Every webhook request (`config.webhook`) is signed with each of these keys.
     webhook_keys: tuple[Secret, ...] = ()
 
 
 def namespace_of(zone: str) -> str:
-    """The Ray namespace of a zone's actors."""
+    """Return the Ray namespace of a zone's actors."""
     return f"presence-{zone}"

@@ -1,4 +1,4 @@
-"""What a machine remembers of the cluster that was started from it: one folder for each zone."""
+"""Stores the state of the clusters started from this machine, in one folder per zone."""
 
 import contextlib
 import fcntl
@@ -16,7 +16,7 @@ from presence_actors.core.instants import WallMs
 from presence_actors.errors import UsageError
 
 STATE_FILE: Final = "state.json"
-LINK_SECRET_FILE: Final = "cluster_secret"  # noqa: S105  # a name
+LINK_SECRET_FILE: Final = "cluster_secret"  # noqa: S105  # a file name
 _END_FILE: Final = "last_end"
 _CLIENT_KEY_FILE: Final = "client_key"
 #: The version of `STATE_FILE`. A file without one has version 0.
@@ -26,32 +26,32 @@ _STATES_VARIABLE: Final = "PRESENCE_STATE_DIR"
 
 
 def states_folder() -> Path:
-    """Where this machine remembers its clusters, in a folder for each zone."""
+    """Return the parent of all zones' state folders."""
     root = os.environ.get(_STATES_VARIABLE)
     return Path(root) if root else Path.home() / ".local/state/presence-actors"
 
 
-def command_for(zone: str, words: str) -> str:
-    """What an operator types to do this to a zone: its name may be left out for the first one.
+def command_for(zone: str, arguments: str) -> str:
+    """Return the command line for a zone, omitting `--zone` for the default zone.
 
     >>> command_for("a", "down"), command_for("b", "down")
     ('presence down', 'presence down --zone b')
     """
     named = "" if zone == ClusterConfig().zone else f" --zone {zone}"
-    return f"presence {words}{named}"
+    return f"presence {arguments}{named}"
 
 
 class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
-    """A cluster that was started from here. No secrets."""
+    """The record of a cluster that was started from this machine. Contains no secrets."""
 
     config: ClusterConfig
-    #: Of its Ray.
+    #: The address of the cluster's Ray.
     address: str
-    #: None if the Ray is somebody else's.
+    #: None if the cluster runs on an external Ray.
     local_ray: LocalRay | None
 
     def gateway_urls(self) -> list[str]:
-        """Where programs of this machine find the gateways; none if those are on another Ray."""
+        """Return the gateways' URLs for local programs; empty if the Ray is external."""
         if self.local_ray is None:
             return []
         host = bracketed(local_host(self.config.host))
@@ -68,19 +68,19 @@ class _StateFile(ClusterState, frozen=True, kw_only=True):
 
 
 class StateFolder:
-    """The folder of one zone; made when something is first written."""
+    """Reads and writes the state folder of one zone. The first write creates the folder."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
 
     def read(self) -> ClusterState | None:
-        """The cluster that was started from here and not ended, as far as is known.
+        """Return the recorded cluster, which may have crashed since, or None if there is none.
 
         Raises:
-            UsageError: The file is not one of ours, cannot be read, or is of a newer release.
+            UsageError: The file is invalid, unreadable, or from a newer release.
         """
         path = self.path / STATE_FILE
-        with self._usable():
+        with self._translated_errors():
             try:
                 text = path.read_bytes()
             except FileNotFoundError:
@@ -96,31 +96,31 @@ class StateFolder:
         except msgspec.DecodeError as error:
             raise UsageError(
                 f"{path} cannot be read ({error})",
-                remedy="end the processes of that cluster by hand and remove the file",
+                remedy="stop the processes of that cluster manually and remove the file",
             ) from error
 
     def write(self, state: ClusterState) -> None:
-        """Remember a cluster; readable by its owner only."""
+        """Record a cluster in a file that only its owner can read."""
         self._make()
         content = _StateFile(**msgspec.structs.asdict(state))
         write_secret(self.path / STATE_FILE, msgspec.json.format(msgspec.json.encode(content)))
 
     def write_link_secret(self, secret: bytes) -> None:
-        """Remember the secret of the peer links."""
+        """Store the secret of the peer links."""
         self._make()
         write_secret(self.path / LINK_SECRET_FILE, secret.hex().encode())
 
     def read_link_secret(self) -> bytes:
-        """The secret of the peer links, as it was written.
+        """Return the secret of the peer links as stored, in hexadecimal.
 
         Raises:
-            UsageError: It cannot be read.
+            UsageError: The file cannot be read.
         """
-        with self._usable():
+        with self._translated_errors():
             return (self.path / LINK_SECRET_FILE).read_bytes()
 
     def write_client_key(self, key: bytes | None) -> None:
-        """Remember the key of the clients' tokens, if they have one: commands here sign some."""
+        """Store the key of client tokens, so that local commands can sign; None removes it."""
         self._make()
         path = self.path / _CLIENT_KEY_FILE
         if key is None:
@@ -129,22 +129,22 @@ class StateFolder:
             write_secret(path, key)
 
     def read_client_key(self) -> bytes | None:
-        """The key of the clients' tokens; None if the cluster has none, or one that is not known.
+        """Return the key of client tokens, or None if no key is stored.
 
         Raises:
-            UsageError: It cannot be read.
+            UsageError: The file cannot be read.
         """
-        with self._usable():
+        with self._translated_errors():
             try:
                 return (self.path / _CLIENT_KEY_FILE).read_bytes()
             except FileNotFoundError:
                 return None
 
     def note_end(self, ended: WallMs | None) -> None:
-        """Remember, until the next end, that clients of this cluster may come back.
+        """Record whether clients of the stopping cluster may reconnect. The next stop replaces it.
 
         Args:
-            ended: Since when they have nowhere to be; 0 if nobody knows, None if there are none.
+            ended: When the clients lost the cluster; 0 if unknown, None if there were no clients.
         """
         self._make()
         path = self.path / _END_FILE
@@ -154,17 +154,17 @@ class StateFolder:
             write_secret(path, str(ended).encode())
 
     def read_end(self) -> WallMs | None:
-        """When the last cluster ended whose clients may come back; None if there is none such."""
-        with self._usable():
+        """Return when the previous cluster stopped, or None if no clients may reconnect."""
+        with self._translated_errors():
             if (self.path / STATE_FILE).exists():
-                # It ended in a crash, or with its machine.
+                # The cluster crashed or its machine went down, so the time is unknown.
                 return WallMs(0)
             with contextlib.suppress(FileNotFoundError, ValueError):
                 return WallMs(int((self.path / _END_FILE).read_bytes()))
         return None
 
     def forget(self) -> None:
-        """Remove everything but the note of an end; without that, the folder, too."""
+        """Remove all files except the stop time, and remove the folder if it is then empty."""
         for path in list(self.path.glob("*")):
             if path.name != _END_FILE:
                 path.unlink(missing_ok=True)
@@ -173,36 +173,36 @@ class StateFolder:
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:
-        """Nobody else starts or ends this zone's cluster meanwhile.
+        """Hold the lock that keeps other processes from starting or stopping this zone.
 
         Raises:
-            UsageError: Somebody is doing so right now, or the folder cannot be used.
+            UsageError: Another process holds the lock, or the folder cannot be used.
         """
         self._make()
-        with self._usable():
+        with self._translated_errors():
             opened = (self.path / _LOCK_FILE).open("w")
         with opened as file:
             try:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError as error:
                 raise UsageError(
-                    f"the cluster in {self.path} is being started or ended at this moment",
-                    remedy="wait for that, then try again",
+                    f"the cluster in {self.path} is being started or stopped by another process",
+                    remedy="wait for it to finish, then try again",
                 ) from error
             yield
 
     @contextlib.contextmanager
-    def _usable(self) -> Iterator[None]:
-        """What the system refuses here is for the operator to mend."""
+    def _translated_errors(self) -> Iterator[None]:
+        """Translate an `OSError` into a `UsageError`, because the operator has to fix it."""
         try:
             yield
         except OSError as error:
             raise UsageError(
                 f"the state folder {self.path} cannot be used ({error.strerror})",
-                remedy=f"see to it, or name another folder for all zones in ${_STATES_VARIABLE}",
+                remedy=f"fix it, or set another folder for all zones in ${_STATES_VARIABLE}",
             ) from error
 
     def _make(self) -> None:
-        with self._usable():
+        with self._translated_errors():
             self.path.mkdir(parents=True, exist_ok=True)
             self.path.chmod(0o700)

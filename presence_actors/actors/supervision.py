@@ -1,7 +1,7 @@
-"""What the supervisor decides, without Ray: who is known, what the directory says, who lags behind.
+"""The supervisor's logic, without Ray: tracks the actors and maintains the directory.
 
-The supervisor has no memory of its own that matters: after a restart it hears from the actors what
-they are, and from the newest directory among them which faults were in force.
+The supervisor persists nothing. After a restart it collects the actors' descriptions, and recovers
+the injected faults from the newest directory that any actor has.
 """
 
 import msgspec
@@ -23,26 +23,26 @@ from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import ZoneReport
 from presence_actors.core.shared.placement import machines_at_start
 
-#: How long the first directory waits for a worker that does not come. Its shards wait on, or are
-#: served by their other replicas.
-PATIENCE_MS = 15_000
-#: An actor that could not start is not started again before: each time costs a process.
-AGAIN_MS = 5_000
+#: How long the first directory waits for a missing worker. After that, the worker's shards are
+#: served by their other replicas, or keep waiting if they have none.
+STARTUP_WAIT_MS = 15_000
+#: Delay before re-creating an actor that failed to start. Each attempt spawns a process.
+RETRY_DELAY_MS = 5_000
 
 
 class Supervision:
-    """The supervisor's picture of the cluster.
+    """Holds the supervisor's view of the cluster.
 
     Args:
-        config: The shape of the cluster.
-        started: When this life of the supervisor began.
+        config: The cluster's configuration.
+        started: When this incarnation of the supervisor started.
     """
 
     def __init__(self, config: ClusterConfig, *, started: Instant) -> None:
         self._config = config
         self._started = started
         self._directory = Directory()
-        #: {name: its latest description}. Stays when an actor falls silent: it will come back.
+        #: {name: latest description}. Kept while an actor is unresponsive, since it will restart.
         self._described: dict[NodeName, Description] = {}
         self._seats = {seat.node_name: seat for seat in seats_of(config)}
         #: {seat: when an actor may be started there again}.
@@ -54,30 +54,30 @@ class Supervision:
         return self._directory
 
     def describe(self) -> list[Description]:
-        """The latest word of every actor that was ever heard, in the order of the seats."""
+        """Return the latest description of every actor that has reported, in seat order."""
         return [self._described[name] for name in self._seats if name in self._described]
 
     def recover(self, directory: Directory) -> None:
-        """Take over what an earlier life of the supervisor had told; an older one is ignored."""
+        """Adopt a directory from an earlier incarnation of the supervisor, if it is newer."""
         if directory.version > self._directory.version:
             self._directory = directory
 
     def learn(self, description: Description) -> None:
-        """Take an actor's latest word.
+        """Record an actor's latest description.
 
-        Of two lives the one that speaks last is the newer one, whatever the clocks say: nobody is
-        asked again before the answer came or was given up.
+        The incarnation that reported last is the newest, regardless of clocks: the supervisor polls
+        a seat again only after the previous call has returned or timed out.
         """
         if description.name in self._seats:
             self._described[description.name] = description
 
     def may_start(self, seat: Seat, instant: Instant) -> bool:
-        """Whether somebody may be started at a seat: not at once where that has just failed."""
+        """Return whether an actor may be started at a seat; False shortly after a failed start."""
         return instant >= self._again_at.get(seat, instant)
 
-    def fail(self, seat: Seat, trouble: str, instant: Instant) -> None:
-        """An actor has ended while it started, and would again."""
-        self._again_at[seat] = Instant(instant + AGAIN_MS)
+    def fail(self, seat: Seat, reason: str, instant: Instant) -> None:
+        """Record that an actor crashed while starting, and delay the next attempt."""
+        self._again_at[seat] = Instant(instant + RETRY_DELAY_MS)
         name = seat.node_name
         self._described[name] = Description(
             name=name,
@@ -88,37 +88,37 @@ class Supervision:
             directory_version=0,
             link_address=None,
             url=None,
-            trouble=trouble,
+            trouble=reason,
         )
 
     def is_recovering(self, instant: Instant) -> bool:
-        """Whether what an earlier life had told is still to be fetched; not for ever."""
-        return instant < self._started + PATIENCE_MS and bool(self.ahead())
+        """Return whether an actor's newer directory still has to be fetched, up to a timeout."""
+        return instant < self._started + STARTUP_WAIT_MS and bool(self.ahead())
 
     def inject(self, faults: list[Fault]) -> None:
-        """Add faults; a new one replaces the same kind on the same way."""
-        ways = {(fault.kind, fault.source, fault.target) for fault in faults}
+        """Add faults. Each replaces any fault with the same kind, source and target."""
+        replaced = {(fault.kind, fault.source, fault.target) for fault in faults}
         kept = [
             fault
             for fault in self._directory.faults
-            if (fault.kind, fault.source, fault.target) not in ways
+            if (fault.kind, fault.source, fault.target) not in replaced
         ]
         self._directory = msgspec.structs.replace(
             self._directory, version=self._directory.version + 1, faults=(*kept, *faults)
         )
 
     def heal(self) -> None:
-        """End all faults."""
+        """Remove all faults."""
         self._directory = msgspec.structs.replace(
             self._directory, version=self._directory.version + 1, faults=()
         )
 
     def retire(self, zone: str) -> None:
-        """Give up another zone; harmless when said twice."""
+        """Retire another zone. Safe to call twice."""
         self._set_retired({*self._directory.retired, zone})
 
     def restore(self, zone: str) -> None:
-        """Expect another zone again."""
+        """Undo the retirement of a zone."""
         self._set_retired({*self._directory.retired} - {zone})
 
     def _set_retired(self, zones: set[str]) -> None:
@@ -127,33 +127,33 @@ class Supervision:
         )
 
     def renew_directory(self, *, instant: Instant, wall: WallMs) -> bool:
-        """Bring the directory up to date with what was learnt; whether it changed.
+        """Rebuild the directory from the latest descriptions. Return whether it changed.
 
-        Versions follow the wall time, so that those of a restarted supervisor go on from there.
-        While somebody has a newer one, that comes first: only there stands what operators said.
+        Versions follow the wall clock, so that they keep growing after a supervisor restart. Does
+        nothing while `is_recovering`: only the newer directory has the faults and retired zones.
         """
         if self.is_recovering(instant):
             return False
-        come = [known for known in self._of_role("worker") if known.link_address is not None]
-        everybody = len(come) == self._config.workers
-        if not everybody and instant < self._started + PATIENCE_MS:
+        listening = [actor for actor in self._of_role("worker") if actor.link_address is not None]
+        complete = len(listening) == self._config.workers
+        if not complete and instant < self._started + STARTUP_WAIT_MS:
             return False
         gateways_before = {entry.name: entry for entry in self._directory.gateways}
         gateways_now = {
             **gateways_before,
             **{
-                known.name: GatewayEntry(
-                    known.name,
-                    known.node,
-                    url_for_clients(self._config, self._seats[known.name], known.url),
+                actor.name: GatewayEntry(
+                    actor.name,
+                    actor.node,
+                    url_for_clients(self._config, self._seats[actor.name], actor.url),
                 )
-                for known in self._of_role("gateway")
-                if known.url is not None
+                for actor in self._of_role("gateway")
+                if actor.url is not None
             },
         }
         renewed = msgspec.structs.replace(
             self._directory,
-            workers=self._workers(come),
+            workers=self._workers(listening),
             gateways=tuple(gateways_now[name] for name in self._seats if name in gateways_now),
             zones=self._zones(),
         )
@@ -162,24 +162,24 @@ class Supervision:
         self._directory = renewed.with_version(max(self._directory.version + 1, wall))
         return True
 
-    def _workers(self, come: list[Description]) -> tuple[WorkerEntry, ...]:
-        """Every worker that the cluster is to have, on the machine that it is placed by.
+    def _workers(self, listening: list[Description]) -> tuple[WorkerEntry, ...]:
+        """Return an entry for every configured worker, with the machine used for placement.
 
-        A worker that is silent keeps its place, and so does one that is yet to come.
+        Unresponsive workers and workers that have not started yet keep their entries.
         """
-        if not come:
+        if not listening:
             return self._directory.workers
         before = {entry.name: entry for entry in self._directory.workers}
         machines = machines_at_start(
             [name for name, seat in self._seats.items() if seat.role == "worker"],
             {name: entry.host for name, entry in before.items()},
-            {known.name: known.host for known in come},
+            {actor.name: actor.host for actor in listening},
         )
         present = {
-            known.name: WorkerEntry(
-                known.name, known.node, machines[known.name], known.link_address
+            actor.name: WorkerEntry(
+                actor.name, actor.node, machines[actor.name], actor.link_address
             )
-            for known in come
+            for actor in listening
         }
         return tuple(
             present.get(name) or before.get(name) or WorkerEntry(name, NodeId(""), host, None)
@@ -187,23 +187,23 @@ class Supervision:
         )
 
     def _zones(self) -> tuple[ZoneReport, ...]:
-        """The newest report of each other zone.
+        """Return the newest report of each other zone.
 
-        One that says the same as before under a greater version is no news: else two zones would
-        tell each other for ever that the other one has told something.
+        A report that differs only by a greater version is ignored. Otherwise zones A and B would
+        keep raising their versions in response to each other.
         """
-        known = {report.zone: report for report in self._directory.zones}
-        newest = dict(known)
-        for report in (one for word in self._described.values() for one in word.zones):
+        current = {report.zone: report for report in self._directory.zones}
+        newest = dict(current)
+        for report in (one for actor in self._described.values() for one in actor.zones):
             if report.zone not in newest or newest[report.zone].version < report.version:
                 newest[report.zone] = report
         return tuple(
-            known[zone] if zone in known and known[zone].workers == report.workers else report
+            current[zone] if zone in current and current[zone].workers == report.workers else report
             for zone, report in sorted(newest.items())
         )
 
     def behind(self) -> list[Seat]:
-        """Those whose last word came with an older directory than ours."""
+        """Return the seats that last reported an older directory than the supervisor's."""
         return [
             seat
             for name, seat in self._seats.items()
@@ -212,7 +212,7 @@ class Supervision:
         ]
 
     def ahead(self) -> list[Seat]:
-        """Those who have a newer directory: an earlier life of the supervisor told them."""
+        """Return the seats that have a newer directory, from an earlier supervisor."""
         return [
             seat
             for name, seat in self._seats.items()
@@ -220,11 +220,11 @@ class Supervision:
             and self._described[name].directory_version > self._directory.version
         ]
 
-    def told(self, name: NodeName, version: int) -> None:
-        """An actor has taken a directory."""
-        known = self._described.get(name)
-        if known is not None:
-            self._described[name] = msgspec.structs.replace(known, directory_version=version)
+    def note_version(self, name: NodeName, version: int) -> None:
+        """Record the directory version that an actor has acknowledged."""
+        actor = self._described.get(name)
+        if actor is not None:
+            self._described[name] = msgspec.structs.replace(actor, directory_version=version)
 
     def _of_role(self, role: Role) -> list[Description]:
         return [

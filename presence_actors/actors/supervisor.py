@@ -1,7 +1,7 @@
-"""The supervisor: keeps every seat taken, and tells everybody where the others are.
+"""The supervisor actor: keeps an actor at every seat and distributes the directory.
 
-Needed for change, not for serving: without it nothing that runs stops running. It restarts from
-the arguments of its constructor alone.
+It is needed only when the cluster changes: running actors keep serving without it. It restarts from
+its constructor arguments alone.
 """
 
 import asyncio
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from ray.exceptions import ActorDiedError, RayActorError, RayError
 
 from presence_actors.actors.directory import Description, Directory, Fault, Seat, seats_of
-from presence_actors.actors.process import end_with, log_to_stderr
+from presence_actors.actors.process import exit_on_failure, log_to_stderr
 from presence_actors.actors.ray_node import is_restarted
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.state_folder import command_for
@@ -27,17 +27,17 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 _CHECK_SECONDS: Final = 0.5
-#: Each call to an actor has this long. In a silent partition Ray itself says nothing for a minute.
+#: Timeout of each call to an actor. Ray itself takes a minute to detect a silent partition.
 _CALL_SECONDS: Final = 2.0
-#: Asking Ray's own control service, which may have to start a process.
+#: Timeout for creating an actor through Ray's control service, which may start a process.
 _CREATE_SECONDS: Final = 30.0
 
 
 class CreateActor(Protocol):
-    """Gives the actor at a seat, created if there is none."""
+    """Returns the actor at a seat, creating it if necessary."""
 
     def __call__(self, seat: Seat, settings: Settings, *, first: bool) -> "ActorHandle[Any]":
-        """Blocks while Ray is asked."""
+        """Block until Ray returns the actor's handle."""
         ...
 
 
@@ -45,8 +45,8 @@ class SupervisorActor:
     """Runs a `Supervision` over the actors of one zone.
 
     Args:
-        settings: What the cluster is like.
-        create_actor: How a seat is taken.
+        settings: The cluster's configuration and secrets.
+        create_actor: Creates the actor at a seat.
     """
 
     def __init__(self, settings: Settings, create_actor: CreateActor) -> None:
@@ -56,66 +56,66 @@ class SupervisorActor:
         self._clock = SystemClock()
         self._supervision = Supervision(settings.config, started=self._clock.now().instant)
         self._handles: dict[Seat, ActorHandle[Any]] = {}
-        #: Seats that may be taken by the first life there ever was.
-        self._never_taken: set[Seat] = set()
+        #: Seats that have never had a running actor, so the next is their first incarnation.
+        self._never_filled: set[Seat] = set()
         if not is_restarted():
-            self._never_taken.update(seats_of(settings.config))
+            self._never_filled.update(seats_of(settings.config))
         self._round_done = asyncio.Event()
         self._watching = asyncio.get_running_loop().create_task(self._watch())
-        end_with(self._watching)
+        exit_on_failure(self._watching)
 
     async def describe(self) -> list[Description]:
-        """The latest word of every actor."""
+        """Return the latest description of every actor."""
         return self._supervision.describe()
 
     async def process_id(self) -> int:
-        """Which process this life is."""
+        """Return the process id of this incarnation."""
         return os.getpid()
 
     async def config(self) -> ClusterConfig:
-        """The shape of the cluster."""
+        """Return the cluster's configuration."""
         return self._settings.config
 
     async def settings(self) -> Settings:
-        """What the cluster was started with."""
+        """Return the settings that the cluster was started with."""
         return self._settings
 
     async def directory(self) -> Directory:
-        """The newest directory."""
+        """Return the newest directory."""
         return self._supervision.directory
 
     async def inject(self, faults: list[Fault]) -> list[str]:
-        """Put faults in force; the names of actors that could not be told yet.
+        """Inject faults. Return the names of the actors that could not be reached yet.
 
         Raises:
-            UsageError: The cluster was not started for it.
+            UsageError: The cluster does not allow faults.
         """
         self._require_faults()
         await self._round_done.wait()
         self._supervision.inject(faults)
-        return await self._tell()
+        return await self._publish_directory()
 
     async def heal(self) -> list[str]:
-        """End all faults; the names of actors that could not be told yet."""
+        """Remove all faults. Return the names of the actors that could not be reached yet."""
         self._require_faults()
         await self._round_done.wait()
         self._supervision.heal()
-        return await self._tell()
+        return await self._publish_directory()
 
     async def retire_zone(self, zone: str) -> list[str]:
-        """Give up another zone; the names of actors that could not be told yet."""
+        """Retire another zone. Return the names of the actors that could not be reached yet."""
         await self._round_done.wait()
         self._supervision.retire(zone)
-        return await self._tell()
+        return await self._publish_directory()
 
     async def restore_zone(self, zone: str) -> list[str]:
-        """Expect another zone again; returns as `retire_zone`."""
+        """Undo `retire_zone`. Return the names of the actors that could not be reached yet."""
         await self._round_done.wait()
         self._supervision.restore(zone)
-        return await self._tell()
+        return await self._publish_directory()
 
     async def stop(self) -> None:
-        """Let the gateways say goodbye; from now on nobody is re-created."""
+        """Stop re-creating actors, and have the gateways close their connections cleanly."""
         self._watching.cancel()
         handles = [handle for seat, handle in self._handles.items() if seat.role == "gateway"]
         calls = [self._call(handle, "stop") for handle in handles]
@@ -123,12 +123,12 @@ class SupervisorActor:
 
     async def _watch(self) -> None:
         while True:
-            await asyncio.gather(*(self._look_after(seat) for seat in self._seats()))
+            await asyncio.gather(*(self._check_seat(seat) for seat in self._seats()))
             await self._recover()
             now = self._clock.now()
             if self._supervision.renew_directory(instant=now.instant, wall=now.wall):
                 _log.info("DirectoryChanged version=%s", self._supervision.directory.version)
-            await self._tell()
+            await self._publish_directory()
             if not self._supervision.is_recovering(now.instant):
                 self._round_done.set()
             await asyncio.sleep(_CHECK_SECONDS)
@@ -136,17 +136,17 @@ class SupervisorActor:
     def _seats(self) -> list[Seat]:
         return seats_of(self._settings.config)
 
-    async def _look_after(self, seat: Seat) -> None:
+    async def _check_seat(self, seat: Seat) -> None:
         now = self._clock.now().instant
         if not self._supervision.may_start(seat, now):
             return
         try:
             if seat not in self._handles:
-                await self._take(seat)
+                await self._fill_seat(seat)
             self._supervision.learn(await self._call(self._handles[seat], "describe"))
-            self._never_taken.discard(seat)
+            self._never_filled.discard(seat)
         except ActorDiedError as error:
-            # For good: Ray restarts all but those that somebody ended for good, or never started.
+            # Ray will not restart this actor: it was killed with `no_restart` or failed to start.
             del self._handles[seat]
             if error.actor_init_failed:
                 reason = str(error).strip().rpartition("\n")[2].strip()
@@ -155,13 +155,13 @@ class SupervisorActor:
             else:
                 _log.warning("ActorGone name=%s", seat.actor_name)
         except (TimeoutError, RayError, ValueError) as error:
-            # Restarting, cut off or not yet there: the next round tries again.
+            # The actor is restarting, partitioned or still starting. The next round retries.
             _log.info("ActorSilent name=%s reason=%s", seat.actor_name, type(error).__name__)
 
-    async def _take(self, seat: Seat) -> None:
-        # Ray's part of it blocks, and this loop has others to look after.
+    async def _fill_seat(self, seat: Seat) -> None:
+        # The call to Ray blocks, and the event loop has other seats to check.
         create = asyncio.to_thread(
-            self._create_actor, seat, self._settings, first=seat in self._never_taken
+            self._create_actor, seat, self._settings, first=seat in self._never_filled
         )
         async with asyncio.timeout(_CREATE_SECONDS):
             self._handles[seat] = await create
@@ -173,18 +173,18 @@ class SupervisorActor:
             except (TimeoutError, RayError, KeyError):
                 continue
 
-    async def _tell(self) -> list[str]:
+    async def _publish_directory(self) -> list[str]:
         seats = [seat for seat in self._supervision.behind() if seat in self._handles]
-        told = await asyncio.gather(*(self._tell_one(seat) for seat in seats))
-        return [seat.actor_name for seat, done in zip(seats, told, strict=True) if not done]
+        sent = await asyncio.gather(*(self._send_directory(seat) for seat in seats))
+        return [seat.actor_name for seat, done in zip(seats, sent, strict=True) if not done]
 
-    async def _tell_one(self, seat: Seat) -> bool:
+    async def _send_directory(self, seat: Seat) -> bool:
         try:
             directory = self._supervision.directory
             version = await self._call(self._handles[seat], "set_directory", directory)
         except (TimeoutError, RayActorError, KeyError):
             return False
-        self._supervision.told(seat.node_name, version)
+        self._supervision.note_version(seat.node_name, version)
         return True
 
     async def _call(self, handle: "ActorHandle[Any]", method: str, *arguments: object) -> Any:  # noqa: ANN401
@@ -194,6 +194,6 @@ class SupervisorActor:
     def _require_faults(self) -> None:
         if not self._settings.config.faults:
             raise UsageError(
-                "this cluster takes no faults",
+                "this cluster does not allow faults",
                 remedy=f"start it with: {command_for(self._settings.config.zone, 'up --faults')}",
             )

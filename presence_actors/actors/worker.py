@@ -1,4 +1,4 @@
-"""A worker: one process with the replicas of several shards."""
+"""The worker actor: a process with the replicas of several shards."""
 
 import asyncio
 
@@ -6,7 +6,7 @@ import msgspec
 
 from crdt import KeyHasher
 from presence_actors.actors.directory import Description, Directory, Inspection, Seat
-from presence_actors.actors.process import Process, end_process, end_with, log_to_stderr
+from presence_actors.actors.process import Process, end_process, exit_on_failure, log_to_stderr
 from presence_actors.actors.ray_node import is_restarted, link_host, ray_node
 from presence_actors.actors.settings import Settings
 from presence_actors.core.effects import Dial, Notify, Report, Send, WorkerEffect
@@ -17,7 +17,7 @@ from presence_actors.runtime.host import MachineHost
 
 
 class WorkerActor:
-    """Hosts a `WorkerMachine`. Starts by itself, also when Ray restarts it."""
+    """Hosts a `WorkerMachine`. Starts itself, including after a restart by Ray."""
 
     def __init__(self, seat: Seat, settings: Settings, *, first: bool) -> None:
         log_to_stderr()
@@ -31,7 +31,7 @@ class WorkerActor:
             replicas=config.replicas,
             knobs=config.knobs,
             hasher=KeyHasher.derived_from(settings.link_secret.value),
-            # A zone that joins others has something to learn before it may speak of absence.
+            # A zone that joins others must sync with them before it reports users as absent.
             first=first and not is_restarted() and not config.join,
             now=self._process.born,
             speaks=bool(config.webhook),
@@ -48,7 +48,7 @@ class WorkerActor:
         self._process.drive(host, machine.inspect)
         self._machine = machine
         self._starting = asyncio.get_running_loop().create_task(self._process.start())
-        end_with(self._starting)
+        exit_on_failure(self._starting)
 
     def _carry_out(self, effect: WorkerEffect) -> None:
         match effect:
@@ -64,18 +64,18 @@ class WorkerActor:
                 pass
 
     async def describe(self) -> Description:
-        """Who, where, and whether anything is wrong."""
-        known = tuple(self._machine.zone_reports)
-        return msgspec.structs.replace(self._process.describe(), zones=known)
+        """Return this actor's identity, addresses and health."""
+        reports = tuple(self._machine.zone_reports)
+        return msgspec.structs.replace(self._process.describe(), zones=reports)
 
     async def directory(self) -> Directory:
-        """The directory that is in force here."""
+        """Return the current directory."""
         return self._process.directory()
 
     async def set_directory(self, directory: Directory) -> int:
-        """Take a newer directory; the version in force."""
+        """Apply a directory if it is newer. Return the current version."""
         return self._process.set_directory(directory)
 
     async def inspect(self) -> Inspection:
-        """A picture for people."""
+        """Return this actor's state, for operators and tests."""
         return self._process.inspect()

@@ -1,4 +1,4 @@
-"""How a zone comes to other zones: with their secret, to an address, and what is said there."""
+"""Finds the secret for joining other zones, and reports the state of the links to them."""
 
 import contextlib
 from collections.abc import Sequence
@@ -15,15 +15,15 @@ from presence_actors.errors import ConfigError, PresenceError, UsageError
 from presence_actors.links.connection import SeedInfo
 from presence_actors.links.handshake import SECRET_SIZE_MIN
 
-#: Refusals that time does not heal. Whatever else there is (nobody listens, silence) may pass.
+#: Permanent refusals. Any other failure, such as a closed port or a timeout, may be temporary.
 _FINAL_CODES: Final = frozenset({"version", "cluster", "shards", "proof", "self", "zone"})
 
 
-def secret_of(text: bytes, source: str) -> bytes:
-    """The secret of peer links as a file has it: hexadecimal, or any other bytes as they are.
+def parse_secret(text: bytes, source: str) -> bytes:
+    """Parse a link secret from a file's content: hexadecimal, or otherwise raw bytes.
 
     Raises:
-        ConfigError: It is too short to be one.
+        ConfigError: The secret is too short.
     """
     secret = text.strip()
     with contextlib.suppress(ValueError):
@@ -36,14 +36,14 @@ def secret_of(text: bytes, source: str) -> bytes:
 
 
 def find_secret(config: ClusterConfig, states: Path) -> bytes:
-    """The secret of the zone that this one joins, if that zone was started on this machine.
+    """Return the secret of the zone to join, which must have been started on this machine.
 
     Args:
-        config: With the addresses to join.
-        states: Where this machine remembers its zones, a folder for each.
+        config: The configuration with the addresses to join.
+        states: The parent of all zones' state folders.
 
     Raises:
-        UsageError: No zone that is remembered there listens at any of the addresses.
+        UsageError: No zone recorded in `states` listens at any of the addresses.
     """
     addresses = [parse_address("join", text) for text in config.join]
     damaged = ""
@@ -51,27 +51,27 @@ def find_secret(config: ClusterConfig, states: Path) -> bytes:
         try:
             state = folder.read()
         except UsageError as error:
-            # Most likely it is another zone; if not, this is why it was not found.
+            # Probably an unrelated zone. Mention the error only if no other zone matches.
             damaged = f" ({error.reason})"
             continue
         if state is None or state.config.zone == config.zone:
             continue
         if any(_listens(state, host, port) for host, port in addresses):
-            return secret_of(folder.read_link_secret(), str(folder.path / LINK_SECRET_FILE))
+            return parse_secret(folder.read_link_secret(), str(folder.path / LINK_SECRET_FILE))
     raise UsageError(
-        f"no zone of this machine listens at {', '.join(config.join)}{damaged}",
-        remedy="check the address; for a zone of another machine, copy the file "
-        f"{LINK_SECRET_FILE} from its state folder and say --secret-file",
+        f"no zone on this machine listens at {', '.join(config.join)}{damaged}",
+        remedy="check the address; for a zone on another machine, copy the file "
+        f"{LINK_SECRET_FILE} from its state folder and pass it with --secret-file",
     )
 
 
 def zones_of(states: Path) -> list[StateFolder]:
-    """The folders of all zones that this machine remembers."""
+    """Return the state folders of all zones on this machine."""
     return [StateFolder(path) for path in sorted(states.glob("*")) if path.is_dir()]
 
 
 def _listens(state: ClusterState, host: str, port: int) -> bool:
-    """Whether a worker of that cluster listens there, as far as can be seen from here."""
+    """Return whether local information shows a worker of this cluster at the address."""
     config = state.config
     if config.link_host not in (host, "node"):
         return False
@@ -88,37 +88,37 @@ def _listens(state: ClusterState, host: str, port: int) -> bool:
 
 
 class Contact:
-    """How it stands with the zones that are to be joined: the best that any worker has to say."""
+    """Combines the workers' reports on the addresses to join. One open link is enough."""
 
     def __init__(self, config: ClusterConfig, described: Sequence[Description]) -> None:
         self._addresses = [parse_address("join", text) for text in config.join]
-        self._told: dict[tuple[str, int], list[SeedInfo]] = {one: [] for one in self._addresses}
-        for known in described:
-            for seed in known.seeds:
-                self._told.setdefault(seed.address, []).append(seed)
+        self._seeds: dict[tuple[str, int], list[SeedInfo]] = {one: [] for one in self._addresses}
+        for actor in described:
+            for seed in actor.seeds:
+                self._seeds.setdefault(seed.address, []).append(seed)
 
     def missing(self) -> dict[str, str]:
-        """Addresses that no worker of ours has a link with, and why as far as is known."""
+        """Return the addresses that no worker has a link to, each with the reason."""
         missing: dict[str, str] = {}
-        for (host, port), seeds in self._told.items():
+        for (host, port), seeds in self._seeds.items():
             address = f"{host}:{port}"
             if not any(seed.open for seed in seeds):
-                trouble = next((seed.trouble for seed in seeds if seed.trouble), "no answer")
-                missing[address] = trouble.removeprefix(f"{address}: ")
+                reason = next((seed.trouble for seed in seeds if seed.trouble), "no answer")
+                missing[address] = reason.removeprefix(f"{address}: ")
         return missing
 
-    def require_welcome(self) -> None:
-        """Nobody there has refused us for good.
+    def require_not_refused(self) -> None:
+        """Check that no joined zone has permanently refused this one.
 
         Raises:
-            UsageError: Somebody has; with the reason.
+            UsageError: A zone has refused. The message includes its reason.
         """
         refusal = self._refusal()
         if refusal is not None:
             raise refusal
 
     def _refusal(self) -> PresenceError | None:
-        for (host, port), seeds in self._told.items():
+        for (host, port), seeds in self._seeds.items():
             for seed in seeds:
                 if not seed.open and seed.code in _FINAL_CODES:
                     return UsageError(f"cannot join {host}:{port}: {seed.trouble}")

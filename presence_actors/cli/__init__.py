@@ -1,7 +1,8 @@
-"""The command line: `presence --help`.
+"""The `presence` command line.
 
-Each module of this package registers its commands. What they need (Ray, a server, a client) is
-imported by the command that needs it, so that `--help` comes at once.
+Start with `main` below; each command module has a `register` function. Commands import Ray, the
+server and the client lazily, so that `--help` stays fast. An expected failure must print one line
+and no stack trace. The tests are in `tests/unit/cli` and `tests/integration/cli`.
 """
 
 import signal
@@ -15,11 +16,12 @@ from presence_actors import demo
 from presence_actors.cli import cluster, faults, sim, up, users, zones
 from presence_actors.errors import ConfigError, PresenceError, UsageError
 
-#: For what the caller got wrong; 1 is for what went wrong.
+#: Exit status for a usage error. Other failures exit with 1.
 _USAGE_STATUS: Final = 2
 _INTERRUPTED_STATUS: Final = 130
-#: That of a program that SIGPIPE has ended. The signal itself would end us for a lost socket, too.
-_UNREAD_STATUS: Final = 128 + signal.SIGPIPE
+#: Exit status of a program killed by SIGPIPE. The signal itself stays ignored, because a closed
+#: socket would also raise it.
+_BROKEN_PIPE_STATUS: Final = 128 + signal.SIGPIPE
 
 app = typer.Typer(
     name="presence",
@@ -35,8 +37,8 @@ sim.register(app)
 demo.register(app)
 
 
-def _print_version(asked: bool) -> None:  # noqa: FBT001  # as typer calls it
-    if asked:
+def _print_version(requested: bool) -> None:  # noqa: FBT001  # typer passes it positionally
+    if requested:
         typer.echo(f"presence-actors {metadata.version('presence-actors')}")
         raise typer.Exit
 
@@ -44,35 +46,35 @@ def _print_version(asked: bool) -> None:  # noqa: FBT001  # as typer calls it
 @app.callback()
 def options(
     *,
-    version: Annotated[  # its callback has done it
+    version: Annotated[  # handled by its callback
         bool,
-        typer.Option("--version", callback=_print_version, is_eager=True, help="Show the release."),
+        typer.Option("--version", callback=_print_version, is_eager=True, help="Show the version."),
     ] = False,
 ) -> None:
-    """Online presence on Ray: who is here, on which device, in which room."""
+    """Online presence on Ray: track users, their devices and their rooms."""
 
 
 def main() -> None:
-    """Run a command; an expected failure is one line on standard error."""
-    # Asked to end, end in order: what was started half is taken down again.
+    """Run a command. Print an expected failure as one line on standard error."""
+    # Turn SIGTERM into an exception, so that a half-started cluster is cleaned up.
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
     try:
         app()
     except (ConfigError, UsageError) as error:
-        _say(error)
+        _print_error(error)
         sys.exit(_USAGE_STATUS)
     except PresenceError as error:
-        _say(error)
+        _print_error(error)
         sys.exit(1)
     except KeyboardInterrupt:
         sys.exit(_INTERRUPTED_STATUS)
     except SystemExit as end:
-        # Both rich and click say 1 when nobody reads on, as in `presence status | head -2`.
+        # Both rich and click exit with 1 on a broken pipe, as in `presence status | head -2`.
         if isinstance(end.__context__, BrokenPipeError):
-            sys.exit(_UNREAD_STATUS)
+            sys.exit(_BROKEN_PIPE_STATUS)
         raise
 
 
-def _say(error: PresenceError) -> None:
-    # One line whatever the error quotes.
+def _print_error(error: PresenceError) -> None:
+    # Print one line even if the error quotes text with line breaks.
     print("presence:", " ".join(str(error).split()), file=sys.stderr)  # noqa: T201

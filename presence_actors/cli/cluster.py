@@ -1,4 +1,4 @@
-"""`presence status | down | drain | webhooks`: a running cluster and its operator."""
+"""`presence status | down | drain | webhooks`: commands that operate a running cluster."""
 
 import contextlib
 import signal
@@ -16,20 +16,20 @@ if TYPE_CHECKING:
     from presence_actors.actors.cluster import Cluster
 
 ENDING_SIGNALS: Final = frozenset({signal.SIGINT, signal.SIGTERM})
-#: Where no person watches, a command that waits says so after this time, and again each time.
-_TELL_SECONDS: Final = 10.0
-#: Longer than a delta that was refused waits to be sent again.
-_AGAIN_SECONDS: Final = 1.5
+#: Interval between progress lines when standard error is not a terminal.
+_PROGRESS_SECONDS: Final = 10.0
+#: Delay before a second inspection; longer than it takes to resend a refused delta.
+_RECHECK_SECONDS: Final = 1.5
 
 _out = console()
 _err = console(stderr=True)
 
-Zone = Annotated[str, typer.Option(help="The name of the cluster.")]
+Zone = Annotated[str, typer.Option(help="Zone name of the cluster.")]
 Address = Annotated[
     str | None,
-    typer.Option(help="Of a Ray that runs already, HOST:PORT or auto. Default: one of our own."),
+    typer.Option(help="Address of a running Ray, HOST:PORT or auto. Default: a local Ray."),
 ]
-AsJson = Annotated[bool, typer.Option("--json", help="For programs.")]
+AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 
 def register(app: typer.Typer) -> None:
@@ -41,10 +41,10 @@ def register(app: typer.Typer) -> None:
 
 
 def state_dir_of(zone: str) -> Path:
-    """Where this machine remembers the cluster of a zone.
+    """Return the state folder of a zone.
 
     Raises:
-        ConfigError: No zone can have that name.
+        ConfigError: The zone name is invalid.
     """
     from presence_actors.actors.state_folder import states_folder
 
@@ -54,59 +54,59 @@ def state_dir_of(zone: str) -> Path:
 def status(*, zone: Zone = "a", address: Address = None, as_json: AsJson = False) -> None:
     """Show shards, replicas, lags, sessions and links.
 
-    Ends with 1 if anything is wrong, and says it first.
+    If there are problems, lists them first and exits with status 1.
     """
-    from presence_actors.cli.diagnosis import refusals, troubles_of
+    from presence_actors.cli.diagnosis import find_problems, refusals
     from presence_actors.cli.tables import tables_of
 
     cluster = attach(zone, address)
     retired = cluster.directory().retired
-    pictures = cluster.inspect()
-    refused = refusals(pictures)
+    inspections = cluster.inspect()
+    refused = refusals(inspections)
     if refused:
-        # Counts stay when the cause is gone, so only those that still grow are a trouble.
-        time.sleep(_AGAIN_SECONDS)
-        pictures = cluster.inspect()
-    troubles = troubles_of(pictures, retired, refused_before=refused)
-    for trouble in troubles:
-        (_err if as_json else _out).print(f"trouble: {trouble}", style="red")
+        # The counters never reset, so only a growing count indicates a problem.
+        time.sleep(_RECHECK_SECONDS)
+        inspections = cluster.inspect()
+    problems = find_problems(inspections, retired, refused_before=refused)
+    for problem in problems:
+        (_err if as_json else _out).print(f"trouble: {problem}", style="red")
     if as_json:
-        print_json(pictures)
+        print_json(inspections)
     else:
-        for table in tables_of(pictures, retired):
+        for table in tables_of(inspections, retired):
             _out.print(table)
-    if troubles:
+    if problems:
         raise typer.Exit(1)
 
 
 def drain(
     gateway: Annotated[str, typer.Argument(help="A gateway, such as g0.")],
     *,
-    over: Annotated[str, typer.Option(help="The time over which its clients go.")] = "10s",
-    undo: Annotated[bool, typer.Option("--undo", help="Have it take clients in again.")] = False,
+    over: Annotated[str, typer.Option(help="Spread the reconnects over this time.")] = "10s",
+    undo: Annotated[bool, typer.Option("--undo", help="Accept clients again.")] = False,
     zone: Zone = "a",
     address: Address = None,
 ) -> None:
-    """Empty a gateway: its clients go to the others, and nobody hears of it."""
+    """Move a gateway's clients to other gateways, without presence events."""
     from presence_actors.actors import drain as drain_module
     from presence_actors.actors.state_folder import command_for
 
     spread_ms = parse_duration("--over", over)
     cluster = attach(zone, address)
     if undo:
-        say(f"{drain_module.end_drain(cluster, gateway)} takes clients in again")
+        say(f"{drain_module.end_drain(cluster, gateway)} accepts clients again")
         return
     name = drain_module.drain(cluster, gateway, spread_ms=spread_ms)
-    say(f"{name} sends its clients to the others, over {over}, and takes nobody in")
+    say(f"{name} is moving its clients to other gateways over {over}, and refuses new ones")
     drain_module.wait_until_empty(cluster, gateway, spread_ms=spread_ms)
     again = command_for(zone, f"drain {gateway} --undo")
-    say(f"{name} is empty; to have it take clients in again: {again}")
+    say(f"{name} is empty; to accept clients again: {again}")
 
 
 def down(*, zone: Zone = "a", address: Address = None) -> None:
-    """End a cluster, and the Ray that was started for it.
+    """Stop a cluster, and the Ray that was started for it.
 
-    Harmless where none runs.
+    Does nothing if no cluster is running.
     """
     from presence_actors.actors.cluster import Cluster
     from presence_actors.actors.state_folder import StateFolder
@@ -116,28 +116,28 @@ def down(*, zone: Zone = "a", address: Address = None) -> None:
         say(f"no cluster {zone} is running here")
         return
     cluster = Cluster.find(zone, state_dir=folder.path, address=address)
-    with stages("Ending"):
+    with stages("Stopping"):
         cluster.stop()
     say(f"cluster {zone} is down")
 
 
 @contextlib.contextmanager
 def stages(first: str) -> Iterator[Callable[[str], None]]:
-    """Say what is being waited for: on a terminal at once, elsewhere only if it takes long."""
-    began = told = time.monotonic()
+    """Yield a progress callback: a spinner on a terminal, otherwise a line during long waits."""
+    began = printed = time.monotonic()
 
-    def tell(stage: str) -> None:
-        nonlocal told
+    def report(stage: str) -> None:
+        nonlocal printed
         now = time.monotonic()
-        if now - told >= _TELL_SECONDS:
-            told = now
+        if now - printed >= _PROGRESS_SECONDS:
+            printed = now
             _err.print(f"{stage} ({now - began:.0f} s)")
 
     if not _err.is_terminal:
-        yield tell
+        yield report
         return
     line = _err.status(first)
-    # Its thread inherits this: signals are for the main thread, which holds them back at times.
+    # The spinner's thread inherits this mask, leaving signals to the main thread to defer.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, ENDING_SIGNALS)
     try:
         line.start()
@@ -150,31 +150,31 @@ def stages(first: str) -> Iterator[Callable[[str], None]]:
 
 
 def say(line: str) -> None:
-    """Print a line for people."""
+    """Print a line on standard output."""
     _out.print(line)
 
 
 def warn(line: str) -> None:
-    """Print a line for people on standard error."""
+    """Print a line on standard error."""
     _err.print(line)
 
 
-def report_untold(untold: list[str]) -> None:
-    """Name the actors that could not be told."""
-    if untold:
-        _err.print(f"{', '.join(untold)} did not answer, and will be told when back")
+def report_unreached(unreached: list[str]) -> None:
+    """Warn about actors that have not received a change yet."""
+    if unreached:
+        _err.print(f"{', '.join(unreached)} did not answer, and will be updated once reachable")
 
 
 def attach(zone: str, address: str | None) -> "Cluster":
-    """The running cluster of a zone, with this process connected to it."""
+    """Connect to the running cluster of a zone."""
     from presence_actors.actors.cluster import Cluster
 
     return Cluster.attach(zone, state_dir=state_dir_of(zone), address=address)
 
 
 @contextlib.contextmanager
-def visited(zone: str) -> Iterator["Cluster"]:
-    """The running cluster of one zone after the other: a process is attached to one at a time."""
+def attached_to(zone: str) -> Iterator["Cluster"]:
+    """Connect to a zone's cluster temporarily: a process can use only one Ray at a time."""
     from presence_actors.actors.cluster import Cluster
 
     cluster = Cluster.find(zone, state_dir=state_dir_of(zone))
@@ -186,12 +186,12 @@ def visited(zone: str) -> Iterator["Cluster"]:
 
 
 def webhooks(*, zone: Zone = "a", address: Address = None, as_json: AsJson = False) -> None:
-    """Show what app servers were told, what they did not take, and what was given up."""
+    """Show how many webhooks are waiting, delivered, failed and abandoned."""
     from presence_actors.cli.tables import webhook_counts, webhook_tables_of
 
-    pictures = attach(zone, address).inspect()
+    inspections = attach(zone, address).inspect()
     if as_json:
-        print_json(webhook_counts(pictures))
+        print_json(webhook_counts(inspections))
         return
-    for table in webhook_tables_of(pictures):
+    for table in webhook_tables_of(inspections):
         _out.print(table)

@@ -1,4 +1,4 @@
-"""Find what is wrong with a cluster in the pictures of its actors, for `presence status`."""
+"""Finds a cluster's problems in the inspections of its actors, for `presence status`."""
 
 from __future__ import annotations
 
@@ -8,62 +8,62 @@ from presence_actors.actors.directory import Inspection
 from presence_actors.core.ids import zone_of
 from presence_actors.core.views import GatewayView, WorkerView
 
-__all__ = ["refusals", "troubles_of"]
+__all__ = ["find_problems", "refusals"]
 
-Pictures = Mapping[str, Inspection | None]
+Inspections = Mapping[str, Inspection | None]
 
 
-def refusals(pictures: Pictures) -> dict[str, int]:
-    """How many deltas each worker has refused, without workers that have refused none."""
+def refusals(inspections: Inspections) -> dict[str, int]:
+    """Return the number of refused deltas for each worker that has refused any."""
     counts = {
-        name: sum(replica.deltas_refused for replica in picture.view.replicas)
-        for name, picture in pictures.items()
-        if picture is not None and isinstance(picture.view, WorkerView)
+        name: sum(replica.deltas_refused for replica in inspection.view.replicas)
+        for name, inspection in inspections.items()
+        if inspection is not None and isinstance(inspection.view, WorkerView)
     }
     return {name: count for name, count in counts.items() if count}
 
 
-def troubles_of(
-    pictures: Pictures, retired: Iterable[str], *, refused_before: Mapping[str, int]
+def find_problems(
+    inspections: Inspections, retired: Iterable[str], *, refused_before: Mapping[str, int]
 ) -> list[str]:
-    """Everything that an operator should look after, one sentence for each.
+    """Return one sentence for each problem that needs an operator's attention.
 
     Args:
-        pictures: What the actors say, by their names.
-        retired: Zones that were given up: their silence is no trouble.
-        refused_before: What `refusals` said a moment ago.
+        inspections: Each actor's inspection by name.
+        retired: Retired zones, which are expected to be silent.
+        refused_before: The result of `refusals` a moment earlier.
     """
-    troubles: list[str] = []
+    problems: list[str] = []
     silent_zones: set[str] = set()
-    for name, picture in pictures.items():
-        if picture is None:
-            troubles.append(f"{name} does not answer")
+    for name, inspection in inspections.items():
+        if inspection is None:
+            problems.append(f"{name} does not answer")
             continue
-        view = picture.view
+        view = inspection.view
         if isinstance(view, WorkerView) and not view.ready:
             ready = sum(replica.ready for replica in view.replicas)
-            troubles.append(f"{name} is not ready: {ready} of {len(view.replicas)} shards are")
+            problems.append(f"{name} is not ready: {ready} of {len(view.replicas)} shards are")
         if isinstance(view, GatewayView):
             silent_zones.update(zone.zone for zone in view.zones if zone.silent)
             if not view.ready and view.draining is None:
-                why = picture.description.trouble
-                troubles.append(f"{name} is not ready" + (f": {why}" if why else ""))
-        troubles.extend(_lost_links(name, picture, pictures))
-    troubles.extend(f"zone {zone} is silent" for zone in sorted(silent_zones - {*retired}))
-    troubles.extend(
-        f"{name} refuses what other workers send: its log says why"
-        for name, count in refusals(pictures).items()
+                why = inspection.description.trouble
+                problems.append(f"{name} is not ready" + (f": {why}" if why else ""))
+        problems.extend(_lost_links(name, inspection, inspections))
+    problems.extend(f"zone {zone} is silent" for zone in sorted(silent_zones - {*retired}))
+    problems.extend(
+        f"{name} refuses deltas from other workers: see its log"
+        for name, count in refusals(inspections).items()
         if count > refused_before.get(name, count)
     )
-    return troubles
+    return problems
 
 
-def _lost_links(name: str, picture: Inspection, pictures: Pictures) -> list[str]:
-    """Links within the zone that are down, although both ends answer."""
-    answering = {one.description.name for one in pictures.values() if one is not None}
-    own = zone_of(picture.description.name)
+def _lost_links(name: str, inspection: Inspection, inspections: Inspections) -> list[str]:
+    """Describe the links within the zone that are down although both actors respond."""
+    answering = {one.description.name for one in inspections.values() if one is not None}
+    own = zone_of(inspection.description.name)
     return [
         f"{name} has no link with {link.name}" + (f": {link.trouble}" if link.trouble else "")
-        for link in picture.links
+        for link in inspection.links
         if not link.open and zone_of(link.name) == own and link.name in answering
     ]

@@ -1,16 +1,16 @@
-"""`presence fault`: links between actors, broken on purpose."""
+"""`presence fault`: injects faults into the links between actors."""
 
 import contextlib
 from typing import Annotated
 
 import typer
 
-from presence_actors.cli.cluster import Address, Zone, attach, report_untold, say, state_dir_of
+from presence_actors.cli.cluster import Address, Zone, attach, report_unreached, say, state_dir_of
 from presence_actors.config import parse_duration
 from presence_actors.errors import ConfigError, UsageError
 
 fault_app = typer.Typer(
-    no_args_is_help=True, help="Break the links between actors on purpose (up --faults)."
+    no_args_is_help=True, help="Inject faults into links between actors (needs up --faults)."
 )
 
 
@@ -19,9 +19,9 @@ def register(app: typer.Typer) -> None:
     app.add_typer(fault_app, name="fault")
 
 
-OneWay = Annotated[bool, typer.Option("--one-way", help="Only from the first to the second.")]
+OneWay = Annotated[bool, typer.Option("--one-way", help="Only from source to target.")]
 Source = Annotated[str, typer.Argument(help="An actor, such as w0 or g1.")]
-Target = Annotated[str, typer.Argument(help="The other one.")]
+Target = Annotated[str, typer.Argument(help="The actor at the other end.")]
 
 
 @fault_app.command()
@@ -33,65 +33,65 @@ def cut(
     zone: Zone = "a",
     address: Address = None,
 ) -> None:
-    """Let nothing pass, silently."""
+    """Silently drop all frames between two actors."""
     _require_actors_elsewhere(zone, source, target)
-    report_untold(attach(zone, address).cut(source, target, one_way=one_way))
-    _tell_end(zone)
+    report_unreached(attach(zone, address).cut(source, target, one_way=one_way))
+    _print_heal_hint(zone)
 
 
 @fault_app.command()
 def delay(
     source: Source,
     target: Target,
-    duration: Annotated[str, typer.Argument(help="Such as 50ms, each way.")],
+    duration: Annotated[str, typer.Argument(help="Delay in each direction, such as 50ms.")],
     *,
     one_way: OneWay = False,
     zone: Zone = "a",
     address: Address = None,
 ) -> None:
-    """Hold every frame for a while."""
+    """Delay every frame between two actors."""
     delay_ms = parse_duration("delay", duration)
     _require_actors_elsewhere(zone, source, target)
     cluster = attach(zone, address)
-    report_untold(cluster.inject("delay", source, target, one_way=one_way, delay_ms=delay_ms))
-    _tell_end(zone)
+    report_unreached(cluster.inject("delay", source, target, one_way=one_way, delay_ms=delay_ms))
+    _print_heal_hint(zone)
 
 
 @fault_app.command()
 def loss(
     source: Source,
     target: Target,
-    fraction: Annotated[str, typer.Argument(help="Such as 5% or 0.05.")],
+    fraction: Annotated[str, typer.Argument(help="Fraction to drop, such as 5% or 0.05.")],
     *,
     one_way: OneWay = False,
     zone: Zone = "a",
     address: Address = None,
 ) -> None:
-    """Drop some of the frames."""
+    """Drop a fraction of the frames between two actors."""
     share = _parse_fraction(fraction)
     _require_actors_elsewhere(zone, source, target)
     cluster = attach(zone, address)
-    report_untold(cluster.inject("loss", source, target, one_way=one_way, loss=share))
-    _tell_end(zone)
+    report_unreached(cluster.inject("loss", source, target, one_way=one_way, loss=share))
+    _print_heal_hint(zone)
 
 
 @fault_app.command()
 def heal(*, zone: Zone = "a", address: Address = None) -> None:
-    """End all faults."""
-    report_untold(attach(zone, address).heal())
+    """Remove all faults."""
+    report_unreached(attach(zone, address).heal())
     say(f"zone {zone} has no faults")
 
 
-def _tell_end(zone: str) -> None:
+def _print_heal_hint(zone: str) -> None:
     from presence_actors.actors.state_folder import command_for
 
-    say(f"so it stays until: {command_for(zone, 'fault heal')}")
+    say(f"fault injected; remove it with: {command_for(zone, 'fault heal')}")
 
 
 def _require_actors_elsewhere(zone: str, *names: str) -> None:
-    """Refuse actors that another zone does not have, as far as this machine remembers that zone.
+    """Check that the named actors of other zones exist, for zones started on this machine.
 
-    Of its own actors each cluster knows itself.
+    The cluster itself checks the names of its own actors.
     """
     from presence_actors.actors.directory import find_seat
     from presence_actors.actors.state_folder import StateFolder

@@ -1,9 +1,8 @@
-"""Which gateway a command talks to, and as whom.
+"""Selects the gateway that a command connects to, and the token that it uses.
 
-The gateway is that of `--url`, else of ``$PRESENCE_URL``, else one of the cluster that was started
-on this machine, as `presence status` finds it. A token is given with `--token`, else signed with
-the key of `--key-file`, of ``$PRESENCE_JWT_KEY`` or of that cluster, else it is ``dev:NAME``, which
-an open gateway takes.
+The gateway comes from `--url`, ``$PRESENCE_URL`` or the cluster started on this machine, in that
+order. Without `--token`, a token is signed with the key from `--key-file`, ``$PRESENCE_JWT_KEY`` or
+that cluster, in that order. Without a key the token is ``dev:NAME``, which an open gateway accepts.
 """
 
 from __future__ import annotations
@@ -39,9 +38,9 @@ __all__ = [
     "find_gateways",
     "find_key",
     "get_topic",
-    "minted",
+    "mint_token",
     "read_secret",
-    "signing",
+    "token_factory",
 ]
 
 KEY_VARIABLE: Final = "PRESENCE_JWT_KEY"
@@ -55,22 +54,22 @@ _HOUR_MS: Final = 3_600_000
 Url = Annotated[
     list[str] | None,
     typer.Option(
-        "--url", help=f"A gateway; repeat for several. Default: ${URL_VARIABLE}, else as --zone."
+        "--url", help=f"Gateway URL; repeatable. Default: ${URL_VARIABLE}, or those of --zone."
     ),
 ]
 LocalZone = Annotated[
-    str | None, typer.Option("--zone", help="A cluster that was started here. Default: a.")
+    str | None, typer.Option("--zone", help="A zone started on this machine. Default: a.")
 ]
-Token = Annotated[str | None, typer.Option("--token", help="Who you are; else one is made.")]
+Token = Annotated[str | None, typer.Option("--token", help="Client token. Default: a new one.")]
 KeyFile = Annotated[
     Path | None,
-    typer.Option("--key-file", help=f"The gateways' key, to sign tokens. Or ${KEY_VARIABLE}."),
+    typer.Option("--key-file", help=f"File with the key to sign tokens. Or set ${KEY_VARIABLE}."),
 ]
-Namespace = Annotated[str, typer.Option("--ns", help="The tenant.")]
+Namespace = Annotated[str, typer.Option("--ns", help="Namespace (tenant).")]
 
 
 class Gateways(msgspec.Struct, frozen=True):
-    """Gateways of one cluster, and the key that its tokens are signed with, if it is known."""
+    """The gateway URLs of one cluster, and the key of its tokens if available."""
 
     urls: list[str]
     key: bytes | None
@@ -79,50 +78,53 @@ class Gateways(msgspec.Struct, frozen=True):
 def find_gateways(
     url: list[str] | None, key_file: Path | None, zone: str | None = None
 ) -> Gateways:
-    """The gateways that the options mean, the environment, or the cluster of this machine.
+    """Return the gateways from the options, the environment or the local cluster.
 
     Raises:
-        UsageError: The zone is named, and none of that name was started here.
-        ConfigError: The file of the key cannot be used.
+        UsageError: `zone` is given, but was not started on this machine.
+        ConfigError: The key file cannot be used.
     """
     urls = url or _environment_urls(zone)
-    key = find_key(key_file, zone, elsewhere=bool(urls))
+    key = find_key(key_file, zone, explicit_urls=bool(urls))
     if urls:
         return Gateways(urls, key)
-    state = _remembered(zone).read()
+    state = _state_folder(zone).read()
     if state is None:
         return Gateways([_DEFAULT_URL], key)
-    return Gateways(state.gateway_urls() or _asked_urls(state.config.zone), key)
+    return Gateways(state.gateway_urls() or _query_urls(state.config.zone), key)
 
 
-def find_key(key_file: Path | None, zone: str | None, *, elsewhere: bool = False) -> bytes | None:
-    """The key that tokens are signed with: as given, else that of the cluster of this machine.
+def find_key(
+    key_file: Path | None, zone: str | None, *, explicit_urls: bool = False
+) -> bytes | None:
+    """Return the key for signing tokens: the given key, or else that of the local cluster.
 
     Args:
-        key_file: Where it is, if that is said.
-        zone: The name of the cluster, if that is said.
-        elsewhere: Whether the gateways were named: only a zone that is named, too, has their key.
+        key_file: The value of `--key-file`, if given.
+        zone: The value of `--zone`, if given.
+        explicit_urls: Whether gateway URLs were given. If so, a local cluster's key is used only if
+            `zone` is also given.
 
     Raises:
-        UsageError: As `find_gateways`.
-        ConfigError: As `find_gateways`.
+        UsageError: See `find_gateways`.
+        ConfigError: See `find_gateways`.
     """
     key = _given_key(key_file)
-    if key is not None or (zone is None and (elsewhere or _environment_urls(zone))):
+    if key is not None or (zone is None and (explicit_urls or _environment_urls(zone))):
         return key
-    return _remembered(zone).read_client_key()
+    return _state_folder(zone).read_client_key()
 
 
 def _environment_urls(zone: str | None) -> list[str]:
-    """The gateways of the environment, unless a cluster of this machine is named."""
+    """Return the gateway URLs from the environment, unless a zone is given."""
     return os.environ.get(URL_VARIABLE, "").split() if zone is None else []
 
 
-def _remembered(zone: str | None) -> StateFolder:
-    """The folder that remembers a cluster of this machine.
+def _state_folder(zone: str | None) -> StateFolder:
+    """Return the state folder of `zone`, or of the default zone.
 
     Raises:
-        UsageError: It is named, and there is none.
+        UsageError: `zone` is given, but was not started on this machine.
     """
     from presence_actors.actors.state_folder import StateFolder, command_for
     from presence_actors.cli.cluster import state_dir_of
@@ -135,8 +137,8 @@ def _remembered(zone: str | None) -> StateFolder:
     return folder
 
 
-def _asked_urls(zone: str) -> list[str]:
-    """The URLs by the cluster itself: its Ray may have gateways on other machines."""
+def _query_urls(zone: str) -> list[str]:
+    """Query the cluster for its gateway URLs: an external Ray may span several machines."""
     from presence_actors.actors.cluster import Cluster
     from presence_actors.cli.cluster import state_dir_of
 
@@ -147,7 +149,7 @@ def _asked_urls(zone: str) -> list[str]:
         cluster.disconnect()
 
 
-def minted(
+def mint_token(
     user: str,
     key: bytes | None,
     namespace: str,
@@ -155,15 +157,15 @@ def minted(
     ttl_ms: int = _HOUR_MS,
     scopes: Sequence[Scope] = (),
 ) -> str:
-    """A token for a user."""
+    """Return a token for a user."""
     from presence_actors.edge.auth.tokens import mint
 
     return mint(user, key=key, ttl_ms=ttl_ms, namespace=namespace, scopes=scopes)
 
 
-def signing(user: str, key: bytes | None, namespace: str) -> Callable[[], str]:
-    """Makes tokens for a user as long as a command runs; raises at once if none can be made."""
-    make = partial(minted, user, key, namespace)
+def token_factory(user: str, key: bytes | None, namespace: str) -> Callable[[], str]:
+    """Return a function that mints fresh tokens for a user. Raise at once if minting fails."""
+    make = partial(mint_token, user, key, namespace)
     make()
     return make
 
@@ -175,11 +177,11 @@ def _given_key(key_file: Path | None) -> bytes | None:
 
 
 def read_secret(path: Path, option: str) -> bytes:
-    """A secret from a file that only its owner can read.
+    """Read a secret from a file that only its owner may access.
 
     Raises:
-        ConfigError: Others can read it.
-        UsageError: It cannot be read.
+        ConfigError: Other users have access to the file.
+        UsageError: The file cannot be read.
     """
     try:
         if path.stat().st_mode & _OTHERS_MODE:
@@ -197,10 +199,10 @@ async def connected(
     device: str = "cli",
     status: str = "online",
 ) -> AsyncIterator[PresenceClient]:
-    """A client that is connected to one of the gateways.
+    """Yield a client that is connected to one of the gateways.
 
     Raises:
-        PresenceError: None of them answers.
+        PresenceError: No gateway responds.
     """
     from presence_actors.client import connect
 
@@ -216,10 +218,10 @@ async def connected(
 
 
 async def get_topic(url: str, room: str, bearer: str | None, *, page: str | None) -> bytes:
-    """A page of who is in a room, over HTTP.
+    """Fetch one page of a room's entries over HTTP.
 
     Raises:
-        PresenceError: The gateway does not answer, or refuses.
+        PresenceError: The gateway does not respond, or refuses the request.
     """
     import aiohttp
     import yarl
@@ -233,7 +235,7 @@ async def get_topic(url: str, room: str, bearer: str | None, *, page: str | None
         raise UsageError(refused.message) from refused
     socket = yarl.URL(gateway_url(url))
     http_scheme = "https" if socket.scheme == "wss" else "http"
-    # A name may have any character: as it is, some would end it, and others mean something else.
+    # A room name may contain any character, including those with a special meaning in URLs.
     path = f"/v1/topics/{quote(topic, safe='')}"
     address = socket.with_scheme(http_scheme).with_path(path, encoded=True)
     headers = {} if bearer is None else {"Authorization": f"Bearer {bearer}"}
@@ -257,10 +259,10 @@ async def get_topic(url: str, room: str, bearer: str | None, *, page: str | None
 
 def _http_error(url: str, status: int, body: bytes) -> PresenceError:
     try:
-        words = str(json.loads(body)["message"])
+        message = str(json.loads(body)["message"])
     except (ValueError, KeyError, TypeError):
-        words = f"HTTP {status}"
-    text = f"{url}: {words}"
+        message = f"HTTP {status}"
+    text = f"{url}: {message}"
     return UsageError(text) if status in (400, 401, 403) else PresenceError(text)
 
 

@@ -1,7 +1,7 @@
-"""Verdicts in a file as they come, so that hours of seeds survive an interruption.
+"""Appends simulation verdicts to a file, so that a long run survives an interruption.
 
-The first line names the code and the options, each other one is a verdict, all as JSON. Verdicts of
-other code would say nothing of this one, so a file that was begun with it is refused, not mixed.
+Each line is JSON. The first identifies the code and the options; every other line is a verdict. A
+journal written by different code is refused, because its verdicts do not apply to this code.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from presence_actors.sim.swarm import Options
 
 __all__ = ["Journal"]
 
-#: Of `presence_actors`, what runs in a simulated world; beside them the modules at its top.
+#: The subpackages of `presence_actors` that a simulation runs, besides the top-level modules.
 _PARTS: Final = ("core", "sim", "wire")
-_OTHER: Final = "remove it, or name another file: --journal"
+_REMEDY: Final = "remove it, or choose another file with --journal"
 
 
 class _Head(msgspec.Struct, frozen=True):
-    """Of what the verdicts are."""
+    """The code and options that produced the verdicts."""
 
     code: str
     options: Options
@@ -37,14 +37,14 @@ class _Head(msgspec.Struct, frozen=True):
 
 
 class Journal:
-    """The verdicts of a file, and those that come.
+    """Loads the verdicts of a journal file and appends new ones.
 
     Args:
-        path: The file; made if there is none.
-        options: Of all runs.
+        path: The file, which is created if missing.
+        options: The options shared by all runs.
 
     Raises:
-        UsageError: It is no journal, one of other code or options, or cannot be written.
+        UsageError: The file is not a journal, has different code or options, or is not writable.
     """
 
     def __init__(self, path: Path, options: Options) -> None:
@@ -55,7 +55,7 @@ class Journal:
         try:
             written = path.read_bytes() if path.exists() else b""
             if written:
-                # What an interruption cut in two is run again.
+                # Drop a partly written last line. Its seed runs again.
                 *lines, torn = written.split(b"\n")
                 self._read(lines or [torn], head)
                 os.truncate(path, len(written) - len(torn))
@@ -64,23 +64,23 @@ class Journal:
         except OSError as error:
             raise UsageError(
                 f"cannot keep a journal in {path}: {error.strerror}",
-                remedy="name another file: --journal",
+                remedy="choose another file with --journal",
             ) from error
 
     def _read(self, lines: list[bytes], head: _Head) -> None:
         try:
-            begun = msgspec.json.decode(lines[0], type=_Head)
-            if begun == head:
+            stored = msgspec.json.decode(lines[0], type=_Head)
+            if stored == head:
                 verdicts = [msgspec.json.decode(line, type=Verdict) for line in lines[1:]]
                 self.verdicts = {verdict.seed: verdict for verdict in verdicts}
                 return
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise UsageError(f"{self.path} is no journal: {error}", remedy=_OTHER) from error
-        what = "options" if begun.options != head.options else "code"
-        raise UsageError(f"{self.path} was begun with other {what}", remedy=_OTHER)
+            raise UsageError(f"{self.path} is not a journal: {error}", remedy=_REMEDY) from error
+        what = "options" if stored.options != head.options else "code"
+        raise UsageError(f"{self.path} was written with different {what}", remedy=_REMEDY)
 
     def add(self, verdict: Verdict) -> None:
-        """One more, which no end of this process can undo."""
+        """Append a verdict. It stays in the file even if this process is killed afterwards."""
         self.verdicts[verdict.seed] = verdict
         self._write(verdict)
 
@@ -90,12 +90,12 @@ class Journal:
 
 
 def is_compiled() -> bool:
-    """Whether the machines that run here were compiled from that code."""
+    """Return whether this process runs the compiled build of the machines."""
     return not str(machine.__file__).endswith(".py")
 
 
 def code_hash() -> str:
-    """Names the code that decides what becomes of a seed."""
+    """Return a hash of the source code that determines the outcome of a seed."""
     ours = Path(__file__).parents[1]
     parts = (Path(crdt.__path__[0]), *(ours / part for part in _PARTS))
     files = chain(ours.glob("*.py"), *(part.rglob("*.py") for part in parts))

@@ -1,4 +1,4 @@
-"""Presence as lines and tables for people: what `presence watch`, `join` and `who` print."""
+"""Formats the lines and tables that `presence watch`, `join` and `who` print."""
 
 import json
 import time
@@ -30,7 +30,7 @@ __all__ = ["clock", "entries_table", "event_fields", "line_of", "statuses_table"
 
 
 def clock(wall_ms: int | None) -> str:
-    """A time of this day, or with its date if it is of another one; in the local zone."""
+    """Format a timestamp in local time, with the date unless it is today."""
     if wall_ms is None:
         return ""
     then = time.localtime(wall_ms / 1000)
@@ -39,12 +39,12 @@ def clock(wall_ms: int | None) -> str:
 
 
 def line_of(event: Event) -> str | None:  # noqa: PLR0911  # one line for each kind of event
-    """One line about what happened, or None if people need not hear of it."""
+    """Format an event as one line, or return None for events that are not displayed."""
     match event:
         case Join(entry=entry):
-            return f"+ {_entry_words(entry)}"
+            return f"+ {_format_entry(entry)}"
         case Update(entry=entry):
-            return f"~ {_entry_words(entry)}"
+            return f"~ {_format_entry(entry)}"
         case Leave(entry=entry, reason=reason):
             return clean(f"- {entry.key} ({entry.device})  {reason or 'reason unknown'}")
         case View(quality=quality, silent=silent, unreachable=unreachable):
@@ -54,9 +54,9 @@ def line_of(event: Event) -> str | None:  # noqa: PLR0911  # one line for each k
             parts.extend([f"{len(unreachable)} {word} unreachable"] if unreachable else [])
             return clean("  ".join(parts))
         case Status():
-            return clean(f"  {event.user} is {'  '.join(_status_words(event))}")
+            return clean(f"  {event.user} is {'  '.join(_status_parts(event))}")
         case Interrupted(reason=reason):
-            return clean(f"! the connection is lost ({reason}); coming back")
+            return clean(f"! the connection is lost ({reason}); reconnecting")
         case Connected(gateway=gateway):
             return clean(f"! connected to {gateway}")
         case Count(topic=topic, users=users, devices=devices):
@@ -70,61 +70,61 @@ def line_of(event: Event) -> str | None:  # noqa: PLR0911  # one line for each k
 
 
 def event_fields(event: Event) -> dict[str, object]:
-    """An event for programs: its kind, such as `status`, and its fields."""
+    """Return an event's kind, such as `status`, and its fields, for JSON output."""
     return {"event": type(event).__name__.lower(), **msgspec.structs.asdict(event)}
 
 
 def statuses_table(statuses: Mapping[str, Status]) -> Table:
-    """Users and what they show."""
-    shown = _table("user", "status", "devices", "since", "")
+    """Return a table of users and their statuses."""
+    result = _table("user", "status", "devices", "since", "")
     for user, status in statuses.items():
-        words = _status_words(status)
-        shown.add_row(
+        parts = _status_parts(status)
+        result.add_row(
             clean(user),
-            words[0],
+            parts[0],
             clean(", ".join(status.devices)),
             clock(status.since),
-            clean("  ".join(words[1:])),
+            clean("  ".join(parts[1:])),
         )
-    return shown
+    return result
 
 
 def entries_table(entries: Iterable[Entry], unreachable: Iterable[str] = ()) -> Table:
-    """The devices in a room."""
-    doubtful = set(unreachable)
-    shown = _table("user", "status", "device", "since", "meta")
+    """Return a table of the devices in a room."""
+    unreachable_refs = set(unreachable)
+    result = _table("user", "status", "device", "since", "meta")
     for entry in sorted(entries, key=lambda entry: (entry.key, entry.since, entry.ref)):
-        shown.add_row(
+        result.add_row(
             clean(entry.key),
-            "unreachable" if entry.ref in doubtful else entry.shown,
+            "unreachable" if entry.ref in unreachable_refs else entry.shown,
             clean(entry.device),
             clock(entry.since),
-            clean(_meta_words(entry.meta)),
+            clean(_format_meta(entry.meta)),
         )
-    return shown
+    return result
 
 
 def _table(*columns: str) -> Table:
-    made = table(None, *columns)
-    made.box, made.pad_edge, made.header_style = None, False, "bold"
-    return made
+    result = table(None, *columns)
+    result.box, result.pad_edge, result.header_style = None, False, "bold"
+    return result
 
 
-def _entry_words(entry: Entry) -> str:
+def _format_entry(entry: Entry) -> str:
     return clean(
-        f"{entry.key} ({entry.device}) is {entry.shown}  {_meta_words(entry.meta)}".rstrip()
+        f"{entry.key} ({entry.device}) is {entry.shown}  {_format_meta(entry.meta)}".rstrip()
     )
 
 
-def _meta_words(meta: Meta) -> str:
+def _format_meta(meta: Meta) -> str:
     return json.dumps(msgspec.to_builtins(meta), ensure_ascii=False) if meta else ""
 
 
-def _status_words(status: Status) -> list[str]:
-    words = [status.status.value]
-    words.extend([f'{status.emoji} "{status.text}"'.strip()] if status.text else [])
-    words.extend([status.emoji] if status.emoji and not status.text else [])
-    words.extend([f"as of {clock(status.as_of)}"] if status.as_of is not None else [])
+def _status_parts(status: Status) -> list[str]:
+    parts = [status.status.value]
+    parts.extend([f'{status.emoji} "{status.text}"'.strip()] if status.text else [])
+    parts.extend([status.emoji] if status.emoji and not status.text else [])
+    parts.extend([f"as of {clock(status.as_of)}"] if status.as_of is not None else [])
     if status.last_seen is not None and not status.devices:
-        words.append(f"last seen {clock(status.last_seen)}")
-    return words
+        parts.append(f"last seen {clock(status.last_seen)}")
+    return parts

@@ -1,6 +1,6 @@
-"""`presence sim`: whole clusters under a virtual clock, each from one seed, broken in every way.
+"""`presence sim`: runs clusters with injected faults under a virtual clock, one per seed.
 
-Each process runs whole seeds, so what a seed does never depends on how many there are.
+Each seed runs entirely in one process, so its result never depends on the number of processes.
 """
 
 from __future__ import annotations
@@ -30,20 +30,20 @@ if TYPE_CHECKING:
 
 _LINES_SHOWN: Final = 60
 _MS_PER_HOUR: Final = 3_600_000
-#: Of a seed.
+#: Maximum number of digits in a seed.
 _DIGITS_MAX: Final = 18
-#: So that a line of progress fits into 80 columns, for 10,000 seeds, too.
+#: Keeps the progress line within 80 columns, even for 10,000 seeds.
 _BAR_COLUMNS: Final = 8
 
 _out = console()
 _err = console(stderr=True)
 
 LEGEND: Final = """\
-time line, one line for each thing that happens; times are virtual milliseconds
-  USER/N ...   device N, which is of that user, does something
-  app server   what it asks for, and whether it takes in what it is told
+time line, one line per event; times are virtual milliseconds
+  USER/N ...   an action of device N, which belongs to USER
+  app server   its commands, and whether it accepts webhooks
   ! ...        a fault begins or ends, or the core heals
-  * ...        a promise is broken: which, when, and what is wrong
+  * ...        an invariant is violated: which, when, and what is wrong
   a/w0, a/g1   worker 0 and gateway 1 of zone a"""
 
 
@@ -55,46 +55,46 @@ def register(app: typer.Typer) -> None:
 def sim(  # noqa: PLR0913  # each is an option
     *,
     seeds: Annotated[int, typer.Option(min=1, help="How many seeds to run.")] = 20,
-    first_seed: Annotated[int, typer.Option(min=0, help="The first of them.")] = 0,
-    seed: Annotated[int | None, typer.Option(min=0, help="Run this one, and tell of it.")] = None,
+    first_seed: Annotated[int, typer.Option(min=0, help="The first seed to run.")] = 0,
+    seed: Annotated[int | None, typer.Option(min=0, help="Run only this seed.")] = None,
     seeds_from: Annotated[
-        Path | None, typer.Option(help="Run the seeds of a file: one a line, then anything.")
+        Path | None, typer.Option(help="Run the seeds in this file: the first word of each line.")
     ] = None,
     scenario: Annotated[
         str, typer.Option(help="Draw faults of one kind only; `swarm` for all.")
     ] = "swarm",
     swarm: Annotated[bool, typer.Option("--swarm", help="The same as --scenario swarm.")] = False,
-    topology: Annotated[str | None, typer.Option(help="Cut links in this shape only.")] = None,
+    topology: Annotated[str | None, typer.Option(help="Use only this partition shape.")] = None,
     span: Annotated[
         str, typer.Option("--for", help="Virtual time of each run, such as 24h; at least 90s.")
     ] = "5m",
     trace: Annotated[bool, typer.Option("--trace", help="Print the time line of --seed.")] = False,
     shrink: Annotated[
-        bool, typer.Option("--shrink", help="Make a failure smaller before showing it.")
+        bool, typer.Option("--shrink", help="Minimise a failing run before showing it.")
     ] = False,
     faults: Annotated[
         str | None, typer.Option(help="Keep only these faults of the plan, such as 0,3.")
     ] = None,
-    people: Annotated[int | None, typer.Option(min=1, help="Keep only so many people.")] = None,
+    people: Annotated[int | None, typer.Option(min=1, help="Keep only this many users.")] = None,
     gateways: Annotated[
-        int | None, typer.Option(min=1, max=9, help="So many gateways in each zone.")
+        int | None, typer.Option(min=1, max=9, help="Number of gateways per zone.")
     ] = None,
     hosts: Annotated[
-        int | None, typer.Option(min=1, help="Keep only so many hosts of the plan.")
+        int | None, typer.Option(min=1, help="Keep only this many hosts of the plan.")
     ] = None,
     app: Annotated[
-        bool | None, typer.Option(help="With or without an app server that acts; else as drawn.")
+        bool | None, typer.Option(help="Let an app server send commands. Default: by seed.")
     ] = None,
-    jobs: Annotated[int, typer.Option(min=1, help="How many processes.")] = 1,
+    jobs: Annotated[int, typer.Option(min=1, help="Number of parallel processes.")] = 1,
     file: Annotated[
-        Path | None, typer.Option("--json", help="Write what came out into this file.")
+        Path | None, typer.Option("--json", help="Write the results to this file as JSON.")
     ] = None,
     journal: Annotated[
         Path | None,
-        typer.Option(help="Note each verdict in this file, and go on where it ends."),
+        typer.Option(help="Append each verdict to this file, and skip seeds already in it."),
     ] = None,
 ) -> None:
-    """Break simulated clusters, and say whether every promise held."""
+    """Simulate clusters under faults, and check all invariants."""
     from presence_actors.cli.journal import Journal
     from presence_actors.sim.swarm import Options, draw_plan
 
@@ -111,11 +111,11 @@ def sim(  # noqa: PLR0913  # each is an option
         app=app,
     )
     chosen = _chosen(seeds, first_seed, seed, seeds_from)
-    # Before anything has run: not each seed has a cluster that can take what is asked for.
+    # Validate before running anything: some seeds draw a cluster that the options do not fit.
     for one in chosen[:1] if topology is None and hosts is None else chosen:
         draw_plan(one, options)
     if trace and seed is None:
-        raise UsageError("--trace without --seed", remedy="say which seed to trace")
+        raise UsageError("--trace without --seed", remedy="give the seed to trace")
     if trace:
         _print_trace(chosen[0], options)
     _require_writable(file)
@@ -131,12 +131,12 @@ def _span_ms(text: str) -> int:
     span_ms = parse_duration("--for", text)
     if span_ms < SPAN_MS_MIN:
         least = f"must be at least {SPAN_MS_MIN // 1_000}s"
-        raise ConfigError("--for", text, f"{least}: faults, and the quiet after them, take time")
+        raise ConfigError("--for", text, f"{least}: a run needs time for faults and for recovery")
     return span_ms
 
 
 def _require_writable(file: Path | None) -> None:
-    """Before anything has run: hours later it would be a pity."""
+    """Check that the output file is writable before a run that may take hours."""
     if file is None:
         return
     try:
@@ -146,11 +146,13 @@ def _require_writable(file: Path | None) -> None:
 
 
 def _cannot_write(file: Path, error: OSError) -> UsageError:
-    return UsageError(f"cannot write {file}: {error.strerror}", remedy="say another file: --json")
+    return UsageError(
+        f"cannot write {file}: {error.strerror}", remedy="choose another file with --json"
+    )
 
 
 def _write(summary: Summary, file: Path) -> UsageError | None:
-    """What came out, for machines; what went wrong, to be told once people have seen it."""
+    """Write the summary as JSON. Return any error, to be reported after the printed results."""
     try:
         file.write_text(json.dumps(summary.as_json(), indent=1) + "\n", encoding="utf-8")
     except OSError as error:
@@ -161,19 +163,19 @@ def _write(summary: Summary, file: Path) -> UsageError | None:
 def _report(summary: Summary, options: Options, *, file: Path | None, shrinks: bool) -> None:
     from presence_actors.sim.checks.availability import tally_lines
 
-    unwritten = None if file is None else _write(summary, file)
+    write_error = None if file is None else _write(summary, file)
     for verdict in summary.failed:
         _print_failure(verdict, options, shrinks=shrinks)
     _out.print(str(summary))
     for line in tally_lines(summary.operations):
         _out.print(line)
     if summary.failed:
-        # A broken promise weighs more than a file: the status is that of the promise.
-        if unwritten is not None:
-            _err.print(f"presence: {unwritten}")
+        # A violated invariant takes precedence over a write error in the exit status.
+        if write_error is not None:
+            _err.print(f"presence: {write_error}")
         raise typer.Exit(1)
-    if unwritten is not None:
-        raise unwritten
+    if write_error is not None:
+        raise write_error
     if summary.unknown == summary.seeds:
         _err.print("presence: nothing was proved: no planned fault took effect; try more seeds")
         raise typer.Exit(1)
@@ -181,7 +183,7 @@ def _report(summary: Summary, options: Options, *, file: Path | None, shrinks: b
 
 @dataclass(slots=True)
 class Summary:
-    """What came out of many runs."""
+    """The combined results of many runs."""
 
     seeds: int = 0
     virtual_ms: int = 0
@@ -191,11 +193,11 @@ class Summary:
     cells: Counter[tuple[str, str]] = field(default_factory=Counter)
     last_trace: str = ""
     operations: Tallies = field(default_factory=dict)
-    #: For machines: what became of each run.
+    #: The seed and result of each run, for JSON output.
     runs: list[tuple[int, dict[str, object]]] = field(default_factory=list)
 
     def take(self, verdict: Verdict) -> None:
-        """One more run."""
+        """Add the verdict of one run."""
         from presence_actors.sim.checks.availability import merge_tallies
 
         self.seeds += 1
@@ -207,14 +209,14 @@ class Summary:
         self.cells.update(verdict.cells)
         self.last_trace = verdict.trace_hash
         merge_tallies(self.operations, verdict.operations)
-        told = _tallies_json(verdict.operations)
+        tallies = _tallies_json(verdict.operations)
         outcome = str(verdict.outcome)
         self.runs.append(
-            (verdict.seed, {"seed": verdict.seed, "outcome": outcome, "operations": told})
+            (verdict.seed, {"seed": verdict.seed, "outcome": outcome, "operations": tallies})
         )
 
     def as_json(self) -> dict[str, object]:
-        """For machines."""
+        """Return the summary for `--json`."""
         from presence_actors.sim.plan import PLAN_VERSION
 
         cells: dict[str, dict[str, int]] = {}
@@ -236,19 +238,19 @@ class Summary:
 
     @property
     def brief(self) -> str:
-        """So far, within a line of progress."""
+        """The totals so far, short enough for the progress line."""
         return (
             f"{len(self.failed)} failed, {self.virtual_ms / _MS_PER_HOUR:.0f} h, "
             f"{self.faults.total()} faults, {len(self.cells)} cells"
         )
 
     def __str__(self) -> str:
-        words = (
+        text = (
             f"{self.seeds} seeds, {len(self.failed)} failures, {self.unknown} unknown, "
             f"{self.virtual_ms / _MS_PER_HOUR:.1f} virtual hours, "
             f"{self.faults.total()} faults took effect, {len(self.cells)} cells reached"
         )
-        return f"{words}; trace {self.last_trace}" if self.seeds == 1 else words
+        return f"{text}; trace {self.last_trace}" if self.seeds == 1 else text
 
 
 def _tallies_json(tallies: Tallies) -> dict[str, object]:
@@ -267,7 +269,7 @@ def _chosen(seeds: int, first_seed: int, seed: int | None, path: Path | None) ->
 
 
 def read_seeds(path: Path) -> list[int]:
-    """The seeds of a file; comments begin with #.
+    """Read one seed per line from a file. Comment lines begin with #.
 
     Raises:
         UsageError: The file cannot be read, or a line does not begin with a seed.
@@ -283,7 +285,7 @@ def read_seeds(path: Path) -> list[int]:
             continue
         if not _is_seed(words[0]):
             raise UsageError(
-                f"{path}:{number}: {words[0][:_DIGITS_MAX]!r} is no seed",
+                f"{path}:{number}: {words[0][:_DIGITS_MAX]!r} is not a seed",
                 remedy=f"begin each line with a number of at most {_DIGITS_MAX} digits",
             )
         found.append(int(words[0]))
@@ -305,26 +307,26 @@ def _numbers(text: str | None) -> tuple[int, ...] | None:
     return tuple(int(part) for part in parts)
 
 
-def recipe(seed: int, options: Options) -> str:
-    """The line that repeats a run."""
-    words = [f"presence sim --seed {seed}"]
+def replay_command(seed: int, options: Options) -> str:
+    """Return the command line that reproduces a run."""
+    parts = [f"presence sim --seed {seed}"]
     if options.scenario != "swarm":
-        words.append(f"--scenario {options.scenario}")
+        parts.append(f"--scenario {options.scenario}")
     if options.topology is not None:
-        words.append(f"--topology '{options.topology}'")
+        parts.append(f"--topology '{options.topology}'")
     if options.span_ms != 300_000:  # noqa: PLR2004  # the default
-        words.append(f"--for {options.span_ms}ms")
+        parts.append(f"--for {options.span_ms}ms")
     if options.faults is not None:
-        words.append(f"--faults '{','.join(map(str, options.faults))}'")
+        parts.append(f"--faults '{','.join(map(str, options.faults))}'")
     if options.people is not None:
-        words.append(f"--people {options.people}")
+        parts.append(f"--people {options.people}")
     if options.gateways is not None:
-        words.append(f"--gateways {options.gateways}")
+        parts.append(f"--gateways {options.gateways}")
     if options.hosts is not None:
-        words.append(f"--hosts {options.hosts}")
+        parts.append(f"--hosts {options.hosts}")
     if options.app is not None:
-        words.append("--app" if options.app else "--no-app")
-    return " ".join(words)
+        parts.append("--app" if options.app else "--no-app")
+    return " ".join(parts)
 
 
 def _print_trace(seed: int, options: Options) -> None:
@@ -347,15 +349,15 @@ def _print_failure(verdict: Verdict, options: Options, *, shrinks: bool) -> None
         options = shrink(verdict, options)
     run = Run(draw_plan(verdict.seed, options))
     again = run.execute()
-    _out.print(recipe(verdict.seed, options))
+    _out.print(replay_command(verdict.seed, options))
     for line in list(run.history.lines)[-_LINES_SHOWN:]:
         _out.print(line)
     _out.print(str(again.violation))
 
 
 def _prepare() -> None:
-    """A process that runs seeds and nothing else: its many small objects are in few cycles."""
-    import presence_actors.sim.run  # noqa: F401  # what it brings along is there for good
+    """Tune garbage collection in a process that only runs seeds: many objects, few cycles."""
+    import presence_actors.sim.run  # noqa: F401  # load long-lived objects before tuning
 
     tune_collector()
 
@@ -366,8 +368,8 @@ def _run_one(work: tuple[int, Options]) -> Verdict:
     try:
         return run_seed(*work)
     finally:
-        # A world is one large cycle of 3 to 5 MB, and the collector as it is tuned never looks that
-        # far: 10,000 of them would not fit into the machine.
+        # A world is one reference cycle of 3 to 5 MB, which the tuned collector never reaches.
+        # Without a full collection, 10,000 worlds would exhaust the memory.
         gc.collect()
 
 
@@ -375,17 +377,17 @@ def _run_all(seeds: list[int], options: Options, jobs: int, journal: Journal | N
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 
     summary = Summary()
-    known = {} if journal is None else journal.verdicts
-    missing = [seed for seed in seeds if seed not in known]
+    recorded = {} if journal is None else journal.verdicts
+    missing = [seed for seed in seeds if seed not in recorded]
     for seed in seeds:
-        if seed in known:
-            summary.take(known[seed])
+        if seed in recorded:
+            summary.take(recorded[seed])
     bar = Progress(
         BarColumn(bar_width=_BAR_COLUMNS),
         MofNCompleteColumn(),
         TextColumn("{task.description}"),
         console=_err,
-        # Where nobody looks on it would cost a tenth of a core.
+        # Refreshing costs a tenth of a core, so do it only on a terminal.
         auto_refresh=_err.is_terminal,
         refresh_per_second=4,
     )
@@ -403,23 +405,23 @@ def _run_all(seeds: list[int], options: Options, jobs: int, journal: Journal | N
 
 @contextmanager
 def _verdicts(work: list[tuple[int, Options]], jobs: int) -> Iterator[Iterator[Verdict]]:
-    """The verdicts as they come; no process is left when this is over, however it ends."""
+    """Yield an iterator of verdicts in completion order. Always stop all processes on exit."""
     if jobs == 1 or not work:
         yield map(_run_one, work)
         return
     import multiprocessing
     from concurrent.futures import ProcessPoolExecutor, as_completed
 
-    # Not a `Pool`: that waits for ever for what a process that died was to answer.
+    # `multiprocessing.Pool` would wait forever for the result of a process that died.
     pool = ProcessPoolExecutor(
         min(jobs, len(work)), multiprocessing.get_context("spawn"), initializer=_prepare
     )
     try:
-        with _interrupts_held():
+        with _sigint_blocked():
             runs = [pool.submit(_run_one, one) for one in work]
         yield (run.result() for run in as_completed(runs))
     except BaseException:
-        # Nobody wants to know any more, and a run may have a minute to go.
+        # The results are not needed, and a run may take another minute.
         for process in multiprocessing.active_children():
             process.terminate()
         raise
@@ -428,11 +430,11 @@ def _verdicts(work: list[tuple[int, Options]], jobs: int) -> Iterator[Iterator[V
 
 
 @contextmanager
-def _interrupts_held() -> Iterator[None]:
-    """Processes that are started here never hear of Ctrl-C; this one does right afterwards.
+def _sigint_blocked() -> Iterator[None]:
+    """Block SIGINT for the duration of the block, and permanently in processes started in it.
 
-    A terminal sends it to all of them, and those who are still starting would each say where they
-    were.
+    A terminal sends Ctrl-C to the whole process group, and each child that is still starting would
+    print a stack trace.
     """
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:

@@ -1,4 +1,4 @@
-"""What `presence status` shows."""
+"""Builds the tables of `presence status` and `presence webhooks`."""
 
 import datetime as dt
 from collections.abc import Iterable, Iterator, Mapping
@@ -15,26 +15,26 @@ from presence_actors.core.views import DeadNotice, GatewayView, PeerLag, WorkerV
 
 
 def tables_of(
-    pictures: Mapping[str, Inspection | None], retired: Iterable[str] = ()
+    inspections: Mapping[str, Inspection | None], retired: Iterable[str] = ()
 ) -> Iterator[Table]:
-    """One table each for workers, gateways and links; for other zones and faults if there are any.
+    """Yield tables of workers, gateways and links, and of other zones and faults if any.
 
     Args:
-        pictures: What the actors say.
-        retired: Zones that were given up.
+        inspections: Each actor's inspection by name.
+        retired: Retired zones.
     """
-    yield _workers(pictures)
-    yield _gateways(pictures)
-    zones = _zones(pictures, retired)
+    yield _workers(inspections)
+    yield _gateways(inspections)
+    zones = _zones(inspections, retired)
     if zones.row_count:
         yield zones
-    yield _links(pictures)
+    yield _links(inspections)
     faults = sorted(
         {
             (fault.source, fault.target, fault.kind, fault.delay_ms, fault.loss)
-            for picture in pictures.values()
-            if picture is not None
-            for fault in picture.faults
+            for inspection in inspections.values()
+            if inspection is not None
+            for fault in inspection.faults
         }
     )
     if faults:
@@ -45,54 +45,54 @@ def tables_of(
         yield table
 
 
-def _workers(pictures: Mapping[str, Inspection | None]) -> Table:
+def _workers(inspections: Mapping[str, Inspection | None]) -> Table:
     table = _table(
         "workers",
         "actor",
-        "life",
+        "node",
         "shards",
         "ready",
         "entries",
-        "ends kept",
-        "lives known",
+        "tombstones",
+        "incarnations",
         "lag per peer",
     )
-    for name, picture in pictures.items():
+    for name, inspection in inspections.items():
         if not name.startswith("worker"):
             continue
-        if picture is None or not isinstance(picture.view, WorkerView):
+        if inspection is None or not isinstance(inspection.view, WorkerView):
             table.add_row(name, Text("no answer", style="red"))
             continue
-        replicas = picture.view.replicas
+        replicas = inspection.view.replicas
         ready = sum(replica.ready for replica in replicas)
         table.add_row(
             name,
-            short_name(picture.view.node),
+            short_name(inspection.view.node),
             _ranges([int(replica.shard) for replica in replicas]),
             f"{ready}/{len(replicas)}",
             str(sum(replica.entries for replica in replicas)),
             str(sum(replica.rows - replica.entries for replica in replicas)),
             str(max((replica.origins for replica in replicas), default=0)),
-            _lags(picture.view),
+            _lags(inspection.view),
         )
     return table
 
 
-def _gateways(pictures: Mapping[str, Inspection | None]) -> Table:
-    columns = ("actor", "life", "url", "ready", "connections", "sessions", "subscriptions")
+def _gateways(inspections: Mapping[str, Inspection | None]) -> Table:
+    columns = ("actor", "node", "url", "ready", "connections", "sessions", "subscriptions")
     table = _table("gateways", *columns, "attached")
-    for name, picture in pictures.items():
+    for name, inspection in inspections.items():
         if not name.startswith("gateway"):
             continue
-        if picture is None or not isinstance(picture.view, GatewayView):
+        if inspection is None or not isinstance(inspection.view, GatewayView):
             table.add_row(name, Text("no answer", style="red"))
             continue
-        view = picture.view
+        view = inspection.view
         attached = sum(attachment.attached for attachment in view.attachments)
         table.add_row(
             name,
             short_name(view.node),
-            picture.description.url or picture.description.trouble or "",
+            inspection.description.url or inspection.description.trouble or "",
             "yes" if view.ready else Text("no", style="yellow"),
             str(view.connections),
             str(view.sessions),
@@ -102,33 +102,33 @@ def _gateways(pictures: Mapping[str, Inspection | None]) -> Table:
     return table
 
 
-def _zones(pictures: Mapping[str, Inspection | None], retired: Iterable[str]) -> Table:
-    """The other zones: the links there are, and how old the newest word of any shard is at most."""
+def _zones(inspections: Mapping[str, Inspection | None], retired: Iterable[str]) -> Table:
+    """Return a table of the other zones, with their links and their greatest lag over shards."""
     links: dict[ZoneId, list[bool]] = {}
     shards: list[list[PeerLag]] = []
     lags: dict[ZoneId, int | None] = {}
-    for picture in pictures.values():
-        if picture is None or not isinstance(picture.view, WorkerView):
+    for inspection in inspections.values():
+        if inspection is None or not isinstance(inspection.view, WorkerView):
             continue
-        own = zone_of(picture.view.node)
-        shards.extend(replica.peers for replica in picture.view.replicas)
+        own = zone_of(inspection.view.node)
+        shards.extend(replica.peers for replica in inspection.view.replicas)
         lags = zone_lags(own, shards)
-        for link in picture.links:
+        for link in inspection.links:
             if zone_of(link.name) != own:
                 links.setdefault(zone_of(link.name), []).append(link.open)
     table = _table("other zones", "zone", "links open", "lag")
     for zone in sorted({*lags, *links, *(ZoneId(one) for one in retired)}):
         is_open = links.get(zone, [])
         lag = lags.get(zone)
-        heard = Text("unheard", style="yellow") if lag is None else f"{lag} ms"
+        lag_text = Text("unknown", style="yellow") if lag is None else f"{lag} ms"
         table.add_row(
-            zone, f"{sum(is_open)}/{len(is_open)}", "retired" if zone in retired else heard
+            zone, f"{sum(is_open)}/{len(is_open)}", "retired" if zone in retired else lag_text
         )
     return table
 
 
 class WorkerCounts(msgspec.Struct, frozen=True, kw_only=True):
-    """What one worker has told app servers."""
+    """The webhook counters of one worker."""
 
     worker: str
     waiting: int
@@ -138,20 +138,20 @@ class WorkerCounts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class WebhookCounts(msgspec.Struct, frozen=True, kw_only=True):
-    """What all workers have told app servers, and notices that were given up, oldest first."""
+    """The webhook counters of all workers, and the abandoned notifications, oldest first."""
 
     workers: list[WorkerCounts]
     dead: list[DeadNotice]
 
 
-def webhook_counts(pictures: Mapping[str, Inspection | None]) -> WebhookCounts:
-    """What app servers were told, as far as the workers answer."""
+def webhook_counts(inspections: Mapping[str, Inspection | None]) -> WebhookCounts:
+    """Collect the webhook counters of the workers that responded."""
     counts: list[WorkerCounts] = []
     dead: list[DeadNotice] = []
-    for name, picture in pictures.items():
-        if picture is None or not isinstance(picture.view, WorkerView):
+    for name, inspection in inspections.items():
+        if inspection is None or not isinstance(inspection.view, WorkerView):
             continue
-        views = [one.notices for one in picture.view.replicas if one.notices is not None]
+        views = [one.notices for one in inspection.view.replicas if one.notices is not None]
         counts.append(
             WorkerCounts(
                 worker=name,
@@ -161,35 +161,35 @@ def webhook_counts(pictures: Mapping[str, Inspection | None]) -> WebhookCounts:
                 dead=sum(view.dead_total for view in views),
             )
         )
-        dead += [notice for view in views for notice in view.dead]
+        dead += [notification for view in views for notification in view.dead]
     return WebhookCounts(workers=counts, dead=sorted(dead, key=lambda one: (one.at, one.id)))
 
 
-def webhook_tables_of(pictures: Mapping[str, Inspection | None]) -> list[Table]:
-    """The same for people."""
-    counts = webhook_counts(pictures)
-    workers = _table("webhooks", "worker", "waiting", "taken", "failed attempts", "dead")
+def webhook_tables_of(inspections: Mapping[str, Inspection | None]) -> list[Table]:
+    """Return `webhook_counts` as tables."""
+    counts = webhook_counts(inspections)
+    workers = _table("webhooks", "worker", "waiting", "delivered", "failed attempts", "dead")
     for one in counts.workers:
         numbers = (one.waiting, one.sent, one.failed, one.dead)
         workers.add_row(one.worker, *map(str, numbers))
     dead = _table("dead", "when", "user", "status", "why", "id")
-    for notice in counts.dead:
-        when = dt.datetime.fromtimestamp(notice.at / 1_000, dt.UTC)
+    for notification in counts.dead:
+        when = dt.datetime.fromtimestamp(notification.at / 1_000, dt.UTC)
         dead.add_row(
             f"{when:%Y-%m-%d %H:%M:%S}",
-            clean(f"{notice.namespace}/{notice.user}"),
-            notice.status,
-            clean(notice.reason),
-            notice.id,
+            clean(f"{notification.namespace}/{notification.user}"),
+            notification.status,
+            clean(notification.reason),
+            notification.id,
         )
     return [workers, dead] if counts.dead else [workers]
 
 
-def _links(pictures: Mapping[str, Inspection | None]) -> Table:
-    columns = ("actor", "peer", "open", "round trip", "in", "out", "dropped", "trouble")
+def _links(inspections: Mapping[str, Inspection | None]) -> Table:
+    columns = ("actor", "peer", "open", "round trip", "in", "out", "dropped", "error")
     table = _table("links", *columns)
-    for name, picture in pictures.items():
-        for link in [] if picture is None else picture.links:
+    for name, inspection in inspections.items():
+        for link in [] if inspection is None else inspection.links:
             table.add_row(
                 name,
                 short_name(link.node) if link.node else link.name,
@@ -204,20 +204,20 @@ def _links(pictures: Mapping[str, Inspection | None]) -> Table:
 
 
 def _lags(view: WorkerView) -> str:
-    """The greatest lag of each peer over all common shards."""
+    """Format the greatest lag of each peer over all shared shards."""
     lags: dict[str, int | None] = {}
     for replica in view.replicas:
         for peer in replica.peers:
-            known = lags.get(peer.name, 0)
-            unheard = known is None or peer.lag_ms is None
-            lags[peer.name] = None if unheard else max(known or 0, peer.lag_ms or 0)
+            greatest = lags.get(peer.name, 0)
+            unknown = greatest is None or peer.lag_ms is None
+            lags[peer.name] = None if unknown else max(greatest or 0, peer.lag_ms or 0)
     return ", ".join(
-        f"{name} {'unheard' if lag is None else f'{lag} ms'}" for name, lag in sorted(lags.items())
+        f"{name} {'unknown' if lag is None else f'{lag} ms'}" for name, lag in sorted(lags.items())
     )
 
 
 def _ranges(numbers: list[int]) -> str:
-    """Numbers for people: 0-3 5 7-8."""
+    """Format numbers as ranges: 0-3 5 7-8."""
     parts: list[list[int]] = []
     for number in sorted(numbers):
         if parts and parts[-1][-1] == number - 1:
@@ -230,7 +230,7 @@ def _ranges(numbers: list[int]) -> str:
 def _size(count: int) -> str:
     size = float(count)
     for unit in ("B", "KB", "MB"):
-        if size < 1000:  # noqa: PLR2004  # the step of the units
+        if size < 1000:  # noqa: PLR2004  # the factor between units
             return f"{size:.0f} {unit}"
         size /= 1000
     return f"{size:.1f} GB"

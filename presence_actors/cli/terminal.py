@@ -1,4 +1,4 @@
-"""Text on a terminal or in a pipe: names of users are shown as they are, and never obeyed."""
+"""Prints user-supplied text literally, without interpreting markup or control characters."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ if TYPE_CHECKING:
 
 __all__ = ["clean", "console", "print_json", "table"]
 
-#: Zero-width joiners: words of Persian and of Indian scripts, and many emoji, consist of them.
+#: Zero-width joiners are allowed: Persian, Indic scripts and many emoji need them.
 _JOINERS: Final = "\u200c\u200d"
-#: Control characters, format characters such as those that turn the direction of text, lone
-#: surrogates, and separators of lines.
-_STEERING: Final = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
-#: Wide enough for any table, so that a pipe gets each name in one piece.
+#: Control characters, format characters (such as bidirectional overrides), lone surrogates, and
+#: line and paragraph separators.
+_UNSAFE_CATEGORIES: Final = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
+#: Wide enough for any table, so that names are never wrapped in a pipe.
 _PIPE_COLUMNS: Final = 100_000
 
 
 def console(*, stderr: bool = False) -> Console:
-    """A console that prints text as it is: no markup, no codes of emoji, no lines cut."""
+    """Return a console that prints text literally: no markup, emoji codes or truncation."""
     stream = sys.stderr if stderr else sys.stdout
     return Console(
         stderr=stderr,
@@ -39,22 +39,22 @@ def console(*, stderr: bool = False) -> Console:
 
 
 def table(title: str | None, *columns: str) -> Table:
-    """A table that breaks long names instead of cutting them."""
-    made = Table(title=title, title_justify="left")
+    """Return a table that wraps long names instead of truncating them."""
+    result = Table(title=title, title_justify="left")
     for column in columns:
-        made.add_column(column, overflow="fold")
-    return made
+        result.add_column(column, overflow="fold")
+    return result
 
 
 def clean(text: str) -> str:
-    """The text without anything that could steer a terminal: others chose these words."""
+    """Replace the characters in untrusted text that could control a terminal."""
     return _replaced(text, lambda _character: "\N{REPLACEMENT CHARACTER}")
 
 
 def print_json(value: object) -> None:
-    """Print a value as one line of JSON, for programs.
+    """Print a value as one line of JSON.
 
-    Characters that could steer a terminal are escaped, which is the same text in JSON.
+    Characters that could control a terminal are escaped, which does not change the decoded value.
     """
     text = msgspec.json.encode(value).decode()
     print(_replaced(text, lambda character: json.dumps(character)[1:-1]), flush=True)  # noqa: T201
@@ -63,7 +63,7 @@ def print_json(value: object) -> None:
 def _replaced(text: str, replacement: Callable[[str], str]) -> str:
     return "".join(
         replacement(character)
-        if unicodedata.category(character) in _STEERING and character not in _JOINERS
+        if unicodedata.category(character) in _UNSAFE_CATEGORIES and character not in _JOINERS
         else character
         for character in text
     )

@@ -1,4 +1,4 @@
-"""Spans and times of day as people type them in a terminal.
+"""Parses durations and times of day from the command line.
 
 A bare number is refused: it could mean seconds, minutes or milliseconds.
 """
@@ -16,15 +16,15 @@ from presence_actors.errors import ConfigError
 __all__ = ["parse_end", "parse_span"]
 
 _BARE: Final = re.compile(r"-?\d+(\.\d+)?")
-_SPAN: Final = "a span with its unit, such as 90s, 30m, 1h30m or 2d"
+_SPAN: Final = "a duration with its unit, such as 90s, 30m, 1h30m or 2d"
 _TIME_OF_DAY: Final = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)")
 
 
 def parse_span(option: str, text: str) -> int:
-    """Milliseconds of a span such as `30m` or `1h30m`.
+    """Parse a duration such as `30m` or `1h30m` into milliseconds.
 
     Raises:
-        ConfigError: It is none, has no unit, or is over at once.
+        ConfigError: The text is not a duration, has no unit, or is zero.
     """
     if not _BARE.fullmatch(text.strip()):
         with contextlib.suppress(ConfigError):
@@ -35,15 +35,15 @@ def parse_span(option: str, text: str) -> int:
 
 
 def parse_end(option: str, text: str, now_ms: int) -> int:
-    """The end of a span that begins now, or the next moment at which clocks here show `17:30`.
+    """Parse an end time: a duration from `now_ms`, or the next local time such as `17:30`.
 
     Args:
-        option: What the text was given for.
-        text: The span, or the time of day.
-        now_ms: The present, in milliseconds since 1970, as the result.
+        option: The option's name, for error messages.
+        text: The duration or time of day.
+        now_ms: The current time in milliseconds since 1970. The result has the same unit.
 
     Raises:
-        ConfigError: It is neither.
+        ConfigError: The text is neither a duration nor a time of day.
     """
     of_day = _TIME_OF_DAY.fullmatch(text.strip())
     if of_day is None:
@@ -53,7 +53,7 @@ def parse_end(option: str, text: str, now_ms: int) -> int:
             raise ConfigError(
                 option, text, f"{error.constraint}, or a time of day such as 17:30"
             ) from error
-    # Without a zone, so that the day that is added keeps the time of day when clocks are changed.
+    # Use a naive datetime, so that adding a day keeps the time of day across a DST change.
     now = dt.datetime.fromtimestamp(now_ms / 1_000)  # noqa: DTZ006
     end = now.replace(hour=int(of_day[1]), minute=int(of_day[2]), second=0, microsecond=0)
     if end <= now:

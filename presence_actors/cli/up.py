@@ -1,4 +1,4 @@
-"""`presence up`: a cluster from its options."""
+"""`presence up`: starts a cluster from command-line options."""
 
 import contextlib
 import os
@@ -15,10 +15,10 @@ from presence_actors.cli.cluster import (
     ENDING_SIGNALS,
     Address,
     Zone,
+    attached_to,
     say,
     stages,
     state_dir_of,
-    visited,
     warn,
 )
 from presence_actors.cli.gateways import read_secret
@@ -31,54 +31,57 @@ if TYPE_CHECKING:
     from presence_actors.actors.settings import Secret, Settings
 
 _KNOB_PREFIX: Final = "PRESENCE_KNOB_"
-#: How often a cluster in the foreground is looked at.
-_LOOK_SECONDS: Final = 0.2
+#: How often `--foreground` checks that the cluster is alive.
+_POLL_SECONDS: Final = 0.2
 
 LinkPort = Annotated[
-    int, typer.Option(help="Of the first worker's links; the next has the next. 0: free ones.")
+    int, typer.Option(help="First of the workers' consecutive link ports; 0 picks free ports.")
 ]
 Join = Annotated[
     list[str] | None,
-    typer.Option(help="HOST:PORT of links of another zone, to join it; repeat."),
+    typer.Option(help="Join another zone at this link address, HOST:PORT; repeatable."),
 ]
 SecretFile = Annotated[
-    Path | None, typer.Option(help="The secret of the links, mode 0600; the same in all zones.")
+    Path | None, typer.Option(help="File with the link secret shared by all zones, mode 0600.")
 ]
 
-Origin = Annotated[list[str] | None, typer.Option(help="A web origin that may connect; repeat.")]
+Origin = Annotated[
+    list[str] | None, typer.Option(help="A web origin that may connect; repeatable.")
+]
 LinkHost = Annotated[
     str | None,
-    typer.Option(help="Where peer links listen; node: the address of each machine in Ray."),
+    typer.Option(help="Host that peer links listen on; `node` for each Ray node's address."),
 ]
 JwtKeyFile = Annotated[
-    Path | None, typer.Option(help="Key of the clients' tokens, 32 bytes or more, mode 0600.")
+    Path | None,
+    typer.Option(help="File with the key of client tokens, 32 bytes or more, mode 0600."),
 ]
 PublicUrl = Annotated[
-    str, typer.Option(help="What clients call the gateways behind proxies; {n}: their numbers.")
+    str, typer.Option(help="Public URL of gateways behind proxies; {n} is the gateway's index.")
 ]
 Proxy = Annotated[
     list[str] | None,
-    typer.Option(help="A network of proxies, believed in X-Forwarded-For; repeat."),
+    typer.Option(help="Trust X-Forwarded-For from proxies in this network; repeatable."),
 ]
 IoUring = Annotated[
     bool,
     typer.Option(
         "--io-uring/--no-io-uring",
-        help="Send to many clients by one system call, where the kernel allows it.",
+        help="Send to many clients in one system call, if the kernel allows it.",
     ),
 ]
-Sockets = Annotated[SocketLibrary, typer.Option(help="What serves WebSockets.")]
+Sockets = Annotated[SocketLibrary, typer.Option(help="Library that serves WebSockets.")]
 ReadsNeedScope = Annotated[
-    bool, typer.Option("--reads-need-scope", help="Over HTTP only app servers may read.")
+    bool, typer.Option("--reads-need-scope", help="Allow only app servers to read over HTTP.")
 ]
-Webhook = Annotated[str, typer.Option(help="Where app servers are told of users who come and go.")]
+Webhook = Annotated[str, typer.Option(help="URL to notify when a user's status changes.")]
 WebhookKeyFile = Annotated[
-    Path | None, typer.Option(help="What that is signed with, 24 bytes or more, mode 0600.")
+    Path | None, typer.Option(help="File with webhook signing keys, 24 bytes or more, mode 0600.")
 ]
-Timeout = Annotated[str, typer.Option(help="Give up, and end all, after this, such as 10m.")]
+Timeout = Annotated[str, typer.Option(help="Abort the start after this time, such as 10m.")]
 Foreground = Annotated[
     bool,
-    typer.Option("--foreground", help="Stay until Ctrl-C or SIGTERM, then end the cluster."),
+    typer.Option("--foreground", help="Run until Ctrl-C or SIGTERM, then stop the cluster."),
 ]
 
 
@@ -88,10 +91,10 @@ def register(app: typer.Typer) -> None:
 
 
 def knobs_of(texts: list[str]) -> Knobs:
-    """Knobs from the environment and from `name=value` on the command line, which wins.
+    """Build `Knobs` from the environment and from `name=value` options, which take precedence.
 
     Raises:
-        ConfigError: Naming the knob, its value and the constraint.
+        ConfigError: Names the setting, its value and the violated constraint.
     """
     settings = dict(os.environ)
     given: dict[str, str] = {}
@@ -99,12 +102,12 @@ def knobs_of(texts: list[str]) -> Knobs:
         name, equals, value = text.partition("=")
         if not equals:
             raise ConfigError("--knob", text, "must be name=value, such as client_lease=60s")
-        word = name.strip().replace("-", "_").upper()
-        # The environment may say it with or without the unit.
-        settings.pop(_KNOB_PREFIX + word.removesuffix("_MS"), None)
-        settings.pop(_KNOB_PREFIX + word.removesuffix("_MS") + "_MS", None)
-        settings[_KNOB_PREFIX + word] = value
-        given[_KNOB_PREFIX + word] = name
+        variable = name.strip().replace("-", "_").upper()
+        # The environment variable may be spelled with or without the `_MS` suffix.
+        settings.pop(_KNOB_PREFIX + variable.removesuffix("_MS"), None)
+        settings.pop(_KNOB_PREFIX + variable.removesuffix("_MS") + "_MS", None)
+        settings[_KNOB_PREFIX + variable] = value
+        given[_KNOB_PREFIX + variable] = name
     try:
         return load_knobs(settings, prefix=_KNOB_PREFIX)
     except ConfigError as error:
@@ -114,12 +117,12 @@ def knobs_of(texts: list[str]) -> Knobs:
 
 def up(  # noqa: PLR0913  # each is an option
     *,
-    workers: Annotated[int, typer.Option(help="Processes that hold replicas.")] = 2,
-    shards: Annotated[int, typer.Option(help="Slices of all topics; for ever.")] = 16,
-    replicas: Annotated[int, typer.Option(help="Replicas of each shard.")] = 2,
-    gateways: Annotated[int, typer.Option(help="Processes that clients connect to.")] = 2,
-    port: Annotated[int, typer.Option(help="Of the first gateway; the next has the next.")] = 4000,
-    host: Annotated[str, typer.Option(help="Where gateways listen.")] = "127.0.0.1",
+    workers: Annotated[int, typer.Option(help="Number of processes that store replicas.")] = 2,
+    shards: Annotated[int, typer.Option(help="Number of shards; cannot be changed later.")] = 16,
+    replicas: Annotated[int, typer.Option(help="Number of replicas per shard.")] = 2,
+    gateways: Annotated[int, typer.Option(help="Number of processes that serve clients.")] = 2,
+    port: Annotated[int, typer.Option(help="First of the gateways' consecutive ports.")] = 4000,
+    host: Annotated[str, typer.Option(help="Host that gateways listen on.")] = "127.0.0.1",
     link_host: LinkHost = None,
     link_port: LinkPort = 0,
     zone: Zone = "a",
@@ -136,14 +139,16 @@ def up(  # noqa: PLR0913  # each is an option
     io_uring: IoUring = True,
     webhook: Webhook = "",
     webhook_key_file: WebhookKeyFile = None,
-    knob: Annotated[list[str] | None, typer.Option(help="name=value; repeat.")] = None,
-    wait: Annotated[bool, typer.Option(help="Return once it is ready.")] = True,
+    knob: Annotated[
+        list[str] | None, typer.Option(help="Timing setting as name=value; repeatable.")
+    ] = None,
+    wait: Annotated[bool, typer.Option(help="Wait until the cluster is ready.")] = True,
     timeout: Timeout = "3m",
     foreground: Foreground = False,
 ) -> None:
-    """Start a cluster. It lives on until `presence down`.
+    """Start a cluster. It keeps running until `presence down`.
 
-    Harmless where the same cluster runs already; one with other options is refused.
+    If the cluster is already running, succeeds only if the options are the same.
     """
     config = ClusterConfig(
         zone=zone,
@@ -168,7 +173,7 @@ def up(  # noqa: PLR0913  # each is an option
     timeout_s = parse_span("--timeout", timeout) / 1_000
     from presence_actors.actors.settings import Secret, Settings
 
-    asked = Settings(
+    requested = Settings(
         config=config,
         link_secret=Secret(b"" if secret_file is None else _link_secret(secret_file)),
         token_key=None
@@ -177,43 +182,43 @@ def up(  # noqa: PLR0913  # each is an option
         allowed_origins=tuple(origin or ()),
         webhook_keys=() if webhook_key_file is None else _webhook_keys(webhook_key_file),
     )
-    cluster = _start(asked, address, wait=wait, timeout_s=timeout_s, tied=foreground)
-    tell = partial(_tell_started, cluster, is_open=asked.token_key is None, waited=wait)
+    cluster = _start(requested, address, wait=wait, timeout_s=timeout_s, tied=foreground)
+    announce = partial(_print_started, cluster, is_open=requested.token_key is None, waited=wait)
     if foreground:
-        stay(cluster, tell)
+        run_in_foreground(cluster, announce)
     else:
-        tell()
+        announce()
 
 
 def _start(
-    asked: "Settings", address: str | None, *, wait: bool, timeout_s: float, tied: bool
+    requested: "Settings", address: str | None, *, wait: bool, timeout_s: float, tied: bool
 ) -> "Cluster":
-    """The cluster that is asked for: the one that runs already, or a new one."""
+    """Return the running cluster if it matches the request, or start one if none is running."""
     from presence_actors.actors.ray_version import require_ray
 
     require_ray()
     from presence_actors.actors.cluster import Cluster
     from presence_actors.actors.cluster_reuse import find_running
 
-    state_dir = state_dir_of(asked.config.zone)
-    with stages("Starting Ray") as tell:
+    state_dir = state_dir_of(requested.config.zone)
+    with stages("Starting Ray") as report:
 
         def progress(stage: str) -> None:
-            tell(f"waiting for {stage}")
+            report(f"waiting for {stage}")
 
-        running = find_running(asked, state_dir=state_dir, address=address)
+        running = find_running(requested, state_dir=state_dir, address=address)
         if running is not None:
             if wait:
                 running.wait_ready(progress, timeout_s=timeout_s)
             return running
         return Cluster.start(
-            asked.config,
+            requested.config,
             state_dir=state_dir,
             address=address,
-            link_secret=asked.link_secret.value or None,
-            token_key=None if asked.token_key is None else asked.token_key.value,
-            allowed_origins=asked.allowed_origins,
-            webhook_key=[key.value for key in asked.webhook_keys],
+            link_secret=requested.link_secret.value or None,
+            token_key=None if requested.token_key is None else requested.token_key.value,
+            allowed_origins=requested.allowed_origins,
+            webhook_key=[key.value for key in requested.webhook_keys],
             wait=wait,
             timeout_s=timeout_s,
             tied=tied,
@@ -221,46 +226,47 @@ def _start(
         )
 
 
-def _tell_started(cluster: "Cluster", *, is_open: bool, waited: bool) -> None:
-    from presence_actors.actors.addresses import is_everywhere
+def _print_started(cluster: "Cluster", *, is_open: bool, waited: bool) -> None:
+    from presence_actors.actors.addresses import is_wildcard
     from presence_actors.actors.state_folder import command_for
     from presence_actors.edge.auth.origins import is_loopback_host
 
     config, urls = cluster.config, cluster.gateway_urls
     say(f"cluster {config.zone} {'is up' if waited else 'is starting'}: {', '.join(urls)}")
     if is_open and urls:
-        say(f"open to everybody on this machine; look: http{urls[0].removeprefix('ws')}/")
-    if urls and is_everywhere(config.host) and not config.public_url:
+        say(f"open to all users of this machine; web page: http{urls[0].removeprefix('ws')}/")
+    if urls and is_wildcard(config.host) and not config.public_url:
         if any(is_loopback_host(url.partition("//")[2]) for url in urls):
-            warn("no address of this machine is known that others reach: say it with --public-url")
+            warn("found no address that other machines can reach; set one with --public-url")
         else:
-            say("clients are told these addresses; if they reach others only: --public-url")
+            say("clients receive these addresses; if they need different ones, set --public-url")
     for address, why in cluster.unreached.items() if waited else ():
         warn(f"no contact with {address} yet, and still trying: {why}")
     for address in cluster.link_addresses[:1]:
-        say(f"another zone joins it by: presence up --zone NAME --join {address}")
+        say(f"to join another zone to it: presence up --zone NAME --join {address}")
     say(f"{command_for(config.zone, 'status')} | {command_for(config.zone, 'down')}")
-    _tell_retired(cluster)
+    _warn_if_retired(cluster)
 
 
-def stay(cluster: "Cluster", tell: Callable[[], None]) -> None:
-    """Hold a cluster until this process is asked to end; SIGTERM is an orderly end.
+def run_in_foreground(cluster: "Cluster", announce: Callable[[], None]) -> None:
+    """Keep a cluster running until SIGINT or SIGTERM. SIGTERM counts as a successful exit.
 
     Args:
-        cluster: It is ended then.
-        tell: Says that it is up: a manager that reads this may end it at once.
+        cluster: The cluster, which is stopped on exit.
+        announce: Prints that the cluster is up. Called after the signal handlers are installed,
+            because a service manager may send a signal as soon as it reads that line.
     """
     received: list[int] = []
-    # Handlers, not a mask: the threads of Ray would take what this one has blocked.
+    # Use handlers, not a mask: Ray's threads would receive a signal that this thread blocks.
     before = {
         number: signal.signal(number, lambda number, _frame: received.append(number))
         for number in ENDING_SIGNALS
     }
     try:
         try:
-            tell()
+            announce()
             while cluster.is_alive() and not received:
-                time.sleep(_LOOK_SECONDS)
+                time.sleep(_POLL_SECONDS)
         finally:
             cluster.stop()
     finally:
@@ -273,35 +279,37 @@ def stay(cluster: "Cluster", tell: Callable[[], None]) -> None:
         raise KeyboardInterrupt
 
 
-def _tell_retired(ours: "Cluster") -> None:
-    """Name the zones of this machine that have given this one up: nobody there sees its people.
+def _warn_if_retired(ours: "Cluster") -> None:
+    """Warn about zones on this machine that have retired this zone and so hide its users.
 
-    Those that it is joined with have its secret.
+    The zones joined with this one are recognised by their shared link secret.
     """
     from presence_actors.actors.state_folder import StateFolder, command_for, states_folder
     from presence_actors.actors.zone_join import zones_of
 
     zone = ours.config.zone
     secret = StateFolder(state_dir_of(zone)).read_link_secret()
-    # A process is attached to one at a time.
+    # A process can be connected to only one Ray at a time.
     ours.disconnect()
     for folder in zones_of(states_folder()):
         other = folder.path.name
-        # One that is gone, say, has nothing to tell.
+        # Skip zones that cannot be queried, for example because their Ray is gone.
         with contextlib.suppress(PresenceError):
             if other == zone or folder.read_link_secret() != secret:
                 continue
-            with visited(other) as cluster:
+            with attached_to(other) as cluster:
                 retired = zone in cluster.directory().retired
             if retired:
                 undo = command_for(other, f"retire-zone {zone} --undo")
-                warn(f"zone {other} has retired zone {zone}, and shows nobody of it until: {undo}")
+                warn(
+                    f"zone {other} has retired zone {zone}, and hides its users; undo with: {undo}"
+                )
 
 
 def _link_secret(path: Path) -> bytes:
-    from presence_actors.actors.zone_join import secret_of
+    from presence_actors.actors.zone_join import parse_secret
 
-    return secret_of(read_secret(path, "secret-file"), str(path))
+    return parse_secret(read_secret(path, "secret-file"), str(path))
 
 
 def _webhook_keys(path: Path) -> "tuple[Secret, ...]":

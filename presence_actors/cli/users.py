@@ -1,4 +1,4 @@
-"""`presence watch | set | join | who | token`: people, seen and shown from a terminal."""
+"""`presence watch | set | join | who | token`: commands that act as a client."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ from presence_actors.cli.gateways import (
     find_gateways,
     find_key,
     get_topic,
-    minted,
-    signing,
+    mint_token,
+    token_factory,
 )
 from presence_actors.cli.terminal import console, print_json
 from presence_actors.cli.times import parse_end
@@ -36,9 +36,7 @@ if TYPE_CHECKING:
 _out = console()
 _err = console(stderr=True)
 
-For = Annotated[
-    str | None, typer.Option("--for", help="End by itself after this, such as 10s or 5m.")
-]
+For = Annotated[str | None, typer.Option("--for", help="Exit after this time, such as 10s or 5m.")]
 
 
 def register(app: typer.Typer) -> None:
@@ -51,23 +49,23 @@ def register(app: typer.Typer) -> None:
 
 
 def watch(  # noqa: PLR0913  # each is an option
-    users: Annotated[list[str], typer.Argument(help="Whom to watch.")],
+    users: Annotated[list[str], typer.Argument(help="Users to watch.")],
     *,
     url: Url = None,
     token: Token = None,
-    me: Annotated[str, typer.Option("--as", help="Who watches.")] = "viewer",
+    me: Annotated[str, typer.Option("--as", help="User to connect as.")] = "viewer",
     key_file: KeyFile = None,
     zone: LocalZone = None,
     namespace: Namespace = "default",
     duration: For = None,
     as_json: Annotated[
-        bool, typer.Option("--json", help="For programs: a line for each event.")
+        bool, typer.Option("--json", help="Print one line of JSON per event.")
     ] = False,
 ) -> None:
-    """Show what users show: first all of them, then each change."""
+    """Show the status of users, then every change."""
     seconds = _seconds(duration)
     gateways = find_gateways(url, key_file, zone)
-    bearer = token or signing(me, gateways.key, namespace)
+    bearer = token or token_factory(me, gateways.key, namespace)
 
     async def run() -> None:
         from presence_actors.cli.rendering import event_fields, statuses_table
@@ -87,16 +85,16 @@ def watch(  # noqa: PLR0913  # each is an option
 
 
 def set_intent(  # noqa: PLR0913  # each is an option
-    user: Annotated[str, typer.Argument(help="Whose choice it is.")],
+    user: Annotated[str, typer.Argument(help="User to set the status for.")],
     status: Annotated[
-        str, typer.Argument(help="away, dnd, invisible, or online to take a choice back.")
+        str, typer.Argument(help="away, dnd, invisible, or online to clear the status.")
     ],
     *,
-    text: Annotated[str, typer.Option(help="A few words beside it.")] = "",
-    emoji: Annotated[str, typer.Option(help="A sign beside it.")] = "",
+    text: Annotated[str, typer.Option(help="Status text.")] = "",
+    emoji: Annotated[str, typer.Option(help="Status emoji.")] = "",
     until: Annotated[
         str | None,
-        typer.Option(help="End it by itself: after 30m, 1h30m or 2d, or at 17:30."),
+        typer.Option(help="Clear the status after a duration (30m, 1h30m, 2d) or at 17:30."),
     ] = None,
     url: Url = None,
     token: Token = None,
@@ -104,32 +102,32 @@ def set_intent(  # noqa: PLR0913  # each is an option
     zone: LocalZone = None,
     namespace: Namespace = "default",
 ) -> None:
-    """Choose what a user shows on all devices. Connects as that user for a moment."""
-    words = ("online", "away", "dnd", "invisible")
-    if status not in words:
-        raise UsageError(f"status {status!r}", remedy=f"choose one of {', '.join(words)}")
+    """Set a user's status on all devices. Connects briefly as that user."""
+    statuses = ("online", "away", "dnd", "invisible")
+    if status not in statuses:
+        raise UsageError(f"status {status!r}", remedy=f"choose one of {', '.join(statuses)}")
     end = None if until is None else parse_end("--until", until, int(time.time() * 1000))
     gateways = find_gateways(url, key_file, zone)
-    bearer = token or minted(user, gateways.key, namespace)
+    bearer = token or mint_token(user, gateways.key, namespace)
 
     async def run() -> None:
         async with connected(gateways.urls, bearer) as client:
-            chosen = "" if status == "online" else status
-            await client.set_intent(chosen, text=text, emoji=emoji, until=end)
+            intent = "" if status == "online" else status
+            await client.set_intent(intent, text=text, emoji=emoji, until=end)
         ending = "" if until is None else f" {'until' if ':' in until else 'for'} {until}"
-        _out.print(f"{user} shows {status}{ending}" if chosen else f"{user} shows no choice")
+        _out.print(f"{user} shows {status}{ending}" if intent else f"{user} has no manual status")
 
     _run(run())
 
 
 def join(  # noqa: PLR0913  # each is an option
-    room: Annotated[str, typer.Argument(help="Which room, such as lobby.")],
+    room: Annotated[str, typer.Argument(help="Room name, such as lobby.")],
     *,
-    me: Annotated[str, typer.Option("--as", help="Who joins.")],
-    device: Annotated[str, typer.Option(help="On which device.")] = "desktop",
+    me: Annotated[str, typer.Option("--as", help="User to join as.")],
+    device: Annotated[str, typer.Option(help="Device to join from.")] = "desktop",
     status: Annotated[str, typer.Option(help="online, away or dnd.")] = "online",
     meta: Annotated[
-        list[str] | None, typer.Option(help="key=value that others see; repeat.")
+        list[str] | None, typer.Option(help="Metadata visible to others, key=value; repeatable.")
     ] = None,
     url: Url = None,
     token: Token = None,
@@ -138,11 +136,11 @@ def join(  # noqa: PLR0913  # each is an option
     namespace: Namespace = "default",
     duration: For = None,
 ) -> None:
-    """Be in a room, and show who is there and what changes. Leaves at the end, or on Ctrl-C."""
+    """Join a room and show its members and changes, until Ctrl-C or --for."""
     fields = dict(_field(text) for text in meta or [])
     seconds = _seconds(duration)
     gateways = find_gateways(url, key_file, zone)
-    bearer = token or signing(me, gateways.key, namespace)
+    bearer = token or token_factory(me, gateways.key, namespace)
 
     async def run() -> None:
         from presence_actors.cli.rendering import entries_table
@@ -160,19 +158,19 @@ def join(  # noqa: PLR0913  # each is an option
 
 
 def who(
-    room: Annotated[str, typer.Argument(help="Which room, such as lobby.")],
+    room: Annotated[str, typer.Argument(help="Room name, such as lobby.")],
     *,
     url: Url = None,
     token: Token = None,
     key_file: KeyFile = None,
     zone: LocalZone = None,
     namespace: Namespace = "default",
-    as_json: Annotated[bool, typer.Option("--json", help="For programs.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
 ) -> None:
-    """Show who is in a room now, over HTTP."""
+    """List the current members of a room, over HTTP."""
     gateways = find_gateways(url, key_file, zone)
     gateway, key = gateways.urls[0], gateways.key
-    bearer = token or (None if key is None else minted("viewer", key, namespace))
+    bearer = token or (None if key is None else mint_token("viewer", key, namespace))
 
     async def run() -> None:
         import msgspec
@@ -187,7 +185,7 @@ def who(
             try:
                 pages.append(msgspec.json.decode(body, type=TopicAnswer))
             except msgspec.DecodeError as error:
-                raise PresenceError(f"{gateway} gave an answer of another kind: {error}") from error
+                raise PresenceError(f"{gateway} sent an unexpected response: {error}") from error
         answer = msgspec.structs.replace(
             pages[0],
             entries=[entry for page in pages for entry in page.entries],
@@ -206,37 +204,37 @@ def who(
 
 
 def token(
-    user: Annotated[str, typer.Argument(help="Whose token.")],
+    user: Annotated[str, typer.Argument(help="User that the token identifies.")],
     *,
-    ttl: Annotated[str, typer.Option(help="How long it is good.")] = "1h",
+    ttl: Annotated[str, typer.Option(help="How long the token is valid.")] = "1h",
     namespace: Namespace = "default",
     key_file: KeyFile = None,
     zone: LocalZone = None,
     scope: Annotated[
         list[str] | None,
-        typer.Option(help="For an app server: read, kick, intent or publish; repeat."),
+        typer.Option(help="For an app server: read, kick, intent or publish; repeatable."),
     ] = None,
 ) -> None:
-    """Print a token for a user, or with scopes for an app server, signed with the gateways' key."""
+    """Print a token signed with the gateways' key, for a user or (--scope) an app server."""
     ttl_ms = parse_duration("--ttl", ttl)
-    scopes = [_scope(word) for word in scope or []]
+    scopes = [_scope(name) for name in scope or []]
     key = find_key(key_file, zone)
     if key is None:
         _err.print(
-            f"without a key (${KEY_VARIABLE} or --key-file): good at an open gateway on this "
-            "machine only"
+            f"no key (${KEY_VARIABLE} or --key-file): this token is valid only at an "
+            "open gateway on this machine"
         )
-    made = minted(user, key, namespace, ttl_ms=ttl_ms, scopes=scopes)
-    print(made, flush=True)  # noqa: T201  # for `$(...)`
+    bearer = mint_token(user, key, namespace, ttl_ms=ttl_ms, scopes=scopes)
+    print(bearer, flush=True)  # noqa: T201  # for `$(...)`
 
 
-def _scope(word: str) -> Scope:
+def _scope(name: str) -> Scope:
     from presence_actors.core.scopes import Scope
 
     short = {scope.value.partition(":")[2]: scope for scope in Scope}
-    found = short.get(word.removeprefix("presence:"))
+    found = short.get(name.removeprefix("presence:"))
     if found is None:
-        raise UsageError(f"--scope {word!r}", remedy=f"give one of {', '.join(short)}")
+        raise UsageError(f"--scope {name!r}", remedy=f"give one of {', '.join(short)}")
     return found
 
 
@@ -257,8 +255,8 @@ async def _print_events(
     from presence_actors.cli.rendering import clock, event_fields, line_of
     from presence_actors.client import Status
 
-    #: {user: the last line about what the user shows}.
-    told: dict[str, str | None] = {}
+    #: {user: the last status line printed for that user}.
+    printed: dict[str, str | None] = {}
     try:
         async with asyncio.timeout(seconds):
             async for event in events:
@@ -267,9 +265,9 @@ async def _print_events(
                     continue
                 line = line_of(event)
                 if isinstance(event, Status):
-                    if told.get(event.user) == line:
-                        continue  # Another device came or went.
-                    told[event.user] = line
+                    if printed.get(event.user) == line:
+                        continue  # Only the user's devices changed.
+                    printed[event.user] = line
                 if line is not None:
                     _out.print(f"{clock(int(time.time() * 1000))} {line}")
     except TimeoutError:

@@ -1,4 +1,4 @@
-"""`presence retire-zone | cut | heal`: what concerns two zones."""
+"""`presence retire-zone | cut | heal`: commands that involve several zones."""
 
 from typing import TYPE_CHECKING, Annotated
 
@@ -8,10 +8,10 @@ from presence_actors.cli.cluster import (
     Address,
     Zone,
     attach,
-    report_untold,
+    attached_to,
+    report_unreached,
     say,
     state_dir_of,
-    visited,
 )
 from presence_actors.errors import PresenceError, UsageError
 
@@ -27,36 +27,36 @@ def register(app: typer.Typer) -> None:
 
 
 def retire_zone(
-    retired: Annotated[str, typer.Argument(metavar="ZONE", help="The zone to give up.")],
+    retired: Annotated[str, typer.Argument(metavar="ZONE", help="The zone to retire.")],
     *,
     zone: Zone = "a",
     address: Address = None,
-    undo: Annotated[bool, typer.Option("--undo", help="Expect it again.")] = False,
+    undo: Annotated[bool, typer.Option("--undo", help="Restore a retired zone.")] = False,
 ) -> None:
-    """Give up a zone that will not come back: its people leave."""
+    """Retire a zone that will not come back, and report its users as gone."""
     cluster = attach(zone, address)
     if undo:
-        report_untold(cluster.restore_zone(retired))
+        report_unreached(cluster.restore_zone(retired))
         say(f"zone {zone} expects zone {retired} again")
         return
-    report_untold(cluster.retire_zone(retired))
-    say(f"zone {retired} is retired in zone {zone}: its people leave")
+    report_unreached(cluster.retire_zone(retired))
+    say(f"zone {retired} is retired in zone {zone}: its users leave")
 
 
 def cut(
-    source: Annotated[str, typer.Argument(help="A zone of this machine, such as a.")],
-    target: Annotated[str, typer.Argument(help="Another one.")],
+    source: Annotated[str, typer.Argument(help="A zone on this machine, such as a.")],
+    target: Annotated[str, typer.Argument(help="The other zone.")],
 ) -> None:
-    """Cut two zones of this machine apart, silently (both up --faults)."""
+    """Silently partition two zones on this machine (both need up --faults)."""
     _require_faults(source)
     theirs = _require_faults(target)
     cluster = attach(source, None)
-    report_untold(cluster.cut_zone(target, theirs.config.workers))
-    say(f"zones {source} and {target} are cut apart; join them again: presence heal")
+    report_unreached(cluster.cut_zone(target, theirs.config.workers))
+    say(f"zones {source} and {target} are partitioned; reconnect them with: presence heal")
 
 
 def heal() -> None:
-    """End all faults in all zones of this machine that take any (up --faults)."""
+    """Remove all faults from all zones on this machine (needs up --faults)."""
     from presence_actors.actors.state_folder import states_folder
     from presence_actors.actors.zone_join import zones_of
 
@@ -68,7 +68,7 @@ def heal() -> None:
             if _heal_zone(folder):
                 healed.append(zone)
         except PresenceError as error:
-            # The others are not to stay cut for it.
+            # One failure must not leave the other zones partitioned.
             failures.append(f"zone {zone} is not healed: {error}")
     if healed:
         say(f"healed: {', '.join(healed)}")
@@ -76,17 +76,18 @@ def heal() -> None:
         raise PresenceError(" | ".join(failures))
     if not healed:
         raise UsageError(
-            "no cluster of this machine takes faults", remedy="start one with: presence up --faults"
+            "no cluster on this machine allows faults",
+            remedy="start one with: presence up --faults",
         )
 
 
 def _heal_zone(folder: "StateFolder") -> bool:
-    """Whether there is a cluster that takes faults; they are ended then."""
+    """Remove a zone's faults. Return False if it has no cluster that allows faults."""
     state = folder.read()
     if state is None or not state.config.faults:
         return False
-    with visited(state.config.zone) as cluster:
-        report_untold(cluster.heal())
+    with attached_to(state.config.zone) as cluster:
+        report_unreached(cluster.heal())
     return True
 
 
@@ -101,7 +102,7 @@ def _require_faults(zone: str) -> "ClusterState":
         )
     if not state.config.faults:
         raise UsageError(
-            f"zone {zone} takes no faults",
+            f"zone {zone} does not allow faults",
             remedy=f"start it with: {command_for(zone, 'up --faults')}",
         )
     return state

@@ -1,7 +1,7 @@
-"""Which of these tests run side by side, and which are left to `make test-all`.
+"""Selects which integration tests run in parallel, and which only run in `make test-all`.
 
-On several processes one has all that starts a Ray, in order, and the others have the rest. Two Rays
-at once would each be slow enough to fail a story that waits for a bound of the design.
+All tests that start a Ray run in order on one pytest worker. Two Rays at once would slow each other
+enough to fail scenarios that check a time bound.
 """
 
 from pathlib import Path
@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 _HERE = Path(__file__).parent
-#: What `make test` runs on real Ray: one cluster, and the stories that are told on it.
+#: The only file that `make test` runs on real Ray. Its scenarios share one cluster.
 _QUICK = _HERE / "ray" / "test_stories.py"
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Group and mark what starts a Ray."""
+    """Group and mark the tests that start a Ray."""
     for item in items:
         if not item.path.is_relative_to(_HERE) or not item.get_closest_marker("ray"):
             continue

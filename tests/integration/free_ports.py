@@ -1,7 +1,7 @@
-"""Ports that nobody listens on, one after the other, as gateways want them.
+"""Finds consecutive free ports, as gateways need them.
 
-They lie below those that the kernel gives to whoever asks for any, and above those that Ray takes:
-until a cluster is up, some seconds after it was told its ports, nobody comes by one of them.
+The range is below the kernel's ephemeral ports and above Ray's ports, so neither takes a chosen
+port in the seconds before the cluster binds it.
 """
 
 import random
@@ -12,7 +12,7 @@ _TRIES = 50
 
 
 def first_of_free_ports(count: int) -> int:
-    """The first of `count` consecutive free ports on loopback."""
+    """Return the first of `count` consecutive free ports on loopback."""
     for _ in range(_TRIES):
         first = random.randrange(_FIRST, _LAST)
         if all(_is_free(port) for port in range(first, first + count)):

@@ -1,4 +1,4 @@
-"""Waiting for what another process brings about, which no event of ours announces."""
+"""Polls for changes in other processes that trigger no event in this one."""
 
 import time
 from collections.abc import Callable
@@ -7,15 +7,15 @@ from typing import TypeVar
 T = TypeVar("T")
 
 _POLL_SECONDS = 0.05
-#: How many times longer anything may take on a machine that is slow, or has much else to do.
+#: The factor by which timeouts are extended for slow or busy machines.
 SLOWNESS_MAX = 4
 
 
-def until(look: Callable[[], T | None], *, within_s: float, what: str) -> T:
-    """What `look` gives as soon as it gives something; fails long after `within_s`."""
+def until(poll: Callable[[], T | None], *, within_s: float, what: str) -> T:
+    """Return the first result of `poll` other than None or False. Fail well after `within_s`."""
     deadline = time.monotonic() + within_s * SLOWNESS_MAX
     while True:
-        found = look()
+        found = poll()
         if found is not None and found is not False:
             return found
         assert time.monotonic() < deadline, f"not within {within_s} s: {what}"

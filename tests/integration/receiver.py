@@ -1,4 +1,4 @@
-"""An app server on loopback that takes webhooks, verified by the library of Standard Webhooks."""
+"""An app server on loopback that verifies webhooks with the Standard Webhooks library."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ __all__ = ["WebhookReceiver"]
 
 
 class WebhookReceiver:
-    """Remembers what it took.
+    """Receives and records webhook requests.
 
     Args:
-        key: What senders sign with, as the library takes it.
-        statuses: With which statuses it answers first; after that it takes everything.
-        headers: Of its answers.
+        key: The signing key, in the library's format.
+        statuses: The statuses of the first responses. Later requests are accepted.
+        headers: Headers to add to every response.
     """
 
     def __init__(
@@ -31,14 +31,14 @@ class WebhookReceiver:
         self._webhook = Webhook(key)
         self._headers = headers or {}
         self._statuses = list(statuses or [])
-        #: Every request, as (id, status of the answer, data).
+        #: Every request, as (id, response status, data).
         self.requests: list[tuple[str, int, dict[str, Any]]] = []
         self.url = ""
         self._runner: web.AppRunner | None = None
 
     async def __aenter__(self) -> Self:
         application = web.Application()
-        application.router.add_post("/hook", self._take)
+        application.router.add_post("/hook", self._handle)
         self._runner = web.AppRunner(application, access_log=None)
         await self._runner.setup()
         site = web.TCPSite(self._runner, "127.0.0.1", 0)
@@ -52,12 +52,12 @@ class WebhookReceiver:
         await self._runner.cleanup()
 
     def taken(self) -> list[tuple[str, str]]:
-        """(user, status) of what it took, doubles dropped by their id."""
+        """Return (user, status) for each accepted request, deduplicated by id."""
         once = {name: data for name, status, data in self.requests if status < 300}
         return [(data["user"], data["status"]) for data in once.values()]
 
     async def until(self, expected: list[tuple[str, str]], *, within_s: float = 20) -> None:
-        """Return when it has taken exactly this."""
+        """Wait until exactly these notifications have been accepted."""
         try:
             async with asyncio.timeout(within_s):
                 while True:
@@ -67,7 +67,7 @@ class WebhookReceiver:
         except TimeoutError:
             raise AssertionError(self.requests) from None
 
-    async def _take(self, request: web.Request) -> web.Response:
+    async def _handle(self, request: web.Request) -> web.Response:
         body = await request.read()
         try:
             self._webhook.verify(body, request.headers)

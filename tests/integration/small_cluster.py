@@ -1,10 +1,10 @@
-"""A whole cluster in one process: real machines, real sockets for clients, no Ray, no peer links.
+"""A whole cluster in one process: real machines and client sockets, without Ray or peer links.
 
-Between the machines go the same bytes as over links, in the next turn of the loop.
+The machines exchange the same bytes as over links, in the next iteration of the event loop.
 
-As a program it serves until its standard input ends, for clients in other languages. It prints the
-addresses of its gateways as one line of JSON, and then takes orders, one in a line, each answered
-by ``done``: ``kill 0`` ends gateway 0 without a word, ``drain 0`` empties it.
+Run as a program, it serves clients in other languages until standard input closes. It prints the
+gateway URLs as one line of JSON, then reads one command per line and replies ``done`` to each:
+``kill 0`` stops gateway 0 abruptly, and ``drain 0`` drains it.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _SHARDS: Final = 4
 _CLOCK: Final = SystemClock()
 _HASHER: Final = KeyHasher.derived_from(b"the secret of a small cluster")
 
-#: Lives of gateways and clients that a test can wait for.
+#: Leases and grace periods short enough for a test to wait for.
 QUICK: Final = Knobs(
     heartbeat_ms=1_000,
     client_lease_ms=3_000,
@@ -58,16 +58,16 @@ QUICK: Final = Knobs(
 
 
 class SmallCluster:
-    """Workers that hold all shards, and gateways, in one event loop.
+    """Runs workers and gateways in one event loop.
 
     Args:
-        workers: How many workers there are; each holds every shard.
-        gateways: How many gateways there are.
-        knobs: Leases, graces and waits.
-        limits: What the edge allows.
-        token_key: What tokens are signed with; without one the gateways are open.
-        allowed_origins: Pages that may connect beside the gateways' own.
-        webhook: Where app servers are told of users, and the key for that.
+        workers: The number of workers. Each replicates every shard.
+        gateways: The number of gateways.
+        knobs: The timing settings.
+        limits: The limits of the edge.
+        token_key: The key that tokens are signed with. Without it the gateways are open.
+        allowed_origins: Web origins that may connect, in addition to the gateways' own.
+        webhook: The webhook URL and its signing key.
     """
 
     def __init__(
@@ -110,7 +110,7 @@ class SmallCluster:
         for _node, host in self._posts.values():
             host.post(changed)
         async with asyncio.timeout(20):
-            while not all(machine.ready for machine in self.machines):  # noqa: ASYNC110  # a picture
+            while not all(machine.ready for machine in self.machines):  # noqa: ASYNC110  # no event to await
                 await asyncio.sleep(0.02)
         return self
 
@@ -126,11 +126,11 @@ class SmallCluster:
 
     @property
     def gateway_urls(self) -> list[str]:
-        """The addresses of the gateways, as `Cluster` has them."""
+        """The gateway URLs, like `Cluster.gateway_urls`."""
         return self.urls
 
     async def kill(self, index: int) -> None:
-        """A gateway is gone without a word, to its clients and to its workers."""
+        """Stop a gateway abruptly, without notifying its clients or workers."""
         driver = self.drivers[index]
         driver.host.close()
         for client in list(driver._clients.values()):
@@ -216,14 +216,14 @@ async def _serve() -> None:
     loop = asyncio.get_running_loop()
     async with SmallCluster() as cluster:
         _print(json.dumps(cluster.urls))
-        while order := await loop.run_in_executor(None, sys.stdin.readline):
-            match order.split():
+        while command := await loop.run_in_executor(None, sys.stdin.readline):
+            match command.split():
                 case ["kill", index]:
                     await cluster.kill(int(index))
                 case ["drain", index]:
-                    cluster.drivers[int(index)].drain("an operator empties this gateway")
+                    cluster.drivers[int(index)].drain("an operator drains this gateway")
                 case _:
-                    raise ValueError(order)
+                    raise ValueError(command)
             _print("done")
 
 

@@ -1,4 +1,4 @@
-"""Two Ray clusters on this machine that know each other by peer links alone."""
+"""Two Ray clusters on this machine that are connected only by peer links."""
 
 from __future__ import annotations
 
@@ -17,37 +17,37 @@ from tests.stories.stage import REAL_KNOBS
 
 __all__ = ["TwoZones", "two_zones"]
 
-#: Of Ray's own processes, those that a cluster cannot lose.
-_PILLARS = ("gcs_server", "raylet")
+#: The Ray processes that a cluster cannot run without.
+_ESSENTIAL_PROCESSES = ("gcs_server", "raylet")
 
 
 class TwoZones(NamedTuple):
-    """Zone `a`, held by this process, and zone `b`, which has joined it, by one of its own."""
+    """Zone `a`, controlled by this process, and the joined zone `b`, controlled by a child."""
 
     a: Cluster
     b: ClusterProcess
     states: Path
 
     def lives(self, zone: str) -> dict[str, tuple[str, int]]:
-        """Life and process of each actor of a zone, and the processes that Ray itself stands on."""
+        """Return the incarnation and process id of each actor and each essential Ray process."""
         cluster: Cluster | ClusterProcess = self.a if zone == "a" else self.b
-        lives = {
-            str(known.name): (str(known.node), known.process_id) for known in cluster.descriptions()
+        found = {
+            str(actor.name): (str(actor.node), actor.process_id) for actor in cluster.descriptions()
         }
-        lives["supervisor"] = ("", cluster.supervisor_process_id())
+        found["supervisor"] = ("", cluster.supervisor_process_id())
         state = StateFolder(self.states / zone).read()
         assert state is not None
         assert state.local_ray is not None
         for process in local_ray.processes_of(state.local_ray):
-            if process.name() in _PILLARS:
-                lives[process.name()] = (str(process.create_time()), process.pid)
-        assert lives.keys() >= set(_PILLARS)
-        return lives
+            if process.name() in _ESSENTIAL_PROCESSES:
+                found[process.name()] = (str(process.create_time()), process.pid)
+        assert found.keys() >= set(_ESSENTIAL_PROCESSES)
+        return found
 
 
 @contextmanager
 def two_zones(states: Path, *, token_key: bytes | None = None) -> Iterator[TwoZones]:
-    """Both of them, with the short leases of the stories; ended at the end."""
+    """Start both zones with the scenarios' short leases, and stop them on exit."""
     config = ClusterConfig(shards=8, port=first_of_free_ports(2), faults=True, knobs=REAL_KNOBS)
     a = Cluster.start(config, state_dir=states / "a", token_key=token_key, tied=True)
     try:

@@ -1,4 +1,4 @@
-"""What a journal of seeds keeps, and whose it refuses to go on with."""
+"""What a journal of seeds stores, and which files it refuses to resume."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ OPTIONS = Options(span_ms=90_000)
 
 @pytest.fixture(scope="module")
 def verdicts() -> list[Verdict]:
-    """Of a real run, and of one that found something."""
-    violation = Violation(invariant="I7", at_ms=5, what=["somebody is missing", "for long"])
+    """Return the verdict of a real run, and a verdict with a violation."""
+    violation = Violation(invariant="I7", at_ms=5, what=["a user is missing", "for long"])
     found = run_seed(3, OPTIONS)
     broken = Verdict(
         seed=4,
@@ -37,8 +37,8 @@ def verdicts() -> list[Verdict]:
     return [found, broken]
 
 
-def test_a_journal_has_what_was_noted(tmp_path: Path, verdicts: list[Verdict]) -> None:
-    """All of it, answers and their times, too; and a line that was cut in two is none."""
+def test_a_journal_returns_the_added_verdicts(tmp_path: Path, verdicts: list[Verdict]) -> None:
+    """All fields survive, including latencies. A partly written line is dropped."""
     path = tmp_path / "seeds"
     for verdict in verdicts:
         Journal(path, OPTIONS).add(verdict)
@@ -54,24 +54,24 @@ def test_a_journal_has_what_was_noted(tmp_path: Path, verdicts: list[Verdict]) -
 def test_verdicts_of_other_code_or_options_do_not_count(
     tmp_path: Path, verdicts: list[Verdict], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They are refused, and stay as they are."""
+    """The journal is refused and left unchanged."""
     path = tmp_path / "seeds"
     Journal(path, OPTIONS).add(verdicts[0])
     written = path.read_bytes()
-    with pytest.raises(UsageError, match="begun with other options"):
+    with pytest.raises(UsageError, match="written with different options"):
         Journal(path, Options())
     monkeypatch.setattr("presence_actors.cli.journal.code_hash", lambda: "other")
-    with pytest.raises(UsageError, match="begun with other code"):
+    with pytest.raises(UsageError, match="written with different code"):
         Journal(path, OPTIONS)
     assert path.read_bytes() == written
 
 
 @pytest.mark.parametrize("text", ["notes of mine", "notes\nof mine\n", '{"seed": 1}\n', "\xff\n"])
 def test_a_file_of_another_kind_is_left_as_it_is(tmp_path: Path, text: str) -> None:
-    """Nobody loses one by a slip."""
+    """A mistyped path must not destroy a file."""
     path = tmp_path / "notes"
     path.write_text(text, encoding="latin-1")
-    with pytest.raises(UsageError, match="is no journal"):
+    with pytest.raises(UsageError, match="is not a journal"):
         Journal(path, OPTIONS)
     assert path.read_text(encoding="latin-1") == text
     with pytest.raises(UsageError, match="cannot keep a journal in"):

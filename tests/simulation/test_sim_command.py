@@ -24,7 +24,7 @@ ROOT = Path(__file__).parents[2]
 
 
 def sim(*arguments: str, hash_seed: int = 0) -> subprocess.CompletedProcess[str]:
-    """Runs the command in a process of its own."""
+    """Run `presence sim` in a subprocess."""
     return subprocess.run(
         [sys.executable, "-m", "presence_actors.cli", "sim", *arguments],
         cwd=ROOT,
@@ -37,7 +37,7 @@ def sim(*arguments: str, hash_seed: int = 0) -> subprocess.CompletedProcess[str]
 
 @pytest.mark.slow
 def test_a_seed_gives_one_trace_in_every_process() -> None:
-    """I22: the time line and the hash of all frames, whatever the order of hashes."""
+    """I22: the time line and the hash of all frames do not depend on `PYTHONHASHSEED`."""
     first, second = (
         sim("--seed", "2", "--for", "120s", "--trace", hash_seed=number) for number in (1, 2)
     )
@@ -47,8 +47,8 @@ def test_a_seed_gives_one_trace_in_every_process() -> None:
     assert "cells reached; trace " in first.stdout
 
 
-def test_what_came_out_goes_into_a_file(tmp_path: Path) -> None:
-    """Counts for those who keep them, from two processes at once."""
+def test_the_results_are_written_to_a_json_file(tmp_path: Path) -> None:
+    """The file combines the counts from two parallel processes."""
     file = tmp_path / "sim.json"
     options = ["--seeds", "3", "--jobs", "2", "--scenario", "partition", "--for", "120s"]
     done = sim(*options, "--json", str(file))
@@ -95,8 +95,8 @@ def test_what_came_out_goes_into_a_file(tmp_path: Path) -> None:
         (["--seeds-from", "no-such-file"], "cannot read no-such-file"),
     ],
 )
-def test_what_cannot_be_done_is_refused_in_one_line(arguments: list[str], words: str) -> None:
-    """Which and why, and the status for what the caller got wrong."""
+def test_invalid_options_are_refused_in_one_line(arguments: list[str], words: str) -> None:
+    """The line names the option and the reason, and the status is that of a usage error."""
     done = run_here("sim", *arguments)
     assert done.returncode == 2
     assert done.stdout == ""
@@ -104,8 +104,8 @@ def test_what_cannot_be_done_is_refused_in_one_line(arguments: list[str], words:
     assert words in line
 
 
-def test_what_cannot_be_written_in_the_end_is_shown_all_the_same() -> None:
-    """The disk is full by then, say; the status is not that of a broken promise."""
+def test_the_results_are_printed_even_if_the_file_cannot_be_written() -> None:
+    """The disk is full at the end. The exit status differs from that of a violation."""
     done = sim("--seeds", "1", "--for", "90s", "--json", "/dev/full")
     assert done.returncode == 2
     assert done.stdout.startswith("1 seeds, 0 failures")
@@ -115,26 +115,26 @@ def test_what_cannot_be_written_in_the_end_is_shown_all_the_same() -> None:
 
 
 def test_a_file_of_seeds_with_a_bad_line_is_refused_by_its_line(tmp_path: Path) -> None:
-    """A typing error must not leave a seed out for ever."""
+    """A typo must not silently exclude a seed."""
     file = tmp_path / "seeds.txt"
     file.write_text("# some\n1 good\nbad 2\n", encoding="utf-8")
     done = run_here("sim", "--seeds-from", str(file))
     assert done.returncode == 2
-    assert f"{file}:3: 'bad' is no seed" in done.stderr
+    assert f"{file}:3: 'bad' is not a seed" in done.stderr
 
 
-def test_a_number_that_is_no_seed_is_refused(tmp_path: Path) -> None:
-    """Python itself refuses to read so many digits."""
+def test_a_seed_with_too_many_digits_is_refused(tmp_path: Path) -> None:
+    """Python's `int` refuses to parse this many digits."""
     file = tmp_path / "seeds.txt"
     file.write_text("1" * 5_000, encoding="utf-8")
     done = run_here("sim", "--seeds-from", str(file))
     assert done.returncode == 2
     (line,) = done.stderr.splitlines()
-    assert f"{file}:1: '{'1' * 18}' is no seed" in line
+    assert f"{file}:1: '{'1' * 18}' is not a seed" in line
 
 
-def test_runs_that_prove_nothing_are_no_success() -> None:
-    """In this one no fault takes effect."""
+def test_runs_without_an_effective_fault_fail() -> None:
+    """No fault takes effect with this seed."""
     done = sim("--scenario", "lossy", "--seeds", "1", "--for", "90s")
     assert done.returncode == 1
     assert done.stdout.startswith("1 seeds, 0 failures, 1 unknown")
@@ -142,7 +142,7 @@ def test_runs_that_prove_nothing_are_no_success() -> None:
 
 
 def test_progress_fits_into_a_narrow_terminal() -> None:
-    """Of 10,000 seeds with many faults, beside a bar, the count and the speed."""
+    """The totals of 10,000 seeds fit next to the bar, the count and the speed."""
     summary = Summary(seeds=10_000, virtual_ms=833 * 3_600_000)
     summary.faults["cut"] = 250_000
     summary.cells.update((f"row {number}", "I1") for number in range(112))
@@ -152,8 +152,8 @@ def test_progress_fits_into_a_narrow_terminal() -> None:
 
 
 @pytest.mark.slow
-def test_an_interrupted_run_goes_on_from_its_journal(tmp_path: Path) -> None:
-    """What is in it is not run again, and counts as if it had been."""
+def test_an_interrupted_run_resumes_from_its_journal(tmp_path: Path) -> None:
+    """Seeds in the journal do not run again, but count towards the results."""
     journal, file = str(tmp_path / "journal"), tmp_path / "sim.json"
     options = ["--for", "90s", "--journal", journal, "--json", str(file)]
     assert sim("--seeds", "2", *options).returncode == 0
@@ -171,7 +171,7 @@ def test_an_interrupted_run_goes_on_from_its_journal(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_run_leaves_nothing_in_memory() -> None:
-    """Worlds are cycles, which no collection comes to by itself while 10,000 seeds run."""
+    """Worlds are reference cycles that automatic collection never frees during 10,000 seeds."""
     gc.collect()
     before = _worlds()
     gc.disable()

@@ -1,4 +1,4 @@
-"""What users install."""
+"""The contents of the wheel."""
 
 import subprocess
 import sys
@@ -9,7 +9,7 @@ from tests.project_files import ROOT
 
 
 def test_type_checkers_read_the_installed_packages(tmp_path: Path) -> None:
-    """They ignore the types of a package without this file."""
+    """Type checkers ignore the annotations of a package without `py.typed`."""
     build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(tmp_path)]
     subprocess.run(build, cwd=ROOT, check=True, capture_output=True)
     (wheel,) = tmp_path.glob("*.whl")

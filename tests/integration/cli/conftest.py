@@ -1,4 +1,4 @@
-"""An operator at a terminal, for the stories of this folder."""
+"""Fixtures that run `presence` as an operator would."""
 
 import os
 import subprocess
@@ -14,18 +14,18 @@ from presence_actors.actors.state_folder import ClusterState, StateFolder
 from presence_actors.config import ClusterConfig
 from tests.command_line import run_here
 
-#: On two busy cores a Ray of its own starts in some ten seconds.
+#: A local Ray can take tens of seconds to start on two busy cores.
 UP_S = 100
 
 
 class Operator:
-    """Somebody at a terminal, with a state folder of their own."""
+    """Runs `presence` commands with a private state folder."""
 
     def __init__(self, state_dir: Path) -> None:
         self.state_dir = state_dir
 
     def run(self, *words: str, **environment: str) -> subprocess.CompletedProcess[str]:
-        """Run `presence` with these words."""
+        """Run `presence` with these arguments."""
         return subprocess.run(
             [sys.executable, "-m", "presence_actors.cli", *words],
             env={**os.environ, "PRESENCE_STATE_DIR": str(self.state_dir), **environment},
@@ -36,19 +36,19 @@ class Operator:
         )
 
     def begin(self, *words: str) -> "subprocess.Popen[str]":
-        """Start `presence` with these words and do not wait for its end."""
+        """Start `presence` with these arguments, without waiting for it to exit."""
         return subprocess.Popen(
             [sys.executable, "-m", "presence_actors.cli", *words],
             env={**os.environ, "PRESENCE_STATE_DIR": str(self.state_dir)},
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
-            # Of a group of its own, which a test can interrupt as a terminal does.
+            # A separate process group lets a test interrupt it like a terminal does.
             start_new_session=True,
         )
 
     def processes(self) -> list[psutil.Process]:
-        """Every process that anything started from here has left, by what it inherited."""
+        """Return all processes that inherited this operator's state folder variable."""
         found = []
         for process in psutil.process_iter():
             try:
@@ -61,30 +61,30 @@ class Operator:
     def is_refused(
         self, *words: str, status: int = 2, settings: Mapping[str, str] | None = None
     ) -> str:
-        """The one line on standard error with which a command is refused."""
+        """Assert that a command is refused, and return its one line on standard error."""
         return _refusal(self.run(*words, **(settings or {})), status)
 
     def is_refused_at_once(self, *words: str, **settings: str) -> str:
-        """The same within this process, for what is refused before Ray is asked."""
+        """Like `is_refused`, but in this process: for commands refused before they use Ray."""
         settings = {"PRESENCE_STATE_DIR": str(self.state_dir), **settings}
         return _refusal(run_here(*words, **settings), 2)
 
 
-def complaints(result: subprocess.CompletedProcess[str]) -> list[str]:
-    """Lines on standard error; on a busy machine a command also says there what it waits for."""
+def error_lines(result: subprocess.CompletedProcess[str]) -> list[str]:
+    """Return the lines on standard error, without the progress lines of a slow start."""
     return [line for line in result.stderr.splitlines() if not line.startswith("waiting for ")]
 
 
 def _refusal(result: subprocess.CompletedProcess[str], status: int) -> str:
     assert (result.returncode, result.stdout) == (status, "")
-    lines = complaints(result)
+    lines = error_lines(result)
     assert len(lines) == 1, result.stderr
     assert lines[0].startswith("presence: ")
     return lines[0]
 
 
 def remember(operator: Operator, zone: str) -> None:
-    """A zone that takes faults, and whose Ray is gone, as after the machine was switched off."""
+    """Record a zone that allows faults but has no running Ray, as after a reboot."""
     gone = LocalRay("127.0.0.1:1", 2**22 + 1, "presence-ray-gone")
     state = ClusterState(
         config=ClusterConfig(zone=zone, faults=True), address=gone.address, local_ray=gone
@@ -94,7 +94,7 @@ def remember(operator: Operator, zone: str) -> None:
 
 @pytest.fixture
 def operator(tmp_path: Path) -> Iterator[Operator]:
-    """An operator; what they leave running is ended, and is a failure."""
+    """Yield an operator. Kill any process that it leaves running, and fail the test."""
     operator = Operator(tmp_path)
     yield operator
     left = operator.processes()

@@ -1,4 +1,4 @@
-"""`presence up | status | down | fault` as a person runs them: real processes, one-line errors."""
+"""`presence up | status | down | fault` with real processes, and their one-line errors."""
 
 import json
 import os
@@ -31,7 +31,7 @@ from tests.project_files import ROOT
 
 @pytest.fixture
 def unused_proxy():
-    """Settings that lead HTTP for other machines to a socket here. Nothing may arrive at it."""
+    """Yield proxy variables that point to a local socket. Fail if any request arrives there."""
     with socket.create_server(("127.0.0.1", 0)) as proxy:
         url = f"http://127.0.0.1:{proxy.getsockname()[1]}"
         yield {"http_proxy": url, "https_proxy": url, "no_proxy": "127.0.0.1"}
@@ -41,7 +41,7 @@ def unused_proxy():
 
 @pytest.mark.ray
 def test_a_cluster_comes_up_answers_and_goes_down_without_a_trace(operator, unused_proxy):
-    """One life of a cluster, and what is refused while it lives."""
+    """Also covers the commands that are refused while the cluster runs."""
     port = first_of_free_ports(2)
     key = operator.state_dir / "key"
     key.write_text("k" * 32)
@@ -59,18 +59,18 @@ def test_a_cluster_comes_up_answers_and_goes_down_without_a_trace(operator, unus
     assert table.returncode == 0, table.stderr
     for word in ("worker-0", "worker-1", "gateway-0", "gateway-1", "16/16", "0-15"):
         assert word in table.stdout
-    pictures = json.loads(operator.run("status", "--json").stdout)
-    assert pictures["worker-0"]["view"]["ready"] is True
-    assert pictures["gateway-1"]["description"]["url"] == f"ws://127.0.0.1:{port + 1}"
+    inspections = json.loads(operator.run("status", "--json").stdout)
+    assert inspections["worker-0"]["view"]["ready"] is True
+    assert inspections["gateway-1"]["description"]["url"] == f"ws://127.0.0.1:{port + 1}"
 
     again = operator.run("up", *options, "--knob", "grace_connection=5s")
     assert (again.returncode, again.stdout) == (0, up.stdout)
     line = operator.is_refused("up", *options, "--gateways", "1")
     assert line == (
-        "presence: cluster a is already running, with another --gateways, --knob "
+        "presence: cluster a is already running with different --gateways, --knob "
         "(presence status); stop it with: presence down"
     )
-    # Neither its port nor its key is said.
+    # The command finds the port and the key without options.
     who = operator.run("who", "lobby", "--json")
     assert who.returncode == 0, who.stderr
     assert json.loads(who.stdout)["quality"] == "complete"
@@ -80,7 +80,7 @@ def test_a_cluster_comes_up_answers_and_goes_down_without_a_trace(operator, unus
 
     assert "a/g0 is empty" in operator.run("drain", "g0", "--over", "1ms").stdout
     line = operator.is_refused("drain", "g1")
-    assert "no gateway beside a/g1 takes clients in" in line
+    assert "no gateway other than a/g1 accepts clients" in line
     assert "presence drain g0 --undo" in line
     assert operator.run("drain", "g0", "--undo").returncode == 0
 
@@ -92,7 +92,7 @@ def test_a_cluster_comes_up_answers_and_goes_down_without_a_trace(operator, unus
 
 @pytest.mark.ray
 def test_a_cluster_that_cannot_start_leaves_nothing_behind(operator: Operator) -> None:
-    """Ray starts, our part fails: Ray is ended again."""
+    """Ray starts but the actors fail, so Ray is stopped again."""
     port = first_of_free_ports(2)
     line = operator.is_refused(
         "up", "--port", str(port), "--link-host", "192.0.2.1", "--shards", "4"
@@ -120,7 +120,7 @@ def test_a_cluster_that_cannot_start_leaves_nothing_behind(operator: Operator) -
 def test_a_start_that_is_broken_off_leaves_nothing_behind(
     operator: Operator, ending: signal.Signals, status: int, moment: str
 ) -> None:
-    """Whoever changes their mind need not clean up, whatever they end it with."""
+    """No manual cleanup is needed, whichever signal interrupts the start."""
     port = first_of_free_ports(2)
     up = operator.begin("up", "--port", str(port))
     log = operator.state_dir / "a" / "ray.log"
@@ -141,8 +141,10 @@ def test_a_start_that_is_broken_off_leaves_nothing_behind(
 
 
 @pytest.mark.ray
-def test_after_a_crash_of_ray_the_way_out_is_named_and_works(operator: Operator) -> None:
-    """As after the machine was switched off: what is remembered does not stand in the way."""
+def test_after_ray_crashes_status_names_the_remedy_and_a_new_start_works(
+    operator: Operator,
+) -> None:
+    """Stale state, as after a reboot, does not block a new start."""
     port = first_of_free_ports(1)
     shape = ("--port", str(port), "--gateways", "1", "--workers", "1", "--replicas", "1")
     assert operator.run("up", *shape).returncode == 0
@@ -151,7 +153,7 @@ def test_after_a_crash_of_ray_the_way_out_is_named_and_works(operator: Operator)
     psutil.Process(state["local_ray"]["process_id"]).kill()
     psutil.wait_procs(processes, timeout=30)
     assert "presence down" in operator.is_refused("status")
-    # As containers and service managers want it.
+    # Containers and service managers run it in the foreground.
     up = operator.begin("up", "--foreground", *shape)
     assert up.stdout is not None
     assert "cluster a is up" in up.stdout.readline()
@@ -164,7 +166,7 @@ def test_after_a_crash_of_ray_the_way_out_is_named_and_works(operator: Operator)
 
 @contextmanager
 def own_cluster(operator: Operator) -> Iterator[Path]:
-    """A cluster `a` runs that was started from here: where it is remembered."""
+    """Fake a running local cluster `a`, and yield the path of its state file."""
     folder = str(operator.state_dir / "presence-ray-own")
     with subprocess.Popen(
         ["/bin/sleep", "600"], env={"PRESENCE_RAY_FOLDER": folder}, start_new_session=True
@@ -179,14 +181,14 @@ def own_cluster(operator: Operator) -> Iterator[Path]:
 
 
 def end_supervisor(address: str, settings: dict[str, str]) -> None:
-    """Who would know how many actors there are."""
+    """Kill the supervisor, the only source for the number of actors."""
     connection.open_to(address, zone="a", settings=settings)
     kill_actor(compose.find_actor(SUPERVISOR, "a"), no_restart=True)
     connection.close()
 
 
 def actors_in(address: str, settings: dict[str, str]) -> list[str]:
-    """The actors of zone `a` that a Ray has."""
+    """Return the names of zone `a`'s actors on a Ray."""
     connection.open_to(address, zone="a", settings=settings)
     names = compose.actor_names("a")
     connection.close()
@@ -194,7 +196,7 @@ def actors_in(address: str, settings: dict[str, str]) -> list[str]:
 
 
 def start_ray_by_hand(home: Path) -> tuple[LocalRay, dict[str, str]]:
-    """A Ray as the page for operators says to start one, on loopback; what it wants to read."""
+    """Start a Ray on loopback as `docs/operating.md` describes. Also return its environment."""
     page = (ROOT / "docs/operating.md").read_text()
     found = re.search(r"```bash\n(.*?)presence up --address auto", page, re.DOTALL)
     assert found is not None
@@ -206,7 +208,7 @@ def start_ray_by_hand(home: Path) -> tuple[LocalRay, dict[str, str]]:
         "RAY_AUTH_MODE": "token",
         "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
     }
-    # Otherwise Ray asks the metadata services of clouds where it runs.
+    # Otherwise Ray queries cloud metadata services.
     (home / local_ray.LAUNCHER_FILE).write_text("{}")
     subprocess.run(
         ["/bin/bash", "-c", found[1].replace("--port=6379", here)],
@@ -227,10 +229,9 @@ def start_ray_by_hand(home: Path) -> tuple[LocalRay, dict[str, str]]:
 
 
 @pytest.mark.ray
-def test_a_cluster_in_a_ray_of_somebody_else_ends_without_ending_that_ray(
+def test_stopping_a_cluster_leaves_an_external_ray_running(
     operator: Operator, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    """Only what is ours is ended."""
     ray, settings = start_ray_by_hand(tmp_path_factory.mktemp("theirs"))
     try:
         port = first_of_free_ports(2)
@@ -240,9 +241,9 @@ def test_a_cluster_in_a_ray_of_somebody_else_ends_without_ending_that_ray(
         assert "16/16" in operator.run("status", **settings).stdout
         line = operator.is_refused("up", *at, "--port", str(port + 2), settings=settings)
         assert "already running" in line
-        # Its gateways can be on any machine, so the cluster is asked.
+        # The gateways can be on any machine, so the command queries the cluster.
         assert operator.run("who", "lobby", **settings).returncode == 0
-        # From another machine, which knows no more than the address.
+        # Simulate another machine, which has only Ray's address.
         elsewhere = Operator(operator.state_dir / "elsewhere")
         assert "16/16" in elsewhere.run("status", *at, **settings).stdout
         line = elsewhere.is_refused("up", *at, "--port", str(port + 2), settings=settings)
@@ -251,7 +252,7 @@ def test_a_cluster_in_a_ray_of_somebody_else_ends_without_ending_that_ray(
         with own_cluster(elsewhere) as remembered:
             down = elsewhere.run("down", *at, **settings)
             assert down.returncode == 0, down.stderr
-            assert remembered.exists(), "a cluster of this machine that nobody could end any more"
+            assert remembered.exists(), "the state of the unrelated local cluster was removed"
         assert actors_in(ray.address, settings) == []
         assert local_ray.is_running(ray)
         assert operator.is_refused("status", settings=settings, status=1)
@@ -264,7 +265,7 @@ def test_a_cluster_in_a_ray_of_somebody_else_ends_without_ending_that_ray(
 
 @pytest.mark.sockets
 def test_a_taken_port_is_named_and_nothing_is_started(operator: Operator) -> None:
-    """Also when it is the second gateway's."""
+    """The port in use is the second gateway's."""
     first = first_of_free_ports(2)
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", first + 1))
@@ -278,7 +279,7 @@ def test_a_taken_port_is_named_and_nothing_is_started(operator: Operator) -> Non
     ("words", "says"),
     [
         (("--knob", "client_lease=1s"), r"client_lease_ms = 1000: must be at least 2 x heartbeat"),
-        (("--knob", "patience=1s"), r"patience = '1s': is no knob"),
+        (("--knob", "patience=1s"), r"patience = '1s': is not a setting"),
         (("--knob", "grace_connection=soon"), r"grace_connection = 'soon': must be a duration"),
         (("--knob", "nonsense"), r"--knob = 'nonsense': must be name=value"),
         (("--replicas", "3"), r"replicas = 3: must be at most workers = 2"),
@@ -290,7 +291,7 @@ def test_a_taken_port_is_named_and_nothing_is_started(operator: Operator) -> Non
         (("--secret-file", "/nowhere/secret"), r"--secret-file /nowhere/secret cannot be read"),
         (("--zone", "Zone A"), r"zone = 'Zone A': must be"),
         (("--host", "0.0.0.0"), r"host = '0.0.0.0': needs --jwt-key-file"),  # noqa: S104
-        (("--faults", "--link-host", "10.0.0.1"), r"faults = True: only where .* loopback"),
+        (("--faults", "--link-host", "10.0.0.1"), r"faults = True: requires .* loopback"),
         (("--origin", "nonsense"), r"nonsense"),
         (("--jwt-key-file", "/nowhere/key"), r"/nowhere/key cannot be read"),
         (("--webhook", "app.example"), r"webhook = 'app.example': must be an address"),
@@ -301,21 +302,20 @@ def test_a_taken_port_is_named_and_nothing_is_started(operator: Operator) -> Non
 def test_a_bad_option_is_refused_in_one_line(
     operator: Operator, words: tuple[str, ...], says: str
 ) -> None:
-    """The line names the knob, its value and the constraint; nothing is started."""
+    """The line names the setting, its value and the constraint. Nothing is started."""
     line = operator.is_refused_at_once("up", "--port", str(first_of_free_ports(2)), *words)
     assert re.search(says, line), line
 
 
-def test_a_bad_knob_in_the_environment_is_refused_by_the_name_it_has_there(
+def test_a_bad_setting_in_the_environment_is_refused_by_its_variable_name(
     operator: Operator,
 ) -> None:
-    """Who set a variable looks for the variable."""
+    """The error quotes the variable's name, which is what the user will search for."""
     line = operator.is_refused_at_once("up", PRESENCE_KNOB_HEARTBEAT="often")
     assert "PRESENCE_KNOB_HEARTBEAT = 'often'" in line
 
 
 def test_a_key_that_others_can_read_is_refused(operator: Operator, tmp_path: Path) -> None:
-    """It protects nothing any more."""
     key = tmp_path / "key"
     key.write_bytes(b"k" * 32)
     key.chmod(0o644)
@@ -324,27 +324,27 @@ def test_a_key_that_others_can_read_is_refused(operator: Operator, tmp_path: Pat
 
 
 def test_without_a_cluster_the_way_to_start_one_is_named(operator: Operator) -> None:
-    """Nothing runs, so there is nothing to show, and what `down` asks for is so already."""
+    """`status` is refused, and `down` succeeds because there is nothing to stop."""
     line = operator.is_refused_at_once("status")
     assert "no cluster a is running here; start one with: presence up" in line
     down = operator.run("down")
     assert (down.returncode, down.stdout) == (0, "no cluster a is running here\n")
 
 
-def test_the_way_out_of_a_zone_that_is_gone_names_that_zone(operator: Operator) -> None:
-    """Whoever copied `presence down` would end the healthy zone a."""
+def test_the_remedy_for_a_dead_zone_names_that_zone(operator: Operator) -> None:
+    """A plain `presence down` copied from the message would stop the healthy zone a."""
     remember(operator, "b")
     line = operator.is_refused_at_once("status", "--zone", "b")
-    assert line.endswith("its Ray is gone; clear away what it left: presence down --zone b")
+    assert line.endswith("its Ray is gone; clean up with: presence down --zone b")
     line = operator.is_refused_at_once("status", "--zone", "c")
     assert line.endswith("start one with: presence up --zone c")
 
 
 def test_an_actor_that_another_zone_does_not_have_is_refused(operator: Operator) -> None:
-    """Where that zone was started on this machine; of others nothing is known."""
+    """Only zones started on this machine can be checked."""
     remember(operator, "b")
     line = operator.is_refused_at_once("fault", "cut", "w0", "b/w9")
-    assert "there is no actor 'b/w9' in zone b; say w0, w1, g0, g1" in line
+    assert "there is no actor 'b/w9' in zone b; choose one of w0, w1, g0, g1" in line
     for known in ("b/w1", "c/w9"):
         assert "no cluster a is running here" in operator.is_refused_at_once(
             "fault", "cut", "w0", known
@@ -353,7 +353,7 @@ def test_an_actor_that_another_zone_does_not_have_is_refused(operator: Operator)
 
 @pytest.mark.parametrize("command", ["up", "status", "down"])
 def test_a_state_folder_that_cannot_be_used_is_named(operator: Operator, command: str) -> None:
-    """A file stands where it should be."""
+    """A file is in the folder's place."""
     file = operator.state_dir / "file"
     file.touch()
     line = operator.is_refused_at_once(command, PRESENCE_STATE_DIR=str(file))
@@ -363,7 +363,7 @@ def test_a_state_folder_that_cannot_be_used_is_named(operator: Operator, command
 @pytest.mark.sockets
 @pytest.mark.parametrize("command", ["up", "status", "down"])
 def test_a_ray_that_cannot_be_reached_is_named(operator: Operator, command: str) -> None:
-    """At once where nobody listens."""
+    """The command fails immediately if the port is closed."""
     port = first_of_free_ports(1)
     line = operator.is_refused(command, "--address", f"127.0.0.1:{port}", status=1)
     assert "Ray cannot be reached" in line

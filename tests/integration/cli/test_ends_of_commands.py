@@ -1,4 +1,4 @@
-"""How a command ends that somebody ends from outside, or whose reader has enough."""
+"""How commands exit on a signal or a broken pipe."""
 
 import os
 import signal
@@ -12,12 +12,12 @@ import pytest
 from tests.integration.cli.conftest import UP_S, Operator
 from tests.integration.polling import until
 
-#: Seeds that run for many minutes, so that only the end from outside can be what ends them.
+#: Runs for many minutes, so an early exit can only be caused by the signal.
 LONG = ("sim", "--seeds", "4", "--jobs", "2", "--for", "24h")
 
 
 def catches_interrupts(process: psutil.Process) -> bool:
-    """Whether Python handles Ctrl-C there yet, so that it would say where it was."""
+    """Return whether a child has Python's SIGINT handler, so Ctrl-C would print a traceback."""
     try:
         status = Path(f"/proc/{process.pid}/status").read_text()
         spawned = "spawn_main" in " ".join(process.cmdline())
@@ -28,7 +28,7 @@ def catches_interrupts(process: psutil.Process) -> bool:
 
 
 def wait_for_workers(command: "subprocess.Popen[str]") -> None:
-    """Return once both processes that run seeds are starting."""
+    """Wait until both processes that run seeds are starting."""
 
     def are_there() -> bool:
         return sum(map(catches_interrupts, psutil.Process(command.pid).children())) == 2
@@ -37,10 +37,10 @@ def wait_for_workers(command: "subprocess.Popen[str]") -> None:
 
 
 @pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGTERM])
-def test_who_ends_a_simulation_does_not_wait_for_its_seeds(
+def test_a_signal_stops_a_simulation_without_waiting_for_its_seeds(
     operator: Operator, ending: signal.Signals
 ) -> None:
-    """The signal comes to the first process alone, as from a supervisor; the others end with it."""
+    """Only the parent gets the signal, as from a service manager. The children exit with it."""
     command = operator.begin(*LONG)
     wait_for_workers(command)
     command.send_signal(ending)
@@ -50,8 +50,8 @@ def test_who_ends_a_simulation_does_not_wait_for_its_seeds(
     assert operator.processes() == []
 
 
-def test_an_interrupted_simulation_does_not_say_where_each_process_was(operator: Operator) -> None:
-    """Ctrl-C in a terminal reaches all of them, and those who are still starting as well."""
+def test_an_interrupted_simulation_prints_no_traceback(operator: Operator) -> None:
+    """Ctrl-C in a terminal reaches all processes, including those that are still starting."""
     command = operator.begin(*LONG)
     wait_for_workers(command)
     os.killpg(command.pid, signal.SIGINT)
@@ -68,8 +68,8 @@ def test_an_interrupted_simulation_does_not_say_where_each_process_was(operator:
         ("sim", "--seed", "5", "--trace", "--for", "90s", "--scenario", "calm"),
     ],
 )
-def test_a_reader_that_has_enough_is_no_failure(words: tuple[str, ...]) -> None:
-    """As in `presence sim --seed 5 --trace | head -3`: the status is that of any other program."""
+def test_a_broken_pipe_exits_silently(words: tuple[str, ...]) -> None:
+    """As in `presence sim --seed 5 --trace | head -3`, the status is the usual one for SIGPIPE."""
     reader, writer = os.pipe()
     os.close(reader)
     try:

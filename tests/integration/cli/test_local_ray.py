@@ -1,4 +1,4 @@
-"""Which processes are of a Ray of ours, whatever numbers they have."""
+"""Identifying the processes of a local Ray without relying on process ids."""
 
 import os
 import subprocess
@@ -9,7 +9,7 @@ from presence_actors.actors.local_ray import LocalRay
 
 
 def start(words: str, **settings: str) -> "subprocess.Popen[bytes]":
-    """A shell in a session of its own."""
+    """Start a shell command in a new session."""
     return subprocess.Popen(
         ["/bin/sh", "-c", words],
         env={**os.environ, **settings},
@@ -18,27 +18,27 @@ def start(words: str, **settings: str) -> "subprocess.Popen[bytes]":
     )
 
 
-def test_whoever_has_the_number_of_our_ray_by_now_is_left_alone(tmp_path: Path) -> None:
-    """After a restart of the machine it may be anybody. Before, the whole session was ended."""
+def test_an_unrelated_process_with_the_recorded_id_is_not_killed(tmp_path: Path) -> None:
+    """After a reboot, the recorded process id can belong to any process."""
     folder = tmp_path / "presence-ray-before"
     folder.mkdir()
-    stranger = start("sleep 60 & echo; wait")
+    unrelated = start("sleep 60 & echo; wait")
     try:
-        assert stranger.stdout is not None
-        stranger.stdout.readline()
-        ray = LocalRay("127.0.0.1:1", stranger.pid, str(folder))
+        assert unrelated.stdout is not None
+        unrelated.stdout.readline()
+        ray = LocalRay("127.0.0.1:1", unrelated.pid, str(folder))
         assert not local_ray.is_running(ray)
         assert local_ray.processes_of(ray) == []
         local_ray.stop(ray)
-        assert stranger.poll() is None
+        assert unrelated.poll() is None
         assert not folder.exists()
     finally:
-        os.killpg(stranger.pid, 9)
-        stranger.communicate()
+        os.killpg(unrelated.pid, 9)
+        unrelated.communicate()
 
 
-def test_what_is_left_of_our_ray_without_its_head_is_ended(tmp_path: Path) -> None:
-    """The head was killed, and others run on."""
+def test_processes_that_outlive_the_head_are_stopped(tmp_path: Path) -> None:
+    """The head was killed, but other processes are still running."""
     folder = str(tmp_path / "presence-ray-now")
     head = start("sleep 60 > /dev/null & echo $!", PRESENCE_RAY_FOLDER=folder)
     said, _ = head.communicate()

@@ -1,11 +1,11 @@
-"""Two zones as a person runs them: `presence up --join | retire-zone | cut | heal`."""
+"""`presence up --join | retire-zone | cut | heal` with two real zones."""
 
 import json
 import re
 
 import pytest
 
-from tests.integration.cli.conftest import Operator, complaints, remember
+from tests.integration.cli.conftest import Operator, error_lines, remember
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 
@@ -13,7 +13,7 @@ SMALL = ("--shards", "4", "--gateways", "1")
 
 
 def zones_of(operator: Operator, zone: str) -> str:
-    """The table of other zones."""
+    """Return the "other zones" table of `presence status`."""
     status = operator.run("status", "--zone", zone)
     is_troubled = "trouble: " in status.stdout
     assert status.returncode == int(is_troubled), status.stderr
@@ -21,13 +21,13 @@ def zones_of(operator: Operator, zone: str) -> str:
 
 
 def wait_until_shown(operator: Operator, zone: str, words: str) -> None:
-    """Return once the table of other zones has these words."""
+    """Wait until the "other zones" table contains this text."""
     until(lambda: words in zones_of(operator, zone) or None, within_s=15, what=words)
 
 
 @pytest.mark.ray
 def test_a_zone_joins_another_and_is_cut_off_healed_and_retired(operator: Operator) -> None:
-    """One life of two zones on a machine, and whom they refuse."""
+    """Also covers the attempts to join that are refused."""
     port, links = first_of_free_ports(3), first_of_free_ports(2)
     address = f"127.0.0.1:{links}"
     up = operator.run("up", "--faults", "--port", str(port), "--link-port", str(links), *SMALL)
@@ -51,7 +51,7 @@ def test_a_zone_joins_another_and_is_cut_off_healed_and_retired(operator: Operat
 
     up = operator.run(*joining, "--zone", "b", "--shards", "4", "--faults")
     assert up.returncode == 0, up.stderr
-    assert complaints(up) == []
+    assert error_lines(up) == []
     ours, theirs = (operator.state_dir / zone / "cluster_secret" for zone in "ab")
     assert ours.read_bytes() == theirs.read_bytes()
     assert re.search(r"b .* 4/4 .* \d+ ms", zones_of(operator, "a"))
@@ -64,7 +64,7 @@ def test_a_zone_joins_another_and_is_cut_off_healed_and_retired(operator: Operat
     damaged.parent.mkdir()
     damaged.write_text("{")
     healed = operator.run("heal")
-    # Of the one that nobody can read it is said at the end, and the others are healed all the same.
+    # The unreadable zone is reported at the end, and the others are still healed.
     assert (healed.returncode, healed.stdout) == (1, "healed: a, b\n")
     assert f"presence: zone 0 is not healed: {damaged} cannot be read" in healed.stderr
     damaged.unlink()
@@ -73,13 +73,13 @@ def test_a_zone_joins_another_and_is_cut_off_healed_and_retired(operator: Operat
 
     line = operator.is_refused("retire-zone", "a")
     assert "zone a cannot retire itself" in line
-    assert "its people leave" in operator.run("retire-zone", "b").stdout
+    assert "its users leave" in operator.run("retire-zone", "b").stdout
     assert "retired" in zones_of(operator, "a")
     assert operator.run("down", "--zone", "b").returncode == 0
     up = operator.run(*joining, "--zone", "b", "--shards", "4", "--faults")
     assert up.returncode == 0, up.stderr
-    (line,) = complaints(up)
-    assert line.startswith("zone a has retired zone b, and shows nobody of it until: ")
+    (line,) = error_lines(up)
+    assert line.startswith("zone a has retired zone b, and hides its users; undo with: ")
     assert line.endswith(": presence retire-zone b --undo")
     assert operator.run("retire-zone", "b", "--undo").returncode == 0
     wait_until_shown(operator, "a", " 4/4 ")
@@ -90,7 +90,7 @@ def test_a_zone_joins_another_and_is_cut_off_healed_and_retired(operator: Operat
 
 
 def test_each_zone_that_is_not_healed_is_named_with_what_to_do(operator: Operator) -> None:
-    """In one line, after all were tried."""
+    """The failures are reported in one line, after all zones were tried."""
     for zone in "bc":
         remember(operator, zone)
     line = operator.is_refused("heal", status=1)
@@ -98,27 +98,26 @@ def test_each_zone_that_is_not_healed_is_named_with_what_to_do(operator: Operato
 
 
 @pytest.mark.ray
-def test_a_zone_that_cannot_reach_the_one_it_joins_says_so_and_serves(operator: Operator) -> None:
-    """The other one may be down for the moment."""
+def test_a_zone_that_cannot_reach_the_one_it_joins_warns_and_serves(operator: Operator) -> None:
+    """The other zone may be down only temporarily."""
     secret = operator.state_dir / "secret"
     secret.write_text("ab" * 32)
     secret.chmod(0o600)
-    port, nobody = first_of_free_ports(1), first_of_free_ports(1)
+    port, closed_port = first_of_free_ports(1), first_of_free_ports(1)
     up = operator.run(
-        *("up", "--zone", "b", "--port", str(port), "--join", f"127.0.0.1:{nobody}"),
+        *("up", "--zone", "b", "--port", str(port), "--join", f"127.0.0.1:{closed_port}"),
         *("--secret-file", str(secret), *SMALL),
     )
     assert up.returncode == 0
-    assert len(complaints(up)) == 1
-    assert f"no contact with 127.0.0.1:{nobody} yet, and still trying" in up.stderr
-    pictures = json.loads(operator.run("status", "--json", "--zone", "b").stdout)
-    assert pictures["gateway-0"]["view"]["ready"] is True
+    assert len(error_lines(up)) == 1
+    assert f"no contact with 127.0.0.1:{closed_port} yet, and still trying" in up.stderr
+    inspections = json.loads(operator.run("status", "--json", "--zone", "b").stdout)
+    assert inspections["gateway-0"]["view"]["ready"] is True
     assert operator.run("down", "--zone", "b").returncode == 0
     secret.unlink()
 
 
 def test_a_secret_that_others_can_read_is_refused(operator: Operator) -> None:
-    """It is none any more."""
     secret = operator.state_dir / "secret"
     secret.write_text("ab" * 32)
     secret.chmod(0o640)
@@ -127,7 +126,6 @@ def test_a_secret_that_others_can_read_is_refused(operator: Operator) -> None:
 
 
 def test_a_short_secret_is_refused(operator: Operator) -> None:
-    """It could be guessed."""
     secret = operator.state_dir / "secret"
     secret.write_text("abcdef")
     secret.chmod(0o600)
@@ -139,12 +137,11 @@ def test_a_short_secret_is_refused(operator: Operator) -> None:
     ("words", "says"),
     [
         (("cut", "a", "b"), "no zone a was started on this machine; .*presence up --faults"),
-        (("heal",), "no cluster of this machine takes faults; .*presence up --faults"),
+        (("heal",), "no cluster on this machine allows faults; .*presence up --faults"),
         (("retire-zone", "b"), "no cluster a is running here"),
     ],
 )
 def test_without_zones_the_way_to_start_one_is_named(
     operator: Operator, words: tuple[str, ...], says: str
 ) -> None:
-    """Nothing runs, so there is nothing to cut, to heal or to retire."""
     assert re.search(says, operator.is_refused_at_once(*words))

@@ -1,4 +1,4 @@
-"""`presence watch | set | join | who | token`, run as people run them."""
+"""`presence watch | set | join | who | token`, run from the command line."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ KEY = "k" * 32
 
 
 class Ran(msgspec.Struct):
-    """How a command ended, and what it said."""
+    """The exit status and output of a command."""
 
     status: int
     out: str
@@ -51,14 +51,14 @@ async def start(*arguments: str, **environment: str) -> asyncio.subprocess.Proce
 
 
 async def presence(*arguments: str, **environment: str) -> Ran:
-    """Run a command to its end."""
+    """Run a command until it exits."""
     process = await start(*arguments, **environment)
     out, err = await process.communicate()
     return Ran(process.returncode or 0, out.decode(), err.decode())
 
 
 def run(scenario: Callable[[], Awaitable[None]]) -> None:
-    """Run a scenario, bounded."""
+    """Run a scenario with a timeout."""
 
     async def bounded() -> None:
         async with asyncio.timeout(60):
@@ -68,7 +68,7 @@ def run(scenario: Callable[[], Awaitable[None]]) -> None:
 
 
 async def line_with(process: asyncio.subprocess.Process, words: str) -> str:
-    """The next line of a command that has these words."""
+    """Return the next line of a command's output that contains this text."""
     assert process.stdout is not None
     while line := (await process.stdout.readline()).decode():
         if words in line:
@@ -77,7 +77,7 @@ async def line_with(process: asyncio.subprocess.Process, words: str) -> str:
 
 
 def test_watch_shows_statuses_and_then_their_changes(cluster: Cluster) -> None:
-    """The table first, a line for each change, and a quiet end on Ctrl-C."""
+    """Prints a table, then one line per change, and exits silently on Ctrl-C."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways:
@@ -102,8 +102,8 @@ def test_watch_shows_statuses_and_then_their_changes(cluster: Cluster) -> None:
     run(scenario)
 
 
-def test_join_shows_who_is_there_and_leaves_at_the_end(cluster: Cluster) -> None:
-    """Others see the device, its meta, and its leave."""
+def test_join_lists_the_members_and_leaves_on_exit(cluster: Cluster) -> None:
+    """Other members see the device join with its metadata, and then leave."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways:
@@ -127,8 +127,8 @@ def test_join_shows_who_is_there_and_leaves_at_the_end(cluster: Cluster) -> None
     run(scenario)
 
 
-def test_set_chooses_what_a_user_shows(cluster: Cluster) -> None:
-    """As that user, with an end in the future."""
+def test_set_sets_the_intent_of_a_user(cluster: Cluster) -> None:
+    """The command connects as that user and sets an intent with an expiry."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways:
@@ -150,8 +150,8 @@ def test_set_chooses_what_a_user_shows(cluster: Cluster) -> None:
     run(scenario)
 
 
-def test_who_asks_over_http_and_lets_nobody_steer_the_terminal(cluster: Cluster) -> None:
-    """A table of devices, the quality of the view, all pages, and harmless characters only."""
+def test_the_who_command_queries_over_http_and_prints_safe_text(cluster: Cluster) -> None:
+    """Prints the devices from all pages and the view's quality, without control characters."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways:
@@ -190,8 +190,8 @@ def test_who_asks_over_http_and_lets_nobody_steer_the_terminal(cluster: Cluster)
     run(scenario)
 
 
-def test_a_token_is_signed_with_the_key_or_says_that_it_is_not(tmp_path: Path) -> None:
-    """The key from the environment or from a file that nobody else can read."""
+def test_a_token_is_signed_with_the_key_or_comes_with_a_warning(tmp_path: Path) -> None:
+    """The key comes from the environment, or from a file that only its owner can read."""
     ran = run_here("token", "alice")
     assert (ran.returncode, ran.stdout) == (0, "dev:alice\n")
     assert "open gateway" in ran.stderr
@@ -222,7 +222,7 @@ def test_a_token_is_signed_with_the_key_or_says_that_it_is_not(tmp_path: Path) -
         (("who", "lobby", "--url", "ws://127.0.0.1:1"), 1, "start one with: presence up"),
         (("watch", "bob", "--url", "localhost"), 2, "is not the address of a gateway"),
         (("watch", "bob", "--for", "soon"), 2, "must be a duration"),
-        (("set", "alice", "away", "--until", "30"), 2, "must be a span with its unit"),
+        (("set", "alice", "away", "--until", "30"), 2, "must be a duration with its unit"),
         (("set", "alice", "sleepy"), 2, "choose one of online, away, dnd, invisible"),
         (("join", "lobby", "--as", "bob", "--meta", "glad"), 2, "write key=value"),
         (("token", "alice", "--key-file", "nowhere"), 2, "cannot be read"),
@@ -230,10 +230,10 @@ def test_a_token_is_signed_with_the_key_or_says_that_it_is_not(tmp_path: Path) -
         (("join", "lobby"), 2, "--as"),
     ],
 )
-def test_what_is_wrong_is_said_in_one_line(
+def test_an_error_is_reported_in_one_line(
     arguments: tuple[str, ...], status: int, words: str
 ) -> None:
-    """2 for the caller's fault, 1 for what went wrong; never a stack trace."""
+    """The status is 2 for a usage error and 1 for other failures, never with a stack trace."""
     ran = run_here(*arguments)
     assert ran.returncode == status
     assert words in ran.stderr

@@ -1,4 +1,4 @@
-"""One real cluster for all stories of this folder, with short times and injectable faults."""
+"""Fixtures for a real cluster with short timeouts and injectable faults."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,8 +13,8 @@ from presence_actors.errors import Unavailable
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 
-#: Short enough for a test, long enough for two busy cores. A client has a quarter of its grace for
-#: an attempt to come back, and 200 come at once while a process starts: that may take a second.
+#: Short enough for a test, long enough for two busy cores. A reconnect attempt gets a quarter of
+#: the grace period, and may take a second when 200 clients reconnect while a process starts.
 SHORT_KNOBS = Knobs(
     heartbeat_ms=1_000,
     client_lease_ms=4_000,
@@ -32,7 +32,7 @@ SHORT_KNOBS = Knobs(
 
 
 def start_cluster(state_dir: Path, *, token_key: bytes | None = None, **changes: Any) -> Cluster:
-    """A cluster of its own for a test that wants another shape; end it with `stop`."""
+    """Start a cluster with a custom configuration. The caller must `stop` it."""
     settings = {"faults": True, "knobs": SHORT_KNOBS, **changes}
     config = ClusterConfig(**settings)
     port = first_of_free_ports(config.gateways)
@@ -42,10 +42,10 @@ def start_cluster(state_dir: Path, *, token_key: bytes | None = None, **changes:
 
 @pytest.fixture(scope="module")
 def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """The cluster of a whole file; ask for `cluster` instead.
+    """Yield the cluster shared by a test module. Tests use the `cluster` fixture instead.
 
-    Of a file and not of the run: a process is connected to one Ray at a time, and the next file may
-    want a cluster of another shape.
+    The scope is the module because a process can be connected to only one Ray at a time, and the
+    next module may need a different configuration.
     """
     cluster = start_cluster(tmp_path_factory.mktemp("state"))
     try:
@@ -56,27 +56,27 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster
 
 @pytest.fixture
 def cluster(shared_cluster: Cluster) -> Iterator[Cluster]:
-    """The cluster: whole and healed when a test begins, healed when it ends."""
+    """Yield the shared cluster once it is healthy, and remove all faults afterwards."""
     wait_until_whole(shared_cluster)
     yield shared_cluster
     shared_cluster.heal()
 
 
 def wait_until_whole(cluster: Cluster) -> None:
-    """Return once every actor answers, is ready, and is linked to all that it should be."""
+    """Wait until every actor responds, is ready, and has all its links open."""
 
     def is_whole() -> bool:
         try:
             version = cluster.directory().version
         except Unavailable:
             return False
-        pictures = cluster.inspect().values()
+        inspections = cluster.inspect().values()
         return version > 0 and all(
-            picture is not None
-            and picture.description.directory_version == version
-            and all(link.open for link in picture.links)
-            and getattr(picture.view, "ready", False)
-            for picture in pictures
+            inspection is not None
+            and inspection.description.directory_version == version
+            and all(link.open for link in inspection.links)
+            and getattr(inspection.view, "ready", False)
+            for inspection in inspections
         )
 
     until(lambda: is_whole() or None, within_s=40, what="every actor is ready and linked")

@@ -1,4 +1,4 @@
-"""The stage on real Ray: actors, sockets, real time."""
+"""Runs scenarios on real Ray actors, with real sockets and in real time."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from tests.stories.stage import REAL_KNOBS
 
 __all__ = ["RayStage"]
 
-_LOOK_SECONDS = 0.02
+_POLL_SECONDS = 0.02
 
 
 class RayPerson:
-    """A client of the SDK, and all that it was told."""
+    """Wraps a Python client and records all events that it receives."""
 
     def __init__(self, name: str, client: PresenceClient) -> None:
         self.name = name
@@ -57,7 +57,7 @@ class RayPerson:
         await found.update(**meta)
 
     async def leave(self, room: str) -> None:
-        # Away from it, but still watching: the story looks on.
+        # Leave but stay subscribed, so that the scenario can keep observing the room.
         await self.client.ask(Unset(topic=f"room:{room}"))
 
     async def observe(self, room: str) -> None:
@@ -76,7 +76,7 @@ class RayPerson:
         await self.client.drop()
 
     async def freeze(self) -> None:
-        # What decides falls silent; the socket stays open, and answers pings, as one in a pocket.
+        # Stop the session machine. The socket stays open and answers pings, like a suspended app's.
         self.client._host.close()
 
     def who(self, room: str) -> dict[str, list[Entry]]:
@@ -89,12 +89,12 @@ class RayPerson:
 
 
 class RayStage:
-    """Two workers and two gateways on a Ray of our own; each story in a namespace of its own.
+    """Runs a scenario in its own namespace, on two workers and two gateways of a local Ray.
 
     Args:
         cluster: Zone `a`.
-        token_key: Of the people's tokens.
-        namespace: Of the people.
+        token_key: The key of the users' tokens.
+        namespace: The users' namespace.
         others: Other zones, each with its state folder.
     """
 
@@ -132,7 +132,7 @@ class RayStage:
         urls = await asyncio.to_thread(lambda: self._zone(zone).gateway_urls)
         order = [urls[gateway]] if stays else urls[gateway:] + urls[:gateway]
         token = mint(name, key=self._token_key, namespace=self._namespace)
-        # Both encodings in each story, so that they meet in its rooms.
+        # Alternate the encodings, so that every scenario mixes both in its rooms.
         encoding = ("json", "msgpack")[len(self._people) % 2]
         client = connect(
             order, token, device=device, encoding=encoding, knobs=self.knobs, timeout_s=20
@@ -146,10 +146,10 @@ class RayStage:
         start = time.monotonic()
         while not condition():
             taken_ms = int(1_000 * (time.monotonic() - start))
-            assert taken_ms <= within_ms * SLOWNESS_MAX, f"in vain for {within_ms} ms: {what}"
-            await asyncio.sleep(_LOOK_SECONDS)
-        # A client knows a turn of the loop before its listener hears. A story that counts what is
-        # heard from here on must not count what made the condition true.
+            assert taken_ms <= within_ms * SLOWNESS_MAX, f"timed out after {within_ms} ms: {what}"
+            await asyncio.sleep(_POLL_SECONDS)
+        # A client's state changes one iteration of the event loop before its listener runs. Yield,
+        # so that a scenario that counts later events excludes the one that met the condition.
         await asyncio.sleep(0)
         return int(1_000 * (time.monotonic() - start))
 
@@ -178,26 +178,26 @@ class RayStage:
         await asyncio.to_thread(drain.end_drain, self._cluster, gateway)
 
     async def life(self, name: str) -> str:
-        picture = await self._look(name)
-        view = None if picture is None else picture.view
+        inspection = await self._inspect(name)
+        view = None if inspection is None else inspection.view
         return view.node if isinstance(view, WorkerView | GatewayView) else ""
 
     async def homes(self, gateway: str) -> set[str]:
-        picture = await self._look(gateway)
-        view = None if picture is None else picture.view
+        inspection = await self._inspect(gateway)
+        view = None if inspection is None else inspection.view
         if not isinstance(view, GatewayView):
             return set()
         return {str(one.worker) for one in view.attachments if one.attached}
 
     async def is_ready(self, worker: str) -> bool:
-        picture = await self._look(worker)
-        view = None if picture is None else picture.view
+        inspection = await self._inspect(worker)
+        view = None if inspection is None else inspection.view
         return isinstance(view, WorkerView) and bool(view.replicas) and view.ready
 
     async def in_contact(self) -> bool:
         views = await self._workers()
         expected = self._workers_expected
-        # Each worker has a replica of each shard; a new life may not know all the others yet.
+        # Every worker replicates every shard, but a new incarnation may not have all peers yet.
         return len(views) == expected and all(
             len(replica.peers) == expected - 1
             and all(peer.lag_ms is not None and peer.lag_ms < 1_000 for peer in replica.peers)
@@ -211,8 +211,8 @@ class RayStage:
         return len(digests) == self._workers_expected and all(one == digests[0] for one in digests)
 
     async def sessions_at(self, gateway: str) -> int:
-        picture = await self._look(gateway)
-        view = None if picture is None else picture.view
+        inspection = await self._inspect(gateway)
+        view = None if inspection is None else inspection.view
         return view.sessions if isinstance(view, GatewayView) else 0
 
     async def end_zone(self, zone: str) -> None:
@@ -220,7 +220,7 @@ class RayStage:
         state = StateFolder(state_dir).read()
         assert state is not None
         assert state.local_ray is not None
-        # Nobody says goodbye, but we must not be attached to what dies.
+        # The zone gets no clean shutdown, but its controller must first disconnect from Ray.
         await asyncio.to_thread(cluster.disconnect)
         for process in local_ray.processes_of(state.local_ray):
             with contextlib.suppress(ProcessLookupError):
@@ -240,19 +240,19 @@ class RayStage:
     async def _workers(self) -> list[WorkerView]:
         clusters: list[Cluster | ClusterProcess] = [self._cluster]
         clusters += [cluster for cluster, _ in self._others.values()]
-        # All at the same moment: what is compared must be of the same age.
+        # Inspect all zones concurrently, so that the compared views are from the same moment.
         looks = [asyncio.to_thread(cluster.inspect) for cluster in clusters]
-        found = [picture for one in await asyncio.gather(*looks) for picture in one.values()]
-        views = [picture.view for picture in found if picture is not None]
+        found = [inspection for one in await asyncio.gather(*looks) for inspection in one.values()]
+        views = [inspection.view for inspection in found if inspection is not None]
         return [view for view in views if isinstance(view, WorkerView)]
 
-    async def _look(self, name: str) -> Inspection | None:
+    async def _inspect(self, name: str) -> Inspection | None:
         zone, short = _parts(name)
         kind = "worker" if short.startswith("w") else "gateway"
-        pictures = await asyncio.to_thread(self._zone(zone).inspect)
-        return pictures[f"{kind}-{short[1:]}"]
+        inspections = await asyncio.to_thread(self._zone(zone).inspect)
+        return inspections[f"{kind}-{short[1:]}"]
 
 
 def _parts(name: str) -> tuple[str, str]:
-    """The zone and the seat of `w0` or `b/w0`."""
+    """Split `w0` or `b/w0` into zone and seat."""
     return (zone_of(name), name.partition("/")[2]) if "/" in name else ("a", name)

@@ -33,7 +33,7 @@ if __name__ == "__main__":
 
 
 def marked(value: str) -> list[psutil.Process]:
-    """Every process that has inherited the mark."""
+    """Return every process that has inherited the marker variable."""
     found = []
     for process in psutil.process_iter():
         try:
@@ -45,7 +45,7 @@ def marked(value: str) -> list[psutil.Process]:
 
 
 def test_a_refusal_crosses_between_the_processes(tmp_path: Path) -> None:
-    """With its data, as if there were one process."""
+    """The error keeps its type and attributes."""
     with pytest.raises(ConfigError) as refused:
         ClusterProcess.start(ClusterConfig(shards=0), state_dir=tmp_path / "a")
     assert refused.value.knob == "shards"
@@ -54,17 +54,17 @@ def test_a_refusal_crosses_between_the_processes(tmp_path: Path) -> None:
         ClusterProcess.start(joining, state_dir=tmp_path / "b")
 
 
-def test_a_cluster_whose_holder_has_ended_is_unavailable() -> None:
-    """Not silent, and not for ever."""
+def test_a_cluster_is_unavailable_after_the_child_process_exits() -> None:
+    """The call raises instead of hanging."""
     cluster = ClusterProcess(ClusterConfig())
     cluster._process.kill()
-    with pytest.raises(Unavailable, match="the process that holds it has ended"):
+    with pytest.raises(Unavailable, match="the controlling process has exited"):
         cluster.inspect()
     cluster.stop()
 
 
-def test_it_ends_with_the_process_that_wanted_it(tmp_path: Path) -> None:
-    """Even if that one is killed: the Ray, the actors and the holder are gone."""
+def test_the_cluster_stops_with_the_parent_process(tmp_path: Path) -> None:
+    """Ray, the actors and the child process exit even if the parent is killed."""
     script = tmp_path / "holder.py"
     script.write_text(_HOLDER)
     state_dir, port = tmp_path / "a", first_of_free_ports(1)

@@ -1,4 +1,4 @@
-"""Clusters that do not come up; each is alone in its process, as Ray wants it."""
+"""Clusters that fail to start. They need their own module: a process uses one Ray at a time."""
 
 from pathlib import Path
 
@@ -10,10 +10,10 @@ from tests.integration.ray.conftest import start_cluster
 pytestmark = pytest.mark.ray
 
 
-def test_a_cluster_whose_actors_cannot_start_says_why(
+def test_a_start_reports_why_actors_cannot_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They end within their constructors. Before, all that was said was `not ready within 90 s`."""
-    monkeypatch.setattr("presence_actors.actors.cluster.require_sound_edge", lambda *_: None)
+    """The actors fail in their constructors. The error gives that cause, not a timeout."""
+    monkeypatch.setattr("presence_actors.actors.cluster.require_valid_edge", lambda *_: None)
     with pytest.raises(UsageError, match=r"a/g\d cannot start: .*ConfigError.*at least"):
         start_cluster(tmp_path / "a", token_key=b"too short")

@@ -1,7 +1,7 @@
-"""Gateways die one after the other under somebody who watches, while others change and come and go.
+"""Kills a watcher's gateway repeatedly while other users update, join and leave.
 
-What the watchers' clients tell must add up, each change once: the same as `simulation/resuming`
-has in a hundred thousand trials, with processes, sockets and signal 9.
+The watchers' events must be consistent and report each change once. `simulation/resuming` checks
+the same in a hundred thousand trials; this test uses real processes, sockets and SIGKILL.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from tests.integration.ray.ray_stage import RayPerson, RayStage
 
 pytestmark = [pytest.mark.ray]
 
-#: How often a gateway is killed; and in `make soak`.
+#: The number of gateway kills, normally and in `make soak`.
 _KILLS: Final = 8
 _KILLS_OF_SOAK: Final = 300
 _GATEWAYS: Final = 3
 _TOKEN_KEY: Final = b"thirty-two bytes that guard none"
 _ROOM: Final = "hall"
-#: Nothing here waits for that long unless something is wrong.
-_PATIENCE_MS: Final = 30_000
-#: Nobody leaves because a busy machine was slow: the graces are longer than all patience.
+#: No wait takes this long unless something is wrong.
+_TIMEOUT_MS: Final = 30_000
+#: Long leases and grace periods keep a slow machine from causing a leave.
 _KNOBS: Final = Knobs(
     heartbeat_ms=1_000,
     client_lease_ms=15_000,
@@ -45,7 +45,7 @@ _KNOBS: Final = Knobs(
 
 @pytest.fixture(scope="module")
 def three_gateways(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A cluster with a gateway more than two, so that there always is another one to go to."""
+    """Yield a cluster with three gateways, so that a client always has one to move to."""
     cluster = start_cluster(
         tmp_path_factory.mktemp("state"),
         gateways=_GATEWAYS,
@@ -59,92 +59,92 @@ def three_gateways(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster
         cluster.stop()
 
 
-class Told:
-    """What a watcher was told, judged event by event."""
+class EventChecker:
+    """Checks the events that a watcher receives, one by one."""
 
     def __init__(self, person: RayPerson) -> None:
         self.person = person
-        self._judged = 0
-        self._shown: set[str] = set()
-        #: The newest number of each person that was told.
+        self._checked = 0
+        self._present: set[str] = set()
+        #: The latest number received for each user.
         self.newest: dict[str, int] = {}
-        self._said = 0
+        self._last_status = 0
         self._is_unknown = True
 
-    def judge(self, left: set[int]) -> None:
-        """Each event changes the picture; numbers only grow, and nobody leaves who did not.
+    def check(self, left: set[int]) -> None:
+        """Check new events: each changes the view, numbers only grow, and no leave is spurious.
 
         Args:
-            left: With which numbers the one who comes and goes went.
+            left: The numbers with which ben left the room.
         """
         heard = self.person.heard
-        for event in heard[self._judged :]:
-            self._judge(event, left)
-        self._judged = len(heard)
+        for event in heard[self._checked :]:
+            self._check(event, left)
+        self._checked = len(heard)
 
-    def _judge(self, event: Event, left: set[int]) -> None:
+    def _check(self, event: Event, left: set[int]) -> None:
         match event:
             case Join(entry=entry):
-                assert entry.ref not in self._shown, f"joins once more: {event}"
-                self._shown.add(entry.ref)
+                assert entry.ref not in self._present, f"duplicate join: {event}"
+                self._present.add(entry.ref)
                 self._grows(entry)
             case Update(entry=entry):
-                assert entry.ref in self._shown, f"changes, and never joined: {event}"
+                assert entry.ref in self._present, f"update without a join: {event}"
                 self._grows(entry)
             case Leave(entry=entry):
-                assert entry.ref in self._shown, f"leaves, and was not there: {event}"
-                self._shown.discard(entry.ref)
-                assert entry.key == "ben", f"left, and never wanted to: {event}"
-                assert _number(entry) in left, f"left before it wanted to: {event}"
+                assert entry.ref in self._present, f"leave without a join: {event}"
+                self._present.discard(entry.ref)
+                assert entry.key == "ben", f"spurious leave: {event}"
+                assert _number(entry) in left, f"premature leave: {event}"
             case Status():
-                self._judge_status(event)
+                self._check_status(event)
             case _:
                 pass
 
-    def _judge_status(self, event: Status) -> None:
-        # A gateway that has just begun, on a busy machine, says that it does not know yet.
+    def _check_status(self, event: Status) -> None:
+        # On a busy machine, a gateway that has just started reports `unknown`.
         if event.status == "unknown":
             self._is_unknown = True
             return
-        assert event.status == "dnd", f"ann is nothing else: {event}"
+        assert event.status == "dnd", f"ann must stay dnd: {event}"
         number = int(event.text)
-        least = self._said + (not self._is_unknown)
-        assert number >= least, f"said before: {event}"
-        self._said, self._is_unknown = number, False
+        least = self._last_status + (not self._is_unknown)
+        assert number >= least, f"repeated status: {event}"
+        self._last_status, self._is_unknown = number, False
 
     def _grows(self, entry: Entry) -> None:
         number = _number(entry)
-        assert number > self.newest.get(entry.key, 0), f"told before: {entry}"
+        assert number > self.newest.get(entry.key, 0), f"repeated entry: {entry}"
         self.newest[entry.key] = number
 
 
-class Life:
-    """What goes on in the room: one changes without pause, one comes and goes."""
+class Activity:
+    """Generates activity in the room: ann updates continuously, ben leaves and rejoins."""
 
     def __init__(self, ann: RayPerson, ben: RayPerson) -> None:
         self._ann = ann
         self._ben = ben
-        #: What each has been granted last.
+        #: The last acknowledged number of each user.
         self.numbers = {"ann": 0, "ben": 0}
-        #: With which numbers ben went, or was about to.
+        #: The numbers with which ben left, or was about to leave.
         self.left: set[int] = set()
         self._over = False
 
     async def begin(self) -> None:
-        """Both come; ann has chosen something to be seen by."""
+        """Join both users, and give ann an intent for the watchers to see."""
         await self._ann.set_intent("dnd", text="1")
         for person in (self._ann, self._ben):
             self.numbers[person.name] = 1
             await person.join(_ROOM, n=1)
 
     async def go_on(self) -> None:
-        """Until `end`; both are in the room then."""
+        """Generate changes until `end` is called. Both users are in the room afterwards."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._ann_changes())
             group.create_task(self._ben_comes_and_goes())
 
     def end(self) -> None:
-        """No more changes after those that are under way."""
+        """Stop after the changes in progress."""
         self._over = True
 
     async def _ann_changes(self) -> None:
@@ -166,71 +166,73 @@ class Life:
             await asyncio.sleep(0.1)
 
 
-class Killing:
-    """Kills the gateway of one of the watchers, again and again."""
+class GatewayKiller:
+    """Repeatedly kills the gateway of one watcher."""
 
-    def __init__(self, cluster: Cluster, stage: RayStage, life: Life, watchers: list[Told]) -> None:
+    def __init__(
+        self, cluster: Cluster, stage: RayStage, activity: Activity, watchers: list[EventChecker]
+    ) -> None:
         self._cluster = cluster
         self._stage = stage
-        self._life = life
+        self._activity = activity
         self._watchers = watchers
         self._ports = [int(url.rpartition(":")[2]) for url in cluster.gateway_urls]
 
     async def kill(self) -> None:
-        """The gateway of the first watcher dies; that one goes on at another, where it was."""
+        """Kill the first watcher's gateway, and wait until the watcher resumes at another."""
         victim = self._watchers[0]
         machine = victim.person.client.machine
-        await self._until("another gateway is ready", self._has_refuge)
-        old = self._place(victim)
+        await self._until("another gateway is ready", self._has_other_gateway)
+        old = self._gateway_index(victim)
         assert machine._presence.cursor(f"room:{_ROOM}") is not None
         await asyncio.to_thread(self._cluster.kill_gateway, old, hard=True)
         await self._stage.until(
-            "it is back, elsewhere",
-            lambda: victim.person.client.connected and self._place(victim) != old,
-            within_ms=_PATIENCE_MS,
+            "the watcher has reconnected to another gateway",
+            lambda: victim.person.client.connected and self._gateway_index(victim) != old,
+            within_ms=_TIMEOUT_MS,
         )
-        number = self._life.numbers["ann"]
+        number = self._activity.numbers["ann"]
         for watcher in self._watchers:
             await self._stage.until(
-                "it hears what is new",
-                partial(self._has_heard, watcher, number),
-                within_ms=_PATIENCE_MS,
+                "the watcher receives new changes",
+                partial(self._has_received, watcher, number),
+                within_ms=_TIMEOUT_MS,
             )
 
-    def _has_heard(self, watcher: Told, number: int) -> bool:
-        watcher.judge(self._life.left)
+    def _has_received(self, watcher: EventChecker, number: int) -> bool:
+        watcher.check(self._activity.left)
         return watcher.newest.get("ann", 0) > number
 
     async def settle(self) -> None:
-        """Nothing goes on any more: every picture is what is there."""
+        """Wait until every watcher's view matches the final state."""
         for watcher in self._watchers:
             await self._stage.until(
-                "the picture is right",
+                "the view is correct",
                 partial(self._is_right, watcher),
-                within_ms=_PATIENCE_MS,
+                within_ms=_TIMEOUT_MS,
             )
-            watcher.judge(self._life.left)
+            watcher.check(self._activity.left)
 
-    def _is_right(self, watcher: Told) -> bool:
+    def _is_right(self, watcher: EventChecker) -> bool:
         who = watcher.person.who(_ROOM)
         shown = {user: [_number(entry) for entry in entries] for user, entries in who.items()}
-        return shown == {user: [number] for user, number in self._life.numbers.items()}
+        return shown == {user: [number] for user, number in self._activity.numbers.items()}
 
-    def _place(self, watcher: Told) -> int:
+    def _gateway_index(self, watcher: EventChecker) -> int:
         url = watcher.person.client.inspect().url
         return next(index for index, port in enumerate(self._ports) if f":{port}" in url)
 
-    async def _has_refuge(self) -> bool:
-        here = self._place(self._watchers[0])
+    async def _has_other_gateway(self) -> bool:
+        here = self._gateway_index(self._watchers[0])
         others = [port for index, port in enumerate(self._ports) if index != here]
         return any([await asyncio.to_thread(_is_ready, port) for port in others])
 
     async def _until(self, what: str, condition: Callable[[], Awaitable[bool]]) -> None:
-        for _ in range(_PATIENCE_MS // 50):
+        for _ in range(_TIMEOUT_MS // 50):
             if await condition():
                 return
             await asyncio.sleep(0.05)
-        raise AssertionError(f"in vain for {_PATIENCE_MS} ms: {what}")
+        raise AssertionError(f"timed out after {_TIMEOUT_MS} ms: {what}")
 
 
 def _number(entry: Entry) -> int:
@@ -250,31 +252,31 @@ def _is_ready(port: int) -> bool:
         connection.close()
 
 
-async def _tell(cluster: Cluster, namespace: str, kills: int) -> None:
+async def _run_scenario(cluster: Cluster, namespace: str, kills: int) -> None:
     async with RayStage(cluster, _TOKEN_KEY, namespace=namespace) as stage:
         watchers = [
-            Told(await stage.person(f"watcher{index}", gateway=index)) for index in range(2)
+            EventChecker(await stage.person(f"watcher{index}", gateway=index)) for index in range(2)
         ]
         ann, ben = [await stage.person(name, gateway=2) for name in ("ann", "ben")]
         for watcher in watchers:
             await watcher.person.observe(_ROOM)
-        life = Life(ann, ben)
-        await life.begin()
+        activity = Activity(ann, ben)
+        await activity.begin()
         for watcher in watchers:
             await watcher.person.watch("ann")
-        killing = Killing(cluster, stage, life, watchers)
+        killer = GatewayKiller(cluster, stage, activity, watchers)
         async with asyncio.TaskGroup() as group:
-            group.create_task(life.go_on())
+            group.create_task(activity.go_on())
             for _ in range(kills):
-                await killing.kill()
-            life.end()
-        await killing.settle()
+                await killer.kill()
+            activity.end()
+        await killer.settle()
 
 
-def test_a_watcher_misses_nothing_and_hears_nothing_twice_whose_gateway_is_killed(
+def test_a_watcher_receives_each_change_once_when_its_gateway_is_killed(
     three_gateways: Cluster,
 ) -> None:
-    """Eight times its gateway is killed, and it goes on at another one, by its cursor.
+    """The watcher's gateway is killed eight times. It resumes elsewhere from its cursor.
 
     ```
     ann       1 - 2 - 3 - 4 - 5 - 6 - ...
@@ -282,12 +284,12 @@ def test_a_watcher_misses_nothing_and_hears_nothing_twice_whose_gateway_is_kille
     watcher   g0 X      g1 X      g2 X      g0 ...
     ```
     """
-    asyncio.run(_tell(three_gateways, "few", _KILLS))
+    asyncio.run(_run_scenario(three_gateways, "few", _KILLS))
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(10_800)
 def test_hundreds_of_gateways_are_killed_under_a_watcher(three_gateways: Cluster) -> None:
-    """The same for hundreds, with other people after each hundred: tokens end after an hour."""
+    """Runs hundreds of kills, with new clients every hundred: tokens expire after an hour."""
     for part in range(_KILLS_OF_SOAK // 100):
-        asyncio.run(_tell(three_gateways, f"part{part}", 100))
+        asyncio.run(_run_scenario(three_gateways, f"part{part}", 100))

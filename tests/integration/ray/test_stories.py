@@ -1,4 +1,4 @@
-"""The stories of tests/stories, told on real Ray: what only processes and sockets can show."""
+"""Runs the scenarios of tests/stories on real Ray, with real processes and sockets."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ _TOKEN_KEY = b"thirty-two bytes that guard none"
 
 
 @pytest.fixture(scope="module")
-def told_on(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A cluster whose links take faults, with the short leases of the stories."""
+def scenario_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Yield a cluster that allows faults and uses the scenarios' short leases."""
     state_dir: Path = tmp_path_factory.mktemp("stories")
     port = first_of_free_ports(2)
     config = ClusterConfig(shards=8, port=port, faults=True, knobs=REAL_KNOBS)
@@ -36,31 +36,29 @@ def told_on(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize("name", STORIES)
-def test_the_story_holds(name: str, told_on: Cluster) -> None:
-    """Each story of the cluster holds on real Ray."""
+def test_the_story_holds(name: str, scenario_cluster: Cluster) -> None:
 
-    async def tell() -> None:
-        async with RayStage(told_on, _TOKEN_KEY, namespace=name) as stage:
+    async def scenario() -> None:
+        async with RayStage(scenario_cluster, _TOKEN_KEY, namespace=name) as stage:
             await STORIES[name](stage)
 
-    told_on.wait_ready()
-    asyncio.run(tell())
+    scenario_cluster.wait_ready()
+    asyncio.run(scenario())
 
 
-def test_whoever_stands_still_within_the_lease_keeps_the_connection(told_on: Cluster) -> None:
-    """The gateway's pings are not answered either; before 2026-12-20 that cut it off in 1.5 beats.
+def test_a_client_that_stalls_within_the_lease_keeps_its_connection(
+    scenario_cluster: Cluster,
+) -> None:
+    """A stalled client does not answer pings either. Only the lease may close its connection."""
 
-    On a busy machine that befell a watcher, and four of 200 clients for longer than the grace.
-    """
-
-    async def tell() -> None:
-        async with RayStage(told_on, _TOKEN_KEY, namespace="still") as stage:
+    async def scenario() -> None:
+        async with RayStage(scenario_cluster, _TOKEN_KEY, namespace="still") as stage:
             people = [await stage.person(f"p{number}", gateway=number) for number in range(2)]
             for _ in range(3):
-                time.sleep(2.2 * REAL_KNOBS.heartbeat_ms / 1_000)  # noqa: ASYNC251  # the process stands still
+                time.sleep(2.2 * REAL_KNOBS.heartbeat_ms / 1_000)  # noqa: ASYNC251  # stall the process
                 await asyncio.sleep(0.5)
             heard = [event for person in people for event in person.heard]
             assert not [event for event in heard if isinstance(event, Interrupted)]
 
-    told_on.wait_ready()
-    asyncio.run(tell())
+    scenario_cluster.wait_ready()
+    asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""Webhooks of a real cluster: told once, by another worker when the first one dies."""
+"""Webhooks of a real cluster: each change is reported once, even when a worker dies."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ KEY = b"k" * 32
 
 
 def config_for(url: str) -> ClusterConfig:
-    """A small cluster that tells this address."""
+    """Return the configuration of a small cluster that sends webhooks to `url`."""
     return ClusterConfig(
         shards=2,
         port=first_of_free_ports(2),
@@ -32,16 +32,16 @@ def config_for(url: str) -> ClusterConfig:
     )
 
 
-def test_an_app_server_is_told_of_users_through_the_death_of_a_worker(tmp_path: Path) -> None:
-    """The first answer is a refusal, so it is told again; then worker 0 dies and worker 1 tells."""
+def test_webhooks_continue_after_a_worker_dies(tmp_path: Path) -> None:
+    """The first request is refused and retried. Then worker 0 dies and worker 1 takes over."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with WebhookReceiver(KEY, statuses=[503]) as receiver:
             cluster = await asyncio.to_thread(
                 Cluster.start,
                 config_for(receiver.url),
                 state_dir=tmp_path / "state",
-                # The receiver has not the first one yet, or the second one still.
+                # As during a key rotation, the receiver has only one of the two keys.
                 webhook_key=[b"n" * 32, KEY],
                 tied=True,
             )
@@ -56,8 +56,8 @@ def test_an_app_server_is_told_of_users_through_the_death_of_a_worker(tmp_path: 
                 await alice.close()
                 expected = [("alice", "online"), ("alice", "dnd"), ("alice", "offline")]
                 await receiver.until(expected, within_s=30)
-                pictures = await asyncio.to_thread(cluster.inspect)
-                views = [one.view for one in pictures.values() if one is not None]
+                inspections = await asyncio.to_thread(cluster.inspect)
+                views = [one.view for one in inspections.values() if one is not None]
                 told = [
                     replica.notices.sent
                     for view in views
@@ -70,11 +70,11 @@ def test_an_app_server_is_told_of_users_through_the_death_of_a_worker(tmp_path: 
             finally:
                 await asyncio.to_thread(cluster.stop)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_an_address_without_a_key_is_refused_before_anything_starts(tmp_path: Path) -> None:
-    """Nobody is told what cannot be verified."""
+    """Webhooks are never sent unsigned."""
     with pytest.raises(ConfigError, match="webhook-key-file"):
         Cluster.start(config_for("http://127.0.0.1:1/"), state_dir=tmp_path / "state")
     with pytest.raises(ConfigError, match="webhook"):

@@ -1,4 +1,4 @@
-"""The stories of two zones, told on two Ray clusters that know each other by peer links alone."""
+"""Runs the two-zone scenarios on two Ray clusters that are connected only by peer links."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ _TOKEN_KEY = b"thirty-two bytes that guard none"
 
 @pytest.fixture(scope="module")
 def zones(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoZones]:
-    """Two Ray clusters on this machine."""
+    """Yield two Ray clusters on this machine."""
     with two_zones(tmp_path_factory.mktemp("zones"), token_key=_TOKEN_KEY) as zones:
         yield zones
 
 
 @pytest.mark.parametrize("name", ["a/w0", "b/w0"])
 def test_a_worker_that_has_moved_is_found_by_the_other_zone(name: str, zones: TwoZones) -> None:
-    """Its links listen at another port, and nobody dials the one that was joined once."""
+    """The restarted worker listens on a new port, so the original join address is useless."""
 
-    async def tell() -> None:
+    async def scenario() -> None:
         others = {"b": (zones.b, zones.states / "b")}
         async with RayStage(zones.a, _TOKEN_KEY, namespace=name, others=others) as stage:
             old = await stage.life(name)
@@ -38,16 +38,16 @@ def test_a_worker_that_has_moved_is_found_by_the_other_zone(name: str, zones: Tw
             await until_true(stage, "it is back", partial(is_back, stage, name, old))
             await until_true(stage, "contact", stage.in_contact)
 
-    asyncio.run(tell())
+    asyncio.run(scenario())
 
 
 def test_workers_that_all_restart_in_a_cut_know_whom_they_miss(zones: TwoZones) -> None:
-    """The supervisor tells them of the zone that they cannot hear."""
+    """The supervisor's directory lists the zone that they cannot reach."""
 
     async def knows_both() -> bool:
         return [report.zone for report in zones.a.directory().zones] == ["b"]
 
-    async def tell() -> None:
+    async def scenario() -> None:
         others = {"b": (zones.b, zones.states / "b")}
         async with RayStage(zones.a, _TOKEN_KEY, namespace="restart", others=others) as stage:
             await until_true(stage, "the directory names b", knows_both)
@@ -69,15 +69,15 @@ def test_workers_that_all_restart_in_a_cut_know_whom_they_miss(zones: TwoZones) 
             await stage.heal()
             await until_true(stage, "contact", stage.in_contact)
 
-    asyncio.run(tell())
+    asyncio.run(scenario())
 
 
-# The last story ends zone b, so the order is that of the stories.
+# The last scenario kills zone b, so the order matters.
 @pytest.mark.parametrize("name", ZONE_STORIES)
 def test_the_story_of_two_zones_holds(name: str, zones: TwoZones) -> None:
-    """Each story holds on two Ray clusters; a zone that is not ended does not lose a process."""
+    """Also checks that a zone loses no process unless the scenario kills that zone."""
 
-    async def tell() -> None:
+    async def scenario() -> None:
         others = {"b": (zones.b, zones.states / "b")}
         async with RayStage(zones.a, _TOKEN_KEY, namespace=name, others=others) as stage:
             await ZONE_STORIES[name](stage)
@@ -85,7 +85,7 @@ def test_the_story_of_two_zones_holds(name: str, zones: TwoZones) -> None:
     zones.a.wait_ready()
     zones.b.wait_ready()
     before = zones.lives("a"), zones.lives("b")
-    asyncio.run(tell())
+    asyncio.run(scenario())
     assert zones.lives("a") == before[0]
     if name != "a_zone_killed_for_good":
         assert zones.lives("b") == before[1]

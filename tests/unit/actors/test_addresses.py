@@ -1,4 +1,4 @@
-"""Where others find this machine."""
+"""Finding the external address of this machine."""
 
 import socket
 from pathlib import Path
@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from presence_actors.actors.addresses import outer_address
+from presence_actors.actors.addresses import external_address
 
 ROUTES = """\
 Iface	Destination	Gateway 	Flags	RefCnt	Use	Metric	Mask		MTU	Window	IRTT
@@ -28,7 +28,7 @@ ADDRESSES = {
 }
 
 
-def test_others_find_a_machine_where_it_leads_to_other_networks(
+def test_the_external_address_is_that_of_the_default_route(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     known = {
@@ -39,8 +39,8 @@ def test_others_find_a_machine_where_it_leads_to_other_networks(
         for name, addresses in ADDRESSES.items()
     }
     monkeypatch.setattr(psutil, "net_if_addrs", lambda: known)
-    assert outer_address("0.0.0.0", tmp_path) is None  # noqa: S104
+    assert external_address("0.0.0.0", tmp_path) is None  # noqa: S104
     (tmp_path / "route").write_text(ROUTES)
     (tmp_path / "ipv6_route").write_text(ROUTES_6)
-    assert outer_address("0.0.0.0", tmp_path) == "10.0.0.4"  # noqa: S104
-    assert outer_address("::", tmp_path) == "fd00::4"
+    assert external_address("0.0.0.0", tmp_path) == "10.0.0.4"  # noqa: S104
+    assert external_address("::", tmp_path) == "fd00::4"

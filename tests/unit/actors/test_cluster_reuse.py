@@ -1,4 +1,4 @@
-"""A cluster that runs is taken for the one that is asked for only if it is."""
+"""A running cluster is reused only if it has the requested options."""
 
 from pathlib import Path
 
@@ -25,15 +25,15 @@ def asked(**changes: object) -> Settings:
 
 
 class Older(Cluster):
-    """A cluster whose supervisor cannot say what it was started with."""
+    """A cluster with a supervisor that has no `settings` method."""
 
     def _require(self, _name):
         return object()
 
 
-def test_a_cluster_of_an_older_release_is_named_with_what_ends_it(tmp_path: Path) -> None:
+def test_a_cluster_of_an_older_release_is_refused_with_a_remedy(tmp_path: Path) -> None:
     state = ClusterState(config=ClusterConfig(zone="b"), address="", local_ray=None)
-    with pytest.raises(UsageError, match=r"older release.*; end it with: presence down --zone b"):
+    with pytest.raises(UsageError, match=r"older release.*; stop it with: presence down --zone b"):
         Older(state, StateFolder(tmp_path)).settings()
 
 

@@ -9,14 +9,14 @@ from presence_actors.actors.connection import uninterrupted
 
 
 def test_an_interruption_waits_until_ray_has_connected() -> None:
-    """Halfway it makes Ray crash."""
+    """An interruption while connecting crashes Ray."""
     connected = False
     before = signal.getsignal(signal.SIGTERM)
 
     def connect() -> None:
         nonlocal connected
         with uninterrupted():
-            signal.signal(signal.SIGTERM, signal.SIG_IGN)  # Ray sets a handler of its own.
+            signal.signal(signal.SIGTERM, signal.SIG_IGN)  # Ray installs its own handler.
             signal.raise_signal(signal.SIGINT)
             connected = True
 
@@ -33,7 +33,7 @@ def test_an_interruption_waits_also_if_another_thread_takes_it():
     def connect(other):
         with uninterrupted():
             other.submit(signal.raise_signal, signal.SIGINT).result()
-            # Runs the handlers that are due, as Ray does while it waits.
+            # Runs pending signal handlers, as Ray does while it waits.
             signal.pthread_sigmask(signal.SIG_BLOCK, [])
             steps.append("connected")
 

@@ -1,4 +1,4 @@
-"""Which gateway may be emptied."""
+"""When a gateway may be drained."""
 
 import pytest
 
@@ -13,7 +13,7 @@ LEAVING = Seat("b", "gateway", 1)
 
 
 def gateway(*, draining: str | None = None, url: str | None = "ws://127.0.0.1:1") -> Inspection:
-    """What a gateway says of itself."""
+    """Return the inspection of a gateway."""
     name, node = NodeName("b/g0"), NodeId("b/g0/00")
     view = GatewayView(
         node=node,
@@ -37,20 +37,19 @@ def gateway(*, draining: str | None = None, url: str | None = "ws://127.0.0.1:1"
 
 
 def refusal_of(*others: Inspection | None) -> str:
-    """Why a gateway may not be emptied beside these; empty if it may."""
+    """Return the error for draining a gateway given these other gateways; empty if allowed."""
     config = ClusterConfig(zone="b", gateways=1 + len(others))
     seats = [0, *range(2, 1 + len(others))]
-    pictures = dict(zip((f"gateway-{index}" for index in seats), others, strict=False))
+    inspections = dict(zip((f"gateway-{index}" for index in seats), others, strict=False))
     leaving = LEAVING if others else Seat("b", "gateway", 0)
     try:
-        require_another(config, leaving, {**pictures, leaving.actor_name: gateway()})
+        require_another(config, leaving, {**inspections, leaving.actor_name: gateway()})
     except UsageError as error:
         return str(error)
     return ""
 
 
-def test_a_gateway_is_emptied_where_another_one_takes_clients_in() -> None:
-    """One of them is enough."""
+def test_a_gateway_can_be_drained_if_another_accepts_clients() -> None:
     assert refusal_of(gateway()) == ""
     assert refusal_of(gateway(draining="deploy"), None, gateway()) == ""
 
@@ -61,7 +60,7 @@ def test_a_gateway_is_emptied_where_another_one_takes_clients_in() -> None:
         ((), "start more: presence up --gateways 2 --zone b"),
         (
             (gateway(draining="deploy"), None),
-            "have one do so first: presence drain g0 --undo --zone b",
+            "undo a drain first: presence drain g0 --undo --zone b",
         ),
         (
             (gateway(url=None), None),
@@ -69,9 +68,9 @@ def test_a_gateway_is_emptied_where_another_one_takes_clients_in() -> None:
         ),
     ],
 )
-def test_the_last_gateway_that_takes_clients_in_is_not_emptied(
+def test_the_last_gateway_that_accepts_clients_cannot_be_drained(
     others: tuple[Inspection | None, ...], says: str
 ) -> None:
     """Its clients would have nowhere to go."""
-    why = "no gateway beside b/g1 takes clients in" if others else "b/g0 is the only gateway"
+    why = "no gateway other than b/g1 accepts clients" if others else "b/g0 is the only gateway"
     assert refusal_of(*others) == f"{why}; {says}"

@@ -1,4 +1,4 @@
-"""What we read of a Ray that is starting."""
+"""Reading the address of a Ray that is starting."""
 
 from pathlib import Path
 
@@ -6,7 +6,7 @@ from presence_actors.actors import local_ray
 
 
 def test_a_ray_that_has_not_written_its_address_yet_has_none(tmp_path: Path) -> None:
-    """It says that it runs before the file is there, and creates the file before it fills it."""
+    """Ray logs its start before it creates the file, and creates the file before filling it."""
     assert local_ray.written_address(tmp_path) is None
     file = tmp_path / "ray_current_cluster"
     file.touch()

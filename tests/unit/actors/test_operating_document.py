@@ -1,4 +1,4 @@
-"""What `docs/operating.md` says of knobs and options is what they are."""
+"""The settings and options in `docs/operating.md` match the code."""
 
 import inspect
 import re
@@ -10,16 +10,15 @@ from presence_actors.config import Knobs
 DOCUMENT = Path(__file__).parents[3] / "docs" / "operating.md"
 
 
-def test_each_knob_stands_in_the_document_with_its_default() -> None:
-    """All of them, in their order, and no other."""
+def test_each_setting_is_documented_with_its_default() -> None:
+    """The document lists exactly the settings of `Knobs`, in the same order."""
     rows = re.findall(r"^\| `(\w+_ms\w*)` \| (\d+) \|", DOCUMENT.read_text(), re.MULTILINE)
     assert [(name, int(default)) for name, default in rows] == [
         (name, getattr(Knobs(), name)) for name in Knobs.__struct_fields__
     ]
 
 
-def test_each_option_of_up_stands_in_the_document() -> None:
-    """By the name that it has on the command line."""
+def test_each_option_of_up_is_documented() -> None:
     text = DOCUMENT.read_text()
     options = {name for name in inspect.signature(up).parameters if name != "wait"}
     missing = [name for name in options if f"| `--{name.replace('_', '-')}" not in text]

@@ -1,4 +1,4 @@
-"""One process of an actor without any Ray or socket: what it makes of a directory."""
+"""How an actor's `Process` applies a directory, tested without Ray or sockets."""
 
 import logging
 
@@ -21,26 +21,25 @@ W0, W1, G0 = NodeName("a/w0"), NodeName("a/w1"), NodeName("a/g0")
 
 
 class ScriptedHost:
-    """Keeps what is posted."""
+    """Records the posted events."""
 
     def __init__(self) -> None:
         self.events: list[HostEvent] = []
 
     def start(self) -> None:
-        """Nothing to set."""
+        """Do nothing: there is no timer."""
 
     def close(self) -> None:
-        """Nothing to end."""
+        """Do nothing: there is no machine."""
 
     def post(self, event: HostEvent) -> None:
-        """Keep it."""
         self.events.append(event)
 
 
 def process_of(
     seat: Seat, *, faults: bool = True, join: tuple[str, ...] = ()
 ) -> tuple[Process, ScriptedHost]:
-    """A process that has not started."""
+    """Return a process that has not started, and its host."""
     config = ClusterConfig(faults=faults, join=list(join))
     settings = Settings(config=config, link_secret=Secret(b"s" * 32))
     process = Process(seat=seat, settings=settings, ray_node="ray-node", link_host="127.0.0.1")
@@ -50,7 +49,7 @@ def process_of(
 
 
 def directory_of(version: int, *faults: Fault) -> Directory:
-    """Two workers, and faults."""
+    """Return a directory with two workers and these faults."""
     workers = tuple(
         WorkerEntry(name, NodeId(f"{name}/01"), "ray-node", ("127.0.0.1", 1)) for name in (W0, W1)
     )
@@ -58,29 +57,29 @@ def directory_of(version: int, *faults: Fault) -> Directory:
 
 
 def faults_of(process: Process) -> list[LinkFault]:
-    """What the process does to its links."""
+    """Return the faults that the process applies to its links."""
     assert process._faults is not None
     return process._faults.describe()
 
 
-def test_each_life_has_a_name_of_its_own_at_the_same_place() -> None:
-    """What an earlier life wrote can be told from what this one writes."""
+def test_each_incarnation_at_a_seat_has_its_own_id() -> None:
+    """This distinguishes its writes from those of earlier incarnations."""
     seat = Seat("a", "worker", 0)
     first, second = process_of(seat)[0].node, process_of(seat)[0].node
     assert first != second
     assert name_of(first) == name_of(second) == "a/w0"
 
 
-def test_the_machine_hears_of_a_directory_once() -> None:
-    """The supervisor repeats itself; the machine is not bothered."""
+def test_the_machine_receives_a_directory_once() -> None:
+    """A directory that the supervisor sends twice causes one event."""
     process, host = process_of(Seat("a", "worker", 0))
     assert process.set_directory(directory_of(1)) == 1
     assert process.set_directory(directory_of(1)) == 1
     assert [type(event) for event in host.events] == [ClusterChanged]
 
 
-def test_an_old_directory_changes_nothing_and_the_answer_says_so() -> None:
-    """It was overtaken on its way."""
+def test_an_old_directory_is_ignored_and_the_current_version_returned() -> None:
+    """A newer directory overtook it in transit."""
     process, host = process_of(Seat("a", "worker", 0))
     process.set_directory(directory_of(5))
     assert process.set_directory(Directory(version=4)) == 5
@@ -88,18 +87,18 @@ def test_an_old_directory_changes_nothing_and_the_answer_says_so() -> None:
     assert len(host.events) == 1
 
 
-def test_a_new_life_of_a_peer_is_no_news_to_the_machine() -> None:
-    """Places have not changed, and nobody looks at the version alone."""
+def test_a_new_incarnation_of_a_peer_causes_no_event() -> None:
+    """The addresses are the same, and a new version alone is not a change."""
     process, host = process_of(Seat("a", "worker", 0))
     process.set_directory(directory_of(1))
-    anew = msgspec.structs.replace(directory_of(2).workers[1], node=NodeId("a/w1/02"))
-    process.set_directory(Directory(version=2, workers=(directory_of(1).workers[0], anew)))
+    restarted = msgspec.structs.replace(directory_of(2).workers[1], node=NodeId("a/w1/02"))
+    process.set_directory(Directory(version=2, workers=(directory_of(1).workers[0], restarted)))
     process.set_directory(directory_of(3, Fault("cut", W0, W1)))
     assert len(host.events) == 1
 
 
-def test_a_new_address_of_a_peer_is_news_for_other_zones() -> None:
-    """The machine tells them where to dial."""
+def test_a_new_address_of_a_peer_causes_an_event() -> None:
+    """The machine sends the new address to other zones."""
     process, host = process_of(Seat("a", "worker", 0))
     process.set_directory(directory_of(1))
     moved = msgspec.structs.replace(directory_of(2).workers[1], link_address=("127.0.0.1", 9))
@@ -109,8 +108,8 @@ def test_a_new_address_of_a_peer_is_news_for_other_zones() -> None:
     assert (told.version, told.workers[1].address) == (2, ("127.0.0.1", 9))
 
 
-def test_a_retired_zone_is_news_to_the_machine() -> None:
-    """Its people leave here."""
+def test_a_retired_zone_causes_an_event() -> None:
+    """The machine has to remove that zone's users."""
     process, host = process_of(Seat("a", "worker", 0))
     process.set_directory(directory_of(1))
     process.set_directory(msgspec.structs.replace(directory_of(2), retired=("b",)))
@@ -120,7 +119,7 @@ def test_a_retired_zone_is_news_to_the_machine() -> None:
 
 
 def test_a_link_with_a_worker_is_an_event_whatever_its_zone_is() -> None:
-    """Each tells the other which zones it knows; gateways care for their own only."""
+    """Linked workers exchange their zone reports. Gateways only deal with their own zone."""
     process, host = process_of(Seat("a", "worker", 0))
     for node in ("a/w1/01", "a/g0/01", "b/w0/01"):
         process._on_link(NodeId(node), True, "open")
@@ -129,7 +128,7 @@ def test_a_link_with_a_worker_is_an_event_whatever_its_zone_is() -> None:
 
 
 def test_workers_of_other_zones_are_dialled_besides_our_own() -> None:
-    """Whatever comes first, the directory or the machine's wish; nonsense is left out."""
+    """The order of directory and `Dial` does not matter. Invalid addresses are skipped."""
     process, _ = process_of(Seat("a", "worker", 0))
     far = {NodeName("b/w0"): ("127.0.0.1", 7), NodeName("b/w1"): ("", 0)}
     process.dial(Dial(far))
@@ -140,8 +139,8 @@ def test_workers_of_other_zones_are_dialled_besides_our_own() -> None:
     assert process._hub._targets == {"a/w1": ("127.0.0.1", 1)}
 
 
-def test_a_zone_is_joined_once_it_can_be_told_who_is_here() -> None:
-    """By workers, and not before their directory has come."""
+def test_a_zone_is_joined_only_after_the_first_directory() -> None:
+    """Only workers dial the join addresses."""
     worker, _ = process_of(Seat("b", "worker", 0), join=("127.0.0.1:4050",))
     gateway, _ = process_of(Seat("b", "gateway", 0), join=("127.0.0.1:4050",))
     assert worker.describe().seeds == ()
@@ -152,8 +151,7 @@ def test_a_zone_is_joined_once_it_can_be_told_who_is_here() -> None:
     assert gateway.describe().seeds == ()
 
 
-def test_a_cut_applies_at_both_ends_of_its_way() -> None:
-    """Where it leaves and where it arrives."""
+def test_a_partition_applies_at_both_sender_and_receiver() -> None:
     cut = Fault("cut", W0, W1)
     first, _ = process_of(Seat("a", "worker", 0))
     second, _ = process_of(Seat("a", "worker", 1))
@@ -163,8 +161,8 @@ def test_a_cut_applies_at_both_ends_of_its_way() -> None:
     assert faults_of(second) == [LinkFault(W0, "in", cut=True)]
 
 
-def test_delay_and_loss_apply_once_where_frames_leave() -> None:
-    """At both ends they would count twice."""
+def test_delay_and_loss_apply_only_at_the_sender() -> None:
+    """Applied at both ends, they would count twice."""
     faults = (Fault("delay", W0, W1, delay_ms=50), Fault("loss", W0, W1, loss=0.5))
     first, _ = process_of(Seat("a", "worker", 0))
     second, _ = process_of(Seat("a", "worker", 1))
@@ -174,15 +172,15 @@ def test_delay_and_loss_apply_once_where_frames_leave() -> None:
     assert faults_of(second) == []
 
 
-def test_faults_of_others_are_not_ours() -> None:
-    """A gateway does not care how two workers hear each other."""
+def test_faults_between_other_nodes_are_ignored() -> None:
+    """A gateway ignores a fault between two workers."""
     process, _ = process_of(Seat("a", "gateway", 0))
     process.set_directory(directory_of(1, Fault("cut", W0, W1), Fault("cut", W1, G0)))
     assert faults_of(process) == [LinkFault(W1, "in", cut=True)]
 
 
 def test_a_fault_may_name_a_node_of_another_zone() -> None:
-    """So are two zones cut apart, from one of them."""
+    """This lets one zone create a partition between two."""
     process, _ = process_of(Seat("a", "worker", 0))
     far = NodeName("b/w0")
     process.set_directory(directory_of(1, Fault("cut", W0, far), Fault("cut", far, W0)))
@@ -191,7 +189,7 @@ def test_a_fault_may_name_a_node_of_another_zone() -> None:
 
 
 def test_a_directory_without_faults_heals() -> None:
-    """And only what is not faulty any more."""
+    """Only the faults missing from the new directory are removed."""
     process, _ = process_of(Seat("a", "worker", 0))
     process.set_directory(directory_of(1, Fault("cut", W0, W1), Fault("cut", W0, G0)))
     process.set_directory(directory_of(2, Fault("cut", W0, G0)))
@@ -201,14 +199,14 @@ def test_a_directory_without_faults_heals() -> None:
 
 
 def test_without_permission_faults_do_nothing() -> None:
-    """The supervisor refuses them; an actor does not know how to make them."""
+    """The supervisor refuses them, and the actor has no means to apply them."""
     process, _ = process_of(Seat("a", "worker", 0), faults=False)
     process.set_directory(directory_of(1, Fault("cut", W0, W1)))
     assert process._faults is None
 
 
 def test_a_frame_becomes_an_event_and_garbage_becomes_nothing() -> None:
-    """Whatever a peer sends, the actor lives."""
+    """No frame from a peer crashes the actor."""
     process, host = process_of(Seat("a", "gateway", 0))
     sender = NodeId("a/w0/01")
     messages = [BeatAck(sender, [])]
@@ -218,14 +216,14 @@ def test_a_frame_becomes_an_event_and_garbage_becomes_nothing() -> None:
 
 
 def test_a_secret_does_not_show() -> None:
-    """Not in a log, not in a trace."""
+    """Logs and stack traces use `repr`."""
     settings = Settings(config=ClusterConfig(), link_secret=Secret(b"hush"), token_key=Secret(b"k"))
     assert "hush" not in repr(settings)
     assert "Secret(...)" in repr(settings)
 
 
-def test_what_is_reported_stands_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    """One line that says who and why."""
+def test_a_report_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    """One line names the sender and the reason."""
     process, _ = process_of(Seat("a", "worker", 0))
     with caplog.at_level(logging.WARNING):
         process.report(Report("DeltaRefused", NodeId("a/w1/01"), "its clock is ahead"))

@@ -1,20 +1,20 @@
-"""Which Ray will do."""
+"""Which versions of Ray are accepted."""
 
 import pytest
 
-from presence_actors.actors.ray_version import other_release, require_ray
+from presence_actors.actors.ray_version import require_ray, version_mismatch
 from presence_actors.errors import UsageError
 
 
 @pytest.mark.parametrize("version", ["2.60.0", "2.61.0rc1", "2.100.0", "3.0.0.dev0"])
-def test_a_ray_from_2_60_on_will_do(version: str) -> None:
+def test_ray_2_60_and_newer_is_accepted(version: str) -> None:
     """Compared as numbers: 2.100 is newer than 2.60."""
     require_ray(version)
 
 
 @pytest.mark.parametrize("version", ["2.59.3", "2.9.0", "1.99.0", "unknown"])
 def test_an_older_ray_is_refused_with_what_is_needed(version: str) -> None:
-    """One line: which one is there, which is needed, how to get it."""
+    """One line names the installed version, the required version and the install command."""
     with pytest.raises(UsageError) as refused:
         require_ray(version)
     assert str(refused.value) == (
@@ -30,13 +30,13 @@ def test_an_older_ray_is_refused_with_what_is_needed(version: str) -> None:
         (("2.9.3", "3.11.7"), 'install a newer one there: pip install "ray>=2.60"'),
     ],
 )
-def test_a_ray_of_another_release_is_named_with_what_mends_it(theirs, says) -> None:
+def test_a_version_mismatch_is_reported_with_a_remedy(theirs, says) -> None:
     ray, python = theirs
     refusal = (
         f"Version mismatch: The cluster was started with:\n    Ray: {ray}\n    Python: {python}\n"
         "This process on node 127.0.0.1 was started with:\n    Ray: 2.60.0\n    Python: 3.11.7\n"
     )
-    error = str(other_release(refusal, "127.0.0.1:6379"))
+    error = str(version_mismatch(refusal, "127.0.0.1:6379"))
     assert f"is {ray} on Python {python}, and the one here is 2.60.0 on Python 3.11.7" in error
     assert error.endswith(says)
-    assert other_release("Failed to connect to Ray cluster", "127.0.0.1:6379") is None
+    assert version_mismatch("Failed to connect to Ray cluster", "127.0.0.1:6379") is None

@@ -13,8 +13,8 @@ from presence_actors.core.messages import ZoneReport
 from presence_actors.errors import UsageError
 
 
-class Asked(Cluster):
-    """A cluster whose supervisor notes what it is asked."""
+class FakeCluster(Cluster):
+    """A cluster with a fake supervisor that echoes each call."""
 
     def _ask_supervisor(self, method, *arguments):
         if method == "directory":
@@ -22,14 +22,14 @@ class Asked(Cluster):
         return [f"{method} {arguments[0]}"]
 
 
-def test_only_a_known_zone_is_retired_or_expected_again(tmp_path: Path) -> None:
+def test_only_a_known_zone_can_be_retired_or_restored(tmp_path: Path) -> None:
     state = ClusterState(config=ClusterConfig(), address="", local_ray=None)
-    cluster = Asked(state, StateFolder(tmp_path))
+    cluster = FakeCluster(state, StateFolder(tmp_path))
     for zone in "bc":
         assert cluster.retire_zone(zone) == [f"retire_zone {zone}"]
         assert cluster.restore_zone(zone) == [f"restore_zone {zone}"]
     for act in (cluster.retire_zone, cluster.restore_zone):
-        with pytest.raises(UsageError, match="zone a knows no zone zz; say one of b, c"):
+        with pytest.raises(UsageError, match="zone a knows no zone zz; choose one of b, c"):
             act("zz")
     with pytest.raises(UsageError, match="cannot retire itself"):
         cluster.retire_zone("a")

@@ -1,4 +1,4 @@
-"""What this machine remembers of a zone, and what is said where it cannot."""
+"""Storing a zone's state, and the errors for an unusable folder."""
 
 import errno
 import os
@@ -17,8 +17,8 @@ from presence_actors.errors import UsageError
 STATE = ClusterState(config=ClusterConfig(zone="b"), address="127.0.0.1:1", local_ray=None)
 
 
-def test_what_is_remembered_is_forgotten_at_the_end(tmp_path: Path) -> None:
-    """With the folder."""
+def test_forget_removes_the_stored_state(tmp_path: Path) -> None:
+    """The folder is removed too."""
     folder = StateFolder(tmp_path / "b")
     assert folder.read() is None
     folder.write(STATE)
@@ -28,12 +28,12 @@ def test_what_is_remembered_is_forgotten_at_the_end(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_next_cluster_knows_when_the_last_one_ended_if_that_had_clients(tmp_path: Path) -> None:
-    """They are on their way back, and not to be taken for gone."""
+def test_the_stop_time_is_kept_if_the_cluster_had_clients(tmp_path: Path) -> None:
+    """Those clients are reconnecting and must not be reported as offline."""
     folder = StateFolder(tmp_path / "b")
     assert folder.read_end() is None
     folder.write(STATE)
-    assert folder.read_end() == 0, "nobody noted the end of a cluster that crashed"
+    assert folder.read_end() == 0, "the stop time of a crashed cluster is unknown"
     folder.note_end(WallMs(17))
     folder.forget()
     assert folder.read() is None
@@ -44,10 +44,10 @@ def test_the_next_cluster_knows_when_the_last_one_ended_if_that_had_clients(tmp_
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_write_that_fails_leaves_what_was_remembered(
+def test_a_failed_write_keeps_the_previous_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Or nobody could end a cluster that was being changed while the disk was full."""
+    """Otherwise a write to a full disk would make the cluster impossible to stop."""
     folder = StateFolder(tmp_path)
     folder.write(STATE)
 
@@ -66,7 +66,7 @@ def test_a_write_that_fails_leaves_what_was_remembered(
 def test_a_file_without_a_version_is_read_and_one_of_a_newer_release_is_refused(
     tmp_path: Path,
 ) -> None:
-    """As it was written by the release before there were versions."""
+    """Older releases wrote the file without a version."""
     folder, file = StateFolder(tmp_path), tmp_path / "state.json"
     file.write_bytes(msgspec.json.encode(STATE))
     assert folder.read() == STATE
@@ -89,7 +89,7 @@ def test_a_cluster_without_a_key_does_not_keep_that_of_one_that_crashed(tmp_path
 
 @pytest.mark.parametrize("root", ["a file", "/proc/nope"])
 def test_a_folder_that_cannot_be_made_is_refused_by_its_name(tmp_path: Path, root: str) -> None:
-    """Not with a stack trace: it is what somebody has written into a variable."""
+    """The path comes from an environment variable, so this is a usage error."""
     (tmp_path / "a file").touch()
     folder = StateFolder(tmp_path / root / "b")
     with pytest.raises(UsageError, match=r"/b cannot be used \(.*\); .*PRESENCE_STATE_DIR"):
@@ -99,13 +99,13 @@ def test_a_folder_that_cannot_be_made_is_refused_by_its_name(tmp_path: Path, roo
 
 
 def test_a_folder_that_cannot_be_read_is_not_taken_for_an_empty_one(tmp_path: Path) -> None:
-    """Else a cluster that runs would be forgotten."""
+    """Otherwise a running cluster would be overlooked."""
     (tmp_path / "b" / "state.json").mkdir(parents=True)
     with pytest.raises(UsageError, match="cannot be used"):
         StateFolder(tmp_path / "b").read()
 
 
-def test_what_to_type_names_the_zone_unless_it_is_the_first_one() -> None:
-    """Whoever copies it ends that zone and no other."""
+def test_a_suggested_command_names_the_zone_unless_it_is_the_default() -> None:
+    """A command copied from the message must stop the right zone."""
     assert str(already_running("a")).endswith("(presence status); stop it with: presence down")
     assert str(already_running("b")).endswith("stop it with: presence down --zone b")

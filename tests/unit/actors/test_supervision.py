@@ -1,4 +1,4 @@
-"""What the supervisor decides: seats, lives, directories."""
+"""The supervisor's logic: seats, incarnations and directories."""
 
 import msgspec
 
@@ -11,7 +11,7 @@ from presence_actors.actors.directory import (
     seats_of,
     targets,
 )
-from presence_actors.actors.supervision import AGAIN_MS, PATIENCE_MS, Supervision
+from presence_actors.actors.supervision import RETRY_DELAY_MS, STARTUP_WAIT_MS, Supervision
 from presence_actors.config import ClusterConfig
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId
@@ -23,14 +23,14 @@ CONFIG = ClusterConfig(workers=2, gateways=1)
 CUT = Fault("cut", NodeName("a/w0"), NodeName("a/w1"))
 
 
-def word_of(
-    name: str, *, life: str = "01", version: int = 0, port: int = 1, host: str = "ray-node"
+def description_of(
+    name: str, *, incarnation: str = "01", version: int = 0, port: int = 1, host: str = "ray-node"
 ) -> Description:
-    """What an actor that has started says of itself."""
+    """Return the description of an actor that has started."""
     worker = name.startswith("a/w")
     return Description(
         name=NodeName(name),
-        node=NodeId(f"{name}/{life}"),
+        node=NodeId(f"{name}/{incarnation}"),
         role="worker" if worker else "gateway",
         host=host,
         process_id=1,
@@ -41,24 +41,24 @@ def word_of(
     )
 
 
-def supervision_of(*words: Description, wall: int = 1_000) -> Supervision:
-    """A supervisor that has heard this and renewed its directory."""
+def supervision_of(*actors: Description, wall: int = 1_000) -> Supervision:
+    """Return a `Supervision` that has received these descriptions and renewed its directory."""
     supervision = Supervision(CONFIG, started=Instant(0))
-    for word in words:
-        supervision.learn(word)
+    for actor in actors:
+        supervision.learn(actor)
     supervision.renew_directory(instant=Instant(1), wall=WallMs(wall))
     return supervision
 
 
-EVERYBODY = [word_of("a/w0"), word_of("a/w1", port=2), word_of("a/g0")]
+ALL_ACTORS = [description_of("a/w0"), description_of("a/w1", port=2), description_of("a/g0")]
 
 
-def test_clients_are_told_what_gateways_are_called_outside() -> None:
-    """The actors themselves go on to be reached where they listen."""
+def test_clients_receive_the_public_urls_of_gateways() -> None:
+    """The descriptions keep the addresses that the gateways listen on."""
     config = msgspec.structs.replace(CONFIG, public_url="wss://g{n}.presence.example")
     supervision = Supervision(config, started=Instant(0))
-    for word in EVERYBODY:
-        supervision.learn(word)
+    for actor in ALL_ACTORS:
+        supervision.learn(actor)
     supervision.renew_directory(instant=Instant(1), wall=WallMs(1_000))
     told = cluster_changed(supervision.directory).gateways
     assert told == {"a/g0": "wss://g0.presence.example"}
@@ -66,28 +66,31 @@ def test_clients_are_told_what_gateways_are_called_outside() -> None:
 
 
 def test_the_first_directory_waits_for_all_workers() -> None:
-    """Until then their machines are not known, over which replicas are spread."""
-    supervision = supervision_of(word_of("a/w0"))
+    """Spreading replicas over machines requires the machine of every worker."""
+    supervision = supervision_of(description_of("a/w0"))
     assert supervision.directory == Directory()
-    supervision.learn(word_of("a/w1"))
+    supervision.learn(description_of("a/w1"))
     assert supervision.renew_directory(instant=Instant(2), wall=WallMs(1_001))
     assert [entry.name for entry in supervision.directory.workers] == ["a/w0", "a/w1"]
 
 
 def test_a_late_worker_is_not_waited_for_and_no_shard_moves_when_it_comes_or_changes_machines():
-    """A replica that had to move would stay where it was, and go on speaking."""
+    """If a shard moved, its old replica would stay in place and keep sending."""
     config = msgspec.structs.replace(CONFIG, workers=3)
     supervision = Supervision(config, started=Instant(0))
     placed = []
-    lives = [
-        (word_of("a/w0"), word_of("a/w1", port=2, host="other")),
-        (word_of("a/w2", port=3),),
-        (word_of("a/w1", life="02", port=4), word_of("a/w2", life="02", port=5, host="third")),
+    rounds = [
+        (description_of("a/w0"), description_of("a/w1", port=2, host="other")),
+        (description_of("a/w2", port=3),),
+        (
+            description_of("a/w1", incarnation="02", port=4),
+            description_of("a/w2", incarnation="02", port=5, host="third"),
+        ),
     ]
-    for round_, words in enumerate(lives):
-        for word in words:
-            supervision.learn(word)
-        instant = Instant(PATIENCE_MS + round_)
+    for round_, actors in enumerate(rounds):
+        for actor in actors:
+            supervision.learn(actor)
+        instant = Instant(STARTUP_WAIT_MS + round_)
         assert supervision.renew_directory(instant=instant, wall=WallMs(1_001))
         workers = cluster_changed(supervision.directory).workers
         placed.append([replicas_of(ShardId(shard), workers, replicas=2) for shard in range(16)])
@@ -100,65 +103,65 @@ def test_a_late_worker_is_not_waited_for_and_no_shard_moves_when_it_comes_or_cha
     ]
 
 
-def test_nothing_new_is_no_new_directory() -> None:
+def test_the_version_stays_the_same_without_a_change() -> None:
     """Versions count changes, not rounds."""
-    supervision = supervision_of(*EVERYBODY)
+    supervision = supervision_of(*ALL_ACTORS)
     version = supervision.directory.version
     assert not supervision.renew_directory(instant=Instant(2), wall=WallMs(9_000))
     assert supervision.directory.version == version
 
 
-def test_a_new_life_renews_the_directory() -> None:
-    """Its links listen elsewhere."""
-    supervision = supervision_of(*EVERYBODY)
-    supervision.learn(word_of("a/w0", life="02", port=7))
+def test_a_new_incarnation_renews_the_directory() -> None:
+    """Its links listen on a different port."""
+    supervision = supervision_of(*ALL_ACTORS)
+    supervision.learn(description_of("a/w0", incarnation="02", port=7))
     assert supervision.renew_directory(instant=Instant(2), wall=WallMs(1_001))
     assert supervision.directory.workers[0].node == "a/w0/02"
     assert supervision.directory.workers[0].link_address == ("127.0.0.1", 7)
 
 
-def test_a_new_life_whose_clock_was_set_back_is_still_the_new_one() -> None:
-    """It was left out of the directory for as long as the clock was behind (2026-12-21)."""
-    supervision = supervision_of(word_of("a/w0", life="05"), *EVERYBODY[1:])
-    supervision.learn(word_of("a/w0", life="02", port=7))
+def test_a_new_incarnation_wins_even_if_its_clock_was_set_back() -> None:
+    """Otherwise it would be missing from the directory until its clock caught up."""
+    supervision = supervision_of(description_of("a/w0", incarnation="05"), *ALL_ACTORS[1:])
+    supervision.learn(description_of("a/w0", incarnation="02", port=7))
     assert supervision.renew_directory(instant=Instant(2), wall=WallMs(1_001))
     assert supervision.directory.workers[0].node == "a/w0/02"
     assert supervision.directory.workers[0].link_address == ("127.0.0.1", 7)
 
 
 def test_a_silent_worker_keeps_its_place() -> None:
-    """It will come back; to move its shards for a second would cost more than it helps."""
-    supervision = supervision_of(*EVERYBODY)
-    starting = msgspec.structs.replace(word_of("a/w0", life="02"), link_address=None)
+    """It will restart, and moving its shards for a second would cost more than it helps."""
+    supervision = supervision_of(*ALL_ACTORS)
+    starting = msgspec.structs.replace(description_of("a/w0", incarnation="02"), link_address=None)
     supervision.learn(starting)
-    supervision.renew_directory(instant=Instant(PATIENCE_MS + 1), wall=WallMs(1_001))
+    supervision.renew_directory(instant=Instant(STARTUP_WAIT_MS + 1), wall=WallMs(1_001))
     assert [entry.name for entry in supervision.directory.workers] == ["a/w0", "a/w1"]
 
 
 def test_a_version_never_falls_when_the_wall_clock_does() -> None:
-    """A version that fell would be taken for an old one, and never be heard of."""
-    supervision = supervision_of(*EVERYBODY, wall=1_000)
-    supervision.learn(word_of("a/w0", life="02"))
+    """Actors would ignore a directory with a lower version."""
+    supervision = supervision_of(*ALL_ACTORS, wall=1_000)
+    supervision.learn(description_of("a/w0", incarnation="02"))
     supervision.renew_directory(instant=Instant(2), wall=WallMs(10))
     assert supervision.directory.version == 1_001
 
 
-def test_those_with_an_older_directory_are_behind_until_they_were_told() -> None:
-    """A restarted actor starts without any."""
-    supervision = supervision_of(*EVERYBODY)
+def test_actors_are_behind_until_they_acknowledge_the_directory() -> None:
+    """A restarted actor starts without a directory."""
+    supervision = supervision_of(*ALL_ACTORS)
     assert supervision.behind() == seats_of(CONFIG)
-    supervision.told(NodeName("a/w1"), supervision.directory.version)
+    supervision.note_version(NodeName("a/w1"), supervision.directory.version)
     assert [seat.node_name for seat in supervision.behind()] == ["a/w0", "a/g0"]
 
 
-def test_a_restarted_supervisor_takes_over_what_the_earlier_one_had_told() -> None:
-    """Faults are known to nobody else."""
-    earlier = supervision_of(*EVERYBODY)
+def test_a_restarted_supervisor_adopts_the_previous_directory() -> None:
+    """The directory is the only record of the faults."""
+    earlier = supervision_of(*ALL_ACTORS)
     earlier.inject([CUT])
     version = earlier.directory.version
     supervision = Supervision(CONFIG, started=Instant(5_000))
-    for word in EVERYBODY:
-        supervision.learn(msgspec.structs.replace(word, directory_version=version))
+    for actor in ALL_ACTORS:
+        supervision.learn(msgspec.structs.replace(actor, directory_version=version))
     assert supervision.ahead() == seats_of(CONFIG)
     supervision.recover(earlier.directory)
     assert supervision.ahead() == []
@@ -166,14 +169,14 @@ def test_a_restarted_supervisor_takes_over_what_the_earlier_one_had_told() -> No
     assert supervision.directory.faults == (CUT,)
 
 
-def test_a_restarted_supervisor_waits_for_what_the_earlier_one_had_told() -> None:
-    """Nobody could say it in the first round: a directory of its own would end faults and more."""
-    earlier = supervision_of(*EVERYBODY)
+def test_a_restarted_supervisor_waits_for_the_previous_directory() -> None:
+    """The first fetch fails. A fresh directory would lose the faults and retired zones."""
+    earlier = supervision_of(*ALL_ACTORS)
     earlier.retire("b")
     told = earlier.directory
     supervision = Supervision(CONFIG, started=Instant(5_000))
-    for word in EVERYBODY:
-        supervision.learn(msgspec.structs.replace(word, directory_version=told.version))
+    for actor in ALL_ACTORS:
+        supervision.learn(msgspec.structs.replace(actor, directory_version=told.version))
     assert supervision.is_recovering(Instant(5_001))
     assert not supervision.renew_directory(instant=Instant(5_001), wall=WallMs(6_000))
     supervision.recover(told)
@@ -182,33 +185,33 @@ def test_a_restarted_supervisor_waits_for_what_the_earlier_one_had_told() -> Non
     assert supervision.directory.retired == ("b",)
 
 
-def test_what_nobody_can_say_any_more_is_not_waited_for_for_ever() -> None:
-    """Who had the newer directory has fallen silent."""
+def test_waiting_for_the_previous_directory_times_out() -> None:
+    """The actors with the newer directory have stopped responding."""
     supervision = Supervision(CONFIG, started=Instant(0))
-    for word in EVERYBODY:
-        supervision.learn(msgspec.structs.replace(word, directory_version=9))
+    for actor in ALL_ACTORS:
+        supervision.learn(msgspec.structs.replace(actor, directory_version=9))
     assert not supervision.renew_directory(instant=Instant(1), wall=WallMs(1_000))
-    assert supervision.renew_directory(instant=Instant(PATIENCE_MS), wall=WallMs(1_001))
+    assert supervision.renew_directory(instant=Instant(STARTUP_WAIT_MS), wall=WallMs(1_001))
 
 
-def test_who_cannot_start_says_why_and_is_not_started_without_end() -> None:
-    """A package is missing on one machine. Before, processes were started twice a second."""
-    supervision = supervision_of(*EVERYBODY[:2])
+def test_a_failed_start_is_reported_and_retried_after_a_delay() -> None:
+    """A package is missing. Without the delay, a process would start twice a second."""
+    supervision = supervision_of(*ALL_ACTORS[:2])
     seat = Seat("a", "gateway", 0)
     assert supervision.may_start(seat, Instant(0))
     supervision.fail(seat, "ModuleNotFoundError: No module named 'picows'", Instant(100))
-    assert not supervision.may_start(seat, Instant(99 + AGAIN_MS))
-    assert supervision.may_start(seat, Instant(100 + AGAIN_MS))
+    assert not supervision.may_start(seat, Instant(99 + RETRY_DELAY_MS))
+    assert supervision.may_start(seat, Instant(100 + RETRY_DELAY_MS))
     assert supervision.may_start(Seat("a", "worker", 0), Instant(100))
     troubles = [known.trouble for known in supervision.describe()]
     assert troubles == [None, None, "ModuleNotFoundError: No module named 'picows'"]
-    supervision.learn(EVERYBODY[2])
+    supervision.learn(ALL_ACTORS[2])
     assert supervision.describe()[2].trouble is None
 
 
-def test_a_fault_replaces_one_of_its_kind_on_the_same_way_and_heal_ends_all() -> None:
-    """Each is a change that everybody hears of."""
-    supervision = supervision_of(*EVERYBODY)
+def test_a_fault_replaces_one_of_the_same_kind_and_direction_and_heal_removes_all() -> None:
+    """Each call raises the version, so that all actors receive the change."""
+    supervision = supervision_of(*ALL_ACTORS)
     first = supervision.directory.version
     slow = Fault("delay", NodeName("a/w0"), NodeName("a/w1"), delay_ms=10)
     slower = msgspec.structs.replace(slow, delay_ms=20)
@@ -220,25 +223,24 @@ def test_a_fault_replaces_one_of_its_kind_on_the_same_way_and_heal_ends_all() ->
     assert (list(healed.faults), healed.version) == ([], first + 3)
 
 
-def test_a_stranger_is_not_learnt() -> None:
-    """A seat that the cluster does not have takes no place in the directory."""
-    supervision = supervision_of(*EVERYBODY, word_of("a/w9"))
+def test_a_description_from_an_unknown_seat_is_ignored() -> None:
+    supervision = supervision_of(*ALL_ACTORS, description_of("a/w9"))
     assert [entry.name for entry in supervision.directory.workers] == ["a/w0", "a/w1"]
 
 
 def test_of_two_workers_the_smaller_name_dials_and_gateways_dial_all() -> None:
-    """One link for each pair."""
-    directory = supervision_of(*EVERYBODY).directory
+    """Each pair has one link."""
+    directory = supervision_of(*ALL_ACTORS).directory
     first, second = ("127.0.0.1", 1), ("127.0.0.1", 2)
     assert targets(directory, name=NodeName("a/w0"), role="worker") == {"a/w1": second}
     assert targets(directory, name=NodeName("a/w1"), role="worker") == {}
-    everybody = {"a/w0": first, "a/w1": second}
-    assert targets(directory, name=NodeName("a/g0"), role="gateway") == everybody
+    all_workers = {"a/w0": first, "a/w1": second}
+    assert targets(directory, name=NodeName("a/g0"), role="gateway") == all_workers
 
 
-def test_machines_hear_of_names_and_places_but_not_of_lives() -> None:
+def test_machines_receive_names_and_addresses_but_no_incarnations() -> None:
     """A restart changes nothing in the placement."""
-    supervision = supervision_of(*EVERYBODY)
+    supervision = supervision_of(*ALL_ACTORS)
     supervision.retire("b")
     assert cluster_changed(supervision.directory) == ClusterChanged(
         [
@@ -251,9 +253,9 @@ def test_machines_hear_of_names_and_places_but_not_of_lives() -> None:
     )
 
 
-def test_retired_zones_are_told_until_they_are_restored() -> None:
-    """Also by the next life of the supervisor, and whatever is healed."""
-    earlier = supervision_of(*EVERYBODY)
+def test_zones_stay_retired_until_they_are_restored() -> None:
+    """Retirement survives `heal` and a restart of the supervisor."""
+    earlier = supervision_of(*ALL_ACTORS)
     first = earlier.directory.version
     earlier.retire("c")
     earlier.retire("b")
@@ -266,26 +268,26 @@ def test_retired_zones_are_told_until_they_are_restored() -> None:
     assert supervision.directory.retired == ("c",)
 
 
-def test_what_workers_know_of_other_zones_is_remembered_for_their_next_lives() -> None:
-    """The newest word of each; the same word under a greater version is no change."""
+def test_zone_reports_are_kept_for_restarted_workers() -> None:
+    """The newest report of each zone is kept. A greater version alone is not a change."""
     old = ZoneReport(ZoneId("b"), 4, [Worker(NodeName("b/w0"), "far", ("127.0.0.1", 7))])
     new = ZoneReport(ZoneId("b"), 5, [Worker(NodeName("b/w0"), "far", ("127.0.0.1", 8))])
-    supervision = supervision_of(*EVERYBODY)
-    for word, report in zip(EVERYBODY[:2], (new, old), strict=True):
-        supervision.learn(msgspec.structs.replace(word, zones=(report,)))
+    supervision = supervision_of(*ALL_ACTORS)
+    for actor, report in zip(ALL_ACTORS[:2], (new, old), strict=True):
+        supervision.learn(msgspec.structs.replace(actor, zones=(report,)))
     assert supervision.renew_directory(instant=Instant(10), wall=WallMs(10))
     assert cluster_changed(supervision.directory).reports == [new]
-    for word in EVERYBODY[:2]:
+    for actor in ALL_ACTORS[:2]:
         again = msgspec.structs.replace(new, version=6)
-        supervision.learn(msgspec.structs.replace(word, zones=(again,)))
+        supervision.learn(msgspec.structs.replace(actor, zones=(again,)))
     assert not supervision.renew_directory(instant=Instant(20), wall=WallMs(20))
-    for word in EVERYBODY[:2]:
-        supervision.learn(word)
+    for actor in ALL_ACTORS[:2]:
+        supervision.learn(actor)
     assert not supervision.renew_directory(instant=Instant(30), wall=WallMs(30))
     assert cluster_changed(supervision.directory).reports == [new]
 
 
-def test_a_seat_has_a_name_among_nodes_and_one_among_actors() -> None:
-    """People see both."""
+def test_a_seat_has_a_node_name_and_an_actor_name() -> None:
+    """Operators see both names."""
     seat = Seat("a", "gateway", 1)
     assert (seat.node_name, seat.actor_name) == ("a/g1", "gateway-1")

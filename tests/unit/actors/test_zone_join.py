@@ -1,4 +1,4 @@
-"""How a zone comes to another one: the secret, and what the seeds say."""
+"""Joining another zone: finding the secret, and interpreting the state of the seeds."""
 
 from pathlib import Path
 
@@ -6,7 +6,7 @@ import pytest
 
 from presence_actors.actors.directory import Description
 from presence_actors.actors.state_folder import ClusterState, StateFolder
-from presence_actors.actors.zone_join import Contact, find_secret, secret_of, zones_of
+from presence_actors.actors.zone_join import Contact, find_secret, parse_secret, zones_of
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.errors import ConfigError, UsageError
@@ -18,7 +18,7 @@ SECRET = bytes(range(32))
 
 
 def described(*seeds: SeedInfo) -> list[Description]:
-    """Workers of a zone that joins, one for each seed."""
+    """Return one worker description for each seed."""
     return [
         Description(
             name=NodeName(f"b/w{index}"),
@@ -37,32 +37,32 @@ def described(*seeds: SeedInfo) -> list[Description]:
 
 
 def seed_of(code: str = "", trouble: str = "", *, is_open: bool = False) -> SeedInfo:
-    """How it stands with the address."""
+    """Return the state of the link to `ADDRESS`."""
     return SeedInfo(address=ADDRESS, name=None, open=is_open, code=code, trouble=trouble)
 
 
 def test_a_secret_is_read_as_it_is_stored() -> None:
-    """Hexadecimal, with or without a line's end; anything else is taken as it is."""
-    assert secret_of(SECRET.hex().encode() + b"\n", "f") == SECRET
-    assert secret_of(b"not hexadecimal, but long enough", "f").startswith(b"not hex")
+    """Hexadecimal is decoded, with or without a newline. Anything else is used as raw bytes."""
+    assert parse_secret(SECRET.hex().encode() + b"\n", "f") == SECRET
+    assert parse_secret(b"not hexadecimal, but long enough", "f").startswith(b"not hex")
 
 
 @pytest.mark.parametrize("text", [b"", b"short", b"00ff" * 4])
 def test_a_short_secret_is_refused_without_showing_it(text: bytes) -> None:
-    """By the file that it is in."""
+    """The error names the file instead."""
     with pytest.raises(ConfigError, match=r"secret-file = 'some/file': must hold at least 16"):
-        secret_of(text, "some/file")
+        parse_secret(text, "some/file")
 
 
 def remember(states: Path, config: ClusterConfig) -> None:
-    """A cluster that was started on this machine, in a Ray of somebody else."""
+    """Record a cluster that was started from this machine on an external Ray."""
     folder = StateFolder(states / config.zone)
     folder.write(ClusterState(config=config, address="127.0.0.1:1", local_ray=None))
     folder.write_link_secret(SECRET)
 
 
-def test_a_zone_of_this_machine_lends_its_secret(tmp_path: Path) -> None:
-    """The one whose links listen where we are to join: the ports that it was given, at its host."""
+def test_the_secret_of_a_local_zone_is_found(tmp_path: Path) -> None:
+    """The zone is matched by its link host and its configured link ports."""
     remember(tmp_path, ClusterConfig(link_port=4049, workers=2))
     assert [folder.path.name for folder in zones_of(tmp_path)] == ["a"]
     assert find_secret(JOINING, tmp_path) == SECRET
@@ -78,15 +78,15 @@ def test_a_zone_of_this_machine_lends_its_secret(tmp_path: Path) -> None:
         ClusterConfig(),
     ],
 )
-def test_a_zone_that_listens_elsewhere_lends_nothing(tmp_path: Path, config: ClusterConfig) -> None:
-    """The line says what to do instead."""
+def test_a_zone_at_another_address_is_not_matched(tmp_path: Path, config: ClusterConfig) -> None:
+    """The error suggests `--secret-file`."""
     remember(tmp_path, config)
     with pytest.raises(UsageError, match=r"no zone .* at 127\.0\.0\.1:4050; .* --secret-file"):
         find_secret(JOINING, tmp_path)
 
 
-def test_a_damaged_zone_does_not_keep_others_from_each_other(tmp_path: Path) -> None:
-    """Only where no other zone listens there it may be the one that is meant."""
+def test_a_damaged_zone_does_not_prevent_joining_another(tmp_path: Path) -> None:
+    """The damaged zone is mentioned only if no other zone listens at the address."""
     damaged = tmp_path / "0"
     damaged.mkdir()
     (damaged / "state.json").write_text("{")
@@ -97,39 +97,39 @@ def test_a_damaged_zone_does_not_keep_others_from_each_other(tmp_path: Path) -> 
 
 
 def test_one_open_link_is_contact() -> None:
-    """Whatever the other workers say."""
+    """Failures of the other workers do not matter."""
     contact = Contact(JOINING, described(seed_of("late", "no hello"), seed_of(is_open=True)))
     assert contact.missing() == {}
-    contact.require_welcome()
+    contact.require_not_refused()
 
 
-def test_without_a_link_the_trouble_is_told_once_with_its_address() -> None:
-    """Nobody listens there yet, say."""
+def test_a_link_error_is_reported_once_per_address() -> None:
+    """For example, the other zone is not listening yet."""
     trouble = seed_of("unreachable", "127.0.0.1:4050: connection refused")
     contact = Contact(JOINING, described(trouble, trouble))
     assert contact.missing() == {"127.0.0.1:4050": "connection refused"}
-    contact.require_welcome()
+    contact.require_not_refused()
 
 
-def test_before_any_worker_has_spoken_there_is_no_contact() -> None:
-    """It is not there because nobody says otherwise."""
+def test_there_is_no_contact_before_any_worker_has_reported() -> None:
+    """The absence of errors does not imply a link."""
     assert Contact(JOINING, []).missing() == {"127.0.0.1:4050": "no answer"}
 
 
-def test_a_zone_that_joins_nobody_misses_nobody() -> None:
-    """The first zone."""
+def test_a_zone_without_join_addresses_has_no_missing_links() -> None:
+    """This is the case for the first zone."""
     assert Contact(ClusterConfig(), described()).missing() == {}
 
 
 @pytest.mark.parametrize("code", ["version", "cluster", "shards", "proof", "self"])
-def test_what_time_does_not_heal_is_a_refusal(code: str) -> None:
-    """The line says where, and what the other side said."""
+def test_a_permanent_failure_is_a_refusal(code: str) -> None:
+    """The error names the address and the other zone's reason."""
     contact = Contact(JOINING, described(seed_of(), seed_of(code, "this is why")))
     with pytest.raises(UsageError, match=r"cannot join 127\.0\.0\.1:4050: this is why"):
-        contact.require_welcome()
+        contact.require_not_refused()
 
 
 @pytest.mark.parametrize("code", ["unreachable", "late", "silence", "busy", "gone", "superseded"])
-def test_what_may_pass_is_no_refusal(code: str) -> None:
-    """It is tried again."""
-    Contact(JOINING, described(seed_of(code, "not now"))).require_welcome()
+def test_a_temporary_failure_is_not_a_refusal(code: str) -> None:
+    """The worker retries."""
+    Contact(JOINING, described(seed_of(code, "not now"))).require_not_refused()

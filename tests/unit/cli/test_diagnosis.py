@@ -1,10 +1,10 @@
-"""What `presence status` puts first."""
+"""The problems that `presence status` lists first."""
 
 import msgspec
 import pytest
 
 from presence_actors.actors.directory import Description, Inspection
-from presence_actors.cli.diagnosis import refusals, troubles_of
+from presence_actors.cli.diagnosis import find_problems, refusals
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId
 from presence_actors.core.views import GatewayView, ReplicaView, WorkerView, ZoneView
 from presence_actors.links.connection import LinkInfo
@@ -27,7 +27,7 @@ def link(name: str, *, is_open: bool) -> LinkInfo:
     )
 
 
-def picture(name: str, view: object, *links: LinkInfo) -> Inspection:
+def inspection(name: str, view: object, *links: LinkInfo) -> Inspection:
     role = "worker" if "/w" in name else "gateway"
     described = Description(
         NodeName(name), NodeId(f"{name}/00"), role, "host", 1, 1, None, None, None
@@ -37,7 +37,7 @@ def picture(name: str, view: object, *links: LinkInfo) -> Inspection:
 
 def worker(name: str, *links: LinkInfo, ready: bool = True, refused: int = 0) -> Inspection:
     replica = ReplicaView(ShardId(0), ready, 0, 0, 1, 0, 0, [], [], "", refused)
-    return picture(name, WorkerView(NodeId(name), ready, [replica]), *links)
+    return inspection(name, WorkerView(NodeId(name), ready, [replica]), *links)
 
 
 def gateway(*zones: ZoneView, ready: bool = True, draining: str | None = None) -> Inspection:
@@ -56,7 +56,7 @@ def gateway(*zones: ZoneView, ready: bool = True, draining: str | None = None) -
         draining=draining,
         **numbers,
     )
-    return picture("a/g0", view)
+    return inspection("a/g0", view)
 
 
 SILENT = ZoneView(ZoneId("b"), lag_ms=9_000, heard=None, silent=True)
@@ -90,12 +90,12 @@ WELL = {
         ({"gateway-0": gateway(ready=False, draining="for a while")}, []),
         (
             {"worker-1": worker("a/w1", refused=4)},
-            ["worker-1 refuses what other workers send: its log says why"],
+            ["worker-1 refuses deltas from other workers: see its log"],
         ),
     ],
 )
-def test_each_trouble_is_one_sentence(
+def test_each_problem_is_one_sentence(
     changes: dict[str, Inspection | None], troubles: list[str]
 ) -> None:
-    found = troubles_of({**WELL, **changes}, ["retired"], refused_before=refusals(WELL))
+    found = find_problems({**WELL, **changes}, ["retired"], refused_before=refusals(WELL))
     assert found == troubles

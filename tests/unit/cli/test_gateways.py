@@ -1,4 +1,4 @@
-"""Which gateway a command talks to, and with which key."""
+"""Which gateway a command connects to, and with which key."""
 
 import time
 from pathlib import Path
@@ -12,7 +12,7 @@ from presence_actors.cli.gateways import (
     URL_VARIABLE,
     find_gateways,
     find_key,
-    signing,
+    token_factory,
 )
 from presence_actors.config import ClusterConfig
 from presence_actors.edge.auth.tokens import TokenVerifier
@@ -53,7 +53,7 @@ def test_gateways_elsewhere_get_no_token_that_is_signed_with_a_key_of_this_machi
     found = find_gateways(None, None)
     assert (found.urls, found.key) == ([ELSEWHERE], None)
     assert find_key(None, None) is None
-    # The option of the command wins.
+    # The command-line option overrides the environment.
     assert find_gateways(None, None, "a").urls[0] == "ws://127.0.0.1:5000"
     assert find_gateways([ELSEWHERE], None, "a").key == KEY
 
@@ -65,13 +65,13 @@ def test_a_zone_that_is_named_must_be_there() -> None:
         find_gateways(None, None, "../a")
 
 
-def test_a_command_that_runs_on_signs_a_token_whenever_it_needs_one(
+def test_a_long_running_command_signs_fresh_tokens(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """One lasts an hour. Nobody has an empty name, and that is said before anything is dialled."""
-    make = signing("alice", KEY, "default")
+    """A token lasts an hour. An empty user name is refused before connecting."""
+    make = token_factory("alice", KEY, "default")
     later = time.time() + 100_000
     monkeypatch.setattr("time.time", lambda: later)
     assert TokenVerifier(KEY).verify(make()).user == "alice"
     with pytest.raises(UsageError):
-        signing("", KEY, "default")
+        token_factory("", KEY, "default")

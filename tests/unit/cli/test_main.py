@@ -12,7 +12,7 @@ def test_the_version_is_that_of_the_package():
     assert (ran.returncode, ran.stdout) == (0, f"presence-actors {version}\n")
 
 
-def test_a_shell_is_told_how_a_command_goes_on(monkeypatch):
+def test_shell_completion_lists_matching_commands(monkeypatch):
     # Otherwise the program takes its name from `python -m pytest`.
     monkeypatch.setattr("__main__.__package__", None)
     ran = run_here(_PRESENCE_COMPLETE="complete_bash", COMP_WORDS="presence w", COMP_CWORD="1")

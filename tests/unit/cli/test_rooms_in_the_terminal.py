@@ -1,4 +1,4 @@
-"""What the terminal shows of those in a room."""
+"""How the members of a room are printed."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from presence_actors.core.vocabulary import Entry
 
 
 def test_a_user_has_the_chosen_status_on_every_device() -> None:
-    """As in a list of users."""
+    """A room shows the same status as a list of users does."""
     entry = Entry(
         ref="r1",
         key=UserId("bob"),

@@ -1,4 +1,4 @@
-"""Text of users on a terminal."""
+"""Printing user-supplied text on a terminal."""
 
 import json
 
@@ -6,7 +6,7 @@ import pytest
 
 from presence_actors.cli.terminal import clean, console, print_json, table
 
-STEERING = ["\x1b[2J", "\x9b", "\n", "\u202e", "\u2066", "\u061c", "\u2028", "\U000e0041"]
+UNSAFE = ["\x1b[2J", "\x9b", "\n", "\u202e", "\u2066", "\u061c", "\u2028", "\U000e0041"]
 
 
 @pytest.mark.parametrize(
@@ -22,12 +22,14 @@ def test_names_are_shown_as_they_are(name: str, capsys: pytest.CaptureFixture[st
     print_json([name])
     line, *_table, encoded = capsys.readouterr().out.splitlines()
     assert line == name
-    assert any(name + "x" * 200 in row for row in _table), "a name is cut"
+    assert any(name + "x" * 200 in row for row in _table), "a name is truncated"
     assert encoded == f'["{name}"]'
 
 
-@pytest.mark.parametrize("text", STEERING)
-def test_nothing_steers_the_terminal(text: str, capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.parametrize("text", UNSAFE)
+def test_control_characters_never_reach_the_terminal(
+    text: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert clean(text)[0] == "\N{REPLACEMENT CHARACTER}"
     print_json([text])
     out = capsys.readouterr().out.rstrip("\n")

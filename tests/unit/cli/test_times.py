@@ -1,4 +1,4 @@
-"""Spans and times of day as people type them."""
+"""Parsing durations and times of day."""
 
 import time
 from collections.abc import Iterator
@@ -9,7 +9,7 @@ from presence_actors.cli.times import parse_end, parse_span
 from presence_actors.errors import ConfigError
 
 HOUR_MS = 3_600_000
-#: Saturday, 24 October 2026, 12:00 in Berlin, where clocks go back in the night.
+#: Saturday, 24 October 2026, 12:00 in Berlin. Daylight saving time ends that night.
 NOON_MS = 1_792_836_000_000
 
 
@@ -41,7 +41,7 @@ def test_an_end_is_a_span_from_now_or_the_next_time_of_day(text: str, hours: flo
     "text", ["30", "1798054453000", "0.5", "0m", "-5m", "soon", "25:00", "17:3", "5 pm", ""]
 )
 def test_anything_else_is_refused(text: str) -> None:
-    """A bare number, too: it could be seconds, minutes or milliseconds."""
+    """This includes a bare number, which could be seconds, minutes or milliseconds."""
     with pytest.raises(ConfigError, match=r"with its unit, such as 90s.*, or a time of day such"):
         parse_end("--until", text, NOON_MS)
     with pytest.raises(ConfigError, match="with its unit, such as 90s"):

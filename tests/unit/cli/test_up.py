@@ -1,4 +1,4 @@
-"""What `presence up` hands over, and a cluster in the foreground."""
+"""The arguments that `presence up` passes to `Cluster.start`, and `--foreground`."""
 
 import base64
 import signal
@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 from presence_actors.actors.cluster import Cluster
-from presence_actors.cli.up import stay, up
+from presence_actors.cli.up import run_in_foreground, up
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import PresenceError
 
 
-class Held:
-    """A cluster whose operator sends a signal, or whose Ray goes."""
+class FakeCluster:
+    """A cluster that raises a signal when polled or, given None, reports that Ray is gone."""
 
     config = ClusterConfig()
     stopped = False
@@ -31,14 +31,16 @@ class Held:
 
 
 def test_a_cluster_in_the_foreground_ends_with_its_command() -> None:
-    """SIGTERM is success, as service managers want it; Ctrl-C and a lost Ray are not."""
+    """SIGTERM is a success, as service managers expect. Ctrl-C and a lost Ray are failures."""
     before = signal.getsignal(signal.SIGTERM)
-    stay(asked := Held(signal.SIGTERM), lambda: None)
-    stay(early := Held(signal.SIGTERM), lambda: signal.raise_signal(signal.SIGTERM))
+    run_in_foreground(asked := FakeCluster(signal.SIGTERM), lambda: None)
+    run_in_foreground(
+        early := FakeCluster(signal.SIGTERM), lambda: signal.raise_signal(signal.SIGTERM)
+    )
     with pytest.raises(KeyboardInterrupt):
-        stay(interrupted := Held(signal.SIGINT), lambda: None)
+        run_in_foreground(interrupted := FakeCluster(signal.SIGINT), lambda: None)
     with pytest.raises(PresenceError, match="cluster a has ended: its Ray is gone"):
-        stay(lost := Held(None), lambda: None)
+        run_in_foreground(lost := FakeCluster(None), lambda: None)
     assert asked.stopped
     assert early.stopped
     assert interrupted.stopped

@@ -14,7 +14,7 @@ from presence_actors.core.views import DeadNotice, NoticesView, ReplicaView, Wor
 
 
 def worker(*replicas: NoticesView | None) -> Inspection:
-    """A worker whose replicas say this of webhooks."""
+    """Return the inspection of a worker with these webhook counters per replica."""
     views = [
         ReplicaView(
             shard=ShardId(shard),
@@ -38,12 +38,12 @@ def worker(*replicas: NoticesView | None) -> Inspection:
 
 
 def notices(*dead: DeadNotice, sent: int = 0) -> NoticesView:
-    """What one replica says."""
+    """Return the webhook counters of one replica."""
     return NoticesView(waiting=1, sent=sent, failed=16, dead_total=len(dead), dead=list(dead))
 
 
 def dead(user: str, at: int) -> DeadNotice:
-    """A notice that was given up."""
+    """Return an abandoned notification."""
     return DeadNotice(
         id=f"id-{user}",
         namespace="shop",
@@ -54,10 +54,10 @@ def dead(user: str, at: int) -> DeadNotice:
     )
 
 
-def shown(*pictures: Inspection | None) -> str:
-    """The tables as text."""
+def shown(*inspections: Inspection | None) -> str:
+    """Render the tables as text."""
     console = Console(file=StringIO(), width=160)
-    named = {f"worker-{index}": picture for index, picture in enumerate(pictures)}
+    named = {f"worker-{index}": inspection for index, inspection in enumerate(inspections)}
     for table in webhook_tables_of(named):
         console.print(table)
     file = console.file
@@ -66,7 +66,7 @@ def shown(*pictures: Inspection | None) -> str:
 
 
 def test_counts_are_summed_over_the_shards_and_the_dead_listed_by_their_time() -> None:
-    """With all that is needed to tell the app server by hand."""
+    """The list has everything needed to update the app server manually."""
     text = shown(worker(notices(dead("bob", 2_000), sent=3), notices(dead("alice", 1_000), sent=4)))
     assert [line.split() for line in text.splitlines() if "worker-0" in line] == [
         ["│", "worker-0", "│", "2", "│", "7", "│", "32", "│", "2", "│"]
@@ -76,7 +76,7 @@ def test_counts_are_summed_over_the_shards_and_the_dead_listed_by_their_time() -
         assert word in text
 
 
-def test_who_tells_nobody_or_does_not_answer_is_no_trouble() -> None:
+def test_workers_without_webhooks_or_without_a_response_are_tolerated() -> None:
     """A cluster without webhooks shows zeros, and no list."""
     text = shown(worker(None, None), None)
     assert "worker-0" in text

@@ -1,4 +1,4 @@
-"""The error tree: data, texts that say what to do, and pickling."""
+"""The exception hierarchy: attributes, messages and pickling."""
 
 import pickle
 
@@ -34,8 +34,8 @@ ERRORS = [
     ),
     (LocalProtocolError("a frame too long"), "a frame too long"),
     (
-        RemoteProtocolError(peer="a/w0/1", code="proof", reason="is a stranger"),
-        "a/w0/1: is a stranger",
+        RemoteProtocolError(peer="a/w0/1", code="proof", reason="is not authenticated"),
+        "a/w0/1: is not authenticated",
     ),
     (
         VersionRefused(peer="a/w0/1", theirs=2, ours=[1]),
@@ -59,7 +59,7 @@ def test_an_error_keeps_its_data_and_its_text_through_pickling(
     assert copy.definite == error.definite
 
 
-def test_only_what_certainly_did_not_happen_is_definite() -> None:
+def test_only_errors_that_rule_out_an_effect_are_definite() -> None:
     """When in doubt, an error is indefinite."""
     definite = {type(error) for error, _ in ERRORS if error.definite}
     assert definite == {
@@ -73,12 +73,12 @@ def test_only_what_certainly_did_not_happen_is_definite() -> None:
 
 
 def test_a_broken_invariant_is_not_caught_with_the_errors() -> None:
-    """Whoever catches `PresenceError` does not swallow a fault of ours."""
+    """`except PresenceError` must not swallow a bug."""
     assert not issubclass(InvariantBroken, PresenceError)
 
 
-def test_the_tree_is_the_one_that_is_drawn() -> None:
-    """A handler for a parent takes its children."""
+def test_the_hierarchy_is_as_documented() -> None:
+    """The hierarchy matches the diagram in the docstring of `errors.py`."""
     assert issubclass(UsageError, ValueError)
     assert issubclass(GatewayBusy, Unavailable)
     assert issubclass(ShardUnreachable, Unavailable)
