@@ -1,7 +1,7 @@
-"""An app server: has a door be here, chooses for a user, and kicks one.
+"""An app server that keeps a door present over HTTP, sets a user's intent, and kicks the user.
 
-You will see: a door without a socket in a room; alice in class because her school says so; and
-alice leaving because she was kicked, with the words for her.
+You will see a door join a room without a socket, alice's school set her status to "in class", and
+alice leave because she was kicked, with the reason that she receives.
 
     presence up
     python examples/app_server.py [ws://127.0.0.1:4000]
@@ -18,7 +18,7 @@ HEADERS = {"Authorization": "Bearer dev-server:school", "Content-Type": "applica
 
 
 async def ask(method: str, url: str, body: object = None) -> dict[str, object]:
-    """One request of the app server; what it is answered."""
+    """Send one request as the app server, and return the response."""
     data = json.dumps(body).encode()
     request = urllib.request.Request(url, data, HEADERS, method=method)  # noqa: S310  # http
 
@@ -30,7 +30,7 @@ async def ask(method: str, url: str, body: object = None) -> dict[str, object]:
 
 
 async def main(url: str) -> None:
-    """What the app server does, and what the others see of it."""
+    """Act as the app server, and print what the clients see."""
     users = url.replace("ws", "http", 1) + "/v1/users"
     async with connect(url, "dev:watcher") as watcher, connect(url, "dev:alice") as alice:
         room = await watcher.observe("school")

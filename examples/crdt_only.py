@@ -1,7 +1,7 @@
-"""The data types alone: two maps that were written to apart agree when they have exchanged deltas.
+"""The CRDT alone: two maps with independent writes converge after they exchange deltas.
 
-You will see: what each side holds, who has seen what, and both holding the same afterwards, whoever
-told whom first and however often.
+You will see the rows of each side, how their version vectors compare, and that both end up equal,
+regardless of the order of the deltas and of duplicates.
 
     python examples/crdt_only.py
 """
@@ -12,7 +12,7 @@ NOON = 1_700_000_000_000
 
 
 class Side:
-    """One writer: a map, a clock, and a name that nobody else has."""
+    """One writer: a map, a clock and a unique name."""
 
     def __init__(self, name: str, *, ahead_ms: int) -> None:
         self.origin = Origin(name)
@@ -21,7 +21,7 @@ class Side:
         self.map = LWWMap(drift_ms_max=2_000)
 
     def write(self, user: str, value: bytes, *, status: int = 1, resume: int = 0) -> None:
-        """Make a delta and apply it, as with one from afar: there is no other way to change."""
+        """Create a delta and apply it like a remote one. A map changes only through deltas."""
         delta = self.map.put(
             keys=[("room:lobby", user, "laptop")],
             epochs=[pack_epoch(resume, 0)],
@@ -34,7 +34,7 @@ class Side:
         self.map.apply(delta, wall_ms=self.wall_ms)
 
     def news_for(self, seen: VersionVector) -> bytes:
-        """All that somebody who has seen this lacks, as it goes over a wire."""
+        """Return the encoded delta that a peer with the version vector `seen` is missing."""
         rows, _, _ = self.map.missing(seen, after=0, limit=100)
         return Delta(seen, self.map.vector, rows, self.clock.last).encode()
 
@@ -43,7 +43,7 @@ class Side:
 
 
 left, right = Side("left", ahead_ms=0), Side("right", ahead_ms=900)
-left.write("alice", b"reading", resume=1)  # The later attempt wins: right's clock is ahead.
+left.write("alice", b"reading", resume=1)  # The higher resume wins over right's later clock.
 right.write("alice", b"writing", resume=0)
 left.write("bob", b"here")
 right.write("carol", b"here too")

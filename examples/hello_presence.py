@@ -1,6 +1,6 @@
-"""Two people see each other come, change and go.
+"""Two users see each other join, change and leave.
 
-You will see, from alice's side: bob coming into the lobby on his phone, growing busy, and leaving.
+You will see, from alice's side, bob join the lobby on his phone, become busy, and leave.
 
     presence up
     python examples/hello_presence.py [ws://127.0.0.1:4000]
@@ -13,11 +13,11 @@ from presence_actors import Join, Leave, Update, connect
 
 
 async def bob_visits(url: str) -> None:
-    """Bob comes in, changes his mood, and leaves."""
+    """Bob joins, changes his mood, and leaves."""
     async with connect(url, "dev:bob", device="mobile") as bob:
         room = await bob.join("hello", meta={"mood": "curious"})
         print("bob sees here:", ", ".join(room.who()))
-        # Time for a look around: a visit shorter than a moment would show as nothing at all.
+        # Pause: changes in quick succession are merged, so a very short visit causes no events.
         await asyncio.sleep(0.2)
         await room.update(mood="busy")
         await asyncio.sleep(0.2)

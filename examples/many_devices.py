@@ -1,7 +1,7 @@
 """One user, three devices, one status.
 
-You will see the status that others see of dana while her laptop, phone and watch come online, two
-of them show other things, her choice hides what they show, and all of them go.
+You will see dana's status as her laptop, phone and watch come online, two of them change their
+status, her intent overrides them, and all three disconnect.
 
     presence up
     python examples/many_devices.py [ws://127.0.0.1:4000]
@@ -15,7 +15,7 @@ from presence_actors import UserStatus, Watch, connect
 
 
 async def shown(watch: Watch, status: str, devices: int) -> None:
-    """Print what dana shows once it is this."""
+    """Wait until dana has this status and number of devices, then print her status."""
     while True:
         dana = watch.statuses["dana"]
         if dana.status == status and len(dana.devices) == devices:
@@ -38,7 +38,7 @@ async def main(url: str) -> None:
             await laptop.set_status("away")
             await phone.set_status("dnd")
             await shown(watch, UserStatus.DND, devices=3)
-            # A choice counts for all devices, whatever each of them shows.
+            # An intent applies to all devices and overrides their own statuses.
             await phone.set_intent("away", text="out for lunch")
             await shown(watch, UserStatus.AWAY, devices=3)
             await phone.set_intent("")

@@ -1,7 +1,7 @@
-"""A cut through the middle of a cluster, and the end of it, under a virtual clock.
+"""A simulated cluster is partitioned and healed, under a virtual clock.
 
-You will see a time line: nobody is reported offline by the cut, both sides take a change, and after
-the heal everybody sees both changes and all replicas agree.
+You will see a timeline: the partition makes no user appear offline, both sides accept a change, and
+after the heal every client sees both changes and all replicas agree.
 
     python examples/survive_partition.py
 """
@@ -17,7 +17,7 @@ told: dict[str, int] = {}
 
 
 def person(name: str, side: int, *, watches: str) -> Client:
-    """Somebody in the lobby who watches somebody else."""
+    """Return a client that is in the lobby and watches another user."""
     client = world.client(name, gateways=[side])
     client.ask(Set(topic="room:lobby", meta={"side": "none"}))
     client.ask(Sub(topics=["room:lobby"], users=[watches]))
@@ -25,7 +25,7 @@ def person(name: str, side: int, *, watches: str) -> Client:
 
 
 def say(what: str) -> None:
-    """A line of the time line, behind what people were told until then."""
+    """Print the status changes that clients have received, then a line of the timeline."""
     for client in world.clients:
         for at_ms, event in client.told[told.get(client.name, 0) :]:
             if isinstance(news := translate(event), Status):
@@ -35,7 +35,7 @@ def say(what: str) -> None:
 
 
 def compare() -> None:
-    """Says whether the replicas of both workers hold the same."""
+    """Print whether the replicas of both workers store the same rows."""
     one, other = ([r.digest for r in world.worker(index).inspect().replicas] for index in (0, 1))
     say(f"replicas agree: {'yes' if one == other else 'no'}")
 

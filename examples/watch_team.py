@@ -1,7 +1,7 @@
-"""A watch list: what each of a team shows now, and then each change.
+"""A watch list: the current status of each team member, followed by every change.
 
-You will see: everybody offline at first; then a line for each of the team as they come online, say
-what they do, and go offline again.
+You will see the whole team offline at first, then a line whenever a member comes online, sets an
+activity, or goes offline again.
 
     presence up
     python examples/watch_team.py [ws://127.0.0.1:4000]
@@ -17,7 +17,7 @@ HERE = (UserStatus.ONLINE, UserStatus.DND)
 
 
 async def work(url: str, name: str, activity: str) -> None:
-    """Somebody comes online, shows what they do, and goes offline."""
+    """A team member comes online, sets an activity, and goes offline."""
     async with connect(url, f"dev:{name}", device="desktop") as client:
         await asyncio.sleep(0.2)
         await client.set_intent("dnd", text=activity)
@@ -26,7 +26,7 @@ async def work(url: str, name: str, activity: str) -> None:
 
 
 async def main(url: str) -> None:
-    """The lead watches the team until all have come and gone."""
+    """The lead watches the team until every member has come online and left again."""
     async with connect(url, "dev:lead") as lead:
         watch = await lead.watch(TEAM)
         for user, shown in watch.statuses.items():

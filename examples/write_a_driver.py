@@ -1,7 +1,7 @@
-"""Two replicas of a shard, driven by hand: no Ray, no sockets, no clock but a number.
+"""Two replicas of a shard, driven by hand: no Ray, no sockets, and a number as the clock.
 
-You will see a gateway attach to one replica, and the other one learn of its entry by gossip. What
-decides is the same object that a cluster runs; the driver is `post` and `run`.
+You will see a gateway attach to one replica, and the other replica receive its entry by gossip. The
+state machine is the same one that a cluster runs; `post` and `run` are the driver.
 
     python examples/write_a_driver.py
 """
@@ -28,7 +28,7 @@ replicas = {
 
 
 def post(name: NodeName, event: events.ReplicaEvent) -> None:
-    """An event and the time go in, what comes out is carried to whom it is for."""
+    """Pass an event and the time to a replica, and deliver the messages that it sends."""
     for send in replicas[name].handle(event, time):
         if isinstance(send, Send) and send.to in replicas:
             post(send.to, events.MessagesReceived(nodes[name], send.messages))
@@ -38,8 +38,8 @@ def post(name: NodeName, event: events.ReplicaEvent) -> None:
 
 
 def run(until: int) -> None:
-    """Wakes each replica when its deadline has come, for so long."""
-    global time  # noqa: PLW0603  # the clock of this small world
+    """Advance the clock up to `until`, waking each replica at its deadline."""
+    global time  # noqa: PLW0603  # the virtual clock
     while (due := min(replica.deadline() for replica in replicas.values())) <= until:
         time = Now(due, WallMs(time.wall + due - time.instant))
         for name in [name for name in replicas if replicas[name].deadline() == due]:

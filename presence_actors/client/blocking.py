@@ -1,4 +1,4 @@
-"""The client for programs without an event loop: the same names, and each call waits.
+"""The client for programs without an event loop: the same API, with blocking calls.
 
 ::
 
@@ -10,9 +10,9 @@
         for event in room:
             print(event)
 
-Behind each client is a thread with an event loop, in which the asyncio client lives; it beats and
-reconnects there while the program does something else. All calls may come from any thread, and
-several at once. Each stream has one reader at a time.
+Each client runs an asyncio client in a background thread, which sends heartbeats and reconnects
+while the program does other work. All methods may be called from any thread, also concurrently. A
+stream allows one reader at a time.
 """
 
 from __future__ import annotations
@@ -54,15 +54,15 @@ def connect(
     timeout_s: float = 10.0,
     request_timeout_s: float = 30.0,
 ) -> PresenceClient:
-    """A client of a presence cluster, to be used with ``with``; see `presence_actors.connect`.
+    """Create a client for use in a ``with`` block; see `presence_actors.connect`.
 
     Raises:
-        UsageError: An address, the token, the device, the status or the encoding cannot be used.
+        UsageError: A URL, the token, the device, the status or the encoding is invalid.
     """
     return PresenceClient(
         asyncio_client.connect(
             urls,
-            # In a thread of its own, where it may wait while the client beats.
+            # Call it in a separate thread, where it may block without delaying heartbeats.
             partial(asyncio.to_thread, token) if callable(token) else token,
             device=device,
             status=status,
@@ -75,7 +75,7 @@ def connect(
 
 
 class _Ended(UsageError):
-    """The client was closed, perhaps while this waited."""
+    """The client was closed before or during the call."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -84,27 +84,27 @@ class _Ended(UsageError):
 
 
 class _Loop:
-    """An event loop in a thread of its own."""
+    """Runs an event loop in a background thread."""
 
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
-        # A daemon: a program that forgets to close its client can end nevertheless.
+        # A daemon thread, so that a program can exit even if it never closes its client.
         self._thread = threading.Thread(target=self._work, name="presence-client", daemon=True)
-        #: Between whoever asks for something and whoever ends the loop.
+        #: Keeps `run` from submitting work while `end` stops the loop.
         self._lock = threading.Lock()
         self._is_ending = False
         self._thread.start()
 
     def _work(self) -> None:
         self._loop.run_forever()
-        # Whoever asked for something a moment ago must not wait for ever.
+        # Cancel calls submitted just before the stop. Otherwise they would block forever.
         self._loop.run_until_complete(_cancel_all())
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """What it returns or raises; an interrupted wait cancels it.
+        """Run a coroutine in the loop and return its result; cancel it if the wait is interrupted.
 
         Raises:
-            UsageError: The loop has ended, or waits for itself.
+            UsageError: The loop has stopped, or the caller is the loop's own thread.
         """
         with self._lock:
             if self._is_ending or threading.current_thread() is self._thread:
@@ -120,7 +120,7 @@ class _Loop:
             raise
 
     def call(self, read: Callable[[], T]) -> T:
-        """What a function gives that must not be disturbed."""
+        """Call `read` in the loop's thread, so that the state cannot change under it."""
 
         async def reading() -> T:
             return read()
@@ -128,7 +128,7 @@ class _Loop:
         return self.run(reading())
 
     def end(self) -> None:
-        """Stop, and return when the thread is gone. Idempotent."""
+        """Stop the loop and wait for its thread to exit. Idempotent."""
         with self._lock:
             if self._is_ending:
                 return
@@ -139,7 +139,7 @@ class _Loop:
 
 
 async def _cancel_all() -> None:
-    # What was handed over last has to become a task first.
+    # Let the most recently submitted coroutines become tasks first.
     await asyncio.sleep(0)
     tasks = asyncio.all_tasks() - {asyncio.current_task()}
     for task in tasks:
@@ -148,25 +148,25 @@ async def _cancel_all() -> None:
 
 
 class EventStream(Generic[E]):
-    """An iterator over events that waits for the next one; ends when the client closes."""
+    """A blocking iterator over events. It ends when the client closes."""
 
     def __init__(self, loop: _Loop, stream: asyncio_stream.EventStream[E]) -> None:
         self._loop = loop
         self._stream = stream
 
     def get(self, timeout_s: float | None = None) -> E:
-        """The next event.
+        """Wait for the next event and return it.
 
         Raises:
-            TimeoutError: None came in time; it will be given next time.
+            TimeoutError: No event arrived in time. A late event is kept for the next call.
             StopIteration: The stream has ended.
-            UsageError: The reader fell behind, or another reader is at it.
+            UsageError: The reader fell behind, or another reader is already waiting.
         """
         try:
             try:
                 return self._loop.run(self._next(timeout_s))
             except _Ended:
-                # What has come is given out; nothing more will.
+                # The loop has stopped, so only buffered events are left to return.
                 event = self._stream.take()
         except StopAsyncIteration:
             raise StopIteration from None
@@ -186,7 +186,7 @@ class EventStream(Generic[E]):
 
 
 class Room:
-    """A room that this client is in, or only observes; see `presence_actors.Room`."""
+    """A room that this client has joined or observes; see `presence_actors.Room`."""
 
     def __init__(self, loop: _Loop, room: asyncio_room.Room) -> None:
         self._loop = loop
@@ -196,34 +196,34 @@ class Room:
         self.stream: EventStream[RoomEvent] = EventStream(loop, room.stream)
 
     def who(self) -> dict[str, list[Entry]]:
-        """The users in the room, by name, each with their devices."""
+        """Return the users in the room by name, with one entry per device."""
         return self._loop.call(self._room.who)
 
     @property
     def entries(self) -> dict[str, Entry]:
-        """Every device in the room, by its ref."""
+        """The entry of every device in the room, by ref."""
         return self._loop.call(lambda: self._room.entries)
 
     @property
     def view(self) -> ViewFrame:
-        """How much of the truth `who` can hold now, and which entries are in doubt."""
+        """The completeness of `who`, and the entries that are unreachable."""
         return self._loop.call(lambda: self._room.view)
 
     @property
     def meta(self) -> Meta | None:
-        """What this device shows in the room; None if it is not in it."""
+        """This device's meta in the room, or None if it has not joined."""
         return self._loop.call(lambda: self._room.meta)
 
     def update(self, /, **fields: object) -> None:
-        """Change fields of what this device shows here; None removes a field."""
+        """Update fields of this device's meta. A value of None removes the field."""
         self._loop.run(self._room.update(**fields))
 
     def replace(self, meta: Mapping[str, object]) -> None:
-        """Show this here, and nothing of what was shown before."""
+        """Replace this device's entire meta in the room."""
         self._loop.run(self._room.replace(meta))
 
     def leave(self) -> None:
-        """Leave at once, without grace, and stop watching the room."""
+        """Leave the room without a grace period, and stop watching it."""
         self._loop.run(self._room.leave())
 
     def __iter__(self) -> Iterator[RoomEvent]:
@@ -231,7 +231,7 @@ class Room:
 
 
 class Watch:
-    """Users that are watched, wherever they are; see `presence_actors.Watch`."""
+    """A set of watched users, independent of rooms; see `presence_actors.Watch`."""
 
     def __init__(self, loop: _Loop, watch: asyncio_room.Watch) -> None:
         self._loop = loop
@@ -240,21 +240,21 @@ class Watch:
 
     @property
     def users(self) -> list[str]:
-        """Whom this watches."""
+        """The names of the watched users."""
         return self._loop.call(lambda: self._watch.users)
 
     @property
     def statuses(self) -> dict[str, Status]:
-        """What each of the users shows now."""
+        """The current status of each watched user."""
         return self._loop.call(lambda: self._watch.statuses)
 
     def add(self, users: Iterable[str]) -> Self:
-        """Watch these, too."""
+        """Start watching additional users."""
         self._loop.run(self._watch.add(users))
         return self
 
     def close(self) -> None:
-        """Watch them no more."""
+        """Stop watching all users of this watch."""
         self._loop.run(self._watch.close())
 
     def __iter__(self) -> Iterator[Status]:
@@ -262,9 +262,9 @@ class Watch:
 
 
 class PresenceClient:
-    """One device of one user, connected. Made by `connect`.
+    """The connection of one device of one user. Create it with `connect`.
 
-    Leaving the context says goodbye: others see this device leave at once.
+    Exiting the context ends the session: other clients see this device leave immediately.
     """
 
     def __init__(self, client: asyncio_client.PresenceClient) -> None:
@@ -273,16 +273,16 @@ class PresenceClient:
         self._lock = threading.Lock()
 
     def open(self) -> Self:
-        """Connect; returns when the session stands.
+        """Connect, and wait until the session is established.
 
         Raises:
-            UsageError: The token was refused, or the client was opened before.
-            Unavailable: No gateway welcomed the client in time.
+            UsageError: The token was refused, or the client was already opened.
+            Unavailable: No gateway accepted the client in time.
         """
         with self._lock:
             if self._opened is not None:
                 raise UsageError(
-                    "the client was opened before", remedy="make a new one with connect()"
+                    "the client was opened before", remedy="create a new one with connect()"
                 )
             self._opened = _Loop()
         try:
@@ -293,11 +293,11 @@ class PresenceClient:
         return self
 
     def close(self) -> None:
-        """Say goodbye and close: others see this device leave now. Idempotent."""
+        """End the session and disconnect; the device leaves immediately. Idempotent."""
         self._end(self._client.close)
 
     def abandon(self) -> None:
-        """Be gone without a word, as a killed process is: others see it after the grace."""
+        """Disconnect silently, like a killed process; the device leaves after the grace period."""
         self._end(self._client.abandon)
 
     def _end(self, end: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -323,42 +323,42 @@ class PresenceClient:
 
     @property
     def connected(self) -> bool:
-        """Whether the session stands now; if not, it is being restored."""
+        """Whether the session is established. If not, the client is reconnecting."""
         return self._loop.call(lambda: self._client.connected)
 
     @property
     def user(self) -> str | None:
-        """Who this client is, as the gateway read it from the token."""
+        """The user name that the gateway read from the token."""
         return self._loop.call(lambda: self._client.user)
 
     @property
     def session(self) -> str | None:
-        """The id of the session; the same through all reconnects within the grace."""
+        """The session id. It stays the same across reconnects within the grace period."""
         return self._loop.call(lambda: self._client.session)
 
     def inspect(self) -> SessionView:
-        """The state of the session, for people and metrics."""
+        """Return the state of the session, for debugging and metrics."""
         return self._loop.call(self._client.inspect)
 
     def join(
         self, room: str, meta: Mapping[str, object] | None = None, *, status: str | None = None
     ) -> Room:
-        """Be in a room and watch it; returns when it is known who is there."""
+        """Join and watch a room, and wait for its member list."""
         return Room(self._loop, self._loop.run(self._client.join(room, meta, status=status)))
 
     def observe(self, room: str, *, keys: tuple[str, str | None] | None = None) -> Room:
-        """Watch a room without being in it; returns when it is known who is there.
+        """Watch a room without joining it, and wait for its member list.
 
-        With `keys`, only users from the first name on, and before the second one.
+        ``keys=(start, end)`` limits the room to users with ``start <= name < end``.
         """
         return Room(self._loop, self._loop.run(self._client.observe(room, keys=keys)))
 
     def watch(self, users: Iterable[str]) -> Watch:
-        """Watch users, wherever they are; returns when it is known what each shows."""
+        """Watch users, independent of rooms, and wait for the status of each."""
         return Watch(self._loop, self._loop.run(self._client.watch(users)))
 
     def set_status(self, status: str) -> None:
-        """Show this on this device, in all rooms: ``online``, ``away`` or ``dnd``."""
+        """Set this device's status in all rooms: ``online``, ``away`` or ``dnd``."""
         self._loop.run(self._client.set_status(status))
 
     def set_intent(
@@ -369,11 +369,11 @@ class PresenceClient:
         emoji: str = "",
         until: int | dt.datetime | None = None,
     ) -> None:
-        """Show this on all devices of the user; see `presence_actors.PresenceClient`."""
+        """Set the user's status for all devices; see `presence_actors.PresenceClient`."""
         self._loop.run(self._client.set_intent(status, text=text, emoji=emoji, until=until))
 
     def events(self) -> EventStream[Event]:
-        """Everything that this client hears from now on, for one more reader."""
+        """Return a new stream of all future events of this client."""
         return EventStream(self._loop, self._loop.call(self._client.events))
 
     @property

@@ -1,6 +1,6 @@
-"""The asyncio client: a session machine, its socket, and what waits for answers.
+"""The asyncio client: drives a session machine and its socket, and tracks pending requests.
 
-Everything that needs a decision is decided by `core.session`; here are only futures and streams.
+`core.session` makes all protocol decisions; this module only manages futures and streams.
 """
 
 from __future__ import annotations
@@ -75,13 +75,13 @@ from presence_actors.runtime.host import MachineHost
 
 __all__ = ["PresenceClient", "connect"]
 
-#: How long a join waits for one's own entry to appear.
+#: How long `join` waits for the client's own entry to appear.
 _OWN_ENTRY_S: Final = 0.5
 
 _UNAUTHORIZED: Final = 4401
 
 
-def connect(  # noqa: PLR0913  # named, each with a default
+def connect(  # noqa: PLR0913  # keyword-only options with defaults
     urls: str | Iterable[str],
     token: str | Callable[[], str | Awaitable[str]],
     *,
@@ -93,24 +93,25 @@ def connect(  # noqa: PLR0913  # named, each with a default
     request_timeout_s: float = 30.0,
     rng: Rng | None = None,
 ) -> PresenceClient:
-    """A client of a presence cluster, to be used with ``async with``.
+    """Create a client of a presence cluster, for use in an ``async with`` block.
 
     Args:
-        urls: One gateway or several, such as ``ws://127.0.0.1:4000``. Others are learnt from the
-            first. After a loss the next one continues the session, and nobody hears of it.
-        token: Who the client is: a signed token, or ``dev:NAME`` at an open gateway on loopback.
-            A function, async if it waits for something, is asked for each connection, and again
-            before a token ends.
-        device: What it runs on: ``desktop``, ``mobile``, ``web`` or a word of your own.
-        status: What the device shows at first: ``online``, ``away`` or ``dnd``.
-        encoding: Of the frames: ``json``, or ``msgpack``, which is a quarter smaller.
-        knobs: Waits between attempts to reconnect.
-        timeout_s: How long the first connection may take; later ones are tried for ever.
-        request_timeout_s: How long a gateway may take to answer.
-        rng: Where the spread of waits comes from.
+        urls: One or more gateways, such as ``ws://127.0.0.1:4000``. The client discovers the others
+            from the first. If a gateway is lost, the session resumes on the next one, and other
+            clients see no change.
+        token: The client's identity: a signed token, or ``dev:NAME`` for an open gateway on
+            loopback. A function is called for each connection, and again before a token expires; it
+            must be async if it waits for anything.
+        device: The kind of device: ``desktop``, ``mobile``, ``web`` or a custom name.
+        status: The initial status of the device: ``online``, ``away`` or ``dnd``.
+        encoding: The frame encoding: ``json``, or ``msgpack``, which is a quarter smaller.
+        knobs: The settings for the delays between reconnect attempts.
+        timeout_s: The timeout of the first connection. Reconnects are retried forever.
+        request_timeout_s: How long to wait for a gateway's response.
+        rng: The source of randomness for jitter.
 
     Raises:
-        UsageError: An address, the token, the device, the status or the encoding cannot be used.
+        UsageError: A URL, the token, the device, the status or the encoding is invalid.
     """
     return PresenceClient(
         [urls] if isinstance(urls, str) else list(urls),
@@ -121,18 +122,18 @@ def connect(  # noqa: PLR0913  # named, each with a default
         knobs=knobs if knobs is not None else Knobs(),
         timeout_s=timeout_s,
         request_timeout_s=request_timeout_s,
-        rng=rng if rng is not None else random.Random(),  # noqa: S311  # spreads waits
+        rng=rng if rng is not None else random.Random(),  # noqa: S311  # only for jitter
     )
 
 
 class PresenceClient:
-    """One device of one user, connected. Made by `connect`; used from one event loop.
+    """The connection of one device of one user. Create it with `connect`; use it in one event loop.
 
-    Leaving the context says goodbye: others see this device leave at once. A device whose
-    connection is lost stays visible for a grace, in which it usually comes back.
+    Exiting the context ends the session: other clients see this device leave immediately. A device
+    that loses its connection stays visible for a grace period, and usually reconnects within it.
     """
 
-    def __init__(  # noqa: PLR0913  # those of `connect`
+    def __init__(  # noqa: PLR0913  # the arguments of `connect`
         self,
         urls: list[str],
         token: str | Callable[[], str | Awaitable[str]],
@@ -147,31 +148,31 @@ class PresenceClient:
     ) -> None:
         if not urls:
             raise UsageError("no gateway is given", remedy="give at least one, ws://HOST:PORT")
-        # In the spelling in which gateways tell of each other, so that none is tried twice.
+        # Normalise to the form that gateways advertise, so that no gateway is tried twice.
         addresses = [gateway_url(url) for url in urls]
         if not token:
-            raise UsageError("the token is empty", remedy="`presence token NAME` makes one")
-        known_token = None if callable(token) else token
-        checked(Hello(token=known_token, device=device, status=status))
+            raise UsageError("the token is empty", remedy="`presence token NAME` creates one")
+        static_token = None if callable(token) else token
+        checked(Hello(token=static_token, device=device, status=status))
         self.urls = urls
-        #: The decisions; only for reading.
+        #: The session's state machine. Treat it as read-only.
         self.machine = SessionMachine(
-            addresses, known_token, device=device, knobs=knobs, rng=rng, status=status
+            addresses, static_token, device=device, knobs=knobs, rng=rng, status=status
         )
         self._timeout_s = timeout_s
         self._request_timeout_s = request_timeout_s
         self._host: MachineHost[SessionEvent, SessionEffect] = MachineHost(
             self.machine,
-            carry_out=self._carry_out,
+            carry_out=self._perform,
             deadline_reached=DeadlineReached(),
             on_broken=self._on_broken,
             name="client",
         )
         get_token = token if callable(token) else None
         self._connector = Connector(self._host.post, encoding=encoding, get_token=get_token)
-        self._answers: dict[RequestId, asyncio.Future[Ok | Err]] = {}
+        self._pending: dict[RequestId, asyncio.Future[Ok | Err]] = {}
         self._next_request = 1
-        #: Who waits until something is known: called after every event, True once it is.
+        #: Futures, each with the condition that resolves it. Checked after every event.
         self._waiters: dict[asyncio.Future[None], Callable[[], bool]] = {}
         self._rooms: dict[str, Room] = {}
         self._watches: list[Watch] = []
@@ -179,21 +180,21 @@ class PresenceClient:
         self._error: Exception | None = None
         self._is_closing = False
 
-    # --- life -----------------------------------------------------------------------------------
+    # --- lifecycle ------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Connect; returns when the session stands.
+        """Connect, and wait until the session is established.
 
         Raises:
-            UsageError: The token was refused, or the client was closed before.
-            Unavailable: No gateway welcomed the client in time.
+            UsageError: The token was refused, or the client is already closed.
+            Unavailable: No gateway accepted the client in time.
         """
         if self._is_closing:
-            raise UsageError("the client was closed", remedy="make a new one with connect()")
+            raise UsageError("the client was closed", remedy="create a new one with connect()")
         self._host.start()
         try:
             await self._until(
-                lambda: self.connected, self._timeout_s, "connecting to a presence gateway"
+                lambda: self.connected, self._timeout_s, "a connection to a presence gateway"
             )
         except BaseException as error:
             failure = self._connector.failure
@@ -204,7 +205,7 @@ class PresenceClient:
         return self
 
     async def close(self) -> None:
-        """Say goodbye and close: others see this device leave now."""
+        """End the session and disconnect; other clients see this device leave immediately."""
         if not self._is_closing:
             self._is_closing = True
             self._post(Bye())
@@ -212,14 +213,14 @@ class PresenceClient:
         await self.abandon()
 
     async def abandon(self) -> None:
-        """Be gone without a word, as a killed process is: others see it after the grace."""
+        """Disconnect silently, like a killed process; the device leaves after the grace period."""
         self._is_closing = True
         self._host.close()
         await self._connector.abandon()
         self._finish(None)
 
     async def drop(self) -> None:
-        """Cut the connection as a broken network does. The client comes back by itself."""
+        """Abort the connection, like a network failure. The client reconnects automatically."""
         await self._connector.drop()
 
     async def __aenter__(self) -> Self:
@@ -233,70 +234,72 @@ class PresenceClient:
     ) -> None:
         await self.close()
 
-    # --- what it is -----------------------------------------------------------------------------
+    # --- properties -----------------------------------------------------------------------------
 
     @property
     def connected(self) -> bool:
-        """Whether the session stands now; if not, it is being restored."""
+        """Whether the session is established. If not, the client is reconnecting."""
         return self.machine.inspect().phase is Phase.STANDING
 
     @property
     def user(self) -> str | None:
-        """Who this client is, as the gateway read it from the token."""
+        """The user name that the gateway read from the token."""
         return self.machine.inspect().user
 
     @property
     def session(self) -> str | None:
-        """The id of the session; the same through all reconnects within the grace."""
+        """The session id. It stays the same across reconnects within the grace period."""
         return self.machine.inspect().session
 
     def inspect(self) -> SessionView:
-        """The state of the session, for people and metrics."""
+        """Return the state of the session, for debugging and metrics."""
         return self.machine.inspect()
 
-    # --- what it does ---------------------------------------------------------------------------
+    # --- operations -----------------------------------------------------------------------------
 
     async def join(
         self, room: str, meta: Mapping[str, object] | None = None, *, status: str | None = None
     ) -> Room:
-        """Be in a room and watch it; returns when it is known who is there.
+        """Join and watch a room, and wait for its member list.
 
         Raises:
-            UsageError: The name or the meta cannot be used, or the gateway refused.
-            Unavailable: The gateway did not answer in time.
+            UsageError: The name or the meta is invalid, or the gateway refused the request.
+            Unavailable: The gateway did not respond in time.
         """
         topic = topic_of(room)
-        was_in = self.machine.meta(topic) is not None
+        was_joined = self.machine.meta(topic) is not None
         await self.ask(Set(topic=topic, meta=dict(meta or {}), status=status))
-        known = topic in self._rooms
+        was_watched = topic in self._rooms
         try:
-            found = await self._watched_room(topic, self._rooms[topic].keys if known else None)
+            joined = await self._watched_room(
+                topic, self._rooms[topic].keys if was_watched else None
+            )
         except BaseException:
-            # Nobody is to see somebody there who was told that it failed.
-            if not was_in:
+            # The caller sees the join fail, so the device must not stay visible in the room.
+            if not was_joined:
                 self._post(Unset(topic=topic))
             raise
-        # One's own entry takes a way of its own and may come a moment after the first snapshot. An
-        # invisible user's never comes, so this is not waited for longer than a moment.
+        # The client's own entry travels separately and may arrive just after the first snapshot. An
+        # invisible user's entry never arrives, so the wait is short.
         with contextlib.suppress(Unavailable):
             await self._until(
-                lambda: self.user in self.machine.who(topic), _OWN_ENTRY_S, "the own entry"
+                lambda: self.user in self.machine.who(topic), _OWN_ENTRY_S, "the client's entry"
             )
-        if not known:
-            found.stream.clear()
-        return found
+        if not was_watched:
+            joined.stream.clear()
+        return joined
 
     async def observe(self, room: str, *, keys: tuple[str, str | None] | None = None) -> Room:
-        """Watch a room without being in it; returns when it is known who is there.
+        """Watch a room without joining it, and wait for its member list.
 
-        With `keys` only users from the first name on and before the second one; to look at others,
-        observe again: who is not among these leaves without a reason.
+        ``keys=(start, end)`` limits the room to users with ``start <= name < end``. To change the
+        range, call this again: users outside the new range leave with an empty reason.
         """
-        part = keys and KeyRange(start=keys[0], end=keys[1])
-        return await self._watched_room(topic_of(room), part)
+        key_range = keys and KeyRange(start=keys[0], end=keys[1])
+        return await self._watched_room(topic_of(room), key_range)
 
     async def watch(self, users: Iterable[str]) -> Watch:
-        """Watch users, wherever they are; returns when it is known what each shows."""
+        """Watch users, independent of rooms, and wait for the status of each."""
         watch = Watch(self)
         self._watches.append(watch)
         try:
@@ -308,7 +311,7 @@ class PresenceClient:
         return watch
 
     async def set_status(self, status: str) -> None:
-        """Show this on this device, in all rooms: ``online``, ``away`` or ``dnd``."""
+        """Set this device's status in all rooms: ``online``, ``away`` or ``dnd``."""
         await self.ask(Set(status=status))
 
     async def set_intent(
@@ -319,13 +322,13 @@ class PresenceClient:
         emoji: str = "",
         until: int | dt.datetime | None = None,
     ) -> None:
-        """Show this on all devices of the user, also when none is connected.
+        """Set the user's status for all devices. The intent persists while no device is connected.
 
         Args:
-            status: ``away``, ``dnd``, ``invisible``, or ``online`` to take the choice back.
-            text: A few words beside it.
-            emoji: A sign beside it.
-            until: When the choice ends by itself: a time with its zone, or milliseconds since 1970.
+            status: ``away``, ``dnd``, ``invisible``, or ``online`` to clear the intent.
+            text: A short text to display with the status.
+            emoji: An emoji to display with the status.
+            until: When the intent expires: a timezone-aware datetime, or Unix time in milliseconds.
         """
         if isinstance(until, dt.datetime):
             if until.tzinfo is None:
@@ -337,7 +340,7 @@ class PresenceClient:
         await self.ask(Intent(status=status, text=text, emoji=emoji, until=until))
 
     def events(self) -> EventStream[Event]:
-        """Everything that this client hears from now on, for one more reader."""
+        """Return a new stream of all future events of this client."""
         stream: EventStream[Event] = EventStream("all events")
         if self._host.stopped:
             stream.close(self._error)
@@ -347,11 +350,11 @@ class PresenceClient:
     # --- requests -------------------------------------------------------------------------------
 
     async def ask(self, message: ClientMessage) -> Ok:
-        """The gateway's answer; asked again by itself if the connection is lost meanwhile.
+        """Send a request and return the response. The request is resent after a reconnect.
 
         Raises:
-            UsageError: It is not allowed or not possible; nothing happened.
-            Unavailable: No answer in time: it may happen, or not.
+            UsageError: The request is forbidden or invalid, and had no effect.
+            Unavailable: No response arrived in time. The request may or may not take effect.
             SessionLost: The session has ended.
         """
         message = checked(message)
@@ -361,7 +364,7 @@ class PresenceClient:
             )
         request, self._next_request = RequestId(self._next_request), self._next_request + 1
         future: asyncio.Future[Ok | Err] = asyncio.get_running_loop().create_future()
-        self._answers[request] = future
+        self._pending[request] = future
         what = type(message).__name__.lower()
         try:
             self._host.post(AppAsked(request=request, message=message))
@@ -369,20 +372,21 @@ class PresenceClient:
                 answer = await future
         except TimeoutError as error:
             raise Unavailable(
-                what=f"{what} had no answer in {self._request_timeout_s:g} s",
+                what=f"{what} got no response within {self._request_timeout_s:g} s",
                 where=self.machine.inspect().url,
             ) from error
         finally:
-            self._answers.pop(request, None)
+            self._pending.pop(request, None)
         if isinstance(answer, Err):
             raise self._refusal(answer, what)
         return answer
 
     async def watch_more(self, watch: Watch, users: Iterable[str]) -> None:
-        """Watch more users for a watch; returns when it is known what each shows."""
+        """Add users to `watch`, and wait for the status of each."""
         names = [user_of(user) for user in ([users] if isinstance(users, str) else users)]
         fresh = [name for name in dict.fromkeys(names) if not watch.has(name)]
-        # First: a watch that ends meanwhile must not take them along.
+        # Add them before subscribing. Otherwise another watch that closes in the meantime would
+        # unsubscribe from them.
         watch.include(fresh)
         try:
             for part in in_parts(names):
@@ -398,36 +402,37 @@ class PresenceClient:
             raise
 
     async def forget(self, held: Room | Watch) -> None:
-        """Deliver to it no more, stop watching what nobody else watches, and be in no such room."""
+        """Close the stream of a room or watch, drop unshared subscriptions, and leave the room."""
         held.stream.close()
-        last: list[ClientMessage] = []
+        messages: list[ClientMessage] = []
         if isinstance(held, Room):
             if self._rooms.get(held.topic) is held:
                 del self._rooms[held.topic]
-                last.append(Unsub(topics=[held.topic]))
+                messages.append(Unsub(topics=[held.topic]))
             if held.meta is not None:
-                last.append(Unset(topic=held.topic))
+                messages.append(Unset(topic=held.topic))
         elif held in self._watches:
             self._watches.remove(held)
-            last.extend(self._unwatched(held.users))
-        # All in one go: who begins to watch the same in the meantime is not to lose it.
-        self._post(*last[:-1])
-        if last:
-            await self.ask(last[-1])
+            messages.extend(self._unwatched(held.users))
+        # Post all messages without yielding. Otherwise a late `Unsub` could cancel a subscription
+        # that another task made in between.
+        self._post(*messages[:-1])
+        if messages:
+            await self.ask(messages[-1])
 
     def _unwatched(self, users: list[str]) -> list[Unsub]:
-        """What ends the watching of those whom no watch has any more."""
-        alone = [user for user in users if not any(watch.has(user) for watch in self._watches)]
-        return [Unsub(users=part) for part in in_parts(alone)]
+        """Return `Unsub` messages for those of `users` that are in no watch."""
+        unwatched = [user for user in users if not any(watch.has(user) for watch in self._watches)]
+        return [Unsub(users=part) for part in in_parts(unwatched)]
 
     def _post(self, *messages: ClientMessage) -> None:
         for message in messages:
             self._host.post(AppAsked(request=RequestId(0), message=message))
 
     async def _watched_room(self, topic: str, keys: KeyRange | None = None) -> Room:
-        known = self._rooms.get(topic)
-        if known is not None and known.keys == keys:
-            return known
+        room = self._rooms.get(topic)
+        if room is not None and room.keys == keys:
+            return room
         await self.ask(Sub(topics=[topic], keys=keys))
         await self._until(
             lambda: self.machine.is_synced(topic),
@@ -459,40 +464,41 @@ class PresenceClient:
             case _:
                 return UsageError(f"{what}: {error.message}")
 
-    async def _until(self, is_so: Callable[[], bool], timeout_s: float, what: str) -> None:
-        """Wait until something is so."""
-        if is_so():
+    async def _until(self, condition: Callable[[], bool], timeout_s: float, what: str) -> None:
+        """Wait until `condition` returns true."""
+        if condition():
             return
         if self._error is not None:
             raise self._error
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiters[future] = is_so
+        self._waiters[future] = condition
         try:
             async with asyncio.timeout(timeout_s):
                 await future
         except TimeoutError as error:
             raise Unavailable(
-                what=f"{what} did not come in {timeout_s:g} s", where=", ".join(self.urls)
+                what=f"timed out after {timeout_s:g} s waiting for {what}",
+                where=", ".join(self.urls),
             ) from error
         finally:
             self._waiters.pop(future, None)
 
-    # --- what the machine wants -----------------------------------------------------------------
+    # --- effects --------------------------------------------------------------------------------
 
-    def _carry_out(self, effect: SessionEffect) -> None:
+    def _perform(self, effect: SessionEffect) -> None:
         match effect:
             case OpenConnection(url=url):
                 self._connector.open(url)
             case CloseConnection(code=code, reason=reason, fallback=fallback):
                 self._connector.close(code, reason, fallback=fallback)
             case Say(message=message):
-                self._connector.say(message)
+                self._connector.send(message)
             case Resolve(request=request, answer=answer):
-                future = self._answers.pop(request, None)
+                future = self._pending.pop(request, None)
                 if future is not None and not future.done():
                     future.set_result(answer)
-            case Tell(event=told):
-                self._deliver(translate(told))
+            case Tell(event=event):
+                self._deliver(translate(event))
             case never:
                 assert_never(never)
 
@@ -500,12 +506,12 @@ class PresenceClient:
         for stream in list(self._streams):
             stream.put(event)
         self._route(event)
-        for future, is_so in list(self._waiters.items()):
-            if not future.done() and is_so():
+        for future, condition in list(self._waiters.items()):
+            if not future.done() and condition():
                 future.set_result(None)
 
     def _route(self, event: Event) -> None:
-        """Hand an event to the room or the watches that it concerns."""
+        """Pass an event to the room or the watches that it concerns."""
         match event:
             case Join() | Update() | Leave() | View() | Snapshot() | Count():
                 room = self._rooms.get(event.topic)
@@ -517,7 +523,7 @@ class PresenceClient:
                     room.stream.put(event)
                     room.stream.close()
             case Lagging():
-                pass  # It concerns all of them; who reads `events` hears of it.
+                pass  # It concerns the whole connection, so only `events()` reports it.
             case Status():
                 for watch in self._watches:
                     if watch.has(event.user):
@@ -539,24 +545,24 @@ class PresenceClient:
         elif code == _UNAUTHORIZED:
             error = UsageError(
                 f"{view.url} refused the token: {reason}",
-                remedy="`presence token NAME` makes one that is signed with the gateway's key",
+                remedy="`presence token NAME` creates one that is signed with the gateway's key",
             )
         else:
             error = RemoteProtocolError(peer=view.url, code=str(code), reason=reason)
         self._finish(error)
 
     def _on_broken(self, error: Exception) -> None:
-        self._connector.close(1011, "the client broke")
+        self._connector.close(1011, "internal client error")
         self._finish(error)
 
     def _finish(self, error: Exception | None) -> None:
-        """Nothing more will come: end every stream, and everybody who waits."""
+        """Close every stream, and fail every pending call."""
         self._error = self._error or error
-        reason = self._error or UsageError("the client was closed while this call waited")
+        reason = self._error or UsageError("the client was closed during this call")
         for waiter in self._waiters:
             if not waiter.done():
                 waiter.set_exception(reason)
-        for answer in self._answers.values():
+        for answer in self._pending.values():
             if not answer.done():
                 answer.set_exception(reason)
         for stream in list(self._streams):

@@ -1,7 +1,7 @@
-"""The WebSockets of a session, on aiohttp: one, and while another is tried, a second one.
+"""Manages a session's aiohttp WebSockets: usually one, two while another gateway is being tried.
 
-Turns `OpenConnection`, `Say` and `CloseConnection` into sockets and frames, and what happens to
-them into events. After `close` nothing more is reported of the connection.
+Performs the effects `OpenConnection`, `Say` and `CloseConnection`, and turns socket activity into
+events. A connection reports no events after `close`.
 """
 
 from __future__ import annotations
@@ -30,23 +30,23 @@ from presence_actors.wire import native, native_msgpack
 
 __all__ = ["ENCODINGS", "Connector", "gateway_url"]
 
-#: How the frames may be encoded, and the subprotocol that says so.
+#: The supported frame encodings, each with the subprotocol that selects it.
 ENCODINGS: Final = {"json": native.SUBPROTOCOL, "msgpack": native_msgpack.SUBPROTOCOL}
 
-#: Close codes: a connection that ended without a word, and a peer that breaks the protocol.
+#: Close codes for a connection lost without a close frame, and for a protocol violation.
 _LOST: Final = 1006
 _PROTOCOL: Final = 1002
-#: How long an orderly close may take.
+#: How long a closing handshake may take.
 _CLOSE_S: Final = 1.0
 
 _SCHEMES: Final = {"ws": "ws", "wss": "wss", "http": "ws", "https": "wss"}
 
 
 def gateway_url(url: str) -> str:
-    """The address of a gateway's WebSocket; ``/ws`` unless another path is given.
+    """Return the URL of a gateway's WebSocket. The path defaults to ``/ws``.
 
     Raises:
-        UsageError: It is no such address.
+        UsageError: `url` is not a valid gateway address.
     """
     try:
         parsed = yarl.URL(url)
@@ -64,18 +64,18 @@ def gateway_url(url: str) -> str:
 
 
 class _Connection:
-    """One socket from dialling to its end."""
+    """One WebSocket, from the connection attempt until it closes."""
 
     def __init__(self, url: str, post: Callable[[SessionEvent], None], *, subprotocol: str) -> None:
         self.url = url
         self.subprotocol = subprotocol
-        #: For its first hello, if the session has none of its own.
+        #: The token for the first hello, if the session has no static token.
         self.token: str | None = None
-        #: Gets the one for a later hello.
+        #: The task that fetches the token for a later hello.
         self.renewal: asyncio.Task[None] | None = None
-        #: None once nothing more is to be reported.
+        #: Receives the connection's events. Set to None to stop reporting.
         self.post: Callable[[SessionEvent], None] | None = post
-        #: Frames to send; None: close.
+        #: Frames to send. None closes the socket.
         self.outbox: asyncio.Queue[str | bytes | None] = asyncio.Queue()
         self.closing = (1000, "")
         self.is_open = False
@@ -87,18 +87,19 @@ class _Connection:
 
     async def run(self, get_token: Callable[[], str | Awaitable[str]] | None) -> None:
         if get_token is not None:
-            # Before the gateway waits for it.
+            # Fetch the token before connecting, so that the gateway does not have to wait for it.
             try:
                 self.token = await token_of(get_token)
-            except Exception as error:  # noqa: BLE001  # the application's function
+            except Exception as error:  # noqa: BLE001  # application code may raise anything
                 return self.report(ConnectFailed(self.url, f"no token: {error}"))
-        # A session of its own: to close it is to cut the wire, which nothing else does in aiohttp.
+        # One aiohttp session per socket: closing it is aiohttp's only way to abort a connection.
         async with aiohttp.ClientSession() as self.http:
             try:
                 socket = await self.http.ws_connect(
                     gateway_url(self.url),
                     protocols=(self.subprotocol,),
-                    # Many may come in one tick. Who refused that frame would get it again.
+                    # No limit: one frame holds all changes of a tick, and a client that rejected it
+                    # would only receive it again.
                     max_msg_size=0,
                     timeout=aiohttp.ClientWSTimeout(ws_close=_CLOSE_S),
                 )
@@ -112,7 +113,9 @@ class _Connection:
                 return self.report(ConnectFailed(self.url, str(error) or type(error).__name__))
             if socket.protocol != self.subprotocol:
                 await socket.close()
-                reason = f"{self.url} does not speak {self.subprotocol}: is it a presence gateway?"
+                reason = (
+                    f"{self.url} does not support {self.subprotocol}: is it a presence gateway?"
+                )
                 return self.report(ConnectFailed(self.url, reason))
             writer = asyncio.create_task(self._write(socket))
             try:
@@ -130,12 +133,12 @@ class _Connection:
             return self.report(ConnectionLost(code, reason))
 
     async def _read(self, socket: aiohttp.ClientWebSocketResponse) -> tuple[int, str]:
-        """Report what comes until the end; how it ended."""
+        """Report incoming frames until the socket closes; return the close code and reason."""
         while True:
             try:
                 message = await socket.receive()
             except (aiohttp.ClientError, ConnectionError) as error:
-                # aiohttp answers pings from within, and raises where the wire is gone by then.
+                # aiohttp replies to pings inside `receive`, and raises if the connection is gone.
                 return _LOST, f"the connection was lost ({error})"
             match message.type:
                 case aiohttp.WSMsgType.TEXT | aiohttp.WSMsgType.BINARY:
@@ -155,7 +158,7 @@ class _Connection:
                     pass
 
     async def _write(self, socket: aiohttp.ClientWebSocketResponse) -> None:
-        # What cannot be sent any more is the reader's to notice.
+        # Ignore send errors: `_read` detects the lost connection.
         with contextlib.suppress(aiohttp.ClientError, ConnectionError):
             while (frame := await self.outbox.get()) is not None:
                 if isinstance(frame, str):
@@ -173,22 +176,23 @@ _ENCODERS: Final[dict[str, Callable[[ClientMessage], str | bytes]]] = {
 
 
 def _decoded(frame: str | bytes) -> ServerMessage | None:
-    """A text frame is JSON, a binary one MessagePack: the gateway sends what was agreed on."""
+    """Decode text as JSON and binary as MessagePack; the gateway uses the negotiated encoding."""
     if isinstance(frame, str):
         return native.decode_server(frame)
     return native_msgpack.decode_server(frame)
 
 
 class Connector:
-    """Carries out what a session wants of its connections.
+    """Opens, writes to and closes the connections of a session.
 
     Args:
-        post: Takes the events; is called from the event loop, never from within a call of ours.
+        post: Receives the events. It is called from the event loop, never re-entrantly from a
+            method of this class.
         encoding: One of `ENCODINGS`.
-        get_token: Gives the token of each connection, unless the session has one.
+        get_token: Returns the token for each connection, unless the session has a static token.
 
     Raises:
-        UsageError: There is no such encoding.
+        UsageError: The encoding is unknown.
     """
 
     def __init__(
@@ -206,14 +210,14 @@ class Connector:
         self._get_token = get_token
         self._subprotocol = ENCODINGS[encoding]
         self._encode = _ENCODERS[encoding]
-        #: Those that are opened or open: the newest last, perhaps a fallback before it.
+        #: Opening or open connections. The newest is last, and a fallback may precede it.
         self._connections: list[_Connection] = []
         self._tasks: dict[_Connection, asyncio.Task[None]] = {}
-        #: Why the latest attempt failed, for people.
+        #: Why the latest attempt failed, for error messages.
         self.failure = ""
 
     def open(self, url: str) -> None:
-        """Dial a gateway; a connection that is open stays open."""
+        """Connect to a gateway. An already open connection stays open."""
         connection = _Connection(url, self._post, subprotocol=self._subprotocol)
         connection.post = partial(self._report, connection)
         self._connections.append(connection)
@@ -221,7 +225,7 @@ class Connector:
         self._tasks[connection] = task
         task.add_done_callback(lambda _task: self._tasks.pop(connection, None))
 
-    def say(self, message: ClientMessage) -> None:
+    def send(self, message: ClientMessage) -> None:
         """Send a frame on the newest open connection; never blocks."""
         for connection in reversed(self._connections):
             if connection.is_open:
@@ -238,13 +242,13 @@ class Connector:
     async def _renew(
         self, connection: _Connection, hello: Hello, get_token: Callable[[], str | Awaitable[str]]
     ) -> None:
-        # If no token can be had, the session says hello again while the old one is good.
+        # If fetching the token fails, the session retries the hello while the old token is valid.
         with contextlib.suppress(Exception):
             hello = msgspec.structs.replace(hello, token=await token_of(get_token))
             connection.outbox.put_nowait(self._encode(hello))
 
     def close(self, code: int, reason: str, *, fallback: bool = False) -> None:
-        """Close a connection after what was said; nothing more is reported of it."""
+        """Close a connection after sending its queued frames, and stop reporting its events."""
         if len(self._connections) <= fallback:
             return
         connection = self._connections.pop(0 if fallback else -1)
@@ -253,11 +257,11 @@ class Connector:
         connection.outbox.put_nowait(None)
         task = self._tasks.get(connection)
         if task is not None:
-            # The close may find nobody at the other end, and a dial nobody at all.
+            # The peer may never respond to the close frame or to the connection attempt.
             asyncio.get_running_loop().call_later(_CLOSE_S, task.cancel)
 
     async def drop(self) -> None:
-        """Cut the wire, as a lost network does. The session notices, and comes back."""
+        """Abort all connections, like a network failure. The session notices and reconnects."""
         for connection in list(self._connections):
             if connection.http is not None:
                 await connection.http.close()
@@ -269,13 +273,14 @@ class Connector:
             await asyncio.wait(tasks, timeout=2 * _CLOSE_S)
 
     async def abandon(self) -> None:
-        """Cut the wire and report nothing any more, as a process does that is killed."""
+        """Abort all connections and stop reporting events, like a killed process."""
         connections, self._connections = self._connections, []
         for connection in connections:
             connection.post = None
             if connection.http is not None:
                 await connection.http.close()
-            # The wire is cut, so this says nothing; it ends a writer that is waited for.
+            # The connection is aborted, so this sends nothing. It stops the writer that `run`
+            # awaits.
             connection.outbox.put_nowait(None)
         tasks = list(self._tasks.values())
         for task in tasks:

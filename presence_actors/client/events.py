@@ -1,4 +1,4 @@
-"""What an application hears: one small value for each thing that changed.
+"""The events that an application receives: one small value per change.
 
 Match on them::
 
@@ -55,19 +55,19 @@ __all__ = [
 
 
 class Join(msgspec.Struct, frozen=True):
-    """Somebody's device came into a room."""
+    """A device joined a room."""
 
     topic: str
     entry: Entry
 
     @property
     def user(self) -> str:
-        """Whom it is about."""
+        """The user that the device belongs to."""
         return self.entry.key
 
 
 class Update(msgspec.Struct, frozen=True):
-    """Somebody in a room changed status or meta."""
+    """A device in a room changed its status or meta."""
 
     topic: str
     entry: Entry
@@ -75,15 +75,15 @@ class Update(msgspec.Struct, frozen=True):
 
     @property
     def user(self) -> str:
-        """Whom it is about."""
+        """The user that the device belongs to."""
         return self.entry.key
 
 
 class Leave(msgspec.Struct, frozen=True):
-    """Somebody's device left a room.
+    """A device left a room.
 
     `reason` is `left`, `timeout`, `replaced`, `kicked`, `gateway_lost`, `retired` or `erased`. It
-    is empty if the device went while this client was not connected, and nobody knows why any more.
+    is empty if the device left while this client was disconnected and the reason is lost.
     """
 
     topic: str
@@ -92,30 +92,30 @@ class Leave(msgspec.Struct, frozen=True):
 
     @property
     def user(self) -> str:
-        """Whom it is about."""
+        """The user that the device belongs to."""
         return self.entry.key
 
 
 class View(msgspec.Struct, frozen=True):
-    """More or less of a room's truth can be seen than before."""
+    """The view of a room became more or less complete."""
 
     topic: str
     quality: Quality
-    #: Parts of the service that cannot be heard from here.
+    #: The parts of the service that are unreachable from here.
     silent: list[str]
     as_of: WallMs | None
-    #: Refs of entries in doubt: neither here nor gone can be said.
+    #: Refs of the entries that can be confirmed neither as present nor as gone.
     unreachable: list[str]
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """A room is completely known again; what had changed meanwhile was told just before."""
+    """A room is fully synced again. The missed changes were delivered just before this event."""
 
     topic: str
 
 
 class Count(msgspec.Struct, frozen=True):
-    """Of this room only the number of users and devices is known for now."""
+    """The number of users and devices in a room, while its entries are not available."""
 
     topic: str
     users: int
@@ -123,10 +123,10 @@ class Count(msgspec.Struct, frozen=True):
 
 
 class Lagging(msgspec.Struct, frozen=True):
-    """This client read more slowly than news came.
+    """This client read changes more slowly than they arrived.
 
-    `step` is `snapshot` (it got the whole in place of what it missed), `counts` (it gets nothing of
-    rooms but counts) or `whole` (it gets everything again).
+    `step` is `snapshot` (it received the full state instead of the missed changes), `counts` (it
+    receives only counts for its rooms) or `whole` (it receives all changes again).
     """
 
     step: str
@@ -134,7 +134,7 @@ class Lagging(msgspec.Struct, frozen=True):
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):
-    """What a watched user shows now, on all devices together."""
+    """The current status of a watched user, combined over all devices."""
 
     user: str
     status: UserStatus
@@ -142,18 +142,18 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     text: str = ""
     emoji: str = ""
     since: WallMs | None = None
-    #: While it is in doubt: up to when it is known.
+    #: While the status is uncertain: the time up to which it is confirmed.
     as_of: WallMs | None = None
     last_seen: WallMs | None = None
     reason: str | None = None
-    #: What was shown before; None at first.
+    #: The previous status, or None for the first one.
     previous: UserStatus | None = None
 
 
 class Connected(msgspec.Struct, frozen=True):
-    """The session stands; `resumed` if it is the one of before.
+    """The session is established. `resumed` is true if it continues the previous session.
 
-    Others hear nothing of an interruption that was shorter than the grace.
+    Other clients do not see an interruption that is shorter than the grace period.
     """
 
     gateway: str
@@ -161,14 +161,14 @@ class Connected(msgspec.Struct, frozen=True):
 
 
 class Interrupted(msgspec.Struct, frozen=True):
-    """The connection is lost and will be made again; what is known stays, and may age."""
+    """The connection was lost and the client will reconnect. Its state is kept but may go stale."""
 
     reason: str
     retry_ms: int
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """After a reconnect the gateway no longer grants a room or a user that it had granted."""
+    """After a reconnect, the gateway refused a room or user that was previously allowed."""
 
     topic: str
     code: str
@@ -176,7 +176,7 @@ class Refused(msgspec.Struct, frozen=True):
 
 
 class Ended(msgspec.Struct, frozen=True):
-    """The session is over for good."""
+    """The session has ended permanently."""
 
     code: int
     reason: str
@@ -186,8 +186,8 @@ RoomEvent = Join | Update | Leave | View | Snapshot | Count | Refused
 Event = RoomEvent | Lagging | Status | Connected | Interrupted | Ended
 
 
-def translate(event: Presence) -> Event:  # noqa: C901, PLR0911  # one arm for each kind
-    """The public form of what the session tells."""
+def translate(event: Presence) -> Event:  # noqa: C901, PLR0911  # one case per event type
+    """Convert an event of the session machine to its public form."""
     match event:
         case JoinHappened():
             return Join(event.topic, event.entry)
@@ -218,7 +218,7 @@ def translate(event: Presence) -> Event:  # noqa: C901, PLR0911  # one arm for e
 
 
 def status_of(frame: StatusFrame, previous: UserStatus | None = None) -> Status:
-    """The public form of a status frame."""
+    """Convert a status frame to its public form."""
     return Status(
         user=frame.user,
         status=frame.status,

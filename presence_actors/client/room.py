@@ -1,4 +1,4 @@
-"""What an application holds of a room and of a list of watched users."""
+"""The application's handles for a room and for a set of watched users."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ Other = TypeVar("Other")
 
 
 class ByName(dict[str, Value]):
-    """Finds a user by each spelling of the name that Unicode takes for the same."""
+    """A dict by user name that accepts any canonically equivalent Unicode spelling in lookups."""
 
     def __missing__(self, name: str) -> Value:
         normal = unicodedata.normalize("NFC", name)
@@ -45,66 +45,66 @@ class ByName(dict[str, Value]):
     @overload
     def get(self, name: str, default: Other, /) -> Value | Other: ...
     def get(self, name: str, default: object = None, /) -> object:
-        """The value of a user, or the default."""
+        """Return the value for a user, or `default`."""
         return super().get(unicodedata.normalize("NFC", name), default)
 
 
 class Session(Protocol):
-    """What rooms and watches need of their client."""
+    """The part of the client that rooms and watches use."""
 
     machine: SessionMachine
 
     async def ask(self, message: Set | Patch) -> Ok:
-        """The answer of the gateway, or the error that it means."""
+        """Send a request and return the response, or raise the corresponding error."""
         ...
 
     async def watch_more(self, watch: Watch, users: Iterable[str]) -> None:
-        """Watch more users for a watch."""
+        """Add users to `watch`."""
         ...
 
     async def forget(self, held: Room | Watch) -> None:
-        """Deliver to it no more, stop watching what nobody else watches, and be in no such room."""
+        """Close the stream of a room or watch, drop unshared subscriptions, and leave the room."""
         ...
 
 
 class Room:
-    """A room that this client is in, or only observes.
+    """A room that this client has joined or observes.
 
-    Iterate over it to hear what changes after `join` (or `observe`) returned: an endless stream for
-    one reader, which ends when the room is left or the client closes. It is unbroken over
-    reconnects: only net changes come.
+    Iterate over it to receive the changes since `join` or `observe` returned. The stream allows one
+    reader, and ends when the room is left or the client closes. It continues across reconnects, and
+    delivers only the net changes.
     """
 
     def __init__(self, session: Session, topic: str) -> None:
         self._session = session
         #: The room's full name, such as ``room:lobby``.
         self.topic = topic
-        #: Of which users alone something is wanted.
+        #: The range of user names to watch, or None for all users.
         self.keys: KeyRange | None = None
         self.stream: EventStream[RoomEvent] = EventStream(topic)
 
     def who(self) -> dict[str, list[Entry]]:
-        """The users in the room, by name, each with their devices."""
+        """Return the users in the room by name, with one entry per device."""
         who = self._session.machine.who(self.topic)
         return ByName({str(user): entries for user, entries in who.items()})
 
     @property
     def entries(self) -> dict[str, Entry]:
-        """Every device in the room, by its ref."""
+        """The entry of every device in the room, by ref."""
         return self._session.machine.entries(self.topic)
 
     @property
     def view(self) -> ViewFrame:
-        """How much of the truth `who` can hold now, and which entries are in doubt."""
+        """The completeness of `who`, and the entries that are unreachable."""
         return self._session.machine.view(self.topic)
 
     @property
     def meta(self) -> Meta | None:
-        """What this device shows in the room; None if it is not in it."""
+        """This device's meta in the room, or None if it has not joined."""
         return self._session.machine.meta(self.topic)
 
     async def update(self, /, **fields: object) -> None:
-        """Change fields of what this device shows here; None removes a field.
+        """Update fields of this device's meta. A value of None removes the field.
 
         Raises:
             UsageError: The room is not joined, or the meta is too large.
@@ -113,12 +113,12 @@ class Room:
         await self._session.ask(Patch(topic=self.topic, meta=fields))
 
     async def replace(self, meta: Mapping[str, object]) -> None:
-        """Show this here, and nothing of what was shown before."""
+        """Replace this device's entire meta in the room."""
         self._require_joined()
         await self._session.ask(Set(topic=self.topic, meta=dict(meta)))
 
     async def leave(self) -> None:
-        """Leave at once, without grace, and stop watching the room."""
+        """Leave the room without a grace period, and stop watching it."""
         await self._session.forget(self)
 
     def __aiter__(self) -> EventStream[RoomEvent]:
@@ -132,7 +132,7 @@ class Room:
 
 
 class Watch:
-    """Users that are watched, wherever they are. Iterate over it to hear their changes."""
+    """A set of watched users, independent of rooms. Iterate over it to receive status changes."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -141,35 +141,35 @@ class Watch:
 
     @property
     def users(self) -> list[str]:
-        """Whom this watches."""
+        """The names of the watched users."""
         return list(self._users)
 
     @property
     def statuses(self) -> dict[str, Status]:
-        """What each of the users shows now."""
-        known = self._session.machine.statuses
-        return ByName({user: status_of(known[user]) for user in self._users if user in known})
+        """The current status of each watched user."""
+        frames = self._session.machine.statuses
+        return ByName({user: status_of(frames[user]) for user in self._users if user in frames})
 
     def has(self, user: str) -> bool:
-        """Whether this watches the user."""
+        """Return whether `user` is in this watch."""
         return user in self._users
 
     def include(self, users: Iterable[str]) -> None:
-        """Count these among the users; the client sees to the rest."""
+        """Add users to the local set only; the client manages the subscriptions."""
         self._users.update(dict.fromkeys(users))
 
     def exclude(self, users: Iterable[str]) -> None:
-        """Count these among the users no more."""
+        """Remove users from the local set only."""
         for user in users:
             self._users.pop(user, None)
 
     async def add(self, users: Iterable[str]) -> Self:
-        """Watch these, too."""
+        """Start watching additional users."""
         await self._session.watch_more(self, users)
         return self
 
     async def close(self) -> None:
-        """Watch them no more."""
+        """Stop watching all users of this watch."""
         await self._session.forget(self)
 
     def __aiter__(self) -> EventStream[Status]:

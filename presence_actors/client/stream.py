@@ -1,4 +1,4 @@
-"""Events for one reader, bounded: a reader that falls far behind is told so, never lied to."""
+"""A bounded event queue for one reader. An overflow raises an error and is never silent."""
 
 from __future__ import annotations
 
@@ -10,45 +10,45 @@ from presence_actors.errors import UsageError
 
 __all__ = ["EVENTS_MAX", "EventStream"]
 
-#: Events that wait for one reader. Beyond: all of them are dropped, and the reader is told.
+#: The most events buffered for one reader. On overflow all are dropped, and the next read raises.
 EVENTS_MAX: Final = 10_000
 
 E = TypeVar("E")
 
 
 class EventStream(Generic[E]):
-    """An asynchronous iterator over events. One reader at a time.
+    """An asynchronous iterator over events, for one reader at a time.
 
-    A reader that lets more than `EVENTS_MAX` events wait gets a `UsageError` instead of them. What
-    `who()` or `statuses` say is right nevertheless: read those, and go on iterating.
+    If more than `EVENTS_MAX` events are unread, the reader gets a `UsageError` instead of them.
+    `who()` and `statuses` are still correct: read those, then continue iterating.
     """
 
     def __init__(self, what: str) -> None:
-        self._what = what
-        self._waiting: deque[E] = deque()
+        self._name = what
+        self._buffer: deque[E] = deque()
         self._lost = 0
         self._reader: asyncio.Future[None] | None = None
         self._is_closed = False
         self._error: Exception | None = None
 
     def put(self, event: E) -> None:
-        """Hand an event to the reader; never blocks."""
+        """Queue an event for the reader. Never blocks."""
         if self._is_closed:
             return
-        if self._lost or len(self._waiting) >= EVENTS_MAX:
-            self._lost += len(self._waiting) + 1
-            self._waiting.clear()
+        if self._lost or len(self._buffer) >= EVENTS_MAX:
+            self._lost += len(self._buffer) + 1
+            self._buffer.clear()
         else:
-            self._waiting.append(event)
+            self._buffer.append(event)
         self._wake()
 
     def clear(self) -> None:
-        """Forget what waits: the reader has read the whole state by other means."""
-        self._waiting.clear()
+        """Discard the buffered events, when the reader gets the full state another way."""
+        self._buffer.clear()
         self._lost = 0
 
     def close(self, error: Exception | None = None) -> None:
-        """No more events: after those that wait, iterating ends, or raises `error`."""
+        """Close the stream. After the buffered events, iteration ends or raises `error`."""
         if not self._is_closed:
             self._is_closed = True
             self._error = error
@@ -58,20 +58,20 @@ class EventStream(Generic[E]):
         return self
 
     def take(self) -> E | None:
-        """The next event of those that wait; None while there is none.
+        """Return the next buffered event, or None if the buffer is empty.
 
         Raises:
-            StopAsyncIteration: There will be none.
+            StopAsyncIteration: The stream is closed and empty.
             UsageError: The reader fell behind.
         """
         if self._lost:
             lost, self._lost = self._lost, 0
             raise UsageError(
-                f"{self._what}: the reader fell behind, and {lost} events were dropped",
-                remedy="read the present state and go on iterating; do slow work elsewhere",
+                f"{self._name}: the reader fell behind, and {lost} events were dropped",
+                remedy="read the current state and continue iterating; do slow work elsewhere",
             )
-        if self._waiting:
-            return self._waiting.popleft()
+        if self._buffer:
+            return self._buffer.popleft()
         if self._is_closed:
             if self._error is not None:
                 raise self._error
@@ -80,13 +80,13 @@ class EventStream(Generic[E]):
 
     async def __anext__(self) -> E:
         while (event := self.take()) is None:
-            await self._more()
+            await self._wait_for_event()
         return event
 
-    async def _more(self) -> None:
+    async def _wait_for_event(self) -> None:
         if self._reader is not None:
             raise UsageError(
-                f"{self._what}: two readers at once", remedy="give each reader a stream of its own"
+                f"{self._name}: two readers at once", remedy="give each reader its own stream"
             )
         self._reader = asyncio.get_running_loop().create_future()
         try:

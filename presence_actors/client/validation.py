@@ -1,4 +1,4 @@
-"""What an application asks for, as gateways spell it; what they would refuse is refused here."""
+"""Normalises an application's requests as a gateway would, and rejects invalid ones locally."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ __all__ = ["checked", "token_of", "topic_of", "user_of"]
 
 
 def checked(message: ClientMessage) -> ClientMessage:
-    """The message as a gateway will read it; raises `UsageError` if it cannot be taken."""
+    """Return the message as a gateway will decode it. Raise `UsageError` if it is invalid."""
     try:
-        # First: JSON has no word for NaN, and `null` would remove a field.
+        # Check before encoding: JSON encodes NaN as `null`, which would remove the field.
         check_values(msgspec.to_builtins(message, str_keys=True))
-        read = decode_client(encode_client(message))
+        decoded = decode_client(encode_client(message))
     except FrameRefused as error:
         raise UsageError(error.message) from error
     except (TypeError, ValueError, OverflowError) as error:
         raise UsageError(f"meta cannot be written as JSON: {error}") from error
-    return message if read is None else read
+    return message if decoded is None else decoded
 
 
 def topic_of(room: str) -> str:
-    """The full name of a room; raises `UsageError` if none can be called so."""
+    """Return the full topic name of a room. Raise `UsageError` if the name is invalid."""
     try:
         return room_topic(room)
     except FrameRefused as error:
@@ -38,7 +38,7 @@ def topic_of(room: str) -> str:
 
 
 def user_of(user: str) -> str:
-    """The one spelling of a user's name; raises `UsageError` if nobody can be called so."""
+    """Return the canonical form of a user name. Raise `UsageError` if the name is invalid."""
     try:
         return identifier(user, what="user")
     except FrameRefused as error:
@@ -46,7 +46,7 @@ def user_of(user: str) -> str:
 
 
 async def token_of(get_token: Callable[[], str | Awaitable[str]]) -> str:
-    """The token that a function of the application gives; raises `UsageError` if it is none."""
+    """Fetch a token from the application's function. Raise `UsageError` if it is malformed."""
     token = get_token()
     token = await token if inspect.isawaitable(token) else token
     checked(Hello(token=token))

@@ -1,7 +1,7 @@
-"""A gateway made of a few dictionaries, for clients to be tested against.
+"""A fake gateway, backed by a few dictionaries, to test clients against.
 
-Several gateways share one `World`, as the gateways of a cluster do. Each keeps what it heard, and
-does what a test tells it: refuse, go away, close, fall silent.
+Several gateways share one `World`, like the gateways of a cluster. Each records the messages that
+it receives. A test can make it refuse requests, stop, close connections or go silent.
 """
 
 from __future__ import annotations
@@ -52,42 +52,42 @@ SINCE: Final = WallMs(1_700_000_000_000)
 
 
 class World:
-    """What all gateways know: who is in which room, what users show, and all connections."""
+    """The state shared by all gateways: room entries, user statuses and connections."""
 
     def __init__(self) -> None:
         self.rooms: dict[str, dict[str, Entry]] = {}
         self.intents: dict[str, Intent] = {}
-        #: What each live device shows: user, device, status.
+        #: {session: (user, device, status)} for each live device.
         self.devices: dict[str, tuple[str, str, str]] = {}
         self.connections: list[Connection] = []
         self.sessions = itertools.count(1)
 
     def put(self, topic: str, entry: Entry) -> None:
-        """Have an entry in a room, and tell everybody."""
+        """Store an entry in a room, and publish the change."""
         room = self.rooms.setdefault(topic, {})
         before = room.get(entry.ref)
         room[entry.ref] = entry
         if before is None:
-            self.tell(topic, Diff(topic=topic, joins=[entry]))
+            self.publish(topic, Diff(topic=topic, joins=[entry]))
         elif before != entry:
-            self.tell(topic, Diff(topic=topic, updates=[entry]))
+            self.publish(topic, Diff(topic=topic, updates=[entry]))
 
     def remove(self, topic: str, ref: str, reason: str) -> None:
-        """Have an entry no more, and tell everybody."""
+        """Remove an entry, and publish the leave."""
         entry = self.rooms.get(topic, {}).pop(ref, None)
         if entry is not None:
-            self.tell(
+            self.publish(
                 topic, Diff(topic=topic, leaves=[Leave(ref=ref, key=entry.key, reason=reason)])
             )
 
-    def tell(self, topic: str, message: ServerMessage) -> None:
-        """Say it to everybody who watches the topic."""
+    def publish(self, topic: str, message: ServerMessage) -> None:
+        """Send a message to every subscriber of the topic."""
         for connection in self.connections:
             if topic in connection.topics:
-                connection.say(message)
+                connection.send(message)
 
     def status(self, user: str) -> StatusFrame:
-        """What a user shows."""
+        """Return a user's combined status."""
         intent = self.intents.get(user, Intent())
         live = [
             (device, status) for owner, device, status in self.devices.values() if owner == user
@@ -102,11 +102,11 @@ class World:
             text=intent.text,
         )
 
-    def show(self, user: str) -> None:
-        """Tell everybody who watches the user."""
+    def publish_status(self, user: str) -> None:
+        """Send a user's status to every connection that watches the user."""
         for connection in self.connections:
             if user in connection.users:
-                connection.say(self.status(user))
+                connection.send(self.status(user))
 
 
 class Connection:
@@ -123,70 +123,70 @@ class Connection:
         self.users: set[str] = set()
         self.outbox: asyncio.Queue[ServerMessage] = asyncio.Queue()
 
-    def say(self, message: ServerMessage) -> None:
-        """Send it in its turn."""
+    def send(self, message: ServerMessage) -> None:
+        """Queue a message for sending."""
         self.outbox.put_nowait(message)
 
     async def write(self) -> None:
-        """Send what is said."""
+        """Send the queued messages."""
         with contextlib.suppress(ConnectionError):
             while True:
                 await self.socket.send_str(encode_server(await self.outbox.get()))
 
     def entry(self, topic: str) -> Entry | None:
-        """The entry of this session in a room."""
+        """Return this session's entry in a room."""
         return self.world.rooms.get(topic, {}).get(f"{self.session}/{topic}")
 
-    def hear(self, message: ClientMessage) -> None:
-        """Do what the client asks."""
-        self.gateway.heard.append(message)
+    def handle(self, message: ClientMessage) -> None:
+        """Handle a message from the client."""
+        self.gateway.received.append(message)
         self.gateway.changed()
         if self.gateway.is_silent:
             return
         refusal = self.gateway.refusals.get(type(message))
         identifier = getattr(message, "id", None) or 0
         if refusal is not None:
-            self.say(Err(id=identifier, code=refusal, message=f"refused: {refusal}"))
+            self.send(Err(id=identifier, code=refusal, message=f"refused: {refusal}"))
             return
         match message:
             case Hello():
                 self.greet(message)
             case Ping(t=sent):
-                self.say(Pong(t=sent, server_ms=SINCE))
+                self.send(Pong(t=sent, server_ms=SINCE))
             case Sub():
                 self.topics.update(message.topics)
                 self.users.update(message.users)
-                self.say(Ok(id=identifier))
+                self.send(Ok(id=identifier))
                 for topic in message.topics:
                     entries = list(self.world.rooms.get(topic, {}).values())
-                    self.say(Snap(topic=topic, state=entries, cursor=f"cursor {topic}"))
+                    self.send(Snap(topic=topic, state=entries, cursor=f"cursor {topic}"))
                 for user in message.users:
-                    self.say(self.world.status(user))
+                    self.send(self.world.status(user))
             case Unsub():
                 self.topics.difference_update(message.topics)
                 self.users.difference_update(message.users)
-                self.say(Ok(id=identifier))
+                self.send(Ok(id=identifier))
             case Bye():
                 self.leave("left")
             case Intent():
                 self.world.intents[self.user] = message
-                self.world.show(self.user)
-                self.say(Ok(id=identifier))
+                self.world.publish_status(self.user)
+                self.send(Ok(id=identifier))
             case Set() | Patch() | Unset():
                 self.change(message, identifier)
 
     def greet(self, hello: Hello) -> None:
-        """Welcome a client, new or come back."""
+        """Welcome a new or resuming client."""
         self.hello = hello
         token = hello.token or ""
         if not token.startswith("dev:"):
-            self.say(Err(code=ErrorCode.UNAUTHORIZED, message="the token is not valid"))
+            self.send(Err(code=ErrorCode.UNAUTHORIZED, message="the token is not valid"))
             return
         self.user = UserId(token.removeprefix("dev:"))
         self.session = hello.session or SessionId(f"s{next(self.world.sessions)}")
         self.world.devices[self.session] = (self.user, hello.device, hello.status)
-        self.world.show(self.user)
-        self.say(
+        self.world.publish_status(self.user)
+        self.send(
             Welcome(
                 session=self.session,
                 user=self.user,
@@ -203,7 +203,7 @@ class Connection:
         )
 
     def change(self, message: Set | Patch | Unset, identifier: int | str) -> None:
-        """Change what this session shows in a room, or in all."""
+        """Change this session's entry in one room, or its status in all rooms."""
         if isinstance(message, Set) and message.topic is None:
             for topic in self.world.rooms:
                 entry = self.entry(topic)
@@ -211,13 +211,13 @@ class Connection:
                     self.put(topic, entry.meta, message.status)
             shown = message.status or "online"
             self.world.devices[self.session] = (self.user, self.hello.device, shown)
-            self.world.show(self.user)
-            self.say(Ok(id=identifier))
+            self.world.publish_status(self.user)
+            self.send(Ok(id=identifier))
             return
         topic = message.topic or ""
         entry = self.entry(topic)
         if entry is None and not isinstance(message, Set):
-            self.say(Err(id=identifier, code=ErrorCode.NOT_JOINED, message=f"{topic}: not joined"))
+            self.send(Err(id=identifier, code=ErrorCode.NOT_JOINED, message=f"{topic}: not joined"))
             return
         if isinstance(message, Unset):
             self.world.remove(topic, f"{self.session}/{topic}", "left")
@@ -225,10 +225,10 @@ class Connection:
             self.put(topic, merge_patch(entry.meta if entry else {}, message.meta), None)
         else:
             self.put(topic, message.meta or {}, message.status)
-        self.say(Ok(id=identifier, since=SINCE))
+        self.send(Ok(id=identifier, since=SINCE))
 
     def put(self, topic: str, meta: dict[str, object], status: str | None) -> None:
-        """Have this entry in the room."""
+        """Store this session's entry in a room."""
         before = self.entry(topic)
         shown = status or (before.status if before else self.hello.status)
         self.world.put(
@@ -244,11 +244,11 @@ class Connection:
         )
 
     def leave(self, reason: str) -> None:
-        """End everything of this session."""
+        """Remove this session and all its entries."""
         for topic in self.world.rooms:
             self.world.remove(topic, f"{self.session}/{topic}", reason)
         self.world.devices.pop(self.session, None)
-        self.world.show(self.user)
+        self.world.publish_status(self.user)
 
 
 class Gateway:
@@ -260,17 +260,17 @@ class Gateway:
         self.url = ""
         self.others: list[str] = []
         self.heartbeat_ms = 10_000
-        self.heard: list[ClientMessage] = []
+        self.received: list[ClientMessage] = []
         self.refusals: dict[type, ErrorCode] = {}
         self.is_silent = False
-        #: Entries in one answer over HTTP.
+        #: The number of entries per HTTP response.
         self.page_size = 1_000
         self.connections: list[Connection] = []
         self._waiters: list[asyncio.Event] = []
         self._runner: web.AppRunner | None = None
 
     async def start(self, port: int = 0) -> None:
-        """Serve on a port of loopback."""
+        """Listen on a loopback port."""
         application = web.Application()
         application.router.add_get("/ws", self._serve)
         application.router.add_get("/v1/topics/{topic}", self._topic)
@@ -281,7 +281,7 @@ class Gateway:
         self.url = f"ws://127.0.0.1:{self._runner.addresses[0][1]}"
 
     async def stop(self) -> None:
-        """Serve no more."""
+        """Stop serving."""
         if self._runner is not None:
             await self.close_all(1012, "going away")
             await self._runner.cleanup()
@@ -293,23 +293,23 @@ class Gateway:
             await connection.socket.close(code=code, message=reason.encode())
 
     def changed(self) -> None:
-        """Something was heard, or somebody came or went."""
+        """Wake the waiters after a message, a connect or a disconnect."""
         for waiter in self._waiters:
             waiter.set()
 
-    async def until(self, is_so: Callable[[], bool]) -> None:
-        """Wait until something about this gateway is so."""
+    async def until(self, condition: Callable[[], bool]) -> None:
+        """Wait until a condition on this gateway is true."""
         waiter = asyncio.Event()
         self._waiters.append(waiter)
         async with asyncio.timeout(20):
-            while not is_so():
+            while not condition():
                 waiter.clear()
                 await waiter.wait()
         self._waiters.remove(waiter)
 
     def heard_of(self, kind: type) -> list[ClientMessage]:
-        """What was heard of one kind."""
-        return [message for message in self.heard if isinstance(message, kind)]
+        """Return the received messages of one type."""
+        return [message for message in self.received if isinstance(message, kind)]
 
     async def _topic(self, request: web.Request) -> web.Response:
         topic = request.match_info["topic"]
@@ -346,7 +346,7 @@ class Gateway:
                 if message.type is WSMsgType.TEXT:
                     decoded = decode_client(message.data)
                     if decoded is not None:
-                        connection.hear(decoded)
+                        connection.handle(decoded)
         finally:
             writer.cancel()
             self.connections.remove(connection)
@@ -360,7 +360,7 @@ Cluster = Callable[[int], AbstractAsyncContextManager[list[Gateway]]]
 
 @pytest.fixture
 def cluster() -> Cluster:
-    """Starts so many gateways of one world, and stops them at the end."""
+    """Return a context manager that runs a given number of gateways in one world."""
 
     @asynccontextmanager
     async def start(count: int) -> AsyncIterator[list[Gateway]]:

@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.sockets]
 
 
 class Served:
-    """A small cluster whose loop runs in a thread, so that a test may block."""
+    """Runs a small cluster in a background thread, so that a test may block."""
 
     def __init__(self, **options: Any) -> None:
         self._options = options
@@ -43,11 +43,11 @@ class Served:
             await self._end.wait()
 
     def kill(self, index: int) -> None:
-        """Ends a gateway without a word."""
+        """Kill a gateway without a graceful shutdown."""
         asyncio.run_coroutine_threadsafe(self.cluster.kill(index), self.loop).result(20)
 
     def stop(self) -> None:
-        """Ends all."""
+        """Stop the cluster."""
         self.loop.call_soon_threadsafe(self._end.set)
         self._thread.join()
 
@@ -61,7 +61,7 @@ def served() -> Iterator[Served]:
 
 
 def test_two_programs_see_each_other_come_change_and_leave(served: Served) -> None:
-    """Every call waits until it is so, and the stream gives what changed."""
+    """Every call blocks until it has taken effect, and the stream yields the changes."""
     with blocking.connect(served.urls[0], "dev:alice") as alice:
         room = alice.join("lobby", meta={"mood": "curious"})
         with blocking.connect(served.urls[1], "dev:bob", device="mobile") as bob:
@@ -82,15 +82,15 @@ def test_two_programs_see_each_other_come_change_and_leave(served: Served) -> No
             room.stream.get(timeout_s=0.05)
 
 
-def test_a_watch_tells_what_a_user_shows(served: Served) -> None:
-    """Statuses of others, through another gateway."""
+def test_a_watch_reports_status_changes(served: Served) -> None:
+    """The watched user is connected to another gateway."""
     with (
         blocking.connect(served.urls[0], "dev:alice") as alice,
         blocking.connect(served.urls[1], "dev:bob") as bob,
     ):
         watch = alice.watch(["bob"])
         bob.set_status("away")
-        # The two are at different gateways: that bob came may still be under way.
+        # The two use different gateways, so bob's `online` status may still be in flight.
         if (status := watch.stream.get(timeout_s=20).status) == "online":
             status = watch.stream.get(timeout_s=20).status
         assert status == "away"
@@ -98,7 +98,7 @@ def test_a_watch_tells_what_a_user_shows(served: Served) -> None:
         assert watch.stream.get(timeout_s=20).text == "in a meeting"
 
 
-def test_it_comes_back_while_the_program_does_something_else(served: Served) -> None:
+def test_the_client_reconnects_in_the_background(served: Served) -> None:
     """The gateway is killed; the next one continues the session."""
     with blocking.connect(served.urls, "dev:alice") as alice:
         alice.join("lobby")
@@ -113,28 +113,28 @@ def test_it_comes_back_while_the_program_does_something_else(served: Served) -> 
 
 
 def test_a_reader_in_another_thread_ends_when_the_client_closes(served: Served) -> None:
-    """Closing wakes who waits, and the loop over the room just ends."""
-    heard: list[object] = []
+    """Closing wakes the blocked reader, and its loop over the room ends normally."""
+    received: list[object] = []
     with blocking.connect(served.urls[0], "dev:alice") as alice:
         room = alice.join("lobby")
-        reader = threading.Thread(target=lambda: heard.extend(room))
+        reader = threading.Thread(target=lambda: received.extend(room))
         reader.start()
         room.replace({"mood": "calm"})
     reader.join(20)
     assert not reader.is_alive()
-    assert all(isinstance(event, Update) for event in heard)
+    assert all(isinstance(event, Update) for event in received)
 
 
-def test_a_reader_that_is_busy_with_an_event_hears_the_rest_when_the_client_has_closed(
+def test_a_busy_reader_gets_the_buffered_events_after_close(
     served: Served,
 ) -> None:
-    """What had come is given out; then the loop over the room ends."""
-    heard: list[object] = []
+    """The buffered events are returned, then the loop over the room ends."""
+    received: list[object] = []
     is_busy, is_closed = threading.Event(), threading.Event()
 
     def read() -> None:
         for event in room:
-            heard.append(event)
+            received.append(event)
             is_busy.set()
             assert is_closed.wait(20)
 
@@ -154,11 +154,11 @@ def test_a_reader_that_is_busy_with_an_event_hears_the_rest_when_the_client_has_
     is_closed.set()
     reader.join(20)
     assert not reader.is_alive()
-    assert [type(event) for event in heard] == [Join, Update]
+    assert [type(event) for event in received] == [Join, Update]
 
 
-def test_who_asks_while_another_thread_closes_the_client_is_told(served: Served) -> None:
-    """However close the two are: nobody waits for an answer that cannot come."""
+def test_a_call_raises_when_another_thread_closes_the_client(served: Served) -> None:
+    """Whatever the timing, no thread blocks on a response that cannot arrive."""
     ends: list[str] = []
 
     def ask(room: blocking.Room) -> None:
@@ -181,14 +181,14 @@ def test_who_asks_while_another_thread_closes_the_client_is_told(served: Served)
         assert all("the client is closed" in end for end in ends)
 
 
-def test_a_closed_client_says_so() -> None:
-    """Before it is opened, after it was closed, and if it never could be."""
+def test_calls_on_a_closed_client_raise() -> None:
+    """Covers a client that is not yet open, and one that was closed by a failed connect."""
     client = blocking.connect("ws://127.0.0.1:1", "dev:alice")
     with pytest.raises(UsageError, match="not open"):
         client.join("lobby")
     client.close()
-    nobody = f"ws://127.0.0.1:{first_of_free_ports(1)}"
-    lost = blocking.connect(nobody, "dev:alice", timeout_s=0.3)
+    unused_url = f"ws://127.0.0.1:{first_of_free_ports(1)}"
+    lost = blocking.connect(unused_url, "dev:alice", timeout_s=0.3)
     with pytest.raises(Unavailable):
         lost.open()
     with pytest.raises(UsageError, match="closed"):
@@ -201,8 +201,8 @@ def test_a_closed_client_says_so() -> None:
 
 
 @pytest.mark.slow
-def test_a_connection_outlives_its_tokens_if_there_is_somebody_to_ask_for_more() -> None:
-    """The function may wait: it is called beside the client's own loop."""
+def test_a_token_function_keeps_the_connection_open_past_token_expiry() -> None:
+    """The token function may block, because it runs outside the client's event loop."""
     key = b"thirty-two bytes that guard none"
     asked = threading.Semaphore(0)
 
@@ -218,14 +218,14 @@ def test_a_connection_outlives_its_tokens_if_there_is_somebody_to_ask_for_more()
             blocking.connect(served.urls[1], mint("bob", key=key)) as bob,
             blocking.connect(served.urls[0], token) as alice,
         ):
-            heard = bob.observe("lobby").stream
+            received = bob.observe("lobby").stream
             alice.join("lobby")
-            assert isinstance(heard.get(timeout_s=20), Join)
+            assert isinstance(received.get(timeout_s=20), Join)
             events = alice.events()
-            # The third token is asked for after the end of the first.
+            # The third token is requested after the first has expired.
             for _ in range(3):
                 assert asked.acquire(timeout=20)
-            for stream in (events, heard):
+            for stream in (events, received):
                 with pytest.raises(TimeoutError):
                     stream.get(timeout_s=0.1)
     finally:

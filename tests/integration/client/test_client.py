@@ -42,7 +42,7 @@ SINCE = WallMs(1_700_000_000_000)
 
 
 def client_of(gateways: list[Any], user: str = "alice", **options: Any) -> PresenceClient:
-    """A client with short waits."""
+    """Return a client with short reconnect delays."""
     knobs = Knobs(reconnect_jitter_ms=100, reconnect_ms_max=200)
     return connect(
         [gateway.url for gateway in gateways],
@@ -55,7 +55,7 @@ def client_of(gateways: list[Any], user: str = "alice", **options: Any) -> Prese
 
 
 def run(scenario: Callable[[], Awaitable[T]]) -> T:
-    """Run a scenario, bounded."""
+    """Run a scenario with a timeout."""
 
     async def bounded() -> T:
         async with asyncio.timeout(30):
@@ -65,7 +65,7 @@ def run(scenario: Callable[[], Awaitable[T]]) -> T:
 
 
 async def next_of(stream: EventStream[Any], kind: type[T]) -> T:
-    """The next event of a kind."""
+    """Return the next event of the given type."""
     async for event in stream:
         if isinstance(event, kind):
             return event
@@ -101,8 +101,8 @@ def test_two_clients_see_each_other_come_change_and_go(cluster: Cluster) -> None
     run(scenario)
 
 
-def test_a_watch_tells_what_users_show_wherever_they_are(cluster: Cluster) -> None:
-    """The statuses at first, then each change; offline users are known as such."""
+def test_a_watch_reports_statuses_independent_of_rooms(cluster: Cluster) -> None:
+    """A watch has the initial statuses, including offline ones, and then yields each change."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways, client_of(gateways) as alice:
@@ -128,8 +128,8 @@ def test_a_watch_tells_what_users_show_wherever_they_are(cluster: Cluster) -> No
     run(scenario)
 
 
-def test_a_lost_gateway_is_an_interruption_and_no_event_of_a_room(cluster: Cluster) -> None:
-    """The next gateway continues the session: room and status said again, nobody came or went."""
+def test_a_lost_gateway_causes_an_interruption_but_no_join_or_leave(cluster: Cluster) -> None:
+    """The session resumes on the next gateway: its state is resent, without joins or leaves."""
 
     async def scenario() -> None:
         async with cluster(2) as gateways, client_of(gateways) as alice:
@@ -141,10 +141,10 @@ def test_a_lost_gateway_is_an_interruption_and_no_event_of_a_room(cluster: Clust
             assert (await next_of(events, Interrupted)).retry_ms < 1_000
             assert (await next_of(events, Connected)).resumed
             await room.update(mood="glad")
-            hello = gateways[1].heard[0]
+            hello = gateways[1].received[0]
             assert isinstance(hello, Hello)
             assert (hello.session, hello.resume) == (session, 1)
-            said = [type(message) for message in gateways[1].heard]
+            said = [type(message) for message in gateways[1].received]
             assert said == [Hello, Set, Set, Sub, Sub, Patch]
             changed = await anext(room.stream)
             while not isinstance(changed, Update):
@@ -155,8 +155,8 @@ def test_a_lost_gateway_is_an_interruption_and_no_event_of_a_room(cluster: Clust
     run(scenario)
 
 
-def test_what_happened_during_an_interruption_comes_as_its_net(cluster: Cluster) -> None:
-    """Bob left and carol came while alice was away: one leave and one join, and no more."""
+def test_only_net_changes_are_delivered_after_an_interruption(cluster: Cluster) -> None:
+    """Bob left and carol joined while alice was disconnected: she gets one leave and one join."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways, client_of(gateways) as alice:
@@ -183,17 +183,17 @@ def test_what_happened_during_an_interruption_comes_as_its_net(cluster: Cluster)
     run(scenario)
 
 
-def test_a_wire_that_is_lost_while_a_ping_is_answered_is_repaired(
+def test_a_connection_lost_during_a_pong_is_restored(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Aiohttp answers pings from within `receive`, and raises there: the session comes back."""
+    """The session resumes when aiohttp raises inside `receive` while it replies to a ping."""
     pong = aiohttp.ClientWebSocketResponse.pong
     lost: list[bytes] = []
 
     async def lose(socket: aiohttp.ClientWebSocketResponse, message: bytes = b"") -> None:
         if not lost:
             lost.append(message)
-            connection = socket._response.connection  # no other way to it
+            connection = socket._response.connection  # no public accessor
             assert connection is not None
             assert connection.transport is not None
             connection.transport.abort()
@@ -212,8 +212,8 @@ def test_a_wire_that_is_lost_while_a_ping_is_answered_is_repaired(
     run(scenario)
 
 
-def test_a_cut_wire_is_repaired_without_being_asked(cluster: Cluster) -> None:
-    """After `drop` the same session is back, with a greater number."""
+def test_a_dropped_connection_is_restored_automatically(cluster: Cluster) -> None:
+    """After `drop`, the same session reconnects with a higher resume number."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways, client_of(gateways) as alice:
@@ -230,7 +230,7 @@ def test_a_cut_wire_is_repaired_without_being_asked(cluster: Cluster) -> None:
 
 
 def test_a_request_outlives_the_connection_it_was_made_on(cluster: Cluster) -> None:
-    """Asked of a gateway that does not answer any more, answered by the next one."""
+    """A request sent to an unresponsive gateway is answered by the next gateway."""
 
     async def scenario() -> None:
         async with cluster(2) as gateways, client_of(gateways) as alice:
@@ -240,8 +240,8 @@ def test_a_request_outlives_the_connection_it_was_made_on(cluster: Cluster) -> N
             await gateways[0].until(lambda: len(gateways[0].heard_of(Patch)) == 1)
             await gateways[0].close_all(1011, "broke")
             await asked
-            assert gateways[1].heard[1] == Set(
-                id=gateways[1].heard[1].id,
+            assert gateways[1].received[1] == Set(
+                id=gateways[1].received[1].id,
                 topic="room:lobby",
                 meta={"a": 1, "b": 2},
                 since=SINCE,
@@ -268,8 +268,8 @@ def test_a_gateway_that_does_not_answer_is_left_for_another_one(cluster: Cluster
     run(scenario)
 
 
-def test_a_gateway_that_is_given_and_told_of_is_one_gateway(cluster: Cluster) -> None:
-    """Given without the path, told with it: it is not tried twice."""
+def test_a_configured_and_advertised_gateway_is_listed_once(cluster: Cluster) -> None:
+    """It is configured without the path and advertised with it, and must not be tried twice."""
 
     async def scenario() -> None:
         async with cluster(2) as gateways:
@@ -280,8 +280,8 @@ def test_a_gateway_that_is_given_and_told_of_is_one_gateway(cluster: Cluster) ->
     run(scenario)
 
 
-def test_a_client_that_vanishes_says_nothing(cluster: Cluster) -> None:
-    """`abandon` is a killed process: no goodbye, so that others see the grace."""
+def test_an_abandoned_client_sends_no_bye(cluster: Cluster) -> None:
+    """`abandon` acts like a killed process: it sends no `Bye`, so the grace period applies."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways:
@@ -297,8 +297,8 @@ def test_a_client_that_vanishes_says_nothing(cluster: Cluster) -> None:
     run(scenario)
 
 
-def test_a_client_may_vanish_while_its_wire_is_cut(cluster: Cluster) -> None:
-    """Before 2026-12-21 neither of the two returned."""
+def test_a_client_can_be_abandoned_while_its_connection_is_dropped(cluster: Cluster) -> None:
+    """Concurrent calls of `drop` and `abandon` both return."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways:
@@ -309,7 +309,7 @@ def test_a_client_may_vanish_while_its_wire_is_cut(cluster: Cluster) -> None:
     run(scenario)
 
 
-def test_leaving_the_context_says_goodbye(cluster: Cluster) -> None:
+def test_exiting_the_context_ends_the_session(cluster: Cluster) -> None:
     """Others see the device leave at once."""
 
     async def scenario() -> None:
@@ -321,8 +321,8 @@ def test_leaving_the_context_says_goodbye(cluster: Cluster) -> None:
     run(scenario)
 
 
-def test_a_room_that_was_left_is_watched_no_more(cluster: Cluster) -> None:
-    """`leave` takes the entry and the subscription back, and its stream ends."""
+def test_leaving_a_room_unsubscribes_from_it(cluster: Cluster) -> None:
+    """`leave` removes the entry and the subscription, and ends the room's stream."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways, client_of(gateways) as alice:
@@ -338,7 +338,7 @@ def test_a_room_that_was_left_is_watched_no_more(cluster: Cluster) -> None:
 
 
 def test_a_room_can_be_observed_without_being_in_it(cluster: Cluster) -> None:
-    """Observing shows who is there, and shows nobody the observer."""
+    """An observer sees the members, and is not listed as one."""
 
     async def scenario() -> None:
         async with (
@@ -359,10 +359,10 @@ def test_a_room_can_be_observed_without_being_in_it(cluster: Cluster) -> None:
     ("code", "message"),
     [(ErrorCode.FORBIDDEN, "refused: forbidden"), (ErrorCode.TOO_MANY, "refused: too_many")],
 )
-def test_a_refusal_is_an_error_with_the_gateways_words(
+def test_a_refusal_raises_with_the_gateways_message(
     cluster: Cluster, code: ErrorCode, message: str
 ) -> None:
-    """What the gateway refuses has not happened, and does not come back after a reconnect."""
+    """A refused request has no effect, and is not resent after a reconnect."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways, client_of(gateways) as alice:
@@ -376,7 +376,7 @@ def test_a_refusal_is_an_error_with_the_gateways_words(
 
 
 def test_a_refused_token_ends_the_attempt_at_once(cluster: Cluster) -> None:
-    """It will not be tried again: the error says what to do."""
+    """The client does not retry, and the error names the remedy."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways:
@@ -388,7 +388,7 @@ def test_a_refused_token_ends_the_attempt_at_once(cluster: Cluster) -> None:
 
 
 def test_a_session_that_the_gateway_ends_raises_at_every_reader(cluster: Cluster) -> None:
-    """A close with 44xx is final: readers get SessionLost, and so does who asks later."""
+    """A 44xx close code is final: readers and later requests get `SessionLost`."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways, client_of(gateways) as alice:
@@ -405,8 +405,8 @@ def test_a_session_that_the_gateway_ends_raises_at_every_reader(cluster: Cluster
     run(scenario)
 
 
-def test_no_gateway_is_one_error_that_names_the_address() -> None:
-    """Nobody listens: Unavailable, within the time-out, with the address."""
+def test_an_unreachable_gateway_raises_an_error_with_its_address() -> None:
+    """If nothing listens, `open` raises `Unavailable` with the address within the timeout."""
 
     async def scenario() -> None:
         client = connect("ws://127.0.0.1:1", "dev:alice", timeout_s=0.2)
@@ -434,13 +434,13 @@ def test_no_gateway_is_one_error_that_names_the_address() -> None:
 def test_a_bad_argument_is_refused_before_anything_is_sent(
     cluster: Cluster, call: Callable[[PresenceClient], Awaitable[object]], words: str
 ) -> None:
-    """The error says what is wrong and what is allowed; the gateway hears nothing of it."""
+    """The error names the problem and the allowed values, and the gateway receives nothing."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways, client_of(gateways) as alice:
             with pytest.raises(UsageError, match=words):
                 await call(alice)
-            assert [type(message) for message in gateways[0].heard] == [Hello]
+            assert [type(message) for message in gateways[0].received] == [Hello]
 
     run(scenario)
 
@@ -456,19 +456,19 @@ def test_a_bad_argument_is_refused_before_anything_is_sent(
 def test_a_client_that_could_never_connect_is_refused(
     arguments: tuple[Any, str], words: str
 ) -> None:
-    """What is wrong with the arguments shows at once, not after a time-out."""
+    """Invalid arguments raise immediately, not after a timeout."""
     with pytest.raises(UsageError, match=words):
         connect(*arguments)
 
 
-def test_an_encoding_that_nobody_speaks_is_refused() -> None:
-    """And those that are spoken are named."""
+def test_an_unknown_encoding_is_refused() -> None:
+    """The error lists the supported encodings."""
     with pytest.raises(UsageError, match=r"encoding is 'xml'.* json, msgpack"):
         connect("ws://127.0.0.1:4000", "dev:alice", encoding="xml")
 
 
-def test_a_reader_that_falls_far_behind_is_told() -> None:
-    """Beyond the bound the events go, the reader gets an error once, and can go on."""
+def test_a_reader_that_falls_far_behind_gets_an_error() -> None:
+    """On overflow the events are dropped; the reader gets one error and can continue."""
 
     async def scenario() -> None:
         stream: EventStream[int] = EventStream("all events")
@@ -483,6 +483,6 @@ def test_a_reader_that_falls_far_behind_is_told() -> None:
 
 
 def test_importing_the_package_does_not_load_ray() -> None:
-    """An application that only connects pays for nothing else."""
+    """An application that only uses the client does not pay for the server's imports."""
     code = "import presence_actors, sys; presence_actors.connect; sys.exit('ray' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

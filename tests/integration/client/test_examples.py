@@ -1,4 +1,4 @@
-"""The examples that are clients, run as their docstrings say."""
+"""Runs the client examples as their docstrings describe."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ ROOT = Path(__file__).parents[3]
 def test_an_example_shows_what_its_docstring_says_and_ends(
     cluster: Cluster, name: str, lines: list[str]
 ) -> None:
-    """Each line is printed, nothing goes wrong, and it ends by itself."""
+    """The example prints every expected line, and exits without an error."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways, asyncio.timeout(60):
@@ -58,7 +58,7 @@ def test_an_example_shows_what_its_docstring_says_and_ends(
                 gateways[0].url,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.PIPE,
-                # So that they run from a checkout that is not installed, too.
+                # Lets the examples run from a checkout that is not installed.
                 env={**os.environ, "PYTHONPATH": str(ROOT)},
             )
             out, err = await process.communicate()

@@ -1,4 +1,4 @@
-"""What the client does while something else is half done, or when it fails half-way."""
+"""Tests client operations that overlap, or that fail halfway."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ pytestmark = pytest.mark.sockets
 Cluster = Callable[[int], AbstractAsyncContextManager[list[Any]]]
 
 
-def test_a_room_that_is_observed_while_it_is_left_is_watched_on(cluster: Cluster) -> None:
-    """By another `Room`: the one that was left has ended."""
+def test_observing_a_room_while_leaving_it_keeps_the_subscription(cluster: Cluster) -> None:
+    """The events go to a new `Room`, because the one that was left has ended."""
 
     async def scenario() -> None:
         async with (
@@ -38,7 +38,7 @@ def test_a_room_that_is_observed_while_it_is_left_is_watched_on(cluster: Cluster
 
 
 def test_a_watch_that_begins_while_another_one_ends_keeps_its_users(cluster: Cluster) -> None:
-    """Also if it is the last that the other one watched."""
+    """This holds even if the closing watch was the only one with that user."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways, client_of(gateways) as alice:
@@ -49,8 +49,8 @@ def test_a_watch_that_begins_while_another_one_ends_keeps_its_users(cluster: Clu
     run(scenario)
 
 
-def test_a_watch_that_failed_takes_no_places(cluster: Cluster) -> None:
-    """A part of its users had been granted."""
+def test_a_failed_watch_releases_its_subscriptions(cluster: Cluster) -> None:
+    """The gateway had already accepted some of its users."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways, client_of(gateways) as alice:
@@ -62,15 +62,15 @@ def test_a_watch_that_failed_takes_no_places(cluster: Cluster) -> None:
     run(scenario)
 
 
-def test_a_join_that_failed_leaves_nobody_in_the_room(cluster: Cluster) -> None:
-    """There was no place left to watch it, so the application was told that it is not in it."""
+def test_a_failed_join_leaves_no_entry_in_the_room(cluster: Cluster) -> None:
+    """The join fails at the subscription limit, so the entry is removed again."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways, client_of(gateways) as alice:
             await alice.watch(f"u{number}" for number in range(2_000))
             with pytest.raises(UsageError, match="too many"):
                 await alice.join("lobby")
-            # The next answer comes behind what was said before.
+            # Requests are handled in order, so this response follows the `Unset`.
             await alice.set_status("away")
             assert len(gateways[0].heard_of(Unset)) == 1
             assert alice.machine.rooms == []
@@ -79,7 +79,7 @@ def test_a_join_that_failed_leaves_nobody_in_the_room(cluster: Cluster) -> None:
 
 
 def test_a_client_that_was_closed_is_not_opened_again(cluster: Cluster) -> None:
-    """It says so at once."""
+    """`open` raises immediately."""
 
     async def scenario() -> None:
         async with cluster(1) as gateways:

@@ -1,4 +1,4 @@
-"""A part of a long list, as an application sees it: real gateways, real sockets."""
+"""Tests key ranges from an application's side, with real gateways and sockets."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.sockets
 
 
 def test_a_part_of_a_room_can_be_observed_and_then_another_one() -> None:
-    """The range goes to the gateway, and to the next one; the room holds who is in it."""
+    """The room lists only the users in the range, and the range survives a reconnect."""
 
     async def scenario() -> None:
         async with (
@@ -39,7 +39,7 @@ def test_a_part_of_a_room_can_be_observed_and_then_another_one() -> None:
                     assert changed.user == "bob"
                     break
             assert list(room.who()) == ["bob"]
-            # To be in it is no reason to look at all of it.
+            # Joining the room keeps the range.
             assert await zoe.join("hall") is room
             assert list(room.who()) == ["bob", "zoe"]
             with pytest.raises(UsageError, match="end is not behind start"):
