@@ -1,7 +1,11 @@
-"""`presence demo`: two zones and a few dozen scripted people, live.
+"""`presence demo`: a live view of two zones and a few dozen scripted users.
 
-`script` decides what they do, `crowd` does it with real clients, `zones` are the clusters below,
-`scene` is what one more client has seen of it, `screen` draws that, and `show` holds all together.
+Start reading at `show`, which runs the other modules. `script` generates the users' actions,
+`crowd` performs them with real clients, `zones` runs the clusters, `scene` records what a watching
+client sees, and `screen` draws it.
+
+The same seed must give the same script (`tests/unit/test_demo_script.py`), and no process may
+outlive the demo (`tests/integration/demo`).
 """
 
 import contextlib
@@ -20,39 +24,41 @@ from presence_actors.errors import ConfigError
 __all__ = ["demo", "register"]
 
 _SEEDS: Final = 10_000
-#: More would be more than a machine of a few cores runs.
+#: More zones would overload a machine with a few cores.
 _ZONES_MAX: Final = 3
 _PLAIN_WIDTH: Final = 160
 
 
 def register(app: typer.Typer) -> None:
-    """Add the command."""
+    """Add the `demo` command to `app`."""
     app.command()(demo)
 
 
 def demo(
     *,
     duration: Annotated[
-        str | None, typer.Option("--for", help="End after this, such as 20s. Default: Ctrl-C.")
+        str | None, typer.Option("--for", help="Duration, such as 20s. Default: until Ctrl-C.")
     ] = None,
-    people: Annotated[int, typer.Option(min=1, max=PEOPLE_MAX, help="How many come.")] = 36,
+    people: Annotated[int, typer.Option(min=1, max=PEOPLE_MAX, help="Number of users.")] = 36,
     port: Annotated[
-        int, typer.Option(help="Of the first gateway; the others have the next ones.")
+        int, typer.Option(help="Port of the first gateway; the others use the following ports.")
     ] = 4000,
     zones: Annotated[
-        int, typer.Option(min=1, max=_ZONES_MAX, help="Clusters, joined to be one service.")
+        int, typer.Option(min=1, max=_ZONES_MAX, help="Number of clusters that form the service.")
     ] = 2,
-    seed: Annotated[int | None, typer.Option(help="The same people do the same again.")] = None,
-    table: Annotated[bool, typer.Option(help="A live table, where it is a terminal.")] = True,
-    drama: Annotated[bool, typer.Option(help="Cut the zones apart, kill a gateway.")] = True,
+    seed: Annotated[
+        int | None, typer.Option(help="The same seed repeats the same actions.")
+    ] = None,
+    table: Annotated[bool, typer.Option(help="Show a live table on a terminal.")] = True,
+    drama: Annotated[bool, typer.Option(help="Partition the zones, then kill a gateway.")] = True,
 ) -> None:
-    """Start two zones and watch people come, idle, lose their connection and return."""
+    """Start two zones and watch users join, go idle, lose their connection and reconnect."""
     for_s: float | None = None
     if duration is not None:
         for_s = parse_duration("--for", duration) / 1_000
         if for_s <= 0:
-            raise ConfigError("--for", duration, "must be longer than nothing")
-    from rich.console import Console  # noqa: PLC0415  # not for --help
+            raise ConfigError("--for", duration, "must be greater than zero")
+    from rich.console import Console  # noqa: PLC0415  # keeps --help fast
 
     from presence_actors.demo.show import Plan, run  # noqa: PLC0415  # loads Ray
 
@@ -65,10 +71,11 @@ def demo(
         table=table and sys.stdout.isatty(),
         drama=drama,
     )
-    # Of its own: Ray prints to `sys.stdout` that a gateway was killed, which is the show's to tell.
+    # The console keeps the real stdout, and other output is discarded. Otherwise Ray would print
+    # its own message about the killed gateway.
     console = Console(file=sys.stdout, highlight=False)
     if not console.is_terminal:
-        # Nobody's window is narrow: nothing need be cut.
+        # A file or pipe has no width limit, so avoid truncating lines.
         console.width = _PLAIN_WIDTH
-    with Path(os.devnull).open("w") as nowhere, contextlib.redirect_stdout(nowhere):
+    with Path(os.devnull).open("w") as devnull, contextlib.redirect_stdout(devnull):
         run(plan, console)

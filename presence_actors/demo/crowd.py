@@ -1,6 +1,6 @@
-"""The people of the demo, each device a client of its own, doing what the script says.
+"""Performs the demo's script, with one real client per device.
 
-A device does its cues one after the other: an arrival that takes long holds up nobody else.
+Each device runs its cues in order in its own task, so a slow connect delays no other device.
 """
 
 from __future__ import annotations
@@ -39,20 +39,20 @@ from presence_actors.errors import PresenceError
 
 __all__ = ["Crowd"]
 
-#: Cues that wait for one device. Beyond: the newest are let go; the show must not lag behind.
+#: The most cues queued per device. Further cues are dropped, so that the demo does not lag.
 _CUES_MAX: Final = 8
-#: Devices that say goodbye at the same time at the end.
+#: How long a device may take to close its session when the demo ends.
 _CLOSE_S: Final = 3.0
 
 
 class Crowd:
-    """All devices.
+    """Runs all devices of the demo.
 
     Args:
-        urls_of: The gateways of a person's zone; the devices are spread over them.
-        knobs: Of the clients.
-        note: Told what the clients themselves meet, in a few words.
-        seed: For the spread of their waits.
+        urls_of: Returns the gateways of a user's zone. The devices are spread over them.
+        knobs: The settings of the clients.
+        note: Receives a short message when a client has a problem.
+        seed: The seed for the clients' jitter.
     """
 
     def __init__(
@@ -66,16 +66,16 @@ class Crowd:
         self._urls_of = urls_of
         self._knobs = knobs
         self._note = note
-        self._rng = random.Random(seed)  # noqa: S311  # spreads waits
+        self._rng = random.Random(seed)  # noqa: S311  # only for jitter
         self._players: dict[Device, _Player] = {}
-        #: Connections that were lost, and those that came back with the same session.
+        #: The number of lost connections, and of reconnects that resumed the session.
         self.losses = 0
-        self.returns = 0
-        #: Actions that failed.
+        self.resumes = 0
+        #: The number of failed actions.
         self.failures = 0
 
     async def play(self, script: Iterable[Cue]) -> None:
-        """Do what the script says at its times; ends when the script does."""
+        """Dispatch each cue at its time, until the script ends."""
         started = time.monotonic()
         for cue in script:
             await asyncio.sleep(max(0.0, started + cue.at_ms / 1_000 - time.monotonic()))
@@ -85,61 +85,61 @@ class Crowd:
                 index = len(self._players) % len(urls)
                 urls = [*urls[index:], *urls[:index]]
                 player = self._players[cue.device] = _Player(self, cue.device, urls)
-            player.give(cue.action)
+            player.enqueue(cue.action)
 
     async def close(self) -> None:
-        """Everybody says goodbye."""
+        """Close the session of every device."""
         await asyncio.gather(*(player.close() for player in self._players.values()))
 
     @property
-    def here(self) -> int:
-        """Devices that are connected or on their way back."""
+    def active(self) -> int:
+        """The number of devices that are connected or reconnecting."""
         return sum(player.client is not None for player in self._players.values())
 
     @property
-    def away(self) -> int:
-        """Devices that have lost their connection and are on their way back."""
+    def reconnecting(self) -> int:
+        """The number of devices that are reconnecting."""
         return sum(
             player.client is not None and not player.client.connected
             for player in self._players.values()
         )
 
     def is_here(self, user: str) -> bool:
-        """Whether a device of the person is in the cluster by its own opinion."""
+        """Return whether any device of `user` is in a room, according to the device itself."""
         return any(player.device.user == user and player.refs for player in self._players.values())
 
-    def holds(self, ref: str) -> bool:
-        """Whether an entry is of a device that is here and has left neither room nor cluster."""
+    def owns_entry(self, ref: str) -> bool:
+        """Return whether the entry belongs to an active device that has not left the room."""
         return any(ref in player.refs.values() for player in self._players.values())
 
     def connect(self, device: Device, urls: list[str]) -> PresenceClient:
-        """A client for a device, not yet connected."""
+        """Return an unopened client for a device."""
         return connect(
             urls,
             f"dev:{device.user}",
             device=device.kind,
             knobs=self._knobs,
-            rng=random.Random(self._rng.getrandbits(64)),  # noqa: S311  # spreads waits
+            rng=random.Random(self._rng.getrandbits(64)),  # noqa: S311  # only for jitter
         )
 
-    def met(self, device: Device, event: Interrupted | Connected) -> None:
-        """Count what a client met."""
+    def note_connection_event(self, device: Device, event: Interrupted | Connected) -> None:
+        """Record that a client lost its connection or reconnected."""
         if isinstance(event, Interrupted):
             self.losses += 1
         elif event.resumed:
-            self.returns += 1
+            self.resumes += 1
         else:
-            self._note(f"{device.user} ({device.kind}) had to begin a new session")
+            self._note(f"{device.user} ({device.kind}) had to start a new session")
 
     def failed(self, device: Device, action: Action, error: PresenceError) -> None:
-        """Note that an action failed."""
+        """Record that an action failed."""
         self.failures += 1
         what = type(action).__name__.lower()
         self._note(f"{device.user} ({device.kind}) could not {what}: {error}")
 
 
 class _Player:
-    """One device: its client while it is here, and its cues."""
+    """Runs the cues of one device, and owns its client while the device is active."""
 
     def __init__(self, crowd: Crowd, device: Device, urls: list[str]) -> None:
         self.device = device
@@ -153,7 +153,7 @@ class _Player:
         self._task = asyncio.create_task(self._run())
         self._reader: asyncio.Task[None] | None = None
 
-    def give(self, action: Action) -> None:
+    def enqueue(self, action: Action) -> None:
         with contextlib.suppress(asyncio.QueueFull):
             self._cues.put_nowait(action)
 
@@ -179,7 +179,7 @@ class _Player:
             await self._arrive(action)
             return
         if client is None:
-            # It could not arrive.
+            # The device failed to connect.
             return
         match action:
             case Depart() | Vanish():
@@ -203,7 +203,7 @@ class _Player:
         await self._end(Depart())
         client = self._crowd.connect(self.device, self._urls)
         await client.open()
-        # From here on: the first welcome is no return.
+        # Subscribe after `open`, so that the first welcome does not count as a reconnect.
         stream = client.events()
         self.client = client
         self._reader = asyncio.create_task(self._listen(stream))
@@ -223,7 +223,7 @@ class _Player:
             for entry in found.who().get(self.device.user, [])
             if entry.device == self.device.kind
         ]
-        # The entry of an earlier session that vanished may still be there.
+        # Take the newest: the entry of an earlier, abandoned session may still be present.
         if own:
             self.refs[room] = max(own, key=lambda entry: entry.since).ref
 
@@ -241,7 +241,7 @@ class _Player:
         with contextlib.suppress(PresenceError):
             async for event in stream:
                 if isinstance(event, Interrupted | Connected):
-                    self._crowd.met(self.device, event)
-                # People only look at the present state of their rooms.
+                    self._crowd.note_connection_event(self.device, event)
+                # Nothing reads the room streams, only the rooms' current state.
                 for room in self._rooms.values():
                     room.stream.clear()

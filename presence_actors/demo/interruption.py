@@ -1,7 +1,7 @@
-"""Ctrl-C that ends a show in order, at whatever moment it comes.
+"""Turns Ctrl-C into an orderly shutdown of the demo, whenever it arrives.
 
-A signal only leaves word. What is under way is not torn apart (Ray does not survive an exception
-in the middle of a connection); it asks at its next stop.
+The signal handler sets a flag instead of raising, because Ray does not survive an exception while
+it connects. Running code checks the flag at its next safe point.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class Interruption:
-    """Whether somebody wants the end: by Ctrl-C, by `kill`, by closing the terminal."""
+    """Tracks whether a shutdown was requested by Ctrl-C, by `kill` or by closing the terminal."""
 
     def __init__(self) -> None:
-        #: Whether a signal has come.
-        self.came = False
+        #: Set by the first signal, and never cleared.
+        self.requested = False
         self._wake: Callable[[], object] | None = None
-        self._before = {number: signal.getsignal(number) for number in _SIGNALS}
+        self._previous_handlers = {number: signal.getsignal(number) for number in _SIGNALS}
 
     def __enter__(self) -> Self:
         self.listen()
@@ -35,30 +35,30 @@ class Interruption:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        for number, handler in self._before.items():
+        for number, handler in self._previous_handlers.items():
             signal.signal(number, handler)
 
     def listen(self) -> None:
-        """Take the signals, also from a library that has taken them for itself."""
+        """Install the signal handlers, replacing any that a library has installed."""
         for number in _SIGNALS:
             signal.signal(number, self._on_signal)
 
     def wake(self, wake: Callable[[], object]) -> None:
-        """Call this when a signal comes; at once if one has come."""
+        """Call `wake` when a signal arrives, or immediately if one already has."""
         self._wake = wake
-        if self.came:
+        if self.requested:
             wake()
 
     def stop_here(self) -> None:
-        """A place where what is under way can end.
+        """Mark a point where it is safe to stop.
 
         Raises:
-            KeyboardInterrupt: It is to end.
+            KeyboardInterrupt: A shutdown was requested.
         """
-        if self.came:
+        if self.requested:
             raise KeyboardInterrupt
 
     def _on_signal(self, _number: int, _frame: FrameType | None) -> None:
-        self.came = True
+        self.requested = True
         if self._wake is not None:
             self._wake()

@@ -1,4 +1,4 @@
-"""What a watching client of one zone has seen so far. Takes events; draws nothing."""
+"""Tracks what the watching client of one zone has seen. Drawing is left to `screen`."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ from presence_actors.core.vocabulary import Entry, Quality, UserStatus
 
 __all__ = ["LINES_MAX", "Line", "Person", "Scene"]
 
-#: Lines of the log that are kept.
+#: The number of log lines to keep.
 LINES_MAX: Final = 200
-#: The rate of events is that of this time.
+#: The window over which the event rate is averaged.
 _RATE_S: Final = 5.0
 
 
@@ -43,30 +43,30 @@ class Line(msgspec.Struct, frozen=True):
 
 
 class Person(msgspec.Struct):
-    """What is known of one person."""
+    """The observed state of one user."""
 
     status: Status | None = None
-    #: What was last known, while nothing is.
-    known: UserStatus | None = None
-    #: {ref: entry}, in whatever room.
+    #: The last status other than unreachable.
+    last_status: UserStatus | None = None
+    #: {ref: (topic, entry)}, across all rooms.
     entries: dict[str, tuple[str, Entry]] = {}
     last: str = ""
     last_kind: str = ""
-    #: When something last changed.
+    #: The time of the user's last change.
     changed_s: float = 0.0
 
     @property
     def rooms(self) -> list[str]:
-        """The rooms that any device of the person is in."""
+        """The rooms that any of the user's devices is in."""
         return sorted({_short(topic) for topic, _ in self.entries.values()})
 
 
 class Scene:
-    """People as a client sees them, a log, and counts.
+    """Tracks the users as one client sees them, with a log and counters.
 
     Args:
-        people: Who is watched.
-        zone: Where the watching client is.
+        people: The names of the watched users.
+        zone: The zone of the watching client.
     """
 
     def __init__(self, people: list[str], zone: str) -> None:
@@ -76,33 +76,33 @@ class Scene:
         self.joins = 0
         self.updates = 0
         self.leaves: Counter[str] = Counter()
-        #: {room: zones that cannot be heard}
+        #: {room: unreachable zones}
         self._silent: dict[str, list[str]] = {}
         self._times: deque[float] = deque()
 
     @property
     def silent(self) -> list[str]:
-        """Zones that are not heard, as far as any room says."""
+        """The zones that any room reports as unreachable."""
         return sorted({zone for zones in self._silent.values() for zone in zones})
 
     def take_status(self, status: Status) -> None:
-        """Begin with this; nothing has happened yet."""
+        """Record a user's initial status, without logging an event."""
         person = self._person(status.user)
-        person.status, person.known = status, status.status
+        person.status, person.last_status = status, status.status
 
     def take_entry(self, topic: str, entry: Entry) -> None:
-        """Begin with this entry."""
+        """Record an initial entry, without logging an event."""
         self._person(entry.key).entries[entry.ref] = (topic, entry)
 
     def handle(self, event: Event, at_s: float) -> Line | None:
-        """Take an event; the line that it adds to the log, if it is worth one."""
-        said = self._said(event)
+        """Apply an event, and return the line that it adds to the log, if any."""
+        description = self._apply(event)
         if isinstance(event, Join | Update | Leave | Status):
             self._times.append(at_s)
             self._person(event.user).changed_s = at_s
-        if said is None:
+        if description is None:
             return None
-        text, kind = said
+        text, kind = description
         if isinstance(event, Join | Update | Leave | Status):
             person = self._person(event.user)
             person.last, person.last_kind = text, kind
@@ -110,13 +110,13 @@ class Scene:
         return self.note(text, at_s, kind=kind)
 
     def note(self, text: str, at_s: float, *, kind: str = "note") -> Line:
-        """Add a line of one's own to the log."""
+        """Append a line to the log, and return it."""
         line = Line(at_s, text, kind)
         self.lines.append(line)
         return line
 
     def events_per_second(self, at_s: float) -> float:
-        """How many changes of people came lately."""
+        """Return the recent rate of changes to users."""
         while self._times and self._times[0] < at_s - _RATE_S:
             self._times.popleft()
         return len(self._times) / max(1.0, min(_RATE_S, at_s))
@@ -124,7 +124,7 @@ class Scene:
     def _person(self, user: str) -> Person:
         return self.people.setdefault(user, Person())
 
-    def _said(self, event: Event) -> tuple[str, str] | None:
+    def _apply(self, event: Event) -> tuple[str, str] | None:
         match event:
             case Join() | Update() | Leave():
                 return self._on_room(event)
@@ -149,10 +149,13 @@ class Scene:
         after = self.silent
         if before != after and after:
             since = "" if event.as_of is None else f" since {_clock(event.as_of)}"
-            who = " and ".join(after)
-            return f"zone {self.zone} has not heard {who}{since}: people there are in doubt", "lost"
+            zones = " and ".join(after)
+            return (
+                f"zone {self.zone} has had no contact with {zones}{since}: users unreachable",
+                "lost",
+            )
         if before != after:
-            return f"zone {self.zone} hears {' and '.join(before)} again", "note"
+            return f"zone {self.zone} is in contact with {' and '.join(before)} again", "note"
         if event.quality is Quality.STARTING:
             return f"the view of {_short(event.topic)} is starting", "lost"
         return None
@@ -171,7 +174,7 @@ class Scene:
             return f"({entry.device}) joins {room}", "join"
         self.updates += 1
         if entry.meta == event.previous.meta:
-            # The device's status: the person's own line says it once for all rooms.
+            # Only the device's status changed. The user's status line covers that for all rooms.
             return None
         mood = entry.meta.get("mood", "")
         return f"({entry.device}) in {room}: {mood}", "update"
@@ -180,10 +183,13 @@ class Scene:
         person = self._person(event.user)
         before, person.status = person.status, event
         if event.status is UserStatus.UNREACHABLE:
-            # One line says it of the whole zone.
+            # `_on_view` logs a single line for the whole zone.
             return None
-        same = before is not None and (person.known, before.text) == (event.status, event.text)
-        person.known = event.status
+        same = before is not None and (person.last_status, before.text) == (
+            event.status,
+            event.text,
+        )
+        person.last_status = event.status
         if same:
             return None
         text = f' "{event.text}"' if event.text and event.status is not UserStatus.OFFLINE else ""

@@ -1,4 +1,4 @@
-"""How the demo looks: a live table on a terminal, plain lines everywhere else."""
+"""Renders the demo: a live table on a terminal, plain lines everywhere else."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from rich.text import Text
 
 from presence_actors.core.vocabulary import UserStatus
 from presence_actors.demo.scene import Line, Person, Scene
-from presence_actors.demo.zones import ZonePicture
+from presence_actors.demo.zones import ZoneSummary
 
 __all__ = ["PlainScreen", "Screen", "TableScreen", "people_table"]
 
@@ -34,81 +34,81 @@ _KIND_STYLES: Final = {
     "note": "bold",
 }
 _MARKS: Final = {"join": "+", "leave": "-", "update": "~", "status": "=", "lost": "!", "note": "*"}
-#: Least widths of columns.
+#: Minimum column widths.
 _PERSON_WIDTH: Final = 9
 _ZONE_WIDTH: Final = 4
 _STATUS_WIDTH: Final = 11
 _COLUMNS: Final = {"devices": 14, "rooms": 12, "since": 14, "last event": 12}
-#: Lines of the terminal that are not people: header, head of the table, log.
+#: Terminal lines not available for users: the header, the table's heading and the log.
 _LOG_LINES: Final = 8
 _OTHER_LINES: Final = _LOG_LINES + 7
 _ROWS_MIN: Final = 4
-#: How often plain output says how the cluster is.
-_PICTURE_S: Final = 5.0
+#: How often plain output prints the state of the zones.
+_SUMMARY_S: Final = 5.0
 
 
 class Screen(Protocol):
-    """Where the show is seen."""
+    """The output of the demo."""
 
     def start(self) -> None:
-        """Begin."""
+        """Prepare the output."""
         ...
 
     def line(self, line: Line) -> None:
-        """A line was added to the log."""
+        """Handle a new log line."""
         ...
 
     def draw(
-        self, scenes: Sequence[Scene], pictures: Mapping[str, ZonePicture], at_s: float
+        self, scenes: Sequence[Scene], summaries: Mapping[str, ZoneSummary], at_s: float
     ) -> None:
-        """Time has passed."""
+        """Refresh the output. Called periodically."""
         ...
 
     def stop(self) -> None:
-        """End, and leave the terminal as it was."""
+        """Finish the output, and restore the terminal."""
         ...
 
 
 class PlainScreen:
-    """One line for each thing that happens."""
+    """Prints one line per event."""
 
     def __init__(self, console: Console) -> None:
         self._console = console
         self._next_s = 0.0
 
     def start(self) -> None:
-        """Nothing to prepare."""
+        """Do nothing: plain output needs no setup."""
 
     def line(self, line: Line) -> None:
-        """Print it."""
+        """Print the line."""
         self._print(line)
 
     def draw(
-        self, scenes: Sequence[Scene], pictures: Mapping[str, ZonePicture], at_s: float
+        self, scenes: Sequence[Scene], summaries: Mapping[str, ZoneSummary], at_s: float
     ) -> None:
-        """Say now and then how the zones are."""
-        if pictures and at_s >= self._next_s:
-            self._next_s = at_s + _PICTURE_S
-            for zone, picture in pictures.items():
-                self._print(Line(at_s, f"zone {zone}: {picture}", "note"))
+        """Print the state of the zones at intervals."""
+        if summaries and at_s >= self._next_s:
+            self._next_s = at_s + _SUMMARY_S
+            for zone, summary in summaries.items():
+                self._print(Line(at_s, f"zone {zone}: {summary}", "note"))
             rate = scenes[0].events_per_second(at_s)
             self._print(Line(at_s, f"{rate:.1f} events/s", "note"))
 
     def stop(self) -> None:
-        """Nothing to put back."""
+        """Do nothing: plain output needs no cleanup."""
 
     def _print(self, line: Line) -> None:
         self._console.print(_line_text(line), soft_wrap=True)
 
 
 class TableScreen:
-    """A table of people that follows what happens.
+    """Draws a live table of users.
 
     Args:
         console: The terminal.
-        title: What stands above everything, such as where the page is.
-        homes: The zone of each person.
-        for_s: How long the show is, if it ends by itself.
+        title: The text of the header, such as the URL of the web page.
+        homes: The zone of each user.
+        for_s: The duration of the demo, or None if it runs until interrupted.
     """
 
     def __init__(
@@ -121,19 +121,19 @@ class TableScreen:
         self._live = Live(console=console, screen=True, auto_refresh=False, redirect_stdout=False)
 
     def start(self) -> None:
-        """Take the whole terminal."""
+        """Switch to the terminal's alternate screen."""
         self._live.start()
 
     def line(self, line: Line) -> None:
-        """Nothing yet: the next drawing shows the log."""
+        """Do nothing: the next `draw` shows the log."""
 
     def draw(
-        self, scenes: Sequence[Scene], pictures: Mapping[str, ZonePicture], at_s: float
+        self, scenes: Sequence[Scene], summaries: Mapping[str, ZoneSummary], at_s: float
     ) -> None:
-        """Draw everything anew."""
+        """Redraw the whole screen."""
         rows = max(_ROWS_MIN, self._console.size.height - _OTHER_LINES - len(scenes))
         parts: list[RenderableType] = [
-            self._header(scenes, pictures, at_s),
+            self._header(scenes, summaries, at_s),
             people_table(scenes, self._homes, rows=rows),
             Text(""),
         ]
@@ -141,13 +141,13 @@ class TableScreen:
         self._live.update(Group(*parts), refresh=True)
 
     def stop(self) -> None:
-        """Give the terminal back."""
+        """Restore the terminal."""
         self._live.stop()
 
     def _header(
-        self, scenes: Sequence[Scene], pictures: Mapping[str, ZonePicture], at_s: float
+        self, scenes: Sequence[Scene], summaries: Mapping[str, ZoneSummary], at_s: float
     ) -> Text:
-        end = "Ctrl-C ends it" if self._for_s is None else f"of {self._for_s:.0f} s"
+        end = "Ctrl-C to stop" if self._for_s is None else f"of {self._for_s:.0f} s"
         text = Text(no_wrap=True, overflow="ellipsis")
         text.append("presence", style="bold")
         rate = scenes[0].events_per_second(at_s)
@@ -155,30 +155,30 @@ class TableScreen:
         text.append(f"{self._title}\n", style="bold cyan")
         for scene in scenes:
             text.append(f"zone {scene.zone}  ", style="bold")
-            text.append(f"{pictures.get(scene.zone, '...')}\n")
+            text.append(f"{summaries.get(scene.zone, '...')}\n")
         return text
 
 
 def people_table(
     scenes: Sequence[Scene], homes: Mapping[str, str], *, rows: int | None = None
 ) -> Table:
-    """Who is here, as each zone sees it; of more people than rows, those with the latest news.
+    """Return a table of the users as each zone sees them.
 
     Args:
-        scenes: What was seen in each zone; the first one counts for the rest of a row.
-        homes: The zone of each person.
-        rows: How many there may be.
+        scenes: The view from each zone. The first also supplies the columns after the statuses.
+        homes: The zone of each user.
+        rows: The maximum number of rows. With more users, the most recently changed are listed.
     """
     scene = scenes[0]
     names = list(scene.people)
-    hidden = 0
+    omitted = 0
     if rows is not None and len(names) > rows:
-        hidden = len(names) - (rows - 1)
+        omitted = len(names) - (rows - 1)
         latest = sorted(names, key=lambda name: -scene.people[name].changed_s)[: rows - 1]
         names = [name for name in names if name in set(latest)]
     table = Table(box=None, pad_edge=False, header_style="bold", expand=False)
-    # What is cut on a narrow terminal is the end of texts, never a name or a word of status.
-    table.add_column("person", no_wrap=True, min_width=_PERSON_WIDTH)
+    # A narrow terminal truncates the texts, but never a name or a status.
+    table.add_column("user", no_wrap=True, min_width=_PERSON_WIDTH)
     several = len(scenes) > 1
     if several:
         table.add_column("zone", no_wrap=True, min_width=_ZONE_WIDTH)
@@ -196,8 +196,8 @@ def people_table(
             *(_status_text(one.people[name], with_text=one is scene) for one in scenes),
             *_rest_of_row(person, now_ms),
         )
-    if hidden:
-        table.add_row(Text(f"and {hidden} more", style="bright_black"))
+    if omitted:
+        table.add_row(Text(f"and {omitted} more", style="bright_black"))
     return table
 
 
@@ -205,10 +205,10 @@ def _status_text(person: Person, *, with_text: bool) -> Text:
     status = person.status
     if status is None:
         return Text("")
-    shown = Text(status.status.value, style=_STATUS_STYLES[status.status])
+    text = Text(status.status.value, style=_STATUS_STYLES[status.status])
     if status.text and with_text and status.status is not UserStatus.OFFLINE:
-        shown.append(f' "{status.text}"', style="italic")
-    return shown
+        text.append(f' "{status.text}"', style="italic")
+    return text
 
 
 def _rest_of_row(person: Person, now_ms: float) -> list[Text]:

@@ -1,6 +1,6 @@
-"""What the people of the demo do, and when; the same for the same seed. Decides, and does nothing.
+"""Generates the timed actions of the demo's users from a seed, deterministically and without I/O.
 
-Each device is somewhere on this walk::
+Each device takes a random walk through these states::
 
     gone --Arrive--> here --Depart, Vanish--> gone
                       |^
@@ -39,7 +39,7 @@ __all__ = [
 ROOMS: Final = ("lobby", "design", "support", "random")
 PEOPLE_MAX: Final = 200
 
-#: None that the README or an example uses: a reader tries these beside the demo.
+#: No name from the README or an example, because readers run those against the demo.
 _NAMES: Final = (
     *("adele", "boris", "celia", "dimitri", "edith", "frank", "gloria", "heidi", "ivan", "judy"),
     *("karim", "lena", "mallory", "nadia", "oscar", "peggy", "quentin", "rosa", "sybil", "trent"),
@@ -47,7 +47,7 @@ _NAMES: Final = (
     *("emil", "fatima", "goran", "hana", "ines", "jonas", "kamala", "liam", "mei", "noah"),
 )
 _KINDS: Final = ("desktop", "mobile", "web")
-#: How many people in a hundred have one device, two, three.
+#: The percentage of users with one, two and three devices.
 _DEVICE_WEIGHTS: Final = (45, 38, 17)
 _MOODS: Final = ("curious", "busy", "typing", "happy", "reading", "puzzled", "coffee", "on a call")
 _TEXTS: Final = (
@@ -59,19 +59,19 @@ _TEXTS: Final = (
     "back at four",
 )
 
-#: Most are there within this, and the rest comes one by one.
+#: Most devices connect within this time, and the rest follow one by one.
 _OPENING_MS: Final = 4_000
 _EARLY_SHARE: Final = 0.75
 _LATE_MS: Final = 20_000
-#: Mean time between two actions of one device, and the least.
+#: The mean and the minimum time between two actions of one device.
 _PAUSE_MS: Final = 9_000
 _PAUSE_MS_MIN: Final = 1_500
-#: How long a device stays away. Longer than the demo's lease and grace, so that who vanished is
-#: seen to be gone before the device is back.
+#: How long a device stays offline. It exceeds the demo's lease and grace period, so that a vanished
+#: device is reported as gone before it returns.
 _ABSENCE_MS: Final = (8_000, 18_000)
-_CHOICE_MS: Final = (4_000, 12_000)
+_INTENT_MS: Final = (4_000, 12_000)
 
-#: Of a hundred actions of a device that is here.
+#: The percentage of each action, for a connected device.
 _WEIGHTS: Final = {
     "speak": 25,
     "show": 22,
@@ -84,39 +84,39 @@ _WEIGHTS: Final = {
 
 
 class Device(msgspec.Struct, frozen=True, order=True):
-    """One device of one person."""
+    """One device of one user."""
 
     user: str
     kind: str
 
 
 class Arrive(msgspec.Struct, frozen=True, tag=True):
-    """Connect, and come into these rooms."""
+    """Connect, and join these rooms."""
 
     rooms: tuple[str, ...]
     mood: str
 
 
 class Depart(msgspec.Struct, frozen=True, tag=True):
-    """Say goodbye."""
+    """Close the session cleanly."""
 
 
 class Vanish(msgspec.Struct, frozen=True, tag=True):
-    """Be gone without a word: a flat battery."""
+    """Disappear without closing the session, as with a dead battery."""
 
 
 class Drop(msgspec.Struct, frozen=True, tag=True):
-    """Lose the connection, and come back by itself: a tunnel."""
+    """Lose the connection and reconnect, as in a tunnel."""
 
 
 class Show(msgspec.Struct, frozen=True, tag=True):
-    """Show this on this device: online, or away when nobody touches it."""
+    """Set the device's status: online, or away when idle."""
 
     status: str
 
 
 class Choose(msgspec.Struct, frozen=True, tag=True):
-    """Choose what all devices of the person show, for a while."""
+    """Set a temporary intent, which applies to all of the user's devices."""
 
     status: str
     text: str
@@ -124,14 +124,14 @@ class Choose(msgspec.Struct, frozen=True, tag=True):
 
 
 class Speak(msgspec.Struct, frozen=True, tag=True):
-    """Show another mood in a room."""
+    """Change the device's mood in a room."""
 
     room: str
     mood: str
 
 
 class Hop(msgspec.Struct, frozen=True, tag=True):
-    """Go from one room to another; an empty name is no room."""
+    """Leave one room and join another. If `leave` is empty, only join."""
 
     leave: str
     join: str
@@ -142,7 +142,7 @@ Action = Arrive | Depart | Vanish | Drop | Show | Choose | Speak | Hop
 
 
 class Cue(msgspec.Struct, frozen=True):
-    """At this time of the show, this device does this."""
+    """An action of one device at a given time in the demo."""
 
     at_ms: int
     device: Device
@@ -150,7 +150,7 @@ class Cue(msgspec.Struct, frozen=True):
 
 
 class _Walk:
-    """Where one device is on its walk."""
+    """The state of one device in its random walk."""
 
     def __init__(self, device: Device) -> None:
         self.device = device
@@ -160,7 +160,7 @@ class _Walk:
 
 
 def names(people: int) -> list[str]:
-    """The names of so many people.
+    """Return the given number of user names.
 
     >>> names(2)
     ['adele', 'boris']
@@ -173,7 +173,7 @@ def names(people: int) -> list[str]:
 
 
 def homes(people: list[str], zones: list[str]) -> dict[str, str]:
-    """The zone that each person's devices connect to: one after the other.
+    """Assign each user a zone to connect to, round-robin.
 
     >>> homes(["alice", "bob", "carol"], ["a", "b"])
     {'alice': 'a', 'bob': 'b', 'carol': 'a'}
@@ -182,7 +182,7 @@ def homes(people: list[str], zones: list[str]) -> dict[str, str]:
 
 
 def devices(rng: random.Random, people: int) -> list[Device]:
-    """The devices of so many people, one to three each."""
+    """Return the devices of the given number of users, one to three each."""
     found: list[Device] = []
     for user in names(people):
         (count,) = rng.choices((1, 2, 3), _DEVICE_WEIGHTS)
@@ -191,8 +191,8 @@ def devices(rng: random.Random, people: int) -> list[Device]:
 
 
 def cues(seed: int, people: int) -> Iterator[Cue]:
-    """What happens, in the order of time, without end."""
-    rng = random.Random(seed)  # noqa: S311  # a show, not a secret
+    """Yield an endless sequence of cues in time order."""
+    rng = random.Random(seed)  # noqa: S311  # not used for security
     walks = [_Walk(device) for device in devices(rng, people)]
     rng.shuffle(walks)
     agenda: list[tuple[int, int]] = []
@@ -226,7 +226,7 @@ def _step(rng: random.Random, walk: _Walk) -> Action:
             walk.is_away = not walk.is_away
             return Show("away" if walk.is_away else "online")
         case "choose":
-            return Choose("dnd", rng.choice(_TEXTS), rng.randint(*_CHOICE_MS))
+            return Choose("dnd", rng.choice(_TEXTS), rng.randint(*_INTENT_MS))
         case "drop":
             return Drop()
         case "depart" | "vanish":
@@ -240,7 +240,7 @@ def _step(rng: random.Random, walk: _Walk) -> Action:
 
 def _hop(rng: random.Random, walk: _Walk) -> Hop:
     join = rng.choice([room for room in ROOMS if room not in walk.rooms])
-    # Who is in one room only may look into a second one; who is in two leaves one of them.
+    # A device in one room may add a second; a device in two rooms must leave one.
     leave = rng.choice(walk.rooms if len(walk.rooms) > 1 else [*walk.rooms, ""])
     walk.rooms = sorted({join, *walk.rooms} - {leave})
     return Hop(leave, join, rng.choice(_MOODS))

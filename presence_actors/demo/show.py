@@ -1,7 +1,7 @@
-"""The demo from its start to its end: zones, a crowd, a cut and a heal, a gateway's death.
+"""Runs the demo: starts zones and users, partitions and heals the zones, and kills a gateway.
 
-What is shown comes from one watching client in each zone alone, so it is what any user there would
-see. Only the header comes from the operator's side.
+The display is fed by one ordinary watching client per zone, so it shows what any user there would
+see. Only the header uses the operator's inspections.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ from presence_actors.demo.interruption import Interruption
 from presence_actors.demo.scene import Scene
 from presence_actors.demo.screen import PlainScreen, Screen, TableScreen, people_table
 from presence_actors.demo.script import ROOMS, cues, homes, names
-from presence_actors.demo.zones import ZonePicture, Zones
+from presence_actors.demo.zones import Zones, ZoneSummary
 from presence_actors.errors import Unavailable
 
 __all__ = ["KNOBS", "Plan", "run"]
 
-#: Shorter than in earnest, so that a minute shows what takes an hour elsewhere.
+#: Shorter timeouts than in production, so that a minute shows what would otherwise take an hour.
 KNOBS: Final = Knobs(
     heartbeat_ms=2_000,
     client_lease_ms=6_000,
@@ -50,59 +50,59 @@ KNOBS: Final = Knobs(
 )
 _WATCHER: Final = "dev:the-audience"
 _FRAME_S: Final = 0.125
-_PICTURE_S: Final = 1.0
+_SUMMARY_S: Final = 1.0
 _CLOSE_S: Final = 5.0
-#: A shorter show has no room for any of it.
-_DRAMA_FOR_S_MIN: Final = 15.0
-#: In a show without an end: when zones are cut apart, for how long, and when a gateway dies.
-_DRAMA: Final = (15.0, 12.0, 40.0)
-#: In one that has an end, as parts of the whole.
-_DRAMA_PARTS: Final = (0.2, 0.3, 0.65)
-#: How long after contact the last of what was missed may still come.
-_NET_S: Final = 1.0
+#: A shorter demo has no time for the partition and the gateway kill.
+_FAULTS_FOR_S_MIN: Final = 15.0
+#: For an endless demo: the start and duration of the partition, and the time of the gateway kill.
+_FAULT_TIMES_S: Final = (15.0, 12.0, 40.0)
+#: The same for a demo of fixed duration, as fractions of that duration.
+_FAULT_FRACTIONS: Final = (0.2, 0.3, 0.65)
+#: How long missed changes may still arrive after the zones regain contact.
+_CATCH_UP_S: Final = 1.0
 _LOSS_S: Final = 3.0
 _RETURN_S: Final = 15.0
 _POLL_S: Final = 0.05
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """What is to be shown."""
+    """The options of one demo run."""
 
-    #: None: until somebody ends it.
+    #: The duration, or None to run until interrupted.
     for_s: float | None
     people: int
     zones: int
     port: int
     seed: int
-    #: A live table, not lines.
+    #: Whether to draw a live table instead of plain lines.
     table: bool
-    #: Cut the zones apart and heal them, then kill a gateway.
+    #: Whether to partition and heal the zones, then kill a gateway.
     drama: bool
 
     @property
-    def drama_s(self) -> tuple[float, float, float] | None:
-        """When the zones are cut apart, for how long, and when a gateway is killed, if at all."""
+    def fault_times_s(self) -> tuple[float, float, float] | None:
+        """The start and duration of the partition and the time of the gateway kill, if any."""
         if not self.drama:
             return None
         if self.for_s is None:
-            return _DRAMA
-        if self.for_s <= _DRAMA_FOR_S_MIN:
+            return _FAULT_TIMES_S
+        if self.for_s <= _FAULTS_FOR_S_MIN:
             return None
-        cut, span, death = (part * self.for_s for part in _DRAMA_PARTS)
-        return cut, span, death
+        partition, span, kill = (part * self.for_s for part in _FAULT_FRACTIONS)
+        return partition, span, kill
 
 
 def run(plan: Plan, console: Console) -> None:
-    """Show it. Nothing is left running, however it ends.
+    """Run the demo. No process is left running, however the demo ends.
 
     Raises:
-        PresenceError: There is no cluster to show, or it went wrong under way.
+        PresenceError: A cluster could not start, or failed during the demo.
     """
     with Interruption() as end:
         try:
             zones = _start(plan, console, end)
         except KeyboardInterrupt:
-            console.print("ended before it was up")
+            console.print("interrupted during startup")
             return
         try:
             end.listen()
@@ -127,7 +127,7 @@ def _start(plan: Plan, console: Console, end: Interruption) -> Zones:
 
 
 class Show:
-    """One show in zones that run."""
+    """Runs one demo on zones that are already started."""
 
     def __init__(self, plan: Plan, zones: Zones, console: Console) -> None:
         self._plan = plan
@@ -147,19 +147,19 @@ class Show:
         self._crowd = Crowd(
             lambda user: zones.urls[self.homes[user]], knobs=KNOBS, note=self._note, seed=plan.seed
         )
-        self._pictures: dict[str, ZonePicture] = {}
-        #: {(zone, whether it is about people of its own): changes in rooms that were heard there}
+        self._summaries: dict[str, ZoneSummary] = {}
+        #: {(zone, whether the user is local to it): number of room changes seen in the zone}
         self._changes: Counter[tuple[str, bool]] = Counter()
         self._started = time.monotonic()
-        #: Devices and people that were reported gone while they were not.
-        self._wronged = 0
+        #: The number of devices and users falsely reported as gone.
+        self._false_leaves = 0
         self.summary = ""
 
     async def run(self, end: Interruption) -> None:
-        """Show it until its time is over, or somebody ends it."""
+        """Run until the planned duration is over or the demo is interrupted."""
         ended = asyncio.Event()
         loop = asyncio.get_running_loop()
-        # From a signal handler, so that a loop which waits for sockets wakes up.
+        # Called from a signal handler. `call_soon_threadsafe` wakes a loop that waits for I/O.
         end.wake(lambda: loop.call_soon_threadsafe(ended.set))
         self._started = time.monotonic()
         self._screen.start()
@@ -177,17 +177,17 @@ class Show:
                 client = connect(self._zones.urls[scene.zone], _WATCHER, device="web", knobs=KNOBS)
                 watcher = await watchers.enter_async_context(client)
                 streams.append(await self._begin_to_watch(watcher, scene))
-            acts = [
+            jobs = [
                 *map(self._watch, self.scenes, streams),
                 self._crowd.play(cues(self._plan.seed, self._plan.people)),
                 self._draw(),
-                self._look_at_zones(),
-                self._happen(),
+                self._poll_zones(),
+                self._inject_faults(),
             ]
-            tasks = [asyncio.create_task(act) for act in acts]
+            tasks = [asyncio.create_task(job) for job in jobs]
             ending = asyncio.create_task(end.wait())
             try:
-                # An act that fails ends the show; one that is over does not.
+                # A task that fails ends the demo; a task that finishes does not.
                 running = {ending, *tasks}
                 until = None if self._plan.for_s is None else self._started + self._plan.for_s
                 while not ending.done():
@@ -206,7 +206,7 @@ class Show:
                 await asyncio.wait([*tasks, ending], timeout=_CLOSE_S)
                 await self._crowd.close()
 
-    # --- acts -----------------------------------------------------------------------------------
+    # --- tasks ----------------------------------------------------------------------------------
 
     async def _begin_to_watch(self, watcher: PresenceClient, scene: Scene) -> EventStream[Event]:
         for room in ROOMS:
@@ -221,24 +221,24 @@ class Show:
     async def _watch(self, scene: Scene, stream: EventStream[Event]) -> None:
         first = scene is self.scenes[0]
         async for event in stream:
-            is_wrong = self._is_wrong(event)
-            self._wronged += is_wrong
+            is_false_leave = self._is_false_leave(event)
+            self._false_leaves += is_false_leave
             if isinstance(event, Join | Update | Leave):
                 self._changes[scene.zone, self.homes.get(event.user) == scene.zone] += 1
             line = scene.handle(event, self._now_s())
-            # Of the other zones only what is about zones: the same people would be told of twice.
+            # For other zones, log only zone-level events. Otherwise user events would appear twice.
             if line is not None and first:
                 self._screen.line(line)
             elif line is not None and line.kind in ("lost", "note"):
                 self._note(line.text, kind=line.kind)
-            if is_wrong:
-                self._note("which is not true", kind="lost")
+            if is_false_leave:
+                self._note("that report was false", kind="lost")
 
-    def _is_wrong(self, event: Event) -> bool:
-        """Whether somebody is reported gone who only lost a connection, or not even that."""
+    def _is_false_leave(self, event: Event) -> bool:
+        """Return whether the event reports as gone a device that is connected or reconnecting."""
         match event:
             case Leave(entry=entry):
-                return self._crowd.holds(entry.ref)
+                return self._crowd.owns_entry(entry.ref)
             case Status(user=user, status=UserStatus.OFFLINE):
                 return self._crowd.is_here(user)
             case _:
@@ -246,71 +246,71 @@ class Show:
 
     async def _draw(self) -> None:
         while True:
-            self._screen.draw(self.scenes, self._pictures, self._now_s())
+            self._screen.draw(self.scenes, self._summaries, self._now_s())
             await asyncio.sleep(_FRAME_S)
 
-    async def _look_at_zones(self) -> None:
+    async def _poll_zones(self) -> None:
         while True:
             with contextlib.suppress(Unavailable):
-                self._pictures = await asyncio.to_thread(self._zones.pictures)
-            await asyncio.sleep(_PICTURE_S)
+                self._summaries = await asyncio.to_thread(self._zones.summaries)
+            await asyncio.sleep(_SUMMARY_S)
 
-    async def _happen(self) -> None:
-        if self._plan.drama_s is None:
+    async def _inject_faults(self) -> None:
+        if self._plan.fault_times_s is None:
             return
-        cut_s, span_s, death_s = self._plan.drama_s
+        partition_s, span_s, kill_s = self._plan.fault_times_s
         if len(self.scenes) > 1:
-            await self._sleep_until(cut_s)
-            await self._cut_and_heal(span_s)
-        await self._sleep_until(death_s)
+            await self._sleep_until(partition_s)
+            await self._partition_and_heal(span_s)
+        await self._sleep_until(kill_s)
         await self._kill_gateway()
 
-    async def _cut_and_heal(self, span_s: float) -> None:
+    async def _partition_and_heal(self, span_s: float) -> None:
         names = " and ".join(self._zones.names)
-        wronged, changes = self._wronged, self._changes.copy()
-        self._note(f"zones {names} are cut apart; both go on")
+        false_before, changes = self._false_leaves, self._changes.copy()
+        self._note(f"zones {names} are partitioned; each keeps serving")
         await asyncio.to_thread(self._zones.cut)
         await asyncio.sleep(span_s)
-        made, heard = self._changes - changes, self._changes.copy()
-        self._note(f"the links between {names} are whole again")
+        made, before_heal = self._changes - changes, self._changes.copy()
+        self._note(f"the links between {names} are restored")
         healed = time.monotonic()
         await asyncio.to_thread(self._zones.heal)
-        met = await _until(lambda: not any(scene.silent for scene in self.scenes), _RETURN_S)
+        in_contact = await _until(lambda: not any(scene.silent for scene in self.scenes), _RETURN_S)
         took_s = time.monotonic() - healed
-        await asyncio.sleep(_NET_S)
-        net = self._changes - heard
+        await asyncio.sleep(_CATCH_UP_S)
+        net = self._changes - before_heal
         own = ", ".join(f"{zone} {made[zone, True]}" for zone in self._zones.names)
         far = ", ".join(f"{zone} {net[zone, False]}" for zone in self._zones.names)
-        after = f"heard of each other after {took_s:.1f} s" if met else "not all in contact yet"
+        after = f"back in contact after {took_s:.1f} s" if in_contact else "not all in contact yet"
         self._note(
-            f"{after}; changes in rooms meanwhile: {own}; told after the heal, the net of what was "
-            f"missed: {far}; reported offline: {self._wronged - wronged or 'nobody'}"
+            f"{after}; room changes during the partition: {own}; net changes delivered after "
+            f"the heal: {far}; reported offline: {self._false_leaves - false_before or 'none'}"
         )
 
     async def _kill_gateway(self) -> None:
-        losses, wronged = self._crowd.losses, self._wronged
+        losses, false_before = self._crowd.losses, self._false_leaves
         where = f" of zone {self._zones.names[0]}" if len(self.scenes) > 1 else ""
         self._note(
-            f"gateway-{self._zones.victim}{where} is killed (kill -9); {self._crowd.here} devices "
-            "are here"
+            f"gateway-{self._zones.victim}{where} is killed (kill -9); {self._crowd.active} "
+            "devices are online"
         )
         killed = time.monotonic()
         await asyncio.to_thread(self._zones.kill_gateway)
         await _until(lambda: self._crowd.losses > losses, _LOSS_S)
-        all_back = await _until(lambda: self._crowd.away == 0, _RETURN_S)
+        all_back = await _until(lambda: self._crowd.reconnecting == 0, _RETURN_S)
         lost = self._crowd.losses - losses
         took_s = time.monotonic() - killed
         back = f"back within {took_s:.1f} s" if all_back else "not all of them back yet"
-        wrong = self._wronged - wronged
+        wrong = self._false_leaves - false_before
         self._note(
             f"{lost} devices lost their connection and are {back}; reported offline: "
-            f"{wrong or 'nobody'}"
+            f"{wrong or 'none'}"
         )
 
     async def _sleep_until(self, at_s: float) -> None:
         await asyncio.sleep(max(0.0, at_s - self._now_s()))
 
-    # --- words ----------------------------------------------------------------------------------
+    # --- output ---------------------------------------------------------------------------------
 
     def _note(self, text: str, *, kind: str = "note") -> None:
         self._screen.line(self.scenes[0].note(text, self._now_s(), kind=kind))
@@ -322,20 +322,22 @@ class Show:
         scene, crowd = self.scenes[0], self._crowd
         reasons = ", ".join(f"{reason} {count}" for reason, count in sorted(scene.leaves.items()))
         leaves = f"{scene.leaves.total()} leaves" + (f" ({reasons})" if reasons else "")
-        unnoticed = "nobody noticed" if not self._wronged else f"{self._wronged} were noticed"
+        false_leaves = (
+            "no false leaves" if not self._false_leaves else f"{self._false_leaves} false leaves"
+        )
         failed = f", {crowd.failures} actions failed" if crowd.failures else ""
         return (
-            f"summary: {len(self._people)} people, {scene.joins} joins, {leaves}, {scene.updates} "
-            f"updates, {crowd.losses} lost connections that {unnoticed}{failed}"
+            f"summary: {len(self._people)} users, {scene.joins} joins, {leaves}, {scene.updates} "
+            f"updates, {crowd.losses} lost connections, {false_leaves}{failed}"
         )
 
 
-async def _until(is_so: Callable[[], bool], timeout_s: float) -> bool:
+async def _until(condition: Callable[[], bool], timeout_s: float) -> bool:
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
-            while not is_so():  # noqa: ASYNC110  # many clients, and only once
+            while not condition():  # noqa: ASYNC110  # a one-off poll over many clients
                 await asyncio.sleep(_POLL_S)
-    return is_so()
+    return condition()
 
 
 def _page(url: str) -> str:
@@ -343,4 +345,4 @@ def _page(url: str) -> str:
 
 
 def _already_ending() -> None:
-    """A second Ctrl-C changes nothing: half ended would be worse than late."""
+    """Ignore a second Ctrl-C: an incomplete shutdown is worse than a slow one."""

@@ -1,7 +1,7 @@
-"""The clusters of a demo: one held by this process, another one by a process of its own.
+"""Runs the demo's clusters: the first from this process, each other one from its own process.
 
-They are remembered where `presence` looks for clusters, so that `presence status`, `cut` and `heal`
-in a second terminal find them; their names are the first ones that no cluster of this machine has.
+They are recorded in the usual state folder, so that `presence status`, `cut` and `heal` find them
+from a second terminal. They take the first names that no cluster on this machine uses.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from presence_actors.core.ids import ZoneId
 from presence_actors.core.views import GatewayView, WorkerView, zone_lags
 from presence_actors.errors import UsageError
 
-__all__ = ["ZonePicture", "Zones", "free_names"]
+__all__ = ["ZoneSummary", "Zones", "free_names"]
 
-#: Fewer than by default, so that a small machine runs two zones.
+#: Fewer than the default, so that a small machine can run two zones.
 _SHARDS = 8
 
 
-class ZonePicture(msgspec.Struct, frozen=True, kw_only=True):
-    """A zone in a few numbers, as its operator sees it."""
+class ZoneSummary(msgspec.Struct, frozen=True, kw_only=True):
+    """The key figures of a zone, as its operator sees them."""
 
     workers: int
     workers_up: int
@@ -41,23 +41,25 @@ class ZonePicture(msgspec.Struct, frozen=True, kw_only=True):
     replicas: int
     replicas_ready: int
     sessions: int
-    #: {another zone: how old its newest word is, in ms; None if it was never heard}
+    #: {other zone: age of its newest message in ms, or None if none has arrived}
     lags: Mapping[ZoneId, int | None] = {}
 
     def __str__(self) -> str:
-        heard = "".join(
-            f", {zone} not heard yet" if lag is None else f", {zone} heard {lag / 1_000:.1f} s ago"
+        contacts = "".join(
+            f", no contact with {zone} yet"
+            if lag is None
+            else f", {zone} seen {lag / 1_000:.1f} s ago"
             for zone, lag in self.lags.items()
         )
         return (
             f"workers {self.workers_up}/{self.workers}, gateways {self.gateways_up}/"
             f"{self.gateways}, replicas ready {self.replicas_ready}/{self.replicas}, "
-            f"{self.sessions} sessions{heard}"
+            f"{self.sessions} sessions{contacts}"
         )
 
 
 class Zones:
-    """The zones of one demo, by name. Made by `start`."""
+    """The zones of one demo, by name. Create them with `start`."""
 
     def __init__(self, first: Cluster, others: Sequence[ClusterProcess]) -> None:
         self._first = first
@@ -65,24 +67,24 @@ class Zones:
         self._all: list[Cluster | ClusterProcess] = [first, *others]
         self.names = [cluster.config.zone for cluster in self._all]
         self.urls = {cluster.config.zone: cluster.gateway_urls for cluster in self._all}
-        #: The gateway that the show kills: the last one of the first zone.
+        #: The gateway that the demo kills: the last one of the first zone.
         self.victim = first.config.gateways - 1
 
     @classmethod
     def start(
         cls, count: int, *, states: Path, port: int, knobs: Knobs, progress: Callable[[str], None]
     ) -> Self:
-        """Start them, one after the other; all end with this process.
+        """Start the zones one after another. They all stop when this process exits.
 
         Args:
-            count: How many.
-            states: Where this machine remembers its clusters.
-            port: Of the first gateway; all others have the next ones.
-            knobs: Of all zones.
-            progress: Told what is being waited for; what it raises ends the start.
+            count: The number of zones.
+            states: The folder in which this machine records its clusters.
+            port: The port of the first gateway; the others use the following ports.
+            knobs: The settings of all zones.
+            progress: Called with the stage being waited for. If it raises, the start is aborted.
 
         Raises:
-            PresenceError: One cannot be; none is left running.
+            PresenceError: A zone could not start. No zone is left running.
         """
         names = free_names(states, count)
         with contextlib.ExitStack() as started:
@@ -115,44 +117,44 @@ class Zones:
         return zones
 
     def stop(self) -> None:
-        """End all of them."""
+        """Stop all zones."""
         with contextlib.ExitStack() as running:
             running.callback(self._first.stop)
             for other in self._others:
                 running.callback(other.stop)
 
     def kill_gateway(self) -> None:
-        """End a gateway's process, hard; Ray starts it anew."""
+        """Kill a gateway's process. Ray restarts it."""
         self._first.kill_gateway(self.victim, hard=True)
 
     def cut(self) -> None:
-        """Cut the first zone off from the others, silently."""
+        """Silently partition the first zone from the others."""
         for other in self._others:
             self._first.cut_zone(other.config.zone, other.config.workers)
 
     def heal(self) -> None:
-        """End that."""
+        """Heal the partition."""
         self._first.heal()
 
-    def pictures(self) -> dict[str, ZonePicture]:
-        """How they are."""
+    def summaries(self) -> dict[str, ZoneSummary]:
+        """Return the current figures of each zone."""
         return {
-            cluster.config.zone: _picture(cluster.config, cluster.inspect())
+            cluster.config.zone: _summarise(cluster.config, cluster.inspect())
             for cluster in self._all
         }
 
 
 def free_names(states: Path, count: int) -> list[str]:
-    """The first letters that no cluster of this machine has for its name.
+    """Return the first `count` letters that no cluster on this machine uses as its name.
 
     Raises:
-        UsageError: There are not so many.
+        UsageError: Too few letters are free.
     """
     names = [name for name in string.ascii_lowercase if not _is_taken(StateFolder(states / name))]
     if len(names) < count:
         raise UsageError(
-            "clusters of this machine have all names from a to z",
-            remedy="end some with presence down --zone NAME",
+            "clusters on this machine use all names from a to z",
+            remedy="stop some with presence down --zone NAME",
         )
     return names[:count]
 
@@ -161,18 +163,18 @@ def _is_taken(folder: StateFolder) -> bool:
     try:
         state = folder.read()
     except UsageError:
-        # Somebody has it, whatever has become of them.
+        # The state file exists but is unreadable, so its cluster may still be running.
         return True
     if state is None:
         return False
     return state.local_ray is None or local_ray.is_running(state.local_ray)
 
 
-def _picture(config: ClusterConfig, found: Mapping[str, Inspection | None]) -> ZonePicture:
-    views = [inspection.view for inspection in found.values() if inspection is not None]
+def _summarise(config: ClusterConfig, inspections: Mapping[str, Inspection | None]) -> ZoneSummary:
+    views = [inspection.view for inspection in inspections.values() if inspection is not None]
     workers = [view for view in views if isinstance(view, WorkerView)]
     gateways = [view for view in views if isinstance(view, GatewayView)]
-    return ZonePicture(
+    return ZoneSummary(
         workers=config.workers,
         workers_up=len(workers),
         gateways=config.gateways,

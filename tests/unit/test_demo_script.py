@@ -1,4 +1,4 @@
-"""The people of the demo: `presence_actors.demo.script`, and what is told of them."""
+"""Tests the demo's script, and the log lines that a `Scene` derives from events."""
 
 import re
 from itertools import islice, pairwise
@@ -39,19 +39,18 @@ def _begin(seed: int, people: int, count: int = 600) -> list[Cue]:
 
 
 @given(seeds, crowds)
-def test_the_same_seed_is_the_same_show(seed: int, people: int) -> None:
-    """A show that went wrong can be seen again."""
+def test_the_same_seed_gives_the_same_script(seed: int, people: int) -> None:
+    """A failed run can be reproduced."""
     assert _begin(seed, people, 200) == _begin(seed, people, 200)
 
 
-def test_another_seed_is_another_show() -> None:
-    """The seed matters."""
+def test_another_seed_gives_another_script() -> None:
     assert _begin(1, 36) != _begin(2, 36)
 
 
 @given(seeds, crowds)
 def test_cues_come_in_the_order_of_time(seed: int, people: int) -> None:
-    """Whoever carries them out only ever waits."""
+    """The crowd never has to reorder cues, only to wait for the next one."""
     times = [cue.at_ms for cue in _begin(seed, people)]
     assert times[0] >= 0
     assert all(before <= after for before, after in pairwise(times))
@@ -59,7 +58,7 @@ def test_cues_come_in_the_order_of_time(seed: int, people: int) -> None:
 
 @given(seeds, crowds)
 def test_a_device_acts_only_while_it_is_here(seed: int, people: int) -> None:
-    """Each device arrives first, and after it went it does nothing but arrive again."""
+    """A device's first action is `Arrive`, and so is its next action after it has gone."""
     here: set[Device] = set()
     for cue in _begin(seed, people):
         assert isinstance(cue.action, Arrive) == (cue.device not in here)
@@ -74,7 +73,7 @@ def test_a_device_acts_only_while_it_is_here(seed: int, people: int) -> None:
 
 @given(seeds, crowds)
 def test_a_device_leaves_and_speaks_in_rooms_that_it_is_in(seed: int, people: int) -> None:
-    """The script knows where everybody is."""
+    """The script tracks the rooms of every device."""
     rooms: dict[Device, set[str]] = {}
     for cue in _begin(seed, people):
         match cue.action:
@@ -94,7 +93,7 @@ def test_a_device_leaves_and_speaks_in_rooms_that_it_is_in(seed: int, people: in
 
 @given(seeds, crowds)
 def test_a_device_that_vanished_stays_away_longer_than_the_grace(seed: int, people: int) -> None:
-    """Else its return would hide that it was gone, and the show would lack its timeouts."""
+    """Otherwise its return would hide its absence, and the demo would show no timeouts."""
     gone: dict[Device, int] = {}
     for cue in _begin(seed, people):
         match cue.action:
@@ -108,15 +107,14 @@ def test_a_device_that_vanished_stays_away_longer_than_the_grace(seed: int, peop
 
 @pytest.mark.parametrize("seed", range(10))
 def test_twenty_seconds_show_everything(seed: int) -> None:
-    """Who looks for twenty seconds sees each kind of action, and a vanishing come to its end."""
+    """The first twenty seconds include every kind of action, and a vanished device's timeout."""
     shown = [cue for cue in _begin(seed, 36) if cue.at_ms < 20_000]
     kinds = {type(cue.action) for cue in shown}
     assert kinds == {Arrive, Depart, Vanish, Drop, Show, Choose, Speak, Hop}
     assert any(isinstance(cue.action, Vanish) and cue.at_ms < 12_000 for cue in shown)
 
 
-def test_people_have_one_to_three_devices_and_names_of_their_own() -> None:
-    """A few dozen people on several devices."""
+def test_users_have_unique_names_and_one_to_three_devices() -> None:
     known = names(PEOPLE_MAX)
     assert len(set(known)) == PEOPLE_MAX
     devices = {cue.device for cue in _begin(3, 36)}
@@ -124,7 +122,7 @@ def test_people_have_one_to_three_devices_and_names_of_their_own() -> None:
     assert set(per_person) == {1, 2, 3}
 
 
-def test_nobody_of_the_demo_is_in_an_example_that_a_reader_tries_beside_it() -> None:
+def test_the_demo_shares_no_user_name_with_the_examples() -> None:
     examples = [text_of(path) for path in python_files("examples")]
     code = re.findall(r"```\w+\n(.*?)```", text_of(ROOT / "README.md"), re.DOTALL)
     taken = set(re.findall(r"\w+", "\n".join([*examples, *code])))
@@ -145,8 +143,8 @@ def _entry(status: str = "online", mood: str = "happy") -> Entry:
     )
 
 
-def test_a_scene_tells_joins_updates_and_leaves_with_their_reasons() -> None:
-    """Each becomes a line and is counted, and the rooms of the person follow."""
+def test_a_scene_logs_joins_updates_and_leaves_with_their_reasons() -> None:
+    """Each event is logged and counted, and updates the user's rooms."""
     scene = Scene(["alice"], "a")
     first, second = _entry(), _entry(mood="busy")
     assert scene.handle(Join("room:lobby", first), 1.0) == Line(
@@ -163,8 +161,8 @@ def test_a_scene_tells_joins_updates_and_leaves_with_their_reasons() -> None:
     assert (scene.joins, scene.updates, scene.leaves) == (1, 1, {"timeout": 1})
 
 
-def test_a_status_is_told_once_and_not_again_for_each_room() -> None:
-    """The update of a room that only shows the device's status counts, and adds no line."""
+def test_a_status_is_logged_once_and_not_per_room() -> None:
+    """A room update that changes only the device's status is counted but not logged."""
     scene = Scene(["alice"], "a")
     away = Status(user="alice", status=UserStatus.AWAY, devices=["mobile"])
     assert scene.handle(away, 1.0) == Line(1.0, "alice is away", "status")
@@ -173,8 +171,8 @@ def test_a_status_is_told_once_and_not_again_for_each_room() -> None:
     assert scene.updates == 1
 
 
-def test_people_who_were_there_before_have_not_joined() -> None:
-    """What the watcher finds at its start is no event."""
+def test_initial_entries_do_not_count_as_joins() -> None:
+    """The watcher's initial state causes no events."""
     scene = Scene(["alice"], "a")
     scene.take_entry("room:lobby", _entry())
     scene.take_status(Status(user="alice", status=UserStatus.ONLINE))
@@ -183,7 +181,7 @@ def test_people_who_were_there_before_have_not_joined() -> None:
 
 
 def test_the_rate_of_events_is_that_of_the_last_seconds() -> None:
-    """Old events count no more."""
+    """Old events drop out of the rate."""
     scene = Scene(["alice"], "a")
     for second in range(10):
         scene.handle(Join("room:lobby", _entry()), float(second))
@@ -201,22 +199,24 @@ def _view(room: str, *silent: str) -> View:
     )
 
 
-def test_a_cut_is_one_line_and_not_one_for_each_room() -> None:
-    """The rooms learn of it one by one, and of its end."""
+def test_a_partition_is_logged_once_and_not_per_room() -> None:
+    """The rooms report the partition, and its end, one at a time."""
     scene = Scene(["alice"], "a")
     scene.handle(_view("lobby"), 0.0)
     begun = scene.handle(_view("lobby", "b"), 1.0)
     assert begun is not None
-    assert begun.text.startswith("zone a has not heard b since ")
+    assert begun.text.startswith("zone a has had no contact with b since ")
     assert scene.handle(_view("design", "b"), 1.0) is None
     assert scene.silent == ["b"]
     assert scene.handle(_view("lobby"), 2.0) is None
-    assert scene.handle(_view("design"), 2.0) == Line(2.0, "zone a hears b again", "note")
+    assert scene.handle(_view("design"), 2.0) == Line(
+        2.0, "zone a is in contact with b again", "note"
+    )
     assert scene.silent == []
 
 
-def test_after_a_doubt_only_what_is_new_is_told() -> None:
-    """Who shows the same as before the doubt has done nothing; who does not, has."""
+def test_after_unreachable_only_a_changed_status_is_logged() -> None:
+    """After `unreachable`, a status is logged only if it differs from the one before."""
     scene = Scene(["alice"], "a")
     online = Status(user="alice", status=UserStatus.ONLINE)
     doubt = Status(user="alice", status=UserStatus.UNREACHABLE, as_of=WallMs(1))

@@ -18,9 +18,9 @@ from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 from tests.project_files import ROOT
 
-#: On two busy cores the zones of a demo start in some twenty seconds.
+#: On two busy cores, the zones of a demo start in about twenty seconds.
 START_S = 300
-#: What every process inherits that a newcomer starts.
+#: The environment variable that marks every process started by a `Newcomer`.
 MARK = "PRESENCE_TEST_OF_THE_DEMO"
 
 
@@ -60,19 +60,19 @@ class Newcomer:
             )
 
     def begin_with_people(self) -> subprocess.Popen[bytes]:
-        """Start a demo without cuts and deaths, and wait until its first user joins."""
+        """Start a demo without faults, and wait until its first user joins."""
         demo = self.begin("--people", "8", "--no-drama")
-        until(lambda: self.saw(" joins "), within_s=START_S, what="somebody joins")
+        until(lambda: self.saw(" joins "), within_s=START_S, what="a user joins")
         return demo
 
     def ends(self, demo: subprocess.Popen[bytes]) -> None:
-        """Press Ctrl-C; nothing may be left."""
+        """Press Ctrl-C, and assert that no process is left."""
         demo.send_signal(signal.SIGINT)
         assert demo.wait(START_S) == 0
         self.sees_nothing_left()
 
     def runs(self, *command: str) -> subprocess.CompletedProcess[str]:
-        """Run a command in a second terminal, and wait for its end."""
+        """Run a command in a second terminal, and wait for it to exit."""
         return subprocess.run(
             command,
             cwd=ROOT,
@@ -107,11 +107,11 @@ class Newcomer:
         return {**os.environ, **mine}
 
     def saw(self, words: str) -> bool:
-        """Whether the demo has printed these words."""
+        """Return whether the demo has printed this text."""
         return words in self.output.read_text()
 
     def left(self) -> list[str]:
-        """The command lines of all processes started here that still run."""
+        """Return the command lines of all marked processes that are still running."""
         found = []
         for process in psutil.process_iter():
             try:
@@ -123,5 +123,5 @@ class Newcomer:
 
     def sees_nothing_left(self) -> None:
         """Fail if a process still runs after a moment."""
-        until(lambda: not self.left(), within_s=5, what=f"all has ended: {self.left()}")
+        until(lambda: not self.left(), within_s=5, what=f"all processes exit: {self.left()}")
         assert not list(self.states.glob("*/state.json"))

@@ -1,4 +1,4 @@
-"""`presence demo` as a newcomer runs it: it ends by itself, well, and leaves nothing."""
+"""Runs `presence demo` as a new user would: it exits cleanly and leaves no process behind."""
 
 import contextlib
 import os
@@ -19,8 +19,8 @@ from tests.project_files import ROOT, text_of
 pytestmark = [pytest.mark.ray]
 
 SUMMARY = re.compile(
-    r"summary: \d+ people, (\d+) joins, (\d+) leaves.*, (\d+) updates, "
-    r"(\d+) lost connections that nobody noticed$",
+    r"summary: \d+ users, (\d+) joins, (\d+) leaves.*, (\d+) updates, "
+    r"(\d+) lost connections, no false leaves$",
     re.MULTILINE,
 )
 
@@ -32,27 +32,27 @@ def newcomer(tmp_path: Path) -> Iterator[Newcomer]:
 
 
 def test_a_demo_of_twenty_seconds_ends_by_itself_and_leaves_nothing(newcomer: Newcomer) -> None:
-    """People come and go; zones are cut apart, a gateway is killed; nobody is offline by that.
+    """Users join and leave. Neither the partition nor the gateway kill makes one appear offline.
 
-    start -- people come -- cut -- 6 s -- heal -- kill -9 of a gateway -- 20 s: summary, status 0
+    start -- users join -- partition -- 6 s -- heal -- kill -9 a gateway -- 20 s: summary, status 0
     """
     demo = newcomer.begin("--for", "20s", "--seed", "7")
     assert demo.wait(START_S) == 0
     newcomer.sees_nothing_left()
     output = newcomer.output.read_text()
-    assert re.search(r"(?m)^ *4\.\d \* zones a and b are cut apart", output)
+    assert re.search(r"(?m)^ *4\.\d \* zones a and b are partitioned", output)
     for one, other in ("ab", "ba"):
-        assert f"! zone {one} has not heard {other} since" in output
-        assert f"* zone {one} hears {other} again" in output
-    net = re.search(r"heard of each other after .*missed: a (\d+), b (\d+); reported (.*)", output)
+        assert f"! zone {one} has had no contact with {other} since" in output
+        assert f"* zone {one} is in contact with {other} again" in output
+    net = re.search(r"back in contact after .*the heal: a (\d+), b (\d+); reported (.*)", output)
     assert net is not None, output
     assert min(int(net[1]), int(net[2])) > 0
-    assert net[3] == "offline: nobody"
+    assert net[3] == "offline: none"
     assert re.search(r"(?m)^ *13\.\d \* gateway-1 of zone a is killed", output)
     killed = re.search(r"(\d+) devices lost their connection and are back within", output)
     assert killed is not None, output
     assert int(killed[1]) > 0
-    assert output.count("reported offline: nobody") == 2
+    assert output.count("reported offline: none") == 2
     summary = SUMMARY.search(output)
     assert summary is not None, output
     joins, leaves, updates, lost = map(int, summary.groups())
@@ -60,10 +60,10 @@ def test_a_demo_of_twenty_seconds_ends_by_itself_and_leaves_nothing(newcomer: Ne
     assert not re.search("Traceback|raylet", output)
 
 
-def test_an_interrupted_demo_ends_well(newcomer: Newcomer) -> None:
+def test_an_interrupted_demo_exits_cleanly(newcomer: Newcomer) -> None:
     """Ctrl-C is the usual end of a demo: a summary, status 0, no process left."""
     demo = newcomer.begin("--people", "8", "--zones", "1")
-    until(lambda: newcomer.saw(" joins "), within_s=START_S, what="somebody joins")
+    until(lambda: newcomer.saw(" joins "), within_s=START_S, what="a user joins")
     demo.send_signal(signal.SIGINT)
     assert demo.wait(START_S) == 0
     newcomer.sees_nothing_left()
@@ -74,7 +74,7 @@ def test_an_interrupted_demo_ends_well(newcomer: Newcomer) -> None:
 def test_a_reader_of_the_readme_tries_its_examples_and_commands_beside_a_demo(
     newcomer: Newcomer,
 ) -> None:
-    """Each prints what the README says. The JavaScript has a test beside the stock clients."""
+    """Each prints what the README shows. `node/test_readme.py` covers the JavaScript."""
     demo = newcomer.begin_with_people()
     readme = text_of(ROOT / "README.md")
     examples = re.findall(r"(?m)^# (examples/\w+\.py)$", readme)
@@ -85,20 +85,20 @@ def test_a_reader_of_the_readme_tries_its_examples_and_commands_beside_a_demo(
     cut = newcomer.runs("presence", "cut", "a", "b")
     assert (cut.returncode, cut.stderr) == (0, "")
     for one, other in ("ab", "ba"):
-        words = f"zone {one} has not heard {other} since"
+        words = f"zone {one} has had no contact with {other} since"
         until(partial(newcomer.saw, words), within_s=10, what=words)
     healed = newcomer.runs("presence", "heal")
     assert (healed.stdout, healed.stderr) == ("healed: a, b\n", "")
     for one, other in ("ab", "ba"):
-        words = f"zone {one} hears {other} again"
+        words = f"zone {one} is in contact with {other} again"
         until(partial(newcomer.saw, words), within_s=10, what=words)
     newcomer.ends(demo)
     assert SUMMARY.search(newcomer.output.read_text())
-    assert not newcomer.saw("which is not true")
+    assert not newcomer.saw("that report was false")
 
 
 def tries_the_commands(newcomer: Newcomer, block: str) -> None:
-    """Those between `up` and `down`, each in a terminal of its own."""
+    """Run the commands between `up` and `down`, each in its own terminal."""
     commands = [line.split() for line in re.findall(r"(?m)^\$ (presence [^#\n]*)", block)]
     up, watch, join, choose, status, down = commands
     assert (up[1:], down[1:]) == (["up"], ["down"])
@@ -125,7 +125,7 @@ def tries_the_commands(newcomer: Newcomer, block: str) -> None:
 def test_a_demo_that_is_interrupted_at_its_start_leaves_nothing(
     newcomer: Newcomer, under_way: str
 ) -> None:
-    """Who changes their mind while it starts, early or late, need not clean up."""
+    """An interrupt at any stage of the startup needs no manual cleanup."""
     demo = newcomer.begin()
     until(
         lambda: any(under_way in line for line in newcomer.left()),
@@ -138,13 +138,13 @@ def test_a_demo_that_is_interrupted_at_its_start_leaves_nothing(
     assert not newcomer.saw("Traceback")
 
 
-def test_a_terminal_shows_a_table_and_is_given_back(newcomer: Newcomer) -> None:
-    """The live table has a screen of its own; afterwards the last state stays to be read."""
+def test_a_terminal_shows_a_table_and_is_restored(newcomer: Newcomer) -> None:
+    """The live table uses the alternate screen, and the final state is printed afterwards."""
     ours, theirs = pty.openpty()
     demo = newcomer.begin("--for", "16s", "--people", "6", terminal=theirs)
     os.close(theirs)
     shown = b""
-    # So a terminal ends whose other side is closed.
+    # Reading a pty raises OSError once its other side is closed.
     with contextlib.suppress(OSError):
         while data := os.read(ours, 65_536):
             shown += data
@@ -159,11 +159,11 @@ def test_a_terminal_shows_a_table_and_is_given_back(newcomer: Newcomer) -> None:
     assert "\x1b[?1049h" in live
     assert "adele" in live
     assert re.search(r"adele.*dimitri", rest, re.DOTALL)
-    assert "summary: 6 people" in rest
+    assert "summary: 6 users" in rest
 
 
-def test_a_taken_port_is_one_line(newcomer: Newcomer) -> None:
-    """It names the port and says what to do, before anything was started."""
+def test_a_port_in_use_gives_a_one_line_error(newcomer: Newcomer) -> None:
+    """The error names the port and the remedy, before any process is started."""
     with socket.create_server(("127.0.0.1", newcomer.port)):
         demo = newcomer.begin()
         assert demo.wait(START_S) == 2
