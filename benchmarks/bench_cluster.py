@@ -1,9 +1,9 @@
-"""Latency and cost of a whole cluster on this machine.
+"""Measures the latency and cost of a whole cluster on this machine.
 
     python -m benchmarks.bench_cluster [--quick] [--json FILE] [--clients 1000] [--rate 500]
 
-Starts a cluster on Ray as `presence up` does, and a load in a process of its own; README.md beside
-this file says what each figure is and how it is measured. Nothing is left running.
+Starts a cluster on Ray as `presence up` does, and a load generator in a separate process. README.md
+in this folder explains each figure and how it is measured. No process is left running.
 """
 
 from __future__ import annotations
@@ -37,18 +37,19 @@ from presence_actors.actors.cluster import Cluster
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import PresenceError
 
-#: What is aimed at, on two cores.
+#: The latency target on two cores.
 AIM_P99_MS = 100.0
 ROOM_SIZE = 20
 ROUNDS = 3
-#: Two changes of one client within a tick are told as one, and the first would count as lost.
+#: Per second. Two changes of one client within a tick are merged, and the first would count as
+#: lost.
 CHANGES_PER_CLIENT_MAX = 4
 CLIENTS_QUICK_MAX = 300
 SECONDS_QUICK_MAX = 5.0
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """How much is measured."""
+    """The size and duration of a run."""
 
     clients: int
     rate: float
@@ -60,30 +61,30 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def round_s(self) -> float:
-        """How long one load of heartbeats lasts, in each round."""
+        """The duration of one heartbeat load in each round."""
         return max(1.0, self.seconds / 8)
 
 
 class Beats(msgspec.Struct, frozen=True, kw_only=True):
-    """What heartbeats cost one process in one round."""
+    """The cost of heartbeats for one server in one round."""
 
     cpu_us: float
     sent: int
-    #: As fast as it can.
+    #: The throughput at saturation.
     per_second: float
     answered: int
-    #: How busy it and the load were meanwhile.
+    #: The share of a core used at saturation, by the server and by the load generator.
     server_share: float
     load_share: float
 
 
 class Heartbeats:
-    """One process that answers heartbeats, over several rounds.
+    """Measures the heartbeat cost of one server over several rounds.
 
     Args:
-        service: The process and its load.
-        port: Where it listens.
-        idle_share: What it uses of a core when nothing comes.
+        service: The server's process and its load generator.
+        port: The port that the server listens on.
+        idle_share: The share of a core that the server uses when idle.
     """
 
     def __init__(self, service: Service, *, port: int, idle_share: float = 0.0) -> None:
@@ -93,7 +94,7 @@ class Heartbeats:
         self._rounds: list[Beats] = []
 
     def measure(self, plan: Plan) -> None:
-        """One more round: at a fixed rate, then as fast as the process can."""
+        """Run one round: first at a fixed rate, then at saturation."""
         beats = self._service.section(HeartbeatLoad(self._port, plan.heartbeats, plan.round_s))
         flood = self._service.section(Saturate(self._port, plan.round_s))
         spent = beats.gateways.cpu_s - self._idle_share * beats.result.seconds
@@ -110,7 +111,7 @@ class Heartbeats:
 
     @property
     def result(self) -> Beats:
-        """The medians over the rounds, and the sums of what was counted."""
+        """The medians of the rates and the sums of the counts, over all rounds."""
         rounds = self._rounds
         return Beats(
             cpu_us=median(found.cpu_us for found in rounds),
@@ -123,7 +124,7 @@ class Heartbeats:
 
 
 class Measured(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything."""
+    """All measurements of one run."""
 
     connect: Section
     connection_bytes: float
@@ -139,16 +140,16 @@ class Measured(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def measure(plan: Plan, steps: Steps) -> Measured:
-    """A cluster under the load, then heartbeats at one of its gateways and at the yardsticks."""
+    """Measure a cluster under load, then heartbeats on one gateway and on the baseline servers."""
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(running_cluster(plan, steps))
-        described = sorted(cluster.descriptions(), key=lambda known: known.name)
-        gateways = [known for known in described if known.role == "gateway"]
-        ports = [int((known.url or "").rpartition(":")[2]) for known in gateways]
+        described = sorted(cluster.descriptions(), key=lambda process: process.name)
+        gateways = [process for process in described if process.role == "gateway"]
+        ports = [int((process.url or "").rpartition(":")[2]) for process in gateways]
         service = stack.enter_context(
             Service(
-                gateways=[known.process_id for known in gateways],
-                workers=[known.process_id for known in described if known.role == "worker"],
+                gateways=[process.process_id for process in gateways],
+                workers=[process.process_id for process in described if process.role == "worker"],
             )
         )
         steps.next(f"{plan.clients} clients connect")
@@ -162,11 +163,11 @@ def measure(plan: Plan, steps: Steps) -> Measured:
         steps.next(f"{plan.rate:.0f} changes/s")
         changes = service.section(ChangeLoad(plan.rate, plan.seconds))
 
-        steps.next("yardsticks start")
+        steps.next("starting baseline servers")
         counting = stack.enter_context(running_yardstick("counting", plan))
         echo = stack.enter_context(running_yardstick("echo", plan))
-        # One gateway alone, as each yardstick is one process: the other one's part of the load
-        # rests, and what it uses is that of an idle one.
+        # Load only one gateway, because each baseline server is a single process. The other gateway
+        # stays idle, and idle CPU is subtracted.
         idle_share = idle.gateways.share
         contestants = [
             Heartbeats(service, port=ports[0], idle_share=idle_share),
@@ -174,7 +175,7 @@ def measure(plan: Plan, steps: Steps) -> Measured:
             Heartbeats(echo.service, port=echo.port),
         ]
         for number in range(1, ROUNDS + 1):
-            # Turn about: what else the machine does meets all of them alike.
+            # Alternate, so that background load on the machine affects all servers equally.
             steps.next(f"heartbeats, round {number} of {ROUNDS}")
             for contestant in contestants:
                 contestant.measure(plan)
@@ -191,7 +192,7 @@ def measure(plan: Plan, steps: Steps) -> Measured:
 
 
 class ConnectedYardstick(msgspec.Struct, frozen=True, kw_only=True):
-    """A yardstick with as many connections as one gateway has."""
+    """A baseline server with as many connections as one gateway."""
 
     service: Service
     port: int
@@ -200,7 +201,7 @@ class ConnectedYardstick(msgspec.Struct, frozen=True, kw_only=True):
 
 @contextlib.contextmanager
 def running_yardstick(kind: Kind, plan: Plan) -> Iterator[ConnectedYardstick]:
-    """A server that does nothing with heartbeats; ended, whatever happens."""
+    """Run a baseline server that only replies to heartbeats, and stop it on exit."""
     yardstick = Yardstick(kind)
     try:
         with Service(gateways=[yardstick.process_id], workers=[]) as service:
@@ -218,8 +219,8 @@ def running_yardstick(kind: Kind, plan: Plan) -> Iterator[ConnectedYardstick]:
 
 @contextlib.contextmanager
 def running_cluster(plan: Plan, steps: Steps) -> Iterator[Cluster]:
-    """A cluster that is ended, whatever happens."""
-    steps.next("the cluster starts")
+    """Run a cluster, and stop it on exit."""
+    steps.next("starting the cluster")
     config = ClusterConfig(
         zone="bench",
         workers=plan.workers,
@@ -236,7 +237,7 @@ def running_cluster(plan: Plan, steps: Steps) -> Iterator[Cluster]:
 
 
 def _free_ports(count: int) -> int:
-    """The first of so many free ports in a row."""
+    """Return the first of `count` consecutive free ports."""
     for first in range(20_000, 30_000, count):
         with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
             for port in range(first, first + count):
@@ -249,7 +250,7 @@ def _free_ports(count: int) -> int:
 
 
 def figures(plan: Plan, found: Measured) -> list[Figure]:
-    """All figures, in the order in which they are explained."""
+    """Return all figures, in the order in which README.md explains them."""
     changes, idle, connect = found.changes, found.idle, found.connect.result
     beats, counting, echo = found.gateway, found.counting, found.echo
     result = changes.result
@@ -312,21 +313,21 @@ class Steps:
         self._task = progress.add_task("", total=self.COUNT)
 
     def next(self, what: str) -> None:
-        """The next step begins."""
+        """Advance to the next step."""
         self._progress.update(self._task, description=what, advance=1)
 
 
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--clients", type=int, default=1_000, help="in rooms of 20")
-    parser.add_argument("--rate", type=float, default=500.0, help="changes a second")
-    parser.add_argument("--heartbeats", type=float, default=4_000.0, help="heartbeats a second")
-    parser.add_argument("--seconds", type=float, default=20.0, help="how long changes come")
-    parser.add_argument("--quick", action="store_true", help="below a minute, with fewer clients")
-    parser.add_argument("--json", type=Path, help="write the figures here")
+    parser.add_argument("--clients", type=int, default=1_000, help="clients, in rooms of 20")
+    parser.add_argument("--rate", type=float, default=500.0, help="changes per second")
+    parser.add_argument("--heartbeats", type=float, default=4_000.0, help="heartbeats per second")
+    parser.add_argument("--seconds", type=float, default=20.0, help="duration of the change load")
+    parser.add_argument("--quick", action="store_true", help="under a minute, with fewer clients")
+    parser.add_argument("--json", type=Path, help="write the figures to this file")
     options = parser.parse_args()
     if options.clients < ROOM_SIZE:
-        parser.error(f"--clients {options.clients}: at least one room of {ROOM_SIZE} is wanted")
+        parser.error(f"--clients {options.clients}: at least one room of {ROOM_SIZE} is required")
     if min(options.rate, options.heartbeats, options.seconds) <= 0:
         parser.error("--rate, --heartbeats and --seconds must be greater than 0")
     return options
@@ -341,7 +342,7 @@ def main() -> None:
     if options.rate > clients * CHANGES_PER_CLIENT_MAX:
         raise SystemExit(
             f"--rate {options.rate:g}: {clients} clients change at most "
-            f"{clients * CHANGES_PER_CLIENT_MAX} times a second in all; take more clients"
+            f"{clients * CHANGES_PER_CLIENT_MAX} times per second in total; use more clients"
         )
     plan = Plan(
         clients=clients - clients % ROOM_SIZE,
@@ -360,7 +361,7 @@ def main() -> None:
     print_figures(title, found, console)
     p99 = next(figure.value for figure in found if figure.name.endswith("p99"))
     verdict = "within" if p99 < AIM_P99_MS else "MISSES"
-    console.print(f"p99 = {p99:.1f} ms {verdict} the aim of {AIM_P99_MS:.0f} ms")
+    console.print(f"p99 = {p99:.1f} ms {verdict} the target of {AIM_P99_MS:.0f} ms")
     if options.json is not None:
         write_figures(found, options.json)
 

@@ -1,9 +1,9 @@
-"""What a gateway costs: for each delivery, heartbeat and connection, beside servers that do less.
+"""Measures a gateway's cost per delivery, heartbeat and connection against minimal servers.
 
     python -m benchmarks.bench_gateway [--quick] [--json FILE]
 
-A real gateway, a loop of send(2) in C and `ws` of npm take turns under the same clients; then a
-cluster on Ray. README.md beside this file says what each figure is. Nothing is left running.
+Runs the same clients against a real gateway, a send(2) loop in C and npm's `ws`, then against a
+cluster on Ray. README.md in this folder explains each figure. No process is left running.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from presence_actors.errors import PresenceError
 
 
 def print_rows(rows: list[Row], console: Console) -> None:
-    """A table for people."""
+    """Print the rows as a table."""
     table = Table(title="One gateway", title_justify="left")
     table.add_column("figure")
     for column in ("value", "unit", "yardstick", "its value", "ratio", "aim", ""):
@@ -52,26 +52,26 @@ def main() -> None:
     parser.add_argument(
         "--quick", action="store_true", help="a minute and a half, with fewer clients"
     )
-    parser.add_argument("--json", type=Path, help="write the figures here")
-    parser.add_argument("--only", help="sections whose name contains this")
+    parser.add_argument("--json", type=Path, help="write the figures to this file")
+    parser.add_argument("--only", help="run only the sections with this text in their name")
     options = parser.parse_args()
     plan = QUICK if options.quick else FULL
     console = Console(highlight=False)
     columns = (TextColumn("{task.description:<34}"), BarColumn(), TimeElapsedColumn())
     with (
-        tempfile.TemporaryDirectory(prefix="presence-bench-") as scraps,
+        tempfile.TemporaryDirectory(prefix="presence-bench-") as build_dir,
         Progress(*columns, console=console, transient=True) as progress,
     ):
-        task = progress.add_task("yardsticks are made", total=len(SECTIONS) + 2)
+        task = progress.add_task("building baseline servers", total=len(SECTIONS) + 2)
         contestants = {}
-        for name, made in (
-            ("C send loop", make_send_loop(Path(scraps))),
-            ("Node ws", make_node_server(Path(scraps))),
+        for name, command in (
+            ("C send loop", make_send_loop(Path(build_dir))),
+            ("Node ws", make_node_server(Path(build_dir))),
         ):
-            if isinstance(made, str):
-                console.print(f"without the yardstick {name}: {made}")
+            if isinstance(command, str):
+                console.print(f"skipping the baseline server {name}: {command}")
             else:
-                contestants[name] = made
+                contestants[name] = command
         bench = Bench(plan, lambda what: progress.update(task, description=what), contestants)
         for section in SECTIONS:
             progress.advance(task)
@@ -79,7 +79,7 @@ def main() -> None:
                 section(bench)
         progress.advance(task)
         if plan.cluster_clients and (options.only is None or options.only in "cluster"):
-            bench.rows.extend(cluster_rows(plan, bench.tell))
+            bench.rows.extend(cluster_rows(plan, bench.report))
     print_rows(bench.rows, console)
     if options.json is not None:
         options.json.write_bytes(

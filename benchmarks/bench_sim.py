@@ -1,13 +1,13 @@
-"""How much faster than real time the simulated world runs, on one core.
+"""Measures how much faster than real time the simulator runs, on one core.
 
     python -m benchmarks.bench_sim [--quick] [--json FILE] [--profile]
 
-Two worlds, without faults: a big one with the knobs as they are by default and 500 clients that
-beat, and change something now and then; and a small one as a swarm of seeds has it, with short
-knobs and people who come and go. CPU time of one process; the figures are medians over rounds.
+Runs two worlds without faults. The big one has default settings and 500 clients that send
+heartbeats and occasional changes. The small one resembles a swarm run, with short timeouts and
+users that join and leave. The figures are medians of one process's CPU time over several rounds.
 
-The yardstick is a bare event loop, which takes turns with the worlds: a ratio depends less on how
-fast the machine is than a speed-up does.
+The baseline is a bare event loop, measured alternately with the worlds. The ratio to it depends
+less on the speed of the machine than the speed-up does.
 """
 
 import argparse
@@ -31,11 +31,11 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.vocabulary import Patch, Set, Sub, Unset
 from presence_actors.sim.world import Client, World
 
-#: Events of one round of the yardstick.
+#: The number of events in one round of the baseline.
 BARE_EVENTS: Final = 200_000
-#: Of so many events of a machine one is followed by a check, and of so many frames one is encoded.
+#: Check a machine after one in this many events, and encode one in this many frames.
 SAMPLE: Final = 100
-#: Knobs of a swarm: everything is crossed within seconds.
+#: The settings of a swarm run: every timeout is reached within seconds.
 SHORT: Final = Knobs(
     heartbeat_ms=1_000,
     client_lease_ms=3_000,
@@ -59,17 +59,17 @@ SHORT: Final = Knobs(
 
 
 class Shape(msgspec.Struct, frozen=True, kw_only=True):
-    """A world, and what people do in it."""
+    """The configuration of a world and the behaviour of its clients."""
 
     config: ClusterConfig
     clients: int
-    #: People in a room; all of them watch it.
+    #: The number of users per room. All of them watch it.
     room: int
-    #: Whom each client watches, besides.
+    #: The number of individual users that each client also watches.
     friends: int
-    #: A client does something once in so long, on average; 0: it only beats.
+    #: The mean time between two actions of a client. With 0, clients send only heartbeats.
     act_ms: int
-    #: How often that is a broken connection, or leaving the room and coming back.
+    #: The share of actions that drop the connection, or leave and rejoin the room.
     churn: float
 
 
@@ -90,7 +90,7 @@ SMALL: Final = Shape(
     act_ms=10_000,
     churn=0.3,
 )
-#: Entry points of a profile: what is summed up under each name.
+#: For each row of the profile, the entry points that it sums up.
 _PARTS: Final = {
     "worker machines": (("core/replica/worker.py", "handle"),),
     "gateway machines": (("core/gateway/machine.py", "handle"),),
@@ -115,8 +115,8 @@ _PARTS: Final = {
 }
 
 
-class Town:
-    """The clients of a world, and what they do, drawn from a seed."""
+class Workload:
+    """Creates the clients of a world and schedules their actions from a seed."""
 
     def __init__(self, shape: Shape, *, seed: int) -> None:
         self._shape = shape
@@ -161,28 +161,28 @@ class Town:
         self._act_later(number)
 
     def check(self) -> None:
-        """Raises unless everybody sees everybody of their room: a broken world is fast, too."""
+        """Exit unless every client sees all members of its room: a broken world is fast, too."""
         self.world.run(self._shape.config.knobs.reconnect_jitter_ms)
         self.world.check()
         for number, client in enumerate(self.clients):
             room = self._room(number)
             seen = sorted(entry.key for entry in client.machine.entries(room).values())
-            there = sorted(
+            expected = sorted(
                 f"user{other}" for other in range(self._shape.clients) if self._room(other) == room
             )
-            if seen != there:
-                raise SystemExit(f"{client.name} sees {seen} in {room}, not {there}")
+            if seen != expected:
+                raise SystemExit(f"{client.name} sees {seen} in {room}, not {expected}")
 
 
 def cpu_of(run: Callable[[], object]) -> float:
-    """CPU seconds of a call."""
+    """Return the CPU time of a call, in seconds."""
     start = time.process_time()
     run()
     return time.process_time() - start
 
 
 def bare_loop() -> int:
-    """What a simulation cannot do without: events on a heap, each of which has the next one due."""
+    """Run a minimal simulation: events on a heap, each of which schedules the next."""
     heap: list[tuple[int, int, Callable[[int], int]]] = []
     for number in range(100):
         heapq.heappush(heap, (number, number, lambda at: at + 100))
@@ -193,7 +193,7 @@ def bare_loop() -> int:
 
 
 class Measured(msgspec.Struct, frozen=True, kw_only=True):
-    """One world: medians over rounds, and events in all of them."""
+    """The result for one world: medians over the rounds, and the total number of events."""
 
     cpu_s: float
     event_us: float
@@ -202,21 +202,21 @@ class Measured(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def measure(shape: Shape, *, span_ms: int, rounds: int) -> Measured:
-    """CPU time for so much virtual time, and for an event, beside the yardstick."""
-    town = Town(shape, seed=1)
-    town.world.run(span_ms // 10)
+    """Measure the CPU time per `span_ms` of virtual time, per event, and per baseline event."""
+    workload = Workload(shape, seed=1)
+    workload.world.run(span_ms // 10)
     spent: list[float] = []
     each: list[float] = []
     bare: list[float] = []
-    first = town.world.events_handled
+    first = workload.world.events_handled
     for _ in range(rounds):
-        before = town.world.events_handled
-        seconds = cpu_of(lambda: town.world.run(span_ms))
+        before = workload.world.events_handled
+        seconds = cpu_of(lambda: workload.world.run(span_ms))
         spent.append(seconds)
-        each.append(seconds / (town.world.events_handled - before))
+        each.append(seconds / (workload.world.events_handled - before))
         bare.append(cpu_of(bare_loop) / BARE_EVENTS)
-    events = town.world.events_handled - first
-    town.check()
+    events = workload.world.events_handled - first
+    workload.check()
     return Measured(
         cpu_s=statistics.median(spent),
         event_us=statistics.median(each) * 1e6,
@@ -226,7 +226,7 @@ def measure(shape: Shape, *, span_ms: int, rounds: int) -> Measured:
 
 
 def figures_of(prefix: str, measured: Measured, span_ms: int) -> list[Figure]:
-    """How much faster than real time, and what an event costs."""
+    """Return the speed-up over real time and the cost per event."""
     n, speed_up = measured.events, span_ms / 1_000 / measured.cpu_s
     return [
         Figure(f"{prefix}speed_up", n, speed_up, "x real time"),
@@ -235,20 +235,20 @@ def figures_of(prefix: str, measured: Measured, span_ms: int) -> list[Figure]:
 
 
 def profile(title: str, shape: Shape, *, span_ms: int, console: Console) -> None:
-    """Prints where the time goes, by machine; the profiler makes small calls look dear."""
-    town = Town(shape, seed=1)
+    """Print the time spent per kind of machine. The profiler overstates the cost of small calls."""
+    workload = Workload(shape, seed=1)
     profiler = cProfile.Profile()
-    profiler.runcall(town.world.run, span_ms)
+    profiler.runcall(workload.world.run, span_ms)
     stats = pstats.Stats(profiler)
     whole: float = stats.total_tt  # type: ignore[attr-defined]
     table = Table(title=title, title_justify="left")
     for column in ("part", "calls", "seconds", "share"):
         table.add_column(column, justify="left" if column == "part" else "right")
     rest = whole
-    for part, doors in _PARTS.items():
+    for part, entry_points in _PARTS.items():
         calls, seconds = 0, 0.0
         for (file, _, name), (_, count, _, total, _) in stats.stats.items():  # type: ignore[attr-defined]
-            if any(file.endswith(door) and name == function for door, function in doors):
+            if any(file.endswith(path) and name == function for path, function in entry_points):
                 calls, seconds = calls + count, seconds + total
         rest -= seconds
         table.add_row(part, f"{calls:,}", f"{seconds:.2f}", f"{seconds / whole:.0%}")
@@ -258,17 +258,17 @@ def profile(title: str, shape: Shape, *, span_ms: int, console: Console) -> None
 
 
 def main() -> None:
-    """Measures, prints, and writes what was asked for."""
+    """Measure, print the table, and write the JSON file if requested."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--quick", action="store_true", help="below a minute")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures there")
-    parser.add_argument("--profile", action="store_true", help="print where the time goes instead")
+    parser.add_argument("--quick", action="store_true", help="under a minute")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures to FILE")
+    parser.add_argument("--profile", action="store_true", help="print a profile instead")
     options = parser.parse_args()
     console = Console()
     big_ms, small_ms = (60_000, 300_000) if options.quick else (300_000, 300_000)
     if options.profile:
         profile("500 clients", BIG, span_ms=big_ms // 2, console=console)
-        profile("20 clients, short knobs", SMALL, span_ms=small_ms // 2, console=console)
+        profile("20 clients, short timeouts", SMALL, span_ms=small_ms // 2, console=console)
         return
     rounds = 3 if options.quick else 5
     big = measure(BIG, span_ms=big_ms, rounds=rounds)

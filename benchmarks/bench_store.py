@@ -1,10 +1,10 @@
-"""What the map costs, against a dict of tuples and, where installed, loro, pycrdt and Redis.
+"""Compares the map with a dict of tuples and, if installed, with loro, pycrdt and Redis.
 
     python -m benchmarks.bench_store [--entries N ...] [--quick] [--json FILE] [--plot FILE]
 
-CPU time on one core; both sides of each ratio in the same run, on the same rows.  A figure
-is the median of several repeats after a warm-up.  A ratio is the baseline over ours: machines and
-neighbours make figures move by some 30 %, ratios by half of that.
+Measures CPU time on one core. Both sides of a ratio are measured in the same run, on the same rows.
+A figure is the median of several repeats after a warm-up, and a ratio is the baseline divided by
+our figure. Hardware and background load move figures by about 30%, and ratios by half of that.
 """
 
 import argparse
@@ -63,7 +63,7 @@ BATCH = 10_000
 MISSING = 1_000
 REPEATS = 7
 SCANS = 3
-#: Other stores are measured at as many entries at most.
+#: The largest size at which other stores are measured.
 OTHERS_MAX = 1_000_000
 QUICK = (20_000,)
 FULL = (100_000, 1_000_000, 10_000_000)
@@ -71,7 +71,7 @@ MINE = Origin(ORIGINS[0])
 
 
 class Result(msgspec.Struct, frozen=True):
-    """One operation at one size; without a baseline there is none to compare with."""
+    """The result of one operation at one size. Not every operation has a baseline."""
 
     name: str
     n: int
@@ -82,21 +82,21 @@ class Result(msgspec.Struct, frozen=True):
 
 
 def cpu(run: Callable[[], object]) -> float:
-    """CPU nanoseconds of a call."""
+    """Return the CPU time of a call, in nanoseconds."""
     start = time.process_time_ns()
     run()
     return float(time.process_time_ns() - start)
 
 
 def median(measure: Callable[[], float], repeats: int = REPEATS, *, warm_up: int = 1) -> float:
-    """The median of several, after some that do not count."""
+    """Return the median of `repeats` measurements, after `warm_up` discarded ones."""
     for _ in range(warm_up):
         measure()
     return statistics.median(measure() for _ in range(repeats))
 
 
 class Bench:
-    """Our map and the dict, both full of the same rows."""
+    """Measures our map and the dict, both filled with the same rows."""
 
     def __init__(self, entries: int) -> None:
         self.n = entries
@@ -105,30 +105,30 @@ class Bench:
         self.parts = self.load.parts(entries)
         self.ours = LWWMap(drift_ms_max=0)
         self.theirs: Dict = {}
-        #: Batches before one counts: they touch each page of either side some ten times.  Under a
-        #: hypervisor a page that was idle for a minute costs microseconds at its next use, and no
-        #: page fault that could be counted.
+        #: The number of warm-up batches, enough to touch each page of either side about ten times.
+        #: Under a hypervisor, a page that was idle for a minute costs microseconds on its next use,
+        #: without a page fault that could be counted.
         self.warm_up = max(1, entries // BATCH // 10)
-        #: The vector of the dict: the newest stamp of each origin.
+        #: The dict's version vector: the newest stamp of each origin.
         self.seen = [0] * len(ORIGINS)
 
     def note(self, name: str, value: float, unit: str, baseline: float | None = None) -> None:
-        """A figure is known."""
+        """Record a figure."""
         ratio = None if baseline is None else baseline / value
         self.results.append(Result(name, self.n, value, unit, baseline, ratio))
 
     def compare(self, name: str, ours: Callable[[], float], theirs: Callable[[], float]) -> None:
-        """Measure both sides, first the one and then the other."""
+        """Measure our map and then the dict, and record the figure."""
         mine = median(ours, warm_up=self.warm_up)
         self.note(name, mine, "ns/row", median(theirs, warm_up=self.warm_up))
 
     def keys(self, count: int) -> tuple[Any, Any]:
-        """Rows of our map, each once, and their keys."""
+        """Return `count` distinct random rows of our map, and their keys."""
         rows = self.load.rng.choice(self.n, count, replace=False) + 1
         return rows, self.ours.columns.entries.table.keys_of(rows)
 
     def bootstrap(self) -> None:
-        """An empty replica takes a full state; then both are full."""
+        """Measure loading a full state into an empty replica. This fills the map and the dict."""
         times = []
         for _ in range(SCANS):
             del self.ours
@@ -145,7 +145,7 @@ class Bench:
         self.note("bootstrap", statistics.median(times), "ns/row", statistics.median(baselines))
 
     def renew_by_handle(self) -> None:
-        """Ten thousand leases, generations checked; the dict by id."""
+        """Measure 10,000 lease renewals: by handle with a generation check; in the dict, by key."""
 
         def ours() -> float:
             rows, _ = self.keys(BATCH)
@@ -159,7 +159,7 @@ class Bench:
         self.compare("renew_by_handle", ours, theirs)
 
     def write_local(self) -> None:
-        """Ten thousand new statuses by key."""
+        """Measure 10,000 status writes by key."""
         statuses = np.full(BATCH, 2, dtype=np.uint8)
 
         def ours() -> float:
@@ -183,7 +183,7 @@ class Bench:
         self.compare("write_local", ours, theirs)
 
     def batch(self) -> PackedRows:
-        """Ten thousand rows: 90 % newer versions of known entries, 5 % new, 5 % older."""
+        """Return 10,000 rows: 90% newer versions of stored entries, 5% new, 5% older versions."""
         load = self.load
         newer = load.rows(
             np.concatenate([self.keys(BATCH * 9 // 10)[1], load.new_keys(BATCH // 20)])
@@ -208,7 +208,7 @@ class Bench:
         ).take(first)
 
     def apply_delta(self) -> None:
-        """A delta from the wire: decode, merge, indexes, log; and what the wire itself costs."""
+        """Measure applying an encoded delta (decode, merge, indexes, log), and the codec alone."""
         counted = 2 * REPEATS
         deltas = [self.load.delta(self.batch()) for _ in range(self.warm_up + counted)]
         encoded = [delta.encode() for delta in deltas]
@@ -230,7 +230,7 @@ class Bench:
         self.note("wire_bytes", len(encoded[0]) / count, "B/row", len(blobs[0]) / count)
 
     def extract_missing_1k(self) -> None:
-        """What a peer lacks that has all but a thousand rows: extract and encode."""
+        """Measure extracting and encoding the 1,000 rows that a peer is missing."""
         columns = self.ours.columns
 
         def ours() -> float:
@@ -255,7 +255,7 @@ class Bench:
         self.note("extract_missing_1k", median(ours, 31) / 1e3, "us", theirs / 1e3)
 
     def expiry_scan(self) -> None:
-        """Which leases have run out: none."""
+        """Measure a scan for expired leases that finds none."""
         columns = self.ours.columns
         rows = columns.entries.table.rows()
         columns.renew(columns.handles(rows), 1 << 36)
@@ -268,11 +268,11 @@ class Bench:
         )
 
     def bytes_per_entry(self) -> None:
-        """Growth of the resident size, each in a process of its own."""
+        """Measure the growth of resident memory, with a separate process for each store."""
         self.note("bytes_per_entry", memory("ours", self.n), "B", memory("dict", self.n))
 
     def one_row(self) -> None:
-        """Calls with one row, with full keys."""
+        """Measure single-row calls with full keys."""
         presences = LWWMap(drift_ms_max=0, hasher=KeyHasher(b"secret"))
         count = 2_000
         keys = [(f"room:{number % 200}", f"user-{number}", "s") for number in range(count)]
@@ -296,12 +296,12 @@ class Bench:
         self.note("one_row_get", get / count / 1e3, "us")
 
     def growth_pause(self) -> None:
-        """The longest call while a map grows from nothing, without room in advance."""
+        """Measure the longest call while a map grows from empty without preallocation."""
         presences = LWWMap(drift_ms_max=0, ids_kept=False)
         sizes = [BATCH] * (self.n // BATCH)
         parts = [self.load.delta(self.load.rows(self.load.new_keys(size))) for size in sizes]
         apply = presences.columns.apply
-        # Else the collector walks through the dict now and then, and that counts as ours.
+        # Freeze the heap. Otherwise garbage collection of the dict would count as our pause.
         gc.collect()
         gc.freeze()
         pauses = [cpu(partial(apply, part, wall_ms=WALL_MS)) for part in parts]
@@ -309,7 +309,7 @@ class Bench:
         self.note("growth_pause", max(pauses) / 1e6, "ms")
 
     def turnover(self) -> None:
-        """A look-up after every key was deleted and replaced twenty times, over a fresh one."""
+        """Compare lookups in a fresh index and after every key has been replaced 20 times."""
         load, n = self.load, self.n
         keys = np.zeros((n + 1, 2), dtype=np.uint64)
         keys[1:] = load.new_keys(n)
@@ -332,7 +332,7 @@ class Bench:
         self.note("index_after_turnovers", median(look_up, 31), "ns/row", fresh)
 
     def steps(self, *, quick: bool) -> list[Callable[[], None]]:
-        """All measurements, in their order."""
+        """Return all measurements, in the order in which they run."""
         steps = [
             self.bootstrap,
             self.renew_by_handle,
@@ -344,14 +344,14 @@ class Bench:
             self.growth_pause,
             self.bytes_per_entry,
         ]
-        # Twenty turnovers of ten million are minutes, and say no more than of one million.
+        # With ten million entries, 20 turnovers take minutes and show nothing new.
         return steps if self.n > 1_000_000 or quick else [*steps, self.turnover]
 
 
 def memory(kind: str, entries: int) -> float:
-    """Bytes for each entry, in a fresh process."""
+    """Return the bytes per entry, measured in a fresh process."""
     command = [sys.executable, "-m", "benchmarks.store_memory", kind, str(entries)]
-    # Else what the warm-up frees is used again, and does not count.
+    # Make malloc release freed memory. Otherwise the warm-up's memory would be reused uncounted.
     environment = os.environ | {
         "MALLOC_MMAP_THRESHOLD_": "65536",
         "MALLOC_TRIM_THRESHOLD_": "65536",
@@ -361,7 +361,7 @@ def memory(kind: str, entries: int) -> float:
 
 
 def peers(entries: int, *, quick: bool) -> list[tuple[str, float, str]]:
-    """Figures of other stores that are installed."""
+    """Return the figures of the other stores that are installed."""
     figures = loro_figures(entries) + pycrdt_figures() + redis_figures(entries)
     if importlib.util.find_spec("loro") is not None and not quick:
         figures.append(("loro_bytes_per_entry", memory("loro", entries), "B"))
@@ -369,8 +369,8 @@ def peers(entries: int, *, quick: bool) -> list[tuple[str, float, str]]:
 
 
 def table_of(results: list[Result]) -> Table:
-    """The figures for a terminal."""
-    table = Table(title="The map in columns against a dict of tuples (CPU time, one core)")
+    """Return the figures as a table for the terminal."""
+    table = Table(title="The columnar map against a dict of tuples (CPU time, one core)")
     for column in ("operation", "entries", "ours", "unit", "dict", "ratio"):
         table.add_column(column, justify="left" if column in {"operation", "unit"} else "right")
     for result in results:
@@ -383,7 +383,7 @@ def table_of(results: list[Result]) -> Table:
 
 
 def plot(results: list[Result], path: Path) -> None:
-    """Ratios by operation and size, as bars."""
+    """Save a bar chart of the ratios by operation and size."""
     if importlib.util.find_spec("matplotlib") is None:
         raise SystemExit('--plot needs matplotlib: pip install -e ".[bench]"')
     matplotlib: Any = importlib.import_module("matplotlib")
@@ -412,16 +412,16 @@ def plot(results: list[Result], path: Path) -> None:
 
 
 def main() -> None:
-    """Measure, print, write."""
+    """Measure, print the table, and write the requested files."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--entries", type=int, nargs="+", metavar="N", help="sizes of the map")
     parser.add_argument("--quick", action="store_true", help="small and under a minute")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures there")
-    parser.add_argument("--plot", type=Path, metavar="FILE", help="draw the ratios there")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures to FILE")
+    parser.add_argument("--plot", type=Path, metavar="FILE", help="plot the ratios to FILE")
     options = parser.parse_args()
     sizes = options.entries or (QUICK if options.quick else FULL)
     if min(sizes) < BATCH:
-        parser.error(f"--entries must be {BATCH:,} or more: that is how many a batch has")
+        parser.error(f"--entries must be at least {BATCH:,}, the size of one batch")
     console = Console()
     results: list[Result] = []
     columns = (

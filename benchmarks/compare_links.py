@@ -1,13 +1,13 @@
-"""What a frame costs on our peer links and on pyzmq: CPU of both sides, and throughput.
+"""Compares our peer links with pyzmq: CPU per frame on both sides, and throughput.
 
     python -m benchmarks.compare_links [--quick] [--json FILE]
 
-Two processes on loopback; one sends, the other acknowledges every few frames, so that the same
-number of bytes is on the way in every case. CPU is that of both processes with all their threads.
-The figures are medians over rounds in which the carriers take turns.
+Runs two processes on loopback. One sends and the other acknowledges every few frames, so that every
+transport has the same number of bytes in flight. CPU time covers all threads of both processes. The
+figures are medians over rounds in which the transports alternate.
 
-pyzmq is no dependency of the project: without it only our links are measured. It is measured twice:
-in asyncio, as a service must use it beside its other sockets, and blocking, which is its best case.
+pyzmq is not a dependency of the project; without it, only our links are measured. It is measured
+twice: with asyncio, as a service with other sockets must use it, and blocking, its best case.
 """
 
 import argparse
@@ -39,25 +39,25 @@ QUICK_SHARE = 10
 
 
 class Load(msgspec.Struct, frozen=True):
-    """One run: so many frames of this size; an acknowledgement after every half window."""
+    """The size and number of frames in one run. Every half window is acknowledged."""
 
     size: int
     frames: int
 
     @property
     def acknowledged_every(self) -> int:
-        """Half of what may be on the way."""
+        """The number of frames per acknowledgement: half of the window."""
         window = max(2, min(WINDOW_FRAMES_MAX, WINDOW_BYTES // self.size))
         return min(window // 2, self.frames)
 
     @property
     def copied(self) -> bool:
-        """Whether pyzmq should copy: below 64 KiB that is the cheaper way there."""
+        """Whether pyzmq should copy frames, which is cheaper than zero-copy below 64 KiB."""
         return self.size < 64 * 1024
 
 
 class Figures(msgspec.Struct, frozen=True):
-    """What one run gave."""
+    """The result of one run."""
 
     cpu_us_per_frame: float
     frames_per_second: float
@@ -98,7 +98,7 @@ async def _links_receive(pipe: Connection, load: Load) -> None:
     await opened.wait()
     begun = time.process_time()
     await finished.wait()
-    # The acknowledgement has to leave, too.
+    # Let the last acknowledgement be sent.
     await asyncio.sleep(0)
     pipe.send(time.process_time() - begun)
     await asyncio.get_running_loop().run_in_executor(None, pipe.recv)
@@ -126,7 +126,7 @@ async def _links_send(port: int, load: Load) -> tuple[float, float]:
 
 
 def _bursts(load: Load) -> list[tuple[int, int]]:
-    """Runs of frames; before the third one starts the first must be acknowledged, and so on."""
+    """Split the frames into bursts. Burst n + 2 starts only after burst n is acknowledged."""
     every = load.acknowledged_every
     return [(at, min(at + every, load.frames)) for at in range(0, load.frames, every)]
 
@@ -134,18 +134,18 @@ def _bursts(load: Load) -> list[tuple[int, int]]:
 # ---------------------------------------------------------------------------------------- pyzmq
 
 
-def _rival(module: str) -> Any:  # noqa: ANN401  # it may not be installed: no types to name
-    """The package `zmq` with this module of it loaded; by name, since it may not be there."""
+def _import_zmq(module: str) -> Any:  # noqa: ANN401  # optional package, so no types
+    """Import `module` by name, since pyzmq is optional, and return the `zmq` package."""
     importlib.import_module(module)
     return importlib.import_module("zmq")
 
 
 async def _zmq_receive(pipe: Connection, load: Load) -> None:
-    zmq = _rival("zmq.asyncio")
+    zmq = _import_zmq("zmq.asyncio")
     context = zmq.asyncio.Context()
     router = context.socket(zmq.ROUTER)
     pipe.send(router.bind_to_random_port("tcp://127.0.0.1"))
-    # The sender knocks once, so that both sides start the clock on an open connection.
+    # Exchange one message first, so that both sides start timing on an open connection.
     sender, _ = await router.recv_multipart()
     await router.send_multipart([sender, b"open"])
     begun = time.process_time()
@@ -161,7 +161,7 @@ async def _zmq_receive(pipe: Connection, load: Load) -> None:
 
 
 async def _zmq_send(port: int, load: Load) -> tuple[float, float]:
-    zmq = _rival("zmq.asyncio")
+    zmq = _import_zmq("zmq.asyncio")
     context = zmq.asyncio.Context()
     dealer = context.socket(zmq.DEALER)
     dealer.connect(f"tcp://127.0.0.1:{port}")
@@ -181,7 +181,7 @@ async def _zmq_send(port: int, load: Load) -> tuple[float, float]:
 
 
 async def _blocking_receive(pipe: Connection, load: Load) -> None:
-    zmq = _rival("zmq")
+    zmq = _import_zmq("zmq")
     context = zmq.Context()
     router = context.socket(zmq.ROUTER)
     pipe.send(router.bind_to_random_port("tcp://127.0.0.1"))
@@ -200,7 +200,7 @@ async def _blocking_receive(pipe: Connection, load: Load) -> None:
 
 
 async def _blocking_send(port: int, load: Load) -> tuple[float, float]:
-    zmq = _rival("zmq")
+    zmq = _import_zmq("zmq")
     context = zmq.Context()
     dealer = context.socket(zmq.DEALER)
     dealer.connect(f"tcp://127.0.0.1:{port}")
@@ -223,24 +223,24 @@ async def _blocking_send(port: int, load: Load) -> tuple[float, float]:
 
 Receive = Callable[[Connection, Load], Coroutine[Any, Any, None]]
 Send = Callable[[int, Load], Coroutine[Any, Any, tuple[float, float]]]
-CARRIERS: dict[str, tuple[Receive, Send]] = {
+TRANSPORTS: dict[str, tuple[Receive, Send]] = {
     "links": (_links_receive, _links_send),
     "pyzmq asyncio": (_zmq_receive, _zmq_send),
     "pyzmq blocking": (_blocking_receive, _blocking_send),
 }
 
 
-def _receiver_process(pipe: Connection, carrier: str, load: Load) -> None:
-    uvloop.run(CARRIERS[carrier][0](pipe, load))
+def _receiver_process(pipe: Connection, transport: str, load: Load) -> None:
+    uvloop.run(TRANSPORTS[transport][0](pipe, load))
 
 
-def _run(carrier: str, load: Load) -> Figures:
+def _run(transport: str, load: Load) -> Figures:
     context = multiprocessing.get_context("spawn")
     pipe, far_end = context.Pipe()
-    process = context.Process(target=_receiver_process, args=(far_end, carrier, load))
+    process = context.Process(target=_receiver_process, args=(far_end, transport, load))
     process.start()
     port = pipe.recv()
-    cpu_sender, seconds = uvloop.run(CARRIERS[carrier][1](port, load))
+    cpu_sender, seconds = uvloop.run(TRANSPORTS[transport][1](port, load))
     cpu_receiver = pipe.recv()
     pipe.send("done")
     process.join()
@@ -250,22 +250,22 @@ def _run(carrier: str, load: Load) -> Figures:
     )
 
 
-def _measure(carriers: list[str], *, quick: bool) -> list[dict[str, object]]:
+def _measure(transports: list[str], *, quick: bool) -> list[dict[str, object]]:
     rows: list[dict[str, object]] = []
     for size, frames in LOADS:
         load = Load(size, frames // QUICK_SHARE if quick else frames)
-        runs: dict[str, list[Figures]] = {carrier: [] for carrier in carriers}
+        runs: dict[str, list[Figures]] = {transport: [] for transport in transports}
         for _ in range(1 if quick else ROUNDS):
-            for carrier in carriers:
-                runs[carrier].append(_run(carrier, load))
+            for transport in transports:
+                runs[transport].append(_run(transport, load))
         ours = _median(runs["links"])
-        for carrier in carriers:
-            theirs = _median(runs[carrier])
+        for transport in transports:
+            theirs = _median(runs[transport])
             for name, unit in (("cpu_us_per_frame", "us"), ("frames_per_second", "1/s")):
                 value, baseline = getattr(theirs, name), getattr(ours, name)
                 rows.append(
                     {
-                        "name": f"{carrier} {size} B {name}",
+                        "name": f"{transport} {size} B {name}",
                         "n": load.frames,
                         "value": round(value, 2),
                         "unit": unit,
@@ -274,7 +274,7 @@ def _measure(carriers: list[str], *, quick: bool) -> list[dict[str, object]]:
                     }
                 )
             print(
-                f"{carrier:15} {size:7} B {theirs.cpu_us_per_frame:9.1f} us/frame "
+                f"{transport:15} {size:7} B {theirs.cpu_us_per_frame:9.1f} us/frame "
                 f"{theirs.frames_per_second:10,.0f} frames/s "
                 f"{theirs.frames_per_second * size / 1e6:8,.0f} MB/s",
                 flush=True,
@@ -290,16 +290,16 @@ def _median(runs: list[Figures]) -> Figures:
 
 
 def main() -> None:
-    """Measure, print, and write."""
+    """Measure, print the figures, and write the JSON file if requested."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--quick", action="store_true", help="a tenth of the frames, one round")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures there, too")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the figures to FILE")
     arguments = parser.parse_args()
-    carriers = list(CARRIERS)
+    transports = list(TRANSPORTS)
     if importlib.util.find_spec("zmq") is None:
         print("pyzmq is not installed: only our links are measured")
-        carriers = ["links"]
-    rows = _measure(carriers, quick=arguments.quick)
+        transports = ["links"]
+    rows = _measure(transports, quick=arguments.quick)
     if arguments.json is not None:
         arguments.json.write_text(json.dumps(rows, indent=2) + "\n")
 

@@ -1,8 +1,8 @@
-"""Thousands of clients in one process, as lean as Python allows: epoll, and no event loop.
+"""Runs thousands of minimal clients in one process, on epoll without an event loop.
 
-`Crowd` is told what to do through a pipe and answers when it is done, so that nothing of it runs
-within what is measured. A frame costs it some three microseconds. It checks what it must to be sure
-of its counts, and no more.
+`Crowd` receives commands through a pipe and replies when each is done, so that none of its work
+runs in the measured process. A frame costs it about three microseconds. It validates only as much
+as its counts require.
 """
 
 from __future__ import annotations
@@ -40,22 +40,22 @@ _RETRY_AFTER: Final = re.compile(rb"(?i)\r\nretry-after: *([0-9.]+)")
 
 
 class Done(msgspec.Struct, frozen=True, kw_only=True):
-    """What became of an order."""
+    """The result of a command."""
 
     seconds: float
-    #: Of the crowd's own process: near the seconds, the figures are its own.
+    #: CPU time of the crowd's process. If it is close to `seconds`, the crowd is the bottleneck.
     cpu_s: float
     frames: int = 0
-    #: Of them, changes in a room.
+    #: How many of the frames were room diffs.
     diffs: int = 0
     frame_bytes: int = 0
     #: How late the last change was sent, in nanoseconds.
     late: int = 0
     opened: int = 0
     failed: int = 0
-    #: How many were closed with which code.
+    #: {close code: number of connections}
     codes: dict[int, int] = {}
-    #: Nanoseconds, each as a signed 64-bit integer.
+    #: Latencies in nanoseconds, packed as signed 64-bit integers.
     times: bytes = b""
 
 
@@ -63,53 +63,53 @@ class _Peer:
     """One client."""
 
     __slots__ = (
-        "asked",
         "attempts",
         "buffer",
         "index",
         "port",
+        "retry_after_s",
         "session",
         "since",
         "socket",
-        "told_s",
+        "started_ns",
         "up",
     )
 
-    def __init__(self, index: int, port: int, made: socket.socket) -> None:
+    def __init__(self, index: int, port: int, sock: socket.socket) -> None:
         self.index = index
         self.port = port
-        self.socket = made
+        self.socket = sock
         self.buffer = b""
         self.up = False
-        self.asked = time.monotonic_ns()
+        self.started_ns = time.monotonic_ns()
         self.session: SessionId | None = None
-        #: Since when it is in its room.
+        #: When the client joined its room.
         self.since: WallMs | None = None
-        #: When it was told to come again.
-        self.told_s = 0.0
-        #: How often it has come back.
+        #: The retry delay that the gateway requested.
+        self.retry_after_s = 0.0
+        #: The number of reconnects.
         self.attempts = 0
 
 
 class Crowd:
-    """The clients, and the orders that they take; `Clients` gives them from another process."""
+    """Runs the clients, and executes the commands that `Clients` sends from another process."""
 
     def __init__(self) -> None:
         self._poll = select.epoll()
         self._peers: dict[int, _Peer] = {}
-        self._order: list[_Peer] = []
+        self._by_index: list[_Peer] = []
         self._times = array("q")
         self._frames = self._frame_bytes = self._opened = self._failed = 0
-        self._greeted = False
+        self._sends_hello = False
         self._ready = b""
-        self._says: Callable[[_Peer], bytes] = lambda _peer: b""
-        self._away: list[tuple[float, int, int, SessionId | None]] = []
-        #: Whether whoever is lost comes back, and where.
-        self._return: tuple[int, float] | None = None
+        self._first_frames: Callable[[_Peer], bytes] = lambda _peer: b""
+        self._reconnects: list[tuple[float, int, int, SessionId | None]] = []
+        #: The port and jitter with which disconnected clients reconnect, or None if they do not.
+        self._reconnect_to: tuple[int, float] | None = None
 
-    # --- orders ---------------------------------------------------------------------------------
+    # --- commands -------------------------------------------------------------------------------
 
-    def open(  # noqa: PLR0913  # whom, where, and what they do there
+    def open(  # noqa: PLR0913  # keyword-only options
         self,
         *,
         ports: list[int],
@@ -123,12 +123,12 @@ class Crowd:
         prefix: str = "user",
         within_s: float = 120.0,
     ) -> None:
-        """Connect so many; each is open once it is welcomed, and in sync with its room if any."""
-        first = len(self._order)
-        self._greeted = hello
+        """Connect `count` clients; wait until each is welcomed and its room, if any, is synced."""
+        first = len(self._by_index)
+        self._sends_hello = hello
         waits = bool(topic or room_size) and watches
 
-        def says(peer: _Peer) -> bytes:
+        def first_frames(peer: _Peer) -> bytes:
             if not hello:
                 return b""
             room = topic or (f"room:bench-{peer.index // room_size}" if room_size else "")
@@ -143,22 +143,22 @@ class Crowd:
                 data += _frame(Sub(topics=[room]))
             return data
 
-        self._says = says
+        self._first_frames = first_frames
         self._ready = b'{"type":"snap"' if waits else b'{"type":"welcome"'
         deadline = time.monotonic() + within_s
         started = 0
-        # Whoever is told to come again later does.
-        self._return = (ports[0], 1.0)
+        # Clients that the gateway asks to retry later do so.
+        self._reconnect_to = (ports[0], 1.0)
         while self._opened < count and time.monotonic() < deadline:
             while started < count and started - self._opened < at_once:
                 self._connect(first + started, ports[started % len(ports)])
                 started += 1
-            self._return_due()
+            self._reconnect_due()
             self._pump(0.02)
-        self._return = None
+        self._reconnect_to = None
 
     def gather(self, *, frames: int, within_s: float = 30.0) -> None:
-        """Wait until so many frames have come in since the order before this one."""
+        """Wait until `frames` frames have arrived, including those of the previous command."""
         deadline = time.monotonic() + within_s
         while self._frames < frames and time.monotonic() < deadline:
             self._pump(0.05)
@@ -172,103 +172,103 @@ class Crowd:
         filler: int = 0,
         within_s: float = 30.0,
     ) -> None:
-        """The first so many change something in the room, at the same time; wait for the frames."""
+        """Send a change from the first `authors` clients at once, and wait for `frames` frames."""
         meta: dict[str, object] = {"at": time.monotonic_ns()}
         if filler:
             meta["filler"] = "x" * filler
-        for peer in self._order[:authors]:
+        for peer in self._by_index[:authors]:
             self._send(peer, _frame(Patch(topic=topic, meta=meta)))
         self.gather(frames=frames, within_s=within_s)
 
     def beat(self, *, rounds: int, answered: bool) -> None:
-        """Every client sends so many heartbeats, in rounds; answers are wanted and awaited, or not.
+        """Send one heartbeat per client and round. If `answered`, request and await the replies.
 
-        The frames are those of our clients.
+        The frames are the same as our real clients send.
         """
         ping = client_frame(encode_client(Ping(t=1) if answered else Ping(quiet=True)).encode())
         for number in range(rounds):
-            for index, peer in enumerate(self._order):
+            for index, peer in enumerate(self._by_index):
                 self._send(peer, ping)
                 if index % 256 == 0:
                     self._pump(0.0)
             if answered:
-                self.gather(frames=(number + 1) * len(self._order))
+                self.gather(frames=(number + 1) * len(self._by_index))
 
     def ask(self, *, seconds: float, rate: float) -> None:
-        """One client after the other asks for a pong at this rate; how long each took."""
+        """Send pings round-robin at `rate` per second, and record each round-trip time."""
         start = time.monotonic_ns()
         for number in range(round(seconds * rate)):
             due = start + round(number * 1e9 / rate)
             while (left := due - time.monotonic_ns()) > 0:
                 self._pump(left / 1e9)
-            peer = self._order[number % len(self._order)]
+            peer = self._by_index[number % len(self._by_index)]
             self._send(peer, client_frame(b'{"type":"ping","t":%d}' % due))
         self._pump(0.5)
 
-    def stir(self, *, seconds: float, rate: float, room_size: int) -> None:
-        """One client after the other changes something in his room, at this rate."""
+    def change_rooms(self, *, seconds: float, rate: float, room_size: int) -> None:
+        """Send room changes round-robin at `rate` per second."""
         due = start = time.monotonic_ns()
         for number in range(round(seconds * rate)):
             due = start + round(number * 1e9 / rate)
             while (left := due - time.monotonic_ns()) > 0:
                 self._pump(left / 1e9)
-            # The next one is in another room, so that nothing is told together that need not be.
-            turn, place = divmod(number * room_size, len(self._order))
-            peer = self._order[place + turn % room_size]
+            # Send consecutive changes to different rooms, so that as few as possible are batched.
+            turn, place = divmod(number * room_size, len(self._by_index))
+            peer = self._by_index[place + turn % room_size]
             topic = f"room:bench-{peer.index // room_size}"
             self._send(peer, _frame(Patch(topic=topic, meta={"at": due})))
         self._late = time.monotonic_ns() - due
         self.listen(seconds=1.0)
 
     def listen(self, *, seconds: float) -> None:
-        """Only hear what comes in."""
+        """Receive frames for `seconds`."""
         until = time.monotonic() + seconds
         while (left := until - time.monotonic()) > 0:
             self._pump(min(left, 0.05))
 
-    def hear_on(self, *, seconds: float) -> None:
-        """As `listen`, but what came in since the order before this one counts, too."""
+    def keep_listening(self, *, seconds: float) -> None:
+        """Receive frames like `listen`, but keep the counts of the previous command."""
         self.listen(seconds=seconds)
 
-    def come_back(self, *, port: int, jitter_s: float, count: int, within_s: float) -> None:
-        """Whoever has lost his connection resumes at that port; wait until so many are back."""
+    def reconnect(self, *, port: int, jitter_s: float, count: int, within_s: float) -> None:
+        """Resume every disconnected client on `port`, and wait until `count` have reconnected."""
         self._opened = 0
-        self._return = (port, jitter_s)
+        self._reconnect_to = (port, jitter_s)
         self._ready = b'{"type":"welcome"'
-        for peer in [peer for peer in self._order if peer.socket.fileno() < 0]:
-            self._leave(peer)
+        for peer in [peer for peer in self._by_index if peer.socket.fileno() < 0]:
+            self._schedule_reconnect(peer)
         deadline = time.monotonic() + within_s
         while self._opened < count and time.monotonic() < deadline:
-            self._return_due()
+            self._reconnect_due()
             self._pump(0.02)
-        self._return = None
+        self._reconnect_to = None
 
     def cut(self) -> None:
-        """All cut their connections, without a word."""
-        for peer in self._order:
+        """Drop all connections without a close frame."""
+        for peer in self._by_index:
             self._drop(peer)
 
     def stop_reading(self, *, index: int) -> None:
-        """This client reads no more."""
-        self._poll.unregister(self._order[index].socket)
+        """Stop reading from the socket of one client."""
+        self._poll.unregister(self._by_index[index].socket)
 
     def close(self) -> None:
-        """All go, and are forgotten."""
+        """Disconnect and forget all clients."""
         self.cut()
-        self._order.clear()
+        self._by_index.clear()
 
-    # --- carrying them out ----------------------------------------------------------------------
+    # --- execution ------------------------------------------------------------------------------
 
-    def obey(self, order: str, arguments: dict[str, Any]) -> Done:
-        """One order, to its end."""
-        if order not in ("gather", "hear_on"):
-            # What was sent before may have come in between two orders.
+    def execute(self, command: str, arguments: dict[str, Any]) -> Done:
+        """Run one command to completion, and return its result."""
+        if command not in ("gather", "keep_listening"):
+            # Those two keep the counts, because their frames may arrive between two commands.
             self._times = array("q")
             self._frames = self._frame_bytes = self._opened = self._failed = 0
             self._codes: dict[int, int] = {}
             self._diffs = self._late = 0
         started, cpu = time.monotonic(), time.process_time()
-        getattr(self, order)(**arguments)
+        getattr(self, command)(**arguments)
         return Done(
             seconds=time.monotonic() - started,
             cpu_s=time.process_time() - cpu,
@@ -283,27 +283,27 @@ class Crowd:
         )
 
     def idle(self) -> None:
-        """Nothing is asked: pings are answered all the same."""
+        """Reply to pings while no command is running."""
         self._pump(0.02)
 
     def _connect(self, index: int, port: int, session: SessionId | None = None) -> _Peer:
-        made = socket.socket()
-        made.settimeout(0)
-        peer = _Peer(index, port, made)
+        sock = socket.socket()
+        sock.settimeout(0)
+        peer = _Peer(index, port, sock)
         peer.session = session
-        self._peers[made.fileno()] = peer
-        if index < len(self._order):
-            peer.attempts = self._order[index].attempts + 1
-            peer.since = self._order[index].since
-            self._order[index] = peer
+        self._peers[sock.fileno()] = peer
+        if index < len(self._by_index):
+            peer.attempts = self._by_index[index].attempts + 1
+            peer.since = self._by_index[index].since
+            self._by_index[index] = peer
         else:
-            self._order.append(peer)
-        found = made.connect_ex(("127.0.0.1", port))
+            self._by_index.append(peer)
+        found = sock.connect_ex(("127.0.0.1", port))
         if found not in (0, errno.EINPROGRESS):
             self._drop(peer)
             self._failed += 1
             return peer
-        self._poll.register(made, select.EPOLLOUT)
+        self._poll.register(sock, select.EPOLLOUT)
         return peer
 
     def _pump(self, wait_s: float) -> None:
@@ -336,11 +336,11 @@ class Crowd:
                 return
             if not head.startswith(b"HTTP/1.1 101"):
                 found = _RETRY_AFTER.search(head)
-                self._lost(peer, told_s=float(found[1]) if found else 0.0)
+                self._lost(peer, retry_after_s=float(found[1]) if found else 0.0)
                 return
             peer.up = True
-            if self._greeted:
-                self._send(peer, self._says(peer))
+            if self._sends_hello:
+                self._send(peer, self._first_frames(peer))
             else:
                 self._open(peer)
         peer.buffer = self._frames_of(peer, data) if data else b""
@@ -375,14 +375,14 @@ class Crowd:
         self._frame_bytes += len(payload)
         if payload.startswith(b'{"type":"diff"'):
             self._diffs += 1
-            self._note(payload, _AT)
+            self._record_latencies(payload, _AT)
         elif payload.startswith(b'{"type":"pong"'):
-            self._note(payload, b'"t":')
+            self._record_latencies(payload, b'"t":')
         elif payload.startswith(b'{"type":"ok"') and peer.since is None:
-            # Said again after a return, it is no change.
+            # Resend `since` after a reconnect, so that the entry does not change.
             peer.since = msgspec.json.decode(payload).get("since")
         elif payload.startswith(b'{"type":"err"'):
-            peer.told_s = msgspec.json.decode(payload).get("retry_after_ms", 0) / 1_000
+            peer.retry_after_s = msgspec.json.decode(payload).get("retry_after_ms", 0) / 1_000
         elif payload.startswith(b'{"type":"welcome"'):
             peer.session = msgspec.json.decode(payload)["session"]
             if self._ready.startswith(b'{"type":"welcome"'):
@@ -390,8 +390,8 @@ class Crowd:
         elif payload.startswith(b'{"type":"snap"') and self._ready.startswith(b'{"type":"snap"'):
             self._open(peer)
 
-    def _note(self, payload: bytes, mark: bytes) -> None:
-        """How long ago each stamp in it is."""
+    def _record_latencies(self, payload: bytes, mark: bytes) -> None:
+        """Record the age of each timestamp that follows `mark` in the payload."""
         now = time.monotonic_ns()
         start = payload.find(mark)
         while start >= 0:
@@ -405,11 +405,11 @@ class Crowd:
             start = payload.find(mark, end)
 
     def _open(self, peer: _Peer) -> None:
-        if peer.asked:
+        if peer.started_ns:
             self._opened += 1
             if self._ready != b"":
-                self._times.append(time.monotonic_ns() - peer.asked)
-            peer.asked = 0
+                self._times.append(time.monotonic_ns() - peer.started_ns)
+            peer.started_ns = 0
 
     def _send(self, peer: _Peer, data: bytes) -> None:
         try:
@@ -417,30 +417,30 @@ class Crowd:
         except OSError:
             self._lost(peer)
 
-    def _lost(self, peer: _Peer, *, told_s: float = 0.0) -> None:
-        if peer.asked:
+    def _lost(self, peer: _Peer, *, retry_after_s: float = 0.0) -> None:
+        if peer.started_ns:
             self._failed += 1
         self._drop(peer)
-        if self._return is not None:
-            self._leave(peer, told_s=told_s or peer.told_s)
+        if self._reconnect_to is not None:
+            self._schedule_reconnect(peer, retry_after_s=retry_after_s or peer.retry_after_s)
 
     def _drop(self, peer: _Peer) -> None:
         if peer.socket.fileno() >= 0:
             self._peers.pop(peer.socket.fileno(), None)
             peer.socket.close()
 
-    def _leave(self, peer: _Peer, *, told_s: float = 0.0) -> None:
-        """It comes back when it was told to; else with full jitter, as our clients have it."""
-        assert self._return is not None
-        port, jitter_s = self._return
-        wait_s = told_s or random.random() * jitter_s
+    def _schedule_reconnect(self, peer: _Peer, *, retry_after_s: float = 0.0) -> None:
+        """Schedule a reconnect after the requested delay, or with full jitter like our clients."""
+        assert self._reconnect_to is not None
+        port, jitter_s = self._reconnect_to
+        wait_s = retry_after_s or random.random() * jitter_s
         due = time.monotonic() + wait_s
-        self._away.append((due, peer.index, port, peer.session))
+        self._reconnects.append((due, peer.index, port, peer.session))
 
-    def _return_due(self) -> None:
+    def _reconnect_due(self) -> None:
         now = time.monotonic()
-        due = [one for one in self._away if one[0] <= now]
-        self._away = [one for one in self._away if one[0] > now]
+        due = [one for one in self._reconnects if one[0] <= now]
+        self._reconnects = [one for one in self._reconnects if one[0] > now]
         for _, index, port, session in due:
             self._connect(index, port, session)
 
@@ -450,7 +450,7 @@ def _frame(message: Hello | Set | Sub | Patch) -> bytes:
 
 
 def _request(port: int) -> bytes:
-    """As a browser asks, with as many headers."""
+    """Return an upgrade request with as many headers as a browser sends."""
     return (
         f"GET /ws HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: Upgrade\r\n"
         f"Pragma: no-cache\r\nCache-Control: no-cache\r\nUser-Agent: a browser, 1.0 (load)\r\n"
@@ -461,7 +461,7 @@ def _request(port: int) -> bytes:
 
 
 def _serve(pipe: Connection) -> None:
-    """The crowd's process: obey until the pipe closes."""
+    """Execute commands in the crowd's process until the pipe closes."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     crowd = Crowd()
     while True:
@@ -469,27 +469,27 @@ def _serve(pipe: Connection) -> None:
             if not pipe.poll(0):
                 crowd.idle()
                 continue
-            order, arguments = pipe.recv()
+            command, arguments = pipe.recv()
         except (EOFError, OSError):
             return
         try:
-            pipe.send(crowd.obey(order, arguments))
-        except Exception as error:  # noqa: BLE001  # told to the other process
+            pipe.send(crowd.execute(command, arguments))
+        except Exception as error:  # noqa: BLE001  # sent to the parent process
             pipe.send(error)
 
 
 class Clients(OwnProcess):
-    """The crowd's process; see `Crowd` for the orders."""
+    """A handle to the crowd's process. See `Crowd` for the commands."""
 
     def __init__(self) -> None:
         super().__init__(_serve, "crowd")
 
     def finish(self) -> Done:
-        """What became of it; raises as `OwnProcess` does."""
+        """Wait for the result of the running command; see `OwnProcess.finish` for errors."""
         done: Done = super().finish()
         return done
 
-    def __call__(self, order: str, **arguments: Any) -> Done:  # noqa: ANN401  # of any order
-        """Have an order carried out."""
-        self.start(order, **arguments)
+    def __call__(self, command: str, **arguments: Any) -> Done:  # noqa: ANN401  # varies by command
+        """Run a command, and return its result."""
+        self.start(command, **arguments)
         return self.finish()

@@ -1,4 +1,4 @@
-"""What every benchmark gives: a list of figures, as a table for people and as JSON for programs."""
+"""Reports the figures of a benchmark as a table or as JSON."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ class Figure(msgspec.Struct, frozen=True):
     """One measured number."""
 
     name: str
-    #: How many observations it rests on.
+    #: The number of observations.
     n: int
     value: float
     unit: str
-    #: The same of the yardstick, measured in the same run.
+    #: The baseline's value, measured in the same run.
     baseline: float | None = None
 
     @property
     def ratio(self) -> float | None:
-        """How many times the yardstick it is."""
+        """The value divided by the baseline."""
         return self.value / self.baseline if self.baseline else None
 
 
@@ -39,7 +39,7 @@ class _Row(msgspec.Struct):
 
 
 def write_figures(figures: Iterable[Figure], path: Path) -> None:
-    """Write them as a list of `{name, n, value, unit, baseline, ratio}`."""
+    """Write the figures as a JSON list of `{name, n, value, unit, baseline, ratio}`."""
     rows = [
         _Row(figure.name, figure.n, figure.value, figure.unit, figure.baseline, figure.ratio)
         for figure in figures
@@ -48,7 +48,7 @@ def write_figures(figures: Iterable[Figure], path: Path) -> None:
 
 
 def print_figures(title: str, figures: Iterable[Figure], console: Console) -> None:
-    """Print them as a table."""
+    """Print the figures as a table."""
     table = Table(title=title, title_justify="left")
     table.add_column("figure")
     for column in ("value", "unit", "baseline", "ratio", "n"):
@@ -63,5 +63,5 @@ def print_figures(title: str, figures: Iterable[Figure], console: Console) -> No
 
 
 def number(value: float) -> str:
-    """Three digits, or all before the point."""
+    """Format a value with three significant digits, or as an integer from 100 upwards."""
     return f"{value:,.0f}" if abs(value) >= 100 or value == 0 else f"{value:.3g}"

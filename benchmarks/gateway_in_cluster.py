@@ -20,56 +20,56 @@ _BACK_S: Final = 20.0
 
 
 class ClusterPlan(Protocol):
-    """As much of the plan as matters here."""
+    """The part of the plan that this module uses."""
 
     @property
     def cluster_clients(self) -> int:
-        """In rooms of 20."""
+        """The number of clients, in rooms of 20."""
         ...
 
     @property
     def cluster_rate(self) -> float:
-        """Changes a second."""
+        """Changes per second."""
         ...
 
     @property
     def cluster_s(self) -> float:
-        """How long they come."""
+        """The duration of the change load."""
         ...
 
 
 class _Quiet(Steps):
-    """Steps without a bar of their own."""
+    """Reports steps to a callback instead of a progress bar."""
 
-    def __init__(self, tell: Callable[[str], None]) -> None:
-        self._tell = tell
+    def __init__(self, report: Callable[[str], None]) -> None:
+        self._report = report
 
     def next(self, what: str) -> None:
-        """The next step begins."""
-        self._tell(what)
+        """Report the next step."""
+        self._report(what)
 
 
-def cluster_rows(plan: ClusterPlan, tell: Callable[[str], None]) -> list[Row]:
-    """Changes under way through a whole cluster, and the death of a gateway."""
-    return [*_changes(plan, tell), *_death(plan, tell)]
+def cluster_rows(plan: ClusterPlan, report: Callable[[str], None]) -> list[Row]:
+    """Measure the latency of changes through a cluster, and the recovery from a gateway kill."""
+    return [*_changes(plan, report), *_gateway_kill(plan, report)]
 
 
-def _changes(plan: ClusterPlan, tell: Callable[[str], None]) -> list[Row]:
+def _changes(plan: ClusterPlan, report: Callable[[str], None]) -> list[Row]:
     clients_count, rate = plan.cluster_clients, plan.cluster_rate
     shape = ClusterShape(
         clients=clients_count, rate=rate, seconds=plan.cluster_s, heartbeats=0, gateways=1
     )
     clients = Clients()
     try:
-        with running_cluster(shape, _Quiet(tell)) as cluster:
+        with running_cluster(shape, _Quiet(report)) as cluster:
             (gateway,) = [one for one in cluster.descriptions() if one.role == "gateway"]
             port = _port(gateway.url)
-            tell(f"{clients_count:,} clients connect")
+            report(f"{clients_count:,} clients connect")
             opened = clients("open", ports=[port], count=clients_count, room_size=_ROOM_SIZE)
-            clients("stir", seconds=3.0, rate=rate, room_size=_ROOM_SIZE)
-            tell(f"{rate:,.0f} changes/s")
+            clients("change_rooms", seconds=3.0, rate=rate, room_size=_ROOM_SIZE)
+            report(f"{rate:,.0f} changes/s")
             processes = Processes([gateway.process_id])
-            done = clients("stir", seconds=plan.cluster_s, rate=rate, room_size=_ROOM_SIZE)
+            done = clients("change_rooms", seconds=plan.cluster_s, rate=rate, room_size=_ROOM_SIZE)
             share = processes.used(done.seconds).share
     finally:
         clients.close()
@@ -87,15 +87,15 @@ def _changes(plan: ClusterPlan, tell: Callable[[str], None]) -> list[Row]:
     ]
 
 
-def _death(plan: ClusterPlan, tell: Callable[[str], None]) -> list[Row]:
+def _gateway_kill(plan: ClusterPlan, report: Callable[[str], None]) -> list[Row]:
     count = plan.cluster_clients
     shape = ClusterShape(clients=count, rate=0, seconds=0, heartbeats=0, gateways=2)
     clients, watchers = Clients(), Clients()
     try:
-        with running_cluster(shape, _Quiet(tell)) as cluster:
+        with running_cluster(shape, _Quiet(report)) as cluster:
             found = [one for one in cluster.descriptions() if one.role == "gateway"]
             first, second = sorted(found, key=lambda one: one.name)
-            tell(f"{count:,} clients connect")
+            report(f"{count:,} clients connect")
             clients("open", ports=[_port(first.url)], count=count, room_size=_ROOM_SIZE)
             watchers(
                 "open",
@@ -106,13 +106,13 @@ def _death(plan: ClusterPlan, tell: Callable[[str], None]) -> list[Row]:
                 prefix="watcher",
             )
             watchers("listen", seconds=2.0)
-            tell("their gateway is killed")
+            report("their gateway is killed")
             watchers.start("listen", seconds=_BACK_S + 25.0)
             cluster.kill_gateway(0, hard=True)
             back = clients(
-                "come_back", port=_port(second.url), jitter_s=10.0, count=count, within_s=60.0
+                "reconnect", port=_port(second.url), jitter_s=10.0, count=count, within_s=60.0
             )
-            heard = watchers.finish()
+            watched = watchers.finish()
     finally:
         clients.close()
         watchers.close()
@@ -124,7 +124,7 @@ def _death(plan: ClusterPlan, tell: Callable[[str], None]) -> list[Row]:
             "s",
             aim=Aim(_BACK_S),
         ),
-        Row("of that, watchers heard", count // _ROOM_SIZE, heard.diffs, "diffs", aim=Aim(0)),
+        Row("of that, watchers heard", count // _ROOM_SIZE, watched.diffs, "diffs", aim=Aim(0)),
     ]
 
 

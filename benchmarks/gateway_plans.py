@@ -1,4 +1,4 @@
-"""How much the benchmark of a gateway measures: all of it, or what a minute and a half holds."""
+"""The sizes of the gateway benchmark: a full run, and a quick one of about 90 seconds."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ __all__ = ["FULL", "QUICK", "Plan"]
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """How much is measured."""
+    """The sizes and durations of a run."""
 
     subscribers: int
     rounds: int

@@ -1,4 +1,4 @@
-"""A row of the gateway's benchmark: a value, what it is compared with, and what is aimed at."""
+"""A row of the gateway benchmark: a value, its baseline and its target."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ __all__ = ["Aim", "Row"]
 
 
 class Aim(msgspec.Struct, frozen=True):
-    """The most that the ratio may be; or the value, where there is no yardstick."""
+    """The upper bound for the ratio, or for the value if the row has no baseline."""
 
     most: float
 
 
 class Row(msgspec.Struct, frozen=True):
-    """One figure; in JSON with its ratio and whether the aim is met."""
+    """One figure. Its JSON form adds the ratio and whether the target is met."""
 
     name: str
     n: int
@@ -26,19 +26,19 @@ class Row(msgspec.Struct, frozen=True):
 
     @property
     def ratio(self) -> float | None:
-        """How many times the yardstick it is."""
+        """The value divided by the baseline."""
         return self.value / self.baseline if self.baseline else None
 
     @property
     def is_met(self) -> bool | None:
-        """Whether what is aimed at is reached; None without an aim, or without its yardstick."""
+        """Whether the target is met, or None if the target or its baseline is missing."""
         if self.aim is None:
             return None
         measured = self.ratio if self.yardstick is not None else self.value
         return None if measured is None else measured <= self.aim.most
 
     def as_json(self) -> dict[str, object]:
-        """Name, value, unit, yardstick, ratio, aim."""
+        """Return the row as a JSON object."""
         return {
             "name": self.name,
             "n": self.n,

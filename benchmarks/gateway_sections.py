@@ -1,4 +1,4 @@
-"""What `bench_gateway` measures, section by section; README.md says what each figure is."""
+"""The sections of `bench_gateway`. README.md explains each figure."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ROOM = "room:measured"
 
 
 class Contestant:
-    """One server under the crowd."""
+    """Tracks the CPU and memory of one server under test."""
 
     def __init__(self, name: str, server: LoneGateway | RawServer) -> None:
         self.name = name
@@ -32,21 +32,21 @@ class Contestant:
         self._before = 0.0
 
     def start(self) -> None:
-        """What is measured begins."""
+        """Start a measurement."""
         self._before = cpu_s(self.server.process_id)
 
     def used_us(self, count: int) -> float:
-        """Its CPU since then, over so many."""
+        """Return the server's CPU microseconds since `start`, divided by `count`."""
         return (cpu_s(self.server.process_id) - self._before) * 1e6 / max(1, count)
 
     @property
     def memory(self) -> int:
-        """Its resident bytes."""
+        """The server's resident memory in bytes."""
         return psutil.Process(self.server.process_id).memory_info().rss
 
 
 def cpu_s(process_id: int) -> float:
-    """CPU of a process since its start, to the microsecond: of all of its threads."""
+    """Return the total CPU seconds of all threads of a process, with microsecond precision."""
     spent = 0
     for task in Path(f"/proc/{process_id}/task").iterdir():
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
@@ -55,19 +55,19 @@ def cpu_s(process_id: int) -> float:
 
 
 class Bench:
-    """The contestants, their clients, and the rows so far."""
+    """Runs the servers under test and their clients, and collects the rows."""
 
     def __init__(
-        self, plan: Plan, tell: Callable[[str], None], contestants: dict[str, list[str]]
+        self, plan: Plan, report: Callable[[str], None], contestants: dict[str, list[str]]
     ) -> None:
         self.plan = plan
-        self.tell = tell
+        self.report = report
         self.rows: list[Row] = []
         self._commands = contestants
 
     @contextlib.contextmanager
     def running(self, name: str) -> Iterator[tuple[Contestant, Clients]]:
-        """One contestant, with clients of its own; both ended, whatever happens."""
+        """Run one server with its own clients, and stop both on exit."""
         server: LoneGateway | RawServer
         server = LoneGateway() if name == "gateway" else RawServer(name, self._commands[name])
         clients = Clients()
@@ -79,14 +79,14 @@ class Bench:
 
     @contextlib.contextmanager
     def alone(self) -> Iterator[tuple[LoneGateway, Contestant, Clients]]:
-        """The gateway without yardsticks."""
+        """Run the gateway without baseline servers."""
         with self.running("gateway") as (contestant, clients):
             assert isinstance(contestant.server, LoneGateway)
             yield contestant.server, contestant, clients
 
     @property
     def yardsticks(self) -> list[str]:
-        """Those that are here."""
+        """The names of the available baseline servers."""
         return list(self._commands)
 
     def add(
@@ -99,7 +99,7 @@ class Bench:
         beside: dict[str, float] | None = None,
         aims: dict[str, Aim] | None = None,
     ) -> None:
-        """A row; or one for each yardstick that it is measured by."""
+        """Add a row, or one row for each baseline in `beside`."""
         aims = aims or {}
         if "" in aims or not beside:
             self.rows.append(Row(name, n, value, unit, aim=aims.get("")))
@@ -108,16 +108,16 @@ class Bench:
                 Row(name, n, value, unit, yardstick, baseline, aim=aims.get(yardstick))
             )
 
-    # --- rows that have yardsticks --------------------------------------------------------------
+    # --- rows with a baseline -------------------------------------------------------------------
 
     def fan_out(self) -> None:
-        """A change in a room, told to all who watch it; and ten changes in one tick."""
+        """Measure delivering one change to all subscribers of a room, and ten in one tick."""
         plan, each, coalesced, size = self.plan, {}, 0.0, 0
         for name in ("gateway", *self.yardsticks):
-            self.tell(f"fan-out: {name}")
+            self.report(f"fan-out: {name}")
             with self.running(name) as (server, clients):
                 is_ours = server.is_ours
-                # Ten are members and authors, the rest only watch.
+                # Ten clients join and make the changes; the rest only watch.
                 if is_ours:
                     clients("open", ports=[server.server.port], count=10, topic=ROOM)
                 clients(
@@ -139,7 +139,7 @@ class Bench:
                     else:
                         done = clients("change", topic=ROOM, frames=plan.subscribers)
                         size = done.frame_bytes // max(1, done.frames)
-                    spent.append(server.used_us(_all(done, plan.subscribers)))
+                    spent.append(server.used_us(_require_frames(done, plan.subscribers)))
                 each[name] = median(spent)
                 if is_ours:
                     coalesced = self._coalesced(server, clients)
@@ -166,18 +166,18 @@ class Bench:
         for _ in range(self.plan.rounds):
             server.start()
             done = clients("change", topic=ROOM, authors=10, frames=self.plan.subscribers)
-            # Ten that straddle a tick come as two frames; what is counted is diffs.
+            # Ten changes that straddle a tick arrive as two frames, so count diffs, not frames.
             clients("listen", seconds=0.2)
-            spent.append(server.used_us(10 * _all(done, self.plan.subscribers)))
+            spent.append(server.used_us(10 * _require_frames(done, self.plan.subscribers)))
         return median(spent)
 
     def heartbeats(self) -> None:
-        """Heartbeats from everybody, in rounds: such as want no answer, and such as do."""
+        """Measure rounds of heartbeats from all clients, without and with replies."""
         plan = self.plan
         counted: dict[str, float] = {}
         answered: dict[str, float] = {}
         for name in ("gateway", *self.yardsticks):
-            self.tell(f"heartbeats: {name}")
+            self.report(f"heartbeats: {name}")
             with self.running(name) as (server, clients):
                 clients(
                     "open", ports=[server.server.port], count=plan.subscribers, hello=server.is_ours
@@ -202,7 +202,7 @@ class Bench:
         )
         at = {}
         for count in (plan.few, plan.many):
-            self.tell(f"heartbeats: {count:,} clients")
+            self.report(f"heartbeats: {count:,} clients")
             with self.running("gateway") as (server, clients):
                 clients("open", ports=[server.server.port], count=count)
                 at[count] = self._beat(server, clients, count, answers=False)
@@ -230,29 +230,30 @@ class Bench:
                 clients("listen", seconds=0.01)
             spent.append(server.used_us(count))
             if answers:
-                _all(done, count)
+                _require_frames(done, count)
         return median(spent)
 
     def connections(self) -> None:
-        """Accepting, and what a connection holds while nothing comes."""
-        plan, accept, held = self.plan, {}, {}
+        """Measure the cost of accepting a connection, and of keeping an idle one."""
+        plan, accept, memory_kb = self.plan, {}, {}
         for name in ("gateway", *self.yardsticks):
-            self.tell(f"accepting: {name}")
+            self.report(f"accepting: {name}")
             with self.running(name) as (server, clients):
-                # Like for like: no hello yet. The first ones make room that the others use, too.
+                # Send no hello, to keep the servers comparable. The first 100 connections allocate
+                # memory that later ones share, so they are not counted.
                 ports = [server.server.port]
                 clients("open", ports=ports, count=100, hello=False, at_once=100)
                 memory = server.memory
                 server.start()
                 done = clients("open", ports=ports, count=900, hello=False, at_once=100)
                 accept[name] = server.used_us(done.opened)
-                held[name] = (server.memory - memory) / done.opened / 1_000
+                memory_kb[name] = (server.memory - memory) / done.opened / 1_000
         self.add(
             "memory of an idle connection",
-            held.pop("gateway"),
+            memory_kb.pop("gateway"),
             "kB",
             n=900,
-            beside=held,
+            beside=memory_kb,
             aims={"": Aim(8.0)},
         )
         ours = accept.pop("gateway")
@@ -264,7 +265,7 @@ class Bench:
             beside=accept,
             aims={"C send loop": Aim(7.0), "Node ws": Aim(1.0)},
         )
-        self.tell("idle connections")
+        self.report("idle connections")
         with self.alone() as (gateway, server, clients):
             clients("open", ports=[gateway.port], count=100)
             clients("listen", seconds=1)
@@ -279,9 +280,9 @@ class Bench:
             self.add(
                 f"idle, {plan.many:,} sessions, pings in it", share, "% core", aims={"": Aim(1.5)}
             )
-            self.tell("drain")
+            self.report("drain")
             gateway("drain", spread_ms=4_000)
-            done = clients("hear_on", seconds=9)
+            done = clients("keep_listening", seconds=9)
             others = plan.many - done.codes.get(1012, 0)
             self.add(
                 f"drain of {plan.many:,}, not closed with 1012",
@@ -292,9 +293,9 @@ class Bench:
             )
 
     def fleet(self) -> None:
-        """Three gateways on one machine, with a session for each connection."""
+        """Measure the memory of three gateways on one machine, with one session per connection."""
         count = self.plan.fleet // 3
-        self.tell(f"three gateways with {3 * count:,} sessions")
+        self.report(f"three gateways with {3 * count:,} sessions")
         with contextlib.ExitStack() as stack:
             trios = [stack.enter_context(self.alone()) for _ in range(3)]
             for gateway, _, clients in trios:
@@ -305,12 +306,12 @@ class Bench:
         name = f"three gateways with {3 * count:,} sessions, together"
         self.add(name, memory / 1e6, "MB", n=3 * count, aims={"": Aim(600.0)})
 
-    # --- rows with an aim of their own ----------------------------------------------------------
+    # --- rows with an absolute target -----------------------------------------------------------
 
     def storm(self) -> None:
-        """Everybody at once; and again, after all were cut off."""
+        """Measure all clients connecting at once, then reconnecting at once after a disconnect."""
         plan = self.plan
-        self.tell(f"storm: {plan.storm:,} at once")
+        self.report(f"storm: {plan.storm:,} at once")
         with self.alone() as (gateway, _, clients):
             bystanders = Clients()
             try:
@@ -330,7 +331,7 @@ class Bench:
                 clients("listen", seconds=1)
                 bystanders.start("ask", seconds=8, rate=100)
                 back = clients(
-                    "come_back",
+                    "reconnect",
                     port=gateway.port,
                     jitter_s=0.0,
                     count=plan.storm,
@@ -356,8 +357,8 @@ class Bench:
                 bystanders.close()
 
     def slow_reader(self) -> None:
-        """One reads nothing while its room is busy, and the others hear everything."""
-        self.tell("a slow reader")
+        """Measure the buffers of a client that stops reading a busy room while others keep up."""
+        self.report("a slow reader")
         with self.alone() as (gateway, _, clients):
             clients("open", ports=[gateway.port], count=10, topic=ROOM)
             clients("open", ports=[gateway.port], count=90, topic=ROOM, joins=False)
@@ -374,9 +375,9 @@ class Bench:
             self.add("steps of its ladder", steps, "")
 
     def slices(self) -> None:
-        """How long others wait while a large room is told something."""
+        """Measure how long a fan-out to a large room blocks the event loop."""
         plan = self.plan
-        self.tell("a slice of a fan-out")
+        self.report("a slice of a fan-out")
         with self.alone() as (gateway, _, clients):
             clients("open", ports=[gateway.port], count=10, topic=ROOM)
             clients("open", ports=[gateway.port], count=plan.storm - 10, topic=ROOM, joins=False)
@@ -384,25 +385,27 @@ class Bench:
             gateway.start("watch_loop", seconds=4)
             clients("listen", seconds=0.3)
             for _ in range(5):
-                _all(clients("change", topic=ROOM, frames=plan.storm), plan.storm)
-            held = gateway.finish()
-            self.add(f"loop held by a fan-out to {plan.storm:,}", held, "ms", aims={"": Aim(10.0)})
+                _require_frames(clients("change", topic=ROOM, frames=plan.storm), plan.storm)
+            blocked_ms = gateway.finish()
+            self.add(
+                f"loop held by a fan-out to {plan.storm:,}", blocked_ms, "ms", aims={"": Aim(10.0)}
+            )
 
     def joins(self) -> None:
-        """300 people into one room at once, who all watch it."""
-        self.tell("300 join one room")
+        """Measure 300 users joining and watching one room at once."""
+        self.report("300 join one room")
         with self.alone() as (gateway, _, clients):
             done = clients("open", ports=[gateway.port], count=300, topic=ROOM, at_once=300)
             later = clients("listen", seconds=2)
-            # Those behind the first picture.
+            # Count only the frames after the initial snapshot.
             frames = (done.diffs + later.diffs) / 300
             self.add("300 join at once, frames for each", frames, "", n=300, aims={"": Aim(3)})
             self.add("300 join at once, all in sync", done.seconds, "s", n=300, aims={"": Aim(1.5)})
 
     def huge_room(self) -> None:
-        """A room of people without sockets, and 100 who watch it."""
+        """Measure a large room of users without sockets, watched by 100 clients."""
         plan = self.plan
-        self.tell(f"a room of {plan.people:,}")
+        self.report(f"a room of {plan.people:,}")
         with self.alone() as (gateway, _, clients):
             seconds = gateway("populate", topic=ROOM, count=plan.people)
             self.add(f"{plan.people:,} join, without sockets", seconds, "s", n=plan.people)
@@ -436,14 +439,14 @@ class Bench:
             self.add("its worker is replaced, all told to the new one", seconds, "s", n=plan.people)
 
 
-#: As ours is: {"type":"pong","t":1,"server_ms":1764000000000}.
+#: The size of our pong: {"type":"pong","t":1,"server_ms":1764000000000}.
 _PONG_BYTES = 48
 
 
-def _all(done: Done, count: int) -> int:
-    """The count, if so many came."""
+def _require_frames(done: Done, count: int) -> int:
+    """Return `count`, or raise if fewer frames arrived."""
     if done.frames < count:
-        raise RuntimeError(f"{done.frames:,} of {count:,} frames came within the time")
+        raise RuntimeError(f"{done.frames:,} of {count:,} frames arrived before the timeout")
     return count
 
 

@@ -1,8 +1,8 @@
-"""The load: many clients in a process of its own, told what to do through a pipe.
+"""The load generator: many clients in a separate process, controlled through a pipe.
 
-Changes and heartbeats come at times fixed beforehand, whatever the service does (an open loop),
-and latency counts from those times: a service that stalls cannot hide it by slowing the load down.
-How late the load itself was is reported beside, and so is its own CPU.
+The load is an open loop: changes and heartbeats follow a fixed schedule, and latency counts from
+the scheduled time. A service therefore cannot hide a stall by slowing the load down. The generator
+also reports its own lag and CPU time.
 """
 
 from __future__ import annotations
@@ -34,22 +34,22 @@ __all__ = [
     "Saturate",
 ]
 
-#: Connections that are made at the same time: a gateway takes 100 strangers of one address.
+#: The most concurrent connects. A gateway allows 100 unauthenticated clients per address.
 _CONNECTING_MAX: Final = 40
 _CONNECT_S: Final = 120.0
-#: How long after the last change deliveries may still come.
+#: How long to wait for deliveries after the last change.
 _SETTLE_S: Final = 2.0
 _SETTLE_STEP_S: Final = 0.02
 _ANSWER_S: Final = 300.0
 
 
 class Connect(msgspec.Struct, frozen=True, tag=True):
-    """Connect clients, turn about to these ports. In rooms of `room_size`, if that is not 0."""
+    """Connect clients round-robin to `ports`. They join rooms of `room_size`, unless that is 0."""
 
     ports: list[int]
     clients: int
     room_size: int = 0
-    #: Without a WebSocket: to an echo.
+    #: Use plain TCP without a WebSocket upgrade, for the echo server.
     plain: bool = False
 
 
@@ -60,14 +60,14 @@ class Idle(msgspec.Struct, frozen=True, tag=True):
 
 
 class ChangeLoad(msgspec.Struct, frozen=True, tag=True):
-    """Change metas, each client in its turn, so many a second."""
+    """Send `rate` meta changes per second, round-robin over the clients."""
 
     rate: float
     seconds: float
 
 
 class HeartbeatLoad(msgspec.Struct, frozen=True, tag=True):
-    """Send heartbeats, each client of one port in its turn, so many a second."""
+    """Send `rate` heartbeats per second, round-robin over the clients of one port."""
 
     port: int
     rate: float
@@ -75,7 +75,7 @@ class HeartbeatLoad(msgspec.Struct, frozen=True, tag=True):
 
 
 class Saturate(msgspec.Struct, frozen=True, tag=True):
-    """Heartbeats as fast as they are answered, one of each client of one port under way."""
+    """Keep one heartbeat in flight for each client of one port."""
 
     port: int
     seconds: float
@@ -85,18 +85,18 @@ Command = Connect | Idle | ChangeLoad | HeartbeatLoad | Saturate
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """What came of a command."""
+    """The result of a command."""
 
     seconds: float
     cpu_s: float
     sent: int = 0
-    #: Answers, or deliveries of changes.
+    #: The number of replies, or of delivered changes.
     received: int = 0
     expected: int = 0
     frames: int = 0
-    #: From the time at which it was to be sent until it was received, in nanoseconds.
+    #: For each message, the nanoseconds from its scheduled send time until receipt.
     latencies: bytes = b""
-    #: How late it was sent, in nanoseconds.
+    #: For each message, the nanoseconds by which it was sent late.
     lags: bytes = b""
 
 
@@ -194,14 +194,14 @@ class _Crowd:
         self.frames = 0
         self.answers = 0
         self.is_closing = False
-        #: While saturating: until when an answer is followed by the next heartbeat.
+        #: While saturating: the time until which each reply triggers the next heartbeat.
         self._until_ns = 0
         self._room_size = 0
         self._failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-    async def obey(self, command: Command) -> Result:
-        """Do it; a lost connection or a refusal ends everything."""
-        task = asyncio.create_task(self._obey(command))
+    async def execute(self, command: Command) -> Result:
+        """Run a command. A lost connection or an error frame aborts the run."""
+        task = asyncio.create_task(self._execute(command))
         waiting: list[asyncio.Future[Any]] = [task, self._failed]
         await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
         if self._failed.done():
@@ -210,12 +210,12 @@ class _Crowd:
         return task.result()
 
     def fail(self, reason: str) -> None:
-        """A load that lost a client measures something else than it says."""
+        """Abort the run, because figures measured with a missing client would be misleading."""
         if not self._failed.done():
             self._failed.set_exception(RuntimeError(reason))
 
     def on_answer(self, client: _Client, payload: bytes) -> None:
-        """A heartbeat was answered."""
+        """Record the reply to a heartbeat."""
         self.answers += 1
         if not self._until_ns:
             self.latencies.append(time.monotonic_ns() - _PONG.decode(payload).t)
@@ -223,13 +223,13 @@ class _Crowd:
             client.send(_PING)
 
     def close(self) -> None:
-        """Cut all connections."""
+        """Close all connections."""
         self.is_closing = True
         for client in self.clients:
             if client.socket is not None:
                 client.socket.close()
 
-    async def _obey(self, command: Command) -> Result:
+    async def _execute(self, command: Command) -> Result:
         self.latencies, lags = array("q"), array("q")
         self.frames = self.answers = 0
         sent = expected = 0
@@ -269,7 +269,7 @@ class _Crowd:
         gate = asyncio.Semaphore(_CONNECTING_MAX)
 
         async def one(index: int) -> None:
-            # Neighbours in a room are at different gateways.
+            # Consecutive members of a room connect to different gateways.
             topic = f"room:bench-{index // size}" if size else None
             port = command.ports[index % len(command.ports)]
             client = _Client(self, port=port, topic=topic)
@@ -305,7 +305,7 @@ class _Crowd:
                 client.send(_PING)
         await asyncio.sleep(command.seconds)
         answers = self.answers
-        # Those under way come in before anything else is measured.
+        # Let the replies in flight arrive before the next measurement.
         await asyncio.sleep(_SETTLE_S / 4)
         self._until_ns = 0
         self.answers = answers
@@ -319,19 +319,19 @@ class _Crowd:
 
 
 async def _schedule(rate: float, seconds: float, lags: array[int]) -> AsyncIterator[int]:
-    """The times at which something is to be sent, each as soon as it has come."""
+    """Yield each scheduled send time as soon as it is due."""
     start = time.monotonic_ns()
     for index in range(round(rate * seconds)):
         due = start + round(index * 1e9 / rate)
-        while (left := due - time.monotonic_ns()) > 0:  # noqa: ASYNC110  # a clock is no event
+        while (left := due - time.monotonic_ns()) > 0:  # noqa: ASYNC110  # waits for the clock
             await asyncio.sleep(left / 1e9)
         lags.append(time.monotonic_ns() - due)
         yield due
 
 
 def _serve(pipe: Connection) -> None:
-    """The load's process: obey until the pipe closes."""
-    # Ctrl-C is for whoever started it, and ends it through the pipe.
+    """Execute commands in the load generator's process until the pipe closes."""
+    # The parent process handles Ctrl-C, and stops this one by closing the pipe.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
     async def serve() -> None:
@@ -342,8 +342,8 @@ def _serve(pipe: Connection) -> None:
             except EOFError:
                 break
             try:
-                pipe.send(await crowd.obey(command))
-            except Exception as error:  # noqa: BLE001  # told to the other process
+                pipe.send(await crowd.execute(command))
+            except Exception as error:  # noqa: BLE001  # sent to the parent process
                 pipe.send(error)
                 break
         crowd.close()
@@ -352,7 +352,7 @@ def _serve(pipe: Connection) -> None:
 
 
 class Load:
-    """The load's process, as whoever measures holds it."""
+    """A handle to the load generator's process."""
 
     def __init__(self) -> None:
         context = multiprocessing.get_context("spawn")
@@ -362,21 +362,21 @@ class Load:
         theirs.close()
 
     def __call__(self, command: Command) -> Result:
-        """Have it done.
+        """Run a command, and return its result.
 
         Raises:
-            RuntimeError: A client was lost or refused, or nothing came back.
+            RuntimeError: A client was disconnected or refused, or the process did not respond.
         """
         self._pipe.send(command)
         if not self._pipe.poll(_ANSWER_S):
-            raise RuntimeError(f"the load did not answer to {type(command).__name__}")
+            raise RuntimeError(f"the load generator did not respond to {type(command).__name__}")
         answer: Result | Exception = self._pipe.recv()
         if isinstance(answer, Result):
             return answer
-        raise RuntimeError(f"the load failed: {answer!r}") from answer
+        raise RuntimeError(f"the load generator failed: {answer!r}") from answer
 
     def close(self) -> None:
-        """End it."""
+        """Stop the process."""
         self._pipe.close()
         self._process.join(timeout=5)
         if self._process.is_alive():

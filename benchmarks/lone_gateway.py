@@ -1,6 +1,6 @@
-"""One real gateway in a process of its own, linked with one worker as in a cluster.
+"""Runs one real gateway in a separate process, linked to one worker as in a cluster.
 
-Nothing else is in its CPU and its memory: the worker has a process, too (`lone_worker`).
+The worker has its own process (`lone_worker`), so CPU and memory figures cover only the gateway.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ from presence_actors.runtime.gc_tuning import tune_collector
 
 __all__ = ["LoneGateway"]
 
-#: Connections of people who are not there: no socket has such a number.
-_PAPER_FIRST: Final = 1 << 40
+#: The first connection id of synthetic users. No real socket gets an id this high.
+_SYNTHETIC_FIRST: Final = 1 << 40
 
 
-class _Here:
-    """What runs in the gateway's process."""
+class _Gateway:
+    """Runs the gateway and executes commands, inside the gateway's process."""
 
     def __init__(self) -> None:
         config = settings().config
@@ -61,7 +61,7 @@ class _Here:
         self.server = EdgeServer(self.driver, host="127.0.0.1", port=0)
 
     async def start(self) -> Description:
-        """Serve."""
+        """Start serving, and return the gateway's description."""
 
         async def open_edge() -> str:
             return f"ws://127.0.0.1:{await self.server.start()}"
@@ -69,22 +69,22 @@ class _Here:
         await self.process.start(open_edge)
         return self.process.describe()
 
-    # --- orders ---------------------------------------------------------------------------------
+    # --- commands -------------------------------------------------------------------------------
 
     async def join(self, *, directory: Directory) -> None:
-        """Find the worker; returns once it knows what is so."""
+        """Connect to the worker, and wait until the gateway is ready."""
         self.process.set_directory(directory)
-        while not self.machine.ready:  # noqa: ASYNC110  # a picture
+        while not self.machine.ready:  # noqa: ASYNC110  # no event to wait for
             await asyncio.sleep(0.02)
         tune_collector()
 
     async def lose(self) -> None:
-        """Returns once the gateway has noticed that it has no worker."""
-        while self.machine.ready:  # noqa: ASYNC110  # a picture
+        """Wait until the gateway notices that its worker is gone."""
+        while self.machine.ready:  # noqa: ASYNC110  # no event to wait for
             await asyncio.sleep(0.001)
 
     async def watch_loop(self, *, seconds: float) -> float:
-        """The longest that the loop was held within the next seconds, in milliseconds."""
+        """Return the longest stall of the event loop in the next `seconds`, in milliseconds."""
         worst, until = 0.0, time.monotonic() + seconds
         while (before := time.monotonic()) < until:
             await asyncio.sleep(0)
@@ -92,10 +92,10 @@ class _Here:
         return worst * 1_000
 
     async def watch_unsent(self, *, seconds: float) -> tuple[int, int]:
-        """The most that waited for one client within the next seconds: here, and in the kernel."""
+        """Return the peak unsent bytes of any client over `seconds`: in process, and in kernel."""
         worst, kernel, until = 0, 0, time.monotonic() + seconds
         while time.monotonic() < until:
-            clients = self.driver._clients.values()  # noqa: SLF001  # nobody else wants to know
+            clients = self.driver._clients.values()  # noqa: SLF001  # only the benchmark needs it
             for client in clients:
                 if client.conn.is_backed_up:
                     worst = max(worst, client.conn.unsent_bytes)
@@ -104,48 +104,48 @@ class _Here:
         return worst, kernel
 
     async def count(self) -> int:
-        """Heartbeats since the start."""
+        """Return the number of heartbeats since the start."""
         return self.machine.inspect().heartbeats
 
     async def counts(self) -> dict[str, int]:
-        """What happened at the edge, and on the ladder for slow readers."""
+        """Return the counters of the edge and of the slow-consumer steps."""
         lags = {f"lag_{name}": count for name, count in self.machine.inspect().lags.items()}
         return {**self.driver.counts, **lags, "connections": self.driver.connections}
 
     async def drain(self, *, spread_ms: int) -> None:
-        """Send all clients away, evenly."""
+        """Disconnect all clients, spread evenly over `spread_ms`."""
         self.driver.drain("measured", spread_ms=spread_ms)
 
     async def populate(self, *, topic: str, count: int) -> float:
-        """So many people without sockets join the room; seconds."""
+        """Join `count` synthetic users to the room, and return the elapsed seconds."""
         started = time.monotonic()
         post = self.driver.host.post
         for number in range(count):
-            connection = ConnectionId(_PAPER_FIRST + number)
+            connection = ConnectionId(_SYNTHETIC_FIRST + number)
             post(
                 ClientConnected(connection, Identity(DEFAULT_NAMESPACE, UserId(f"paper-{number}")))
             )
             post(ClientSent(connection, Hello()))
             post(ClientSent(connection, Set(topic=topic, meta={"at": 0})))
-            # Peer links want their turn, too.
+            # Yield, so that peer links are served too.
             if number % 20 == 0:
                 await asyncio.sleep(0)
         return time.monotonic() - started
 
     async def churn(self, *, topic: str, rate: float, seconds: float, people: int) -> int:
-        """People without sockets change something, at this rate, one after the other."""
+        """Post `rate` changes per second, round-robin over the synthetic users."""
         start, count = time.monotonic_ns(), round(rate * seconds)
         for number in range(count):
             due = start + round(number * 1e9 / rate)
             if (left := due - time.monotonic_ns()) > 0:
                 await asyncio.sleep(left / 1e9)
-            connection = ConnectionId(_PAPER_FIRST + number % people)
+            connection = ConnectionId(_SYNTHETIC_FIRST + number % people)
             self.driver.host.post(ClientSent(connection, Patch(topic=topic, meta={"at": due})))
         return count
 
 
 def _unsent_in_kernel(conn: Conn) -> int:
-    """What its socket holds that the other side has not acknowledged."""
+    """Return the bytes in the socket's send queue that the peer has not acknowledged."""
     wire: asyncio.Transport = conn._wire  # type: ignore[attr-defined]  # noqa: SLF001  # as above
     answer = fcntl.ioctl(wire.get_extra_info("socket").fileno(), termios.TIOCOUTQ, bytes(4))
     return int.from_bytes(answer, sys.byteorder)
@@ -155,23 +155,23 @@ def _serve(pipe: Connection) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
     async def serve() -> None:
-        here = _Here()
-        pipe.send(await here.start())
+        gateway = _Gateway()
+        pipe.send(await gateway.start())
         while True:
             try:
-                order, arguments = await asyncio.to_thread(pipe.recv)
+                command, arguments = await asyncio.to_thread(pipe.recv)
             except (EOFError, OSError):
                 return
             try:
-                pipe.send(await getattr(here, order)(**arguments))
-            except Exception as error:  # noqa: BLE001  # told to the other process
+                pipe.send(await getattr(gateway, command)(**arguments))
+            except Exception as error:  # noqa: BLE001  # sent to the parent process
                 pipe.send(error)
 
     uvloop.run(serve())
 
 
 class LoneGateway(OwnProcess):
-    """The gateway's process, and its worker's; see `_Here` for the orders."""
+    """A handle to the gateway's and the worker's processes. See `_Gateway` for the commands."""
 
     def __init__(self) -> None:
         self._worker = LoneWorker()
@@ -187,10 +187,10 @@ class LoneGateway(OwnProcess):
         self("join", directory=directory)
 
     def replace_worker(self) -> float:
-        """Another worker takes the place of the one that dies now.
+        """Kill the worker, and replace it with a new one.
 
         Returns:
-            After how many seconds the gateway has told it all that it holds, and it vouches.
+            The seconds until the gateway has announced all its entries and the worker is synced.
         """
         old, self._worker = self._worker, LoneWorker(first=False)
         self._worker("describe")
@@ -201,6 +201,6 @@ class LoneGateway(OwnProcess):
         return time.monotonic() - started
 
     def close(self) -> None:
-        """End both."""
+        """Stop both processes."""
         super().close()
         self._worker.close()

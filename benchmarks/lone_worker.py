@@ -1,4 +1,4 @@
-"""The one worker of a lone gateway, in a process of its own as in a cluster, but without Ray."""
+"""Runs the worker for `lone_gateway` in a separate process, as in a cluster but without Ray."""
 
 from __future__ import annotations
 
@@ -34,26 +34,26 @@ _HOST: Final = "127.0.0.1"
 
 
 def settings() -> Settings:
-    """Those of both processes."""
+    """Return the settings of both processes."""
     config = ClusterConfig(
         workers=1,
         gateways=1,
         shards=4,
         replicas=1,
-        # People without sockets do not beat, and must not be taken for dead within the run.
+        # Synthetic users send no heartbeats, so their leases must outlast the run.
         knobs=Knobs(client_lease_ms=900_000),
     )
     return Settings(config=config, link_secret=Secret(b"the secret of a benchmark"))
 
 
 def process_at(role: str) -> Process:
-    """The life at the only seat of this role."""
+    """Return a new `Process` for the only seat with this role."""
     seat = Seat("a", "worker" if role == "worker" else "gateway", 0)
     return Process(seat=seat, settings=settings(), ray_node="here", link_host=_HOST)
 
 
 def directory_of(worker: Description, gateway: Description, *, version: int) -> Directory:
-    """Who is where."""
+    """Return a directory that lists the worker and the gateway."""
     assert worker.link_address is not None
     assert gateway.url is not None
     return Directory(
@@ -64,7 +64,7 @@ def directory_of(worker: Description, gateway: Description, *, version: int) -> 
 
 
 def broken(error: BaseException) -> None:
-    """A machine is."""
+    """Re-raise the error of a failed machine."""
     raise error
 
 
@@ -100,19 +100,19 @@ def _serve(pipe: Connection, *, first: bool) -> None:
         tune_collector()
         while True:
             try:
-                order, arguments = await asyncio.to_thread(pipe.recv)
+                command, arguments = await asyncio.to_thread(pipe.recv)
             except (EOFError, OSError):
                 return
-            pipe.send(getattr(process, order)(**arguments))
+            pipe.send(getattr(process, command)(**arguments))
 
     uvloop.run(serve())
 
 
 class LoneWorker(OwnProcess):
-    """The worker's process; its orders are methods of `Process`.
+    """A handle to the worker's process. Its commands are the methods of `Process`.
 
     Args:
-        first: Whether there was none before it.
+        first: Whether this is the first worker, rather than a replacement.
     """
 
     def __init__(self, *, first: bool = True) -> None:

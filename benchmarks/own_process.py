@@ -1,4 +1,4 @@
-"""A process that takes orders through a pipe, as whoever measures holds it."""
+"""A handle to a child process that receives commands through a pipe."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ _ANSWER_S: Final = 300.0
 
 
 class OwnProcess:
-    """Runs `serve` with its end of the pipe, until ours is closed.
+    """Runs `serve` in a child process until the parent closes the pipe.
 
     Args:
-        serve: A function of a module. It gets (order, arguments) and answers each, with the
-            exception if it failed.
-        name: What people call it.
+        serve: A module-level function that takes the child's end of the pipe. It receives (command,
+            arguments) pairs, and replies to each with the result or the exception.
+        name: The name of the process in error messages.
     """
 
     def __init__(self, serve: Callable[[Connection], None], name: str) -> None:
@@ -31,15 +31,15 @@ class OwnProcess:
         assert self._process.pid is not None
         self.process_id = self._process.pid
 
-    def start(self, order: str, **arguments: Any) -> None:  # noqa: ANN401  # of any order
-        """Have an order begun; `finish` is when it is done."""
-        self._pipe.send((order, arguments))
+    def start(self, command: str, **arguments: Any) -> None:  # noqa: ANN401  # varies by command
+        """Start a command. Call `finish` to wait for its result."""
+        self._pipe.send((command, arguments))
 
-    def finish(self) -> Any:  # noqa: ANN401  # of any order
-        """What came of it.
+    def finish(self) -> Any:  # noqa: ANN401  # varies by command
+        """Wait for the result of the running command, and return it.
 
         Raises:
-            RuntimeError: It failed, or nothing came back.
+            RuntimeError: The command failed, or the process did not respond.
         """
         if not self._pipe.poll(_ANSWER_S):
             raise RuntimeError(f"the {self._name} did not answer")
@@ -48,19 +48,19 @@ class OwnProcess:
             raise RuntimeError(f"the {self._name} failed: {answer!r}") from answer  # noqa: TRY004
         return answer
 
-    def __call__(self, order: str, **arguments: Any) -> Any:  # noqa: ANN401  # of any order
-        """Have an order carried out."""
-        self.start(order, **arguments)
+    def __call__(self, command: str, **arguments: Any) -> Any:  # noqa: ANN401  # varies by command
+        """Run a command, and return its result."""
+        self.start(command, **arguments)
         return self.finish()
 
     def kill(self) -> None:
-        """End it as a fault does, in the middle of whatever it does."""
+        """Kill the process immediately, like a crash."""
         self._process.kill()
         self._process.join()
         self._pipe.close()
 
     def close(self) -> None:
-        """End it."""
+        """Stop the process."""
         self._pipe.close()
         self._process.join(timeout=5)
         if self._process.is_alive():

@@ -1,4 +1,4 @@
-"""A service under load: what the load got from it, and what its processes used meanwhile."""
+"""Measures a service under load: the load generator's results and the service's resource use."""
 
 from __future__ import annotations
 
@@ -14,40 +14,40 @@ __all__ = ["Processes", "Section", "Service", "Usage"]
 
 
 class Usage(msgspec.Struct, frozen=True):
-    """What a group of processes used during a section."""
+    """The CPU use of a group of processes during a section."""
 
     cpu_s: float
     seconds: float
 
     @property
     def share(self) -> float:
-        """Of one core."""
+        """The CPU use as a share of one core."""
         return self.cpu_s / self.seconds
 
     def per(self, count: int, *, idle: Self | None = None) -> float:
-        """Microseconds each, without what would have been used anyway."""
+        """Return the CPU microseconds per item, after subtracting the `idle` use."""
         spent = self.cpu_s - (idle.share * self.seconds if idle is not None else 0.0)
         return spent * 1e6 / max(1, count)
 
 
 class Processes:
-    """Some processes, and what they have used since the last look."""
+    """Tracks the CPU and memory use of a group of processes."""
 
     def __init__(self, process_ids: list[int]) -> None:
         self._processes = [psutil.Process(process_id) for process_id in process_ids]
         self._before = self._cpu_s()
 
     def start(self) -> None:
-        """A section begins."""
+        """Start a section."""
         self._before = self._cpu_s()
 
     def used(self, seconds: float) -> Usage:
-        """What was used in a section that took so long."""
+        """Return the use since `start`, for a section that lasted `seconds`."""
         return Usage(self._cpu_s() - self._before, seconds)
 
     @property
     def memory(self) -> int:
-        """Their resident bytes."""
+        """The total resident memory in bytes."""
         return sum(process.memory_info().rss for process in self._processes)
 
     def _cpu_s(self) -> float:
@@ -56,7 +56,7 @@ class Processes:
 
 
 class Section(msgspec.Struct, frozen=True, kw_only=True):
-    """What came of one section: at the load, and in the processes of the service."""
+    """The load generator's result and the service's CPU use for one section."""
 
     result: Result
     gateways: Usage
@@ -64,7 +64,7 @@ class Section(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Service:
-    """A load, and the processes of the service that it is for."""
+    """A load generator, and the processes of the service under test."""
 
     def __init__(self, *, gateways: list[int], workers: list[int]) -> None:
         self.load = Load()
@@ -83,16 +83,18 @@ class Service:
         self.load.close()
 
     def section(self, command: Command) -> Section:
-        """Have the load do something, and see what it cost.
+        """Run a command on the load generator, and measure its cost.
 
         Raises:
-            RuntimeError: Something got lost: a benchmark of that would be a benchmark of losing.
+            RuntimeError: Messages were lost, which would invalidate the figures.
         """
         self.gateways.start()
         self.workers.start()
         result = self.load(command)
         if result.received != result.expected:
-            raise RuntimeError(f"{result.received} of {result.expected} answers came to {command}")
+            raise RuntimeError(
+                f"{result.received} of {result.expected} replies arrived for {command}"
+            )
         return Section(
             result=result,
             gateways=self.gateways.used(result.seconds),

@@ -1,7 +1,7 @@
-"""The load of `benchmarks.bench_store`: rows with a seed, our map full of them, and the baseline.
+"""The workload of `benchmarks.bench_store`: seeded rows, our map, and the baseline.
 
-The baseline is what one would write first, and hard to beat in plain Python: a dict from 16-byte
-keys to tuples.  Tuples of numbers leave the garbage collector alone, which objects do not.
+The baseline is the obvious implementation, and hard to beat in plain Python: a dict from 16-byte
+keys to tuples. Unlike objects, tuples of numbers cause no work for the garbage collector.
 """
 
 from typing import Any, TypeAlias
@@ -15,7 +15,7 @@ from crdt import LWWMap, Origin, PackedDelta, PackedRows, Stamp, VersionVector
 ORIGINS = tuple(f"zone/worker-{number}/019abc00000" for number in range(4))
 HOLDERS = tuple(f"zone/gateway-{number}/019abc00000" for number in range(100))
 ROWS_PER_TOPIC = 10
-#: Rows of one delta of a full state.
+#: The number of rows per delta of a full state.
 PART = 1 << 16
 START = 1_764_000_000_000 << 16
 EPOCH = 1 << 32
@@ -26,7 +26,7 @@ Dict: TypeAlias = dict[bytes, Row]
 
 
 class Load:
-    """Random keys and rows, stamped one after the other."""
+    """Generates random keys, and rows with consecutive stamps."""
 
     def __init__(self, entries: int, seed: int = 1) -> None:
         self.rng = np.random.default_rng(seed)
@@ -35,16 +35,16 @@ class Load:
         self.map = LWWMap(drift_ms_max=0, ids_kept=False)
 
     def words(self, count: int) -> NDArray[np.uint64]:
-        """Random words."""
+        """Return random 64-bit words."""
         return self.rng.integers(0, 1 << 64, count, dtype=np.uint64)
 
     def new_keys(self, count: int) -> NDArray[np.uint64]:
-        """Keys that were never there, in topics that were."""
+        """Return new keys in existing topics."""
         topics = self.topics.take(self.rng.integers(0, len(self.topics), count))
         return np.column_stack([topics, self.words(count)])
 
     def rows(self, keys: NDArray[np.uint64], *, older: bool = False) -> PackedRows:
-        """A version for each key; an entry keeps its holder."""
+        """Return one row for each key. A key always gets the same holder."""
         count = len(keys)
         first = START + 1 if older else self.stamp + 1
         if not older:
@@ -64,7 +64,7 @@ class Load:
         )
 
     def delta(self, rows: PackedRows) -> PackedDelta:
-        """A delta that covers its rows and nothing else."""
+        """Return a delta that covers exactly these rows."""
         new = {}
         for place, origin in enumerate(ORIGINS):
             stamps = rows.stamps[rows.origin_of == place]
@@ -73,13 +73,13 @@ class Load:
         return PackedDelta(VersionVector(), VersionVector(new), rows, Stamp(self.stamp))
 
     def parts(self, entries: int) -> list[bytes]:
-        """A full state of so many new entries, in encoded deltas."""
+        """Return a full state of `entries` new entries, as encoded deltas."""
         sizes = [PART] * (entries // PART) + [entries % PART]
         return [self.delta(self.rows(self.new_keys(size))).encode() for size in sizes if size]
 
 
 def our_map(entries: int) -> LWWMap:
-    """An empty map with room for so many entries, and a few more."""
+    """Return an empty map with capacity for `entries` plus 5%."""
     return LWWMap(drift_ms_max=0, capacity=entries + entries // 20, ids_kept=False)
 
 
@@ -90,13 +90,13 @@ def fill(presences: LWWMap, parts: list[bytes]) -> None:
 
 
 def key_bytes(keys: NDArray[np.uint64]) -> list[bytes]:
-    """Keys as byte strings of 16."""
+    """Convert keys to 16-byte strings."""
     raw = keys.tobytes()
     return [raw[start : start + 16] for start in range(0, len(raw), 16)]
 
 
 def dict_rows(rows: PackedRows) -> list[list[Any]]:
-    """The same rows as lists: key, epoch, stamp, origin, status, holder."""
+    """Convert rows to lists of key, epoch, stamp, origin, status and holder."""
     columns = (
         key_bytes(rows.keys),
         rows.epochs.tolist(),
@@ -109,50 +109,50 @@ def dict_rows(rows: PackedRows) -> list[list[Any]]:
 
 
 def dict_blob(rows: PackedRows) -> bytes:
-    """The same rows in MessagePack, one array for each."""
+    """Encode rows in MessagePack, one array per row."""
     packed: bytes = msgpack.packb(dict_rows(rows))
     return packed
 
 
-def dict_apply(held: Dict, seen: list[int], blob: bytes) -> int:
-    """Decode and merge what is not covered, move the vector; how many rows changed."""
+def dict_apply(stored: Dict, seen: list[int], blob: bytes) -> int:
+    """Merge the encoded rows that `seen` does not cover, advance it, and count the changed rows."""
     changed = 0
     newest = list(seen)
     for key, epoch, stamp, origin, status, holder in msgpack.unpackb(blob):
         if stamp <= seen[origin]:
             continue
         newest[origin] = max(newest[origin], stamp)
-        old = held.get(key)
+        old = stored.get(key)
         if old is None or (epoch, stamp, origin) > old[:3]:
-            held[key] = (epoch, stamp, origin, status, holder, 0)
+            stored[key] = (epoch, stamp, origin, status, holder, 0)
             changed += 1
     seen[:] = newest
     return changed
 
 
-def dict_write(held: Dict, keys: list[bytes], status: int, first_stamp: int) -> None:
-    """New statuses by key."""
+def dict_write(stored: Dict, keys: list[bytes], status: int, first_stamp: int) -> None:
+    """Write a new status for each key."""
     stamp = first_stamp
     for key in keys:
-        epoch, _, _, _, holder, lease = held[key]
-        held[key] = (epoch, stamp, 0, status, holder, lease)
+        epoch, _, _, _, holder, lease = stored[key]
+        stored[key] = (epoch, stamp, 0, status, holder, lease)
         stamp += 1
 
 
-def dict_renew(held: Dict, keys: list[bytes], until: int) -> None:
-    """New leases by key."""
+def dict_renew(stored: Dict, keys: list[bytes], until: int) -> None:
+    """Renew the lease of each key."""
     for key in keys:
-        epoch, stamp, origin, status, holder, _ = held[key]
-        held[key] = (epoch, stamp, origin, status, holder, until)
+        epoch, stamp, origin, status, holder, _ = stored[key]
+        stored[key] = (epoch, stamp, origin, status, holder, until)
 
 
-def dict_missing(held: Dict, seen: list[int]) -> bytes:
-    """What somebody lacks: a look at every row."""
-    lacking = [[key, *row] for key, row in held.items() if row[1] > seen[row[2]]]
+def dict_missing(stored: Dict, seen: list[int]) -> bytes:
+    """Scan all rows, and encode those that a peer with the vector `seen` is missing."""
+    lacking = [[key, *row] for key, row in stored.items() if row[1] > seen[row[2]]]
     packed: bytes = msgpack.packb(lacking)
     return packed
 
 
-def dict_run_out(held: Dict, now: int) -> list[bytes]:
-    """Whose lease has run out: a look at every row."""
-    return [key for key, row in held.items() if row[5] < now and row[3]]
+def dict_run_out(stored: Dict, now: int) -> list[bytes]:
+    """Scan all rows, and return the keys with an expired lease."""
+    return [key for key, row in stored.items() if row[5] < now and row[3]]

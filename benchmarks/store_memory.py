@@ -1,8 +1,8 @@
-"""What an entry costs in memory: started by `benchmarks.bench_store` in a process of its own.
+"""Measures the memory per entry. `benchmarks.bench_store` runs this in a separate process.
 
     python -m benchmarks.store_memory ours|dict|loro COUNT
 
-Prints the growth of the resident size in bytes for each entry.
+Prints the growth of resident memory in bytes per entry.
 """
 
 import gc
@@ -15,19 +15,19 @@ from benchmarks.store_load import ORIGINS, PART, Dict, Load, dict_apply, dict_bl
 
 
 def resident() -> int:
-    """The resident size of this process in bytes."""
+    """Return the resident memory of this process in bytes."""
     pages = int(Path("/proc/self/statm").read_text().split()[1])
     return pages * os.sysconf("SC_PAGE_SIZE")
 
 
 def main() -> None:
-    """Fill one store and print."""
+    """Fill one store, and print its bytes per entry."""
     kind, entries = sys.argv[1], int(sys.argv[2])
     load = Load(entries)
-    # Once through all code and all temporary arrays, so that only entries count below.
+    # Warm up all code paths and temporary arrays, so that only the entries count below.
     ours = our_map(2 * PART)
     ours.columns.apply(load.delta(load.rows(load.new_keys(PART))), wall_ms=1 << 47)
-    held: Dict = {}
+    stored: Dict = {}
     seen = [0] * len(ORIGINS)
     del ours
     gc.collect()
@@ -42,7 +42,7 @@ def main() -> None:
         elif kind == "ours":
             ours.columns.apply(load.delta(rows), wall_ms=1 << 47)
         else:
-            dict_apply(held, seen, dict_blob(rows))
+            dict_apply(stored, seen, dict_blob(rows))
         del rows
     gc.collect()
     sys.stdout.write(f"{(resident() - before) / entries}\n")

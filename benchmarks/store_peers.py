@@ -1,7 +1,7 @@
-"""Other stores, where they are installed: loro, pycrdt, and a Redis server on loopback.
+"""Measures other stores, if installed: loro, pycrdt, and a Redis server on loopback.
 
-Each gives (operation, value, unit).  They do less than a map with vectors, or other things, so the
-comparison is of like with like only where the operation says so.
+Each figure is (operation, value, unit). These stores do less work than a map with version vectors,
+or different work, so only the named operation is comparable.
 """
 
 import contextlib
@@ -19,19 +19,19 @@ import psutil
 
 BATCH = 10_000
 REPEATS = 5
-#: Ten times what the keys take.
+#: Ten times the memory that the keys need.
 REDIS_MEMORY_MAX = "2gb"
 
 
 def cpu_ns(run: Callable[[], object], count: int) -> float:
-    """CPU nanoseconds for each of ``count``."""
+    """Return the CPU nanoseconds of a call, divided by ``count``."""
     start = time.process_time_ns()
     run()
     return (time.process_time_ns() - start) / count
 
 
 def loro_figures(entries: int) -> list[tuple[str, float, str]]:
-    """`EphemeralStore`: apply of 10,000 newer rows to a store of so many."""
+    """Measure applying 10,000 newer rows to an `EphemeralStore` with `entries` rows."""
     if importlib.util.find_spec("loro") is None:
         return []
     loro: Any = importlib.import_module("loro")
@@ -50,7 +50,7 @@ def loro_figures(entries: int) -> list[tuple[str, float, str]]:
 
 
 def pycrdt_figures() -> list[tuple[str, float, str]]:
-    """`Awareness`: apply of one user's new state, as many users as a large document has."""
+    """Measure applying one user's new state to an `Awareness`, over 2,000 updates."""
     if importlib.util.find_spec("pycrdt") is None:
         return []
     pycrdt: Any = importlib.import_module("pycrdt")
@@ -69,7 +69,7 @@ def pycrdt_figures() -> list[tuple[str, float, str]]:
 
 @contextlib.contextmanager
 def _redis() -> Iterator[tuple[socket.socket, psutil.Process] | None]:
-    """A Redis server on loopback, without disk, and a connection; None if none is installed."""
+    """Run a diskless Redis on loopback; yield a connection and the process, or None if missing."""
     program = shutil.which("redis-server")
     if program is None:
         yield None
@@ -88,7 +88,7 @@ def _redis() -> Iterator[tuple[socket.socket, psutil.Process] | None]:
 
 
 def _connected(port: int, server: subprocess.Popen[bytes]) -> socket.socket:
-    """A connection to a server that has just been started."""
+    """Connect to a server that is starting, retrying until it listens."""
     deadline = time.monotonic() + 10
     while True:
         try:
@@ -100,19 +100,19 @@ def _connected(port: int, server: subprocess.Popen[bytes]) -> socket.socket:
 
 
 def redis_figures(entries: int) -> list[tuple[str, float, str]]:
-    """Server CPU of pipelined EXPIRE by id, 10,000 in a pipeline, at so many keys."""
+    """Measure the server's CPU time per pipelined EXPIRE, on 10,000 of `entries` keys."""
     with _redis() as running:
         if running is None:
             return []
         connection, server = running
 
         def pipeline(commands: list[str]) -> float:
-            """Send, read all answers; server CPU nanoseconds for each command."""
+            """Send the commands, read all replies, and return the server's CPU ns per command."""
             before = sum(server.cpu_times()[:2])
             data = "".join(commands).encode()
             for start in range(0, len(data), 1 << 16):
                 connection.sendall(data[start : start + (1 << 16)])
-            # ":1" or "+OK" and a line end for each.
+            # Each reply is one line, ":1" or "+OK".
             missing = len(commands)
             while missing:
                 missing -= connection.recv(1 << 20).count(b"\n")
@@ -121,7 +121,7 @@ def redis_figures(entries: int) -> list[tuple[str, float, str]]:
         for start in range(0, entries, BATCH):
             pipeline([f"SET k{number:015} 1 EX 900\r\n" for number in range(start, start + BATCH)])
         step = max(1, entries // BATCH)
-        # The kernel counts CPU in ticks of 10 ms: many pipelines make a figure.
+        # The kernel counts CPU time in 10 ms ticks, so a figure needs many commands.
         renewals = [f"EXPIRE k{number:015} 900\r\n" for number in range(0, step * BATCH, step)]
         times = [pipeline(renewals * 5) for _ in range(9)]
         return [("redis_expire_server", sorted(times)[4], "ns/row")]

@@ -1,9 +1,9 @@
-"""The tables of docs/store.md, from files that `benchmarks.bench_store --json` wrote.
+"""Prints the tables of docs/store.md from the output of `benchmarks.bench_store --json`.
 
     python -m benchmarks.store_tables FILE [FILE ...]
 
-Each figure is the median over the files.  What was aimed at stands here, so that whoever measures
-anew need not judge.
+Each figure is the median over the files. The targets are defined here, so that new measurements are
+checked against them automatically.
 """
 
 import statistics
@@ -32,7 +32,7 @@ class Figure(msgspec.Struct, frozen=True):
 
 
 class Aim(msgspec.Struct, frozen=True):
-    """What an operation may cost; how many times cheaper than a dict, or than another store."""
+    """A target: an operation's maximum cost, and its minimum gain over a dict or another store."""
 
     what: str
     name: str
@@ -70,7 +70,7 @@ AIMS = (
         ratio=0.5,
     ),
 )
-#: Of these a row may cost twice as much at ten million as at one.
+#: For these operations, a row may cost twice as much at ten million entries as at one million.
 GROWING = (
     "bootstrap",
     "renew_by_handle",
@@ -83,7 +83,7 @@ GROWING = (
 
 
 def medians(runs: list[list[Figure]]) -> dict[tuple[str, int], Figure]:
-    """Each figure once, by name and size."""
+    """Return the median of each figure over the runs, by name and size."""
     found: dict[tuple[str, int], list[Figure]] = defaultdict(list)
     for figure in (figure for run in runs for figure in run):
         found[figure.name, figure.n].append(figure)
@@ -99,7 +99,7 @@ def medians(runs: list[list[Figure]]) -> dict[tuple[str, int], Figure]:
 
 
 def figures_table(figures: dict[tuple[str, int], Figure]) -> list[str]:
-    """A line for each operation, a column for each size."""
+    """Return a Markdown table with a row per operation and a column per size."""
     sizes = sorted({n for _, n in figures})
     units = {name: figure.unit for (name, _), figure in figures.items()}
     lines = [["Operation", "Unit", *(f"{n:,}" for n in sizes)], ["---"] * (2 + len(sizes))]
@@ -110,7 +110,7 @@ def figures_table(figures: dict[tuple[str, int], Figure]) -> list[str]:
 
 
 def aims_table(figures: dict[tuple[str, int], Figure]) -> list[str]:
-    """A line for each aim that was measured."""
+    """Return a Markdown table with a row for each target that was measured."""
     lines = ["| Aim | Measured | |", "| --- | --- | --- |"]
     for aim in AIMS:
         figure = figures.get((aim.name, aim.n))
@@ -133,7 +133,7 @@ def aims_table(figures: dict[tuple[str, int], Figure]) -> list[str]:
         if (name, 10 * MILLION) in figures and (name, MILLION) in figures
     }
     if "expiry_scan" in times:
-        # It looks at all rows.
+        # The scan visits all rows, so convert its ratio to a cost per row.
         times["expiry_scan"] /= 10
     if times:
         over = ", ".join(f"`{name}` {number(ratio)}" for name, ratio in times.items() if ratio > 2)

@@ -1,7 +1,7 @@
-"""The leanest WebSocket client that a load needs: some microseconds a frame in the load's process.
+"""A minimal WebSocket client for load generation, which costs a few microseconds per frame.
 
-A full client would cost the load more than the gateway spends on the same frame, and the load
-would measure itself. It checks what it must to be sure of its counts, and no more.
+A full client would spend more on a frame than the gateway does, so the load generator would measure
+itself. This one validates only as much as its counts require.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ _PONG: Final = 0x8A
 _MASKED: Final = 0x80
 _MEDIUM: Final = 126
 _LARGE: Final = 127
-#: RFC 6455 has clients mask what they send. With this key a frame is its own masked form, and the
-#: server's work is the same.
+#: RFC 6455 requires clients to mask frames. A zero key leaves the payload unchanged, while the
+#: server still does the same work.
 _KEY: Final = bytes(4)
 _OPEN_S: Final = 30.0
 
 
 def client_frame(payload: bytes, *, first: int = _TEXT) -> bytes:
-    """A client's frame (RFC 6455, section 5.2): final, and masked with zeros."""
+    """Return a final client frame, masked with zeros (RFC 6455, section 5.2)."""
     size = len(payload)
     if size < _MEDIUM:
         return bytes((first, _MASKED | size)) + _KEY + payload
@@ -40,8 +40,8 @@ class Socket(asyncio.Protocol):
     """One connection.
 
     Args:
-        on_frame: Takes the payload of each text frame.
-        on_lost: Called when it is gone, with the reason as far as it is known.
+        on_frame: Called with the payload of each text frame.
+        on_lost: Called when the connection closes, with the reason if one is available.
     """
 
     def __init__(self, on_frame: Callable[[bytes], None], on_lost: Callable[[str], None]) -> None:
@@ -50,22 +50,22 @@ class Socket(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._buffer = b""
         self._reason = "the connection was lost"
-        #: Set while the answer to the upgrade is awaited.
+        #: Set while the response to the upgrade is pending.
         self.upgrade: asyncio.Future[bytes] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """It stands."""
-        # Those of uvloop do not inherit from asyncio's.
+        """Store the transport."""
+        # uvloop's transports do not inherit from asyncio's.
         self._transport = cast("asyncio.Transport", transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """It is gone."""
+        """Fail a pending upgrade, and report the loss."""
         if self.upgrade is not None and not self.upgrade.done():
             self.upgrade.set_exception(exc or ConnectionError(self._reason))
         self._on_lost(str(exc) if exc else self._reason)
 
     def data_received(self, data: bytes) -> None:
-        """Take what came, frame by frame."""
+        """Parse the received data into frames."""
         data = self._buffer + data if self._buffer else data
         if self.upgrade is not None:
             head, end, data = data.partition(b"\r\n\r\n")
@@ -86,7 +86,7 @@ class Socket(asyncio.Protocol):
                 start += 8
             elif length >= _MEDIUM:
                 break
-            # Only the echo sends back what is masked.
+            # Only the echo server sends masked frames.
             start += 4 if data[position + 1] & _MASKED else 0
             if size < start + length:
                 break
@@ -100,7 +100,7 @@ class Socket(asyncio.Protocol):
             self._transport.write(frame)
 
     def close(self) -> None:
-        """Cut it."""
+        """Close the connection without a close frame."""
         if self._transport is not None:
             self._transport.close()
 
@@ -114,7 +114,7 @@ class Socket(asyncio.Protocol):
             self._reason = f"closed with {code} {payload[2:].decode(errors='replace')}"
             self.close()
         else:
-            raise AssertionError(f"a frame begins with {first:#x}: no server of ours sends that")
+            raise AssertionError(f"unexpected first byte of a frame: {first:#x}")
 
 
 async def open_websocket(
@@ -124,7 +124,7 @@ async def open_websocket(
     on_frame: Callable[[bytes], None],
     on_lost: Callable[[str], None],
 ) -> Socket:
-    """A WebSocket to a server on loopback."""
+    """Open a WebSocket to a server on loopback."""
     loop = asyncio.get_running_loop()
     socket = Socket(on_frame, on_lost)
     upgrade: asyncio.Future[bytes] = loop.create_future()
@@ -145,7 +145,7 @@ async def open_websocket(
 async def open_plain(
     port: int, *, on_frame: Callable[[bytes], None], on_lost: Callable[[str], None]
 ) -> Socket:
-    """The same without an upgrade, to a server that sends back what it gets."""
+    """Open a connection without an upgrade, to an echo server on loopback."""
     loop = asyncio.get_running_loop()
     socket = Socket(on_frame, on_lost)
     await loop.create_connection(lambda: socket, "127.0.0.1", port)

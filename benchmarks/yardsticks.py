@@ -1,4 +1,4 @@
-"""What a heartbeat costs where nothing is done with it: measured in the same run, for ratios."""
+"""Baseline servers that only reply to heartbeats. They are measured in the same run, for ratios."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _PING = msgspec.json.Decoder(dict[str, object])
 
 
 async def counting_server(listener: socket.socket) -> None:
-    """An aiohttp server that counts heartbeats and answers them, and knows nothing of presence."""
+    """Run an aiohttp server that counts heartbeats and replies, without any presence logic."""
     pings = 0
 
     async def handle(request: web.Request) -> web.WebSocketResponse:
@@ -58,7 +58,7 @@ class _Echo(asyncio.Protocol):
 
 
 async def echo_server(listener: socket.socket) -> None:
-    """The least that asyncio can do: send back what came."""
+    """Run a TCP echo server, the least work that an asyncio server can do."""
     server = await asyncio.get_running_loop().create_server(_Echo, sock=listener, backlog=_BACKLOG)
     await server.serve_forever()
 
@@ -71,7 +71,7 @@ def _serve(pipe: Connection, kind: Kind) -> None:
 
 
 class Yardstick:
-    """A server in a process of its own."""
+    """Runs a baseline server in a separate process."""
 
     def __init__(self, kind: Kind) -> None:
         context = multiprocessing.get_context("spawn")
@@ -83,6 +83,6 @@ class Yardstick:
         self.process_id = self._process.pid
 
     def close(self) -> None:
-        """End it."""
+        """Stop the server."""
         self._process.kill()
         self._process.join()

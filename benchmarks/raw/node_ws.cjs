@@ -1,4 +1,4 @@
-// The server of npm `ws` that only counts: orders and answers as in send_loop.c.
+// A baseline server on npm `ws` that only counts frames. For its commands, see send_loop.c.
 const { WebSocketServer } = require("ws");
 const readline = require("node:readline");
 
@@ -20,12 +20,12 @@ server.on("connection", (socket) => {
   });
 });
 readline.createInterface({ input: process.stdin }).on("line", (line) => {
-  const [order, number] = line.split(" ");
-  if (order === "fanout") {
+  const [command, number] = line.split(" ");
+  if (command === "fanout") {
     const text = "x".repeat(Number(number));
     for (const socket of server.clients) socket.send(text);
     console.log(server.clients.size);
-  } else if (order === "answer") {
+  } else if (command === "answer") {
     answer = "x".repeat(Number(number));
     console.log(number);
   } else {

@@ -1,10 +1,10 @@
-/* What no gateway can beat: one thread, epoll, send(2), and nothing known of what is sent.
+/* A minimal baseline server: one thread, epoll and send(2), with no knowledge of the payload.
  *
- * Prints its port, then takes orders, one in a line, and answers each with a line:
- *   fanout SIZE   one text frame of so many bytes to every connection; answers with their number
- *   count         frames that came in since the start
- *   answer N      whether to answer each frame that comes in with one of N bytes; 0 for none
- * It ends when its input does. Requests get a canned answer, whatever they ask for.
+ * Prints its port, then reads one command per line, and replies to each with a line:
+ *   fanout SIZE   send a text frame of SIZE bytes to every connection; print the number sent
+ *   count         print the number of frames received since the start
+ *   answer N      reply to each incoming frame with a frame of N bytes; 0 disables replies
+ * It exits at the end of its input. Every HTTP request gets the same upgrade response.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -95,16 +95,16 @@ static void on_readable(int file) {
 static void fan_out(size_t size) {
     static unsigned char frame[65536];
     size_t length = make_frame(frame, size);
-    unsigned long told = 0;
+    unsigned long sent = 0;
     for (int file = 0; file < FILES_MAX; file++) {
         if (connections[file] && connections[file]->upgraded) {
-            told += send(file, frame, length, MSG_NOSIGNAL) == (ssize_t)length;
+            sent += send(file, frame, length, MSG_NOSIGNAL) == (ssize_t)length;
         }
     }
-    printf("%lu\n", told);
+    printf("%lu\n", sent);
 }
 
-static int obey(void) {
+static int run_command(void) {
     char line[128];
     if (!fgets(line, sizeof line, stdin)) return 0;
     if (sscanf(line, "answer %zu", &answer_size) == 1) {
@@ -140,7 +140,7 @@ int main(void) {
         for (int index = 0; index < count; index++) {
             int file = events[index].data.fd;
             if (file == 0) {
-                if (!obey()) return 0;
+                if (!run_command()) return 0;
             } else if (file == listener) {
                 int made;
                 while ((made = accept4(listener, NULL, NULL, SOCK_NONBLOCK)) >= 0) {

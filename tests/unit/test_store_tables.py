@@ -1,4 +1,4 @@
-"""The tables of what the store costs say what was measured, and judge it."""
+"""The store's tables report the measured figures, and check them against the targets."""
 
 from benchmarks.store_tables import MILLION, Figure, aims_table, figures_table, medians
 
@@ -13,7 +13,7 @@ RUNS = [
 
 
 def test_each_figure_is_the_median_of_the_runs() -> None:
-    """One disturbed run changes nothing; what was not compared has no ratio."""
+    """One outlier changes nothing, and a figure without a baseline has no ratio."""
     assert figures_table(medians(RUNS)) == [
         "| Operation | Unit | 1,000,000 | 10,000,000 |",
         "| --- | --- | --- | --- |",
@@ -23,7 +23,7 @@ def test_each_figure_is_the_median_of_the_runs() -> None:
 
 
 def test_an_aim_is_reached_if_both_its_bounds_are_kept() -> None:
-    """What was not measured is left out."""
+    """Targets without a measurement are omitted."""
     aims = aims_table(medians(RUNS))
     assert [line.split(" | ")[1:] for line in aims[2:]] == [
         ["124 (18x)", "reached |"],
