@@ -1,10 +1,10 @@
-// As much of a browser's XMLHttpRequest as stock Phoenix clients use, over fetch.
+// The subset of XMLHttpRequest that stock Phoenix clients use, implemented with fetch.
 "use strict"
 
 const waiting = new Set()
 
 module.exports = class {
-  // The network breaks all requests that wait for an answer.
+  // Fail all pending requests, like a network error.
   static loseAll() {
     for (const request of [...waiting]) {
       request.abort()
@@ -30,7 +30,7 @@ module.exports = class {
   }
 
   send(body) {
-    // Version 1.6 polls before it knows its time-out: then there is none.
+    // Version 1.6 polls before it has set its timeout; such a request never times out.
     const late = this.timeout > 0 && setTimeout(() => {
       this.abort()
       this.ontimeout?.()

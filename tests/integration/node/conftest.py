@@ -1,4 +1,4 @@
-"""Real clusters for stock clients, and a sentence where they cannot run."""
+"""Provides real clusters for stock clients, and skips with a reason where they cannot run."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ JS_FOLDER = Path(__file__).parents[3] / "js"
 _NODE_MIN = 20
 
 
-def _trouble() -> str | None:
-    """Why no stock client can run here, or None."""
+def _node_problem() -> str | None:
+    """Return the reason why stock clients cannot run here, or None."""
     node = shutil.which("node")
     if node is None:
         return f"needs Node.js {_NODE_MIN} or newer: install it, then make test-node"
@@ -35,44 +35,44 @@ def _trouble() -> str | None:
 
 
 def _missing(folder: Path) -> str | None:
-    """Why what needs the packages of this folder cannot run here, or None."""
-    trouble = _trouble()
-    if trouble is None and not (folder / "node_modules" / "ws").exists():
-        return f"needs what {folder.name}/package-lock.json names: make test-node"
-    return trouble
+    """Return the reason why the npm packages of this folder cannot be used, or None."""
+    problem = _node_problem()
+    if problem is None and not (folder / "node_modules" / "ws").exists():
+        return f"needs the packages in {folder.name}/package-lock.json: make test-node"
+    return problem
 
 
-def _demand(folder: Path) -> None:
-    """Skip the test without these packages; where CI is true, fail it."""
-    trouble = _missing(folder)
-    if trouble is None:
+def _require(folder: Path) -> None:
+    """Skip the test if the folder's packages are missing. With CI=true, fail it instead."""
+    problem = _missing(folder)
+    if problem is None:
         return
     if os.environ.get("CI") == "true":
-        pytest.fail(trouble)
-    pytest.skip(trouble)
+        pytest.fail(problem)
+    pytest.skip(problem)
 
 
 @pytest.fixture(scope="session")
 def node() -> None:
-    """Stock clients can run; where CI is true, a test that cannot fails."""
-    _demand(FOLDER)
+    """Require Node.js and the stock clients."""
+    _require(FOLDER)
 
 
 @pytest.fixture(scope="session")
 def js_package() -> None:
-    """The tests of the JavaScript client can run; where CI is true, a test that cannot fails."""
-    _demand(JS_FOLDER)
+    """Require Node.js and the test dependencies of the JavaScript client."""
+    _require(JS_FOLDER)
 
 
 @pytest.fixture(scope="session")
 def zones(node: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoZones]:
-    """Two Ray clusters on this machine, for all stock clients of a run: they take long to start."""
+    """Two local Ray clusters, shared by the whole test run because they are slow to start."""
     with two_zones(tmp_path_factory.mktemp("zones"), token_key=TOKEN_KEY) as zones:
         yield zones
 
 
 @pytest.fixture
 def cluster(zones: TwoZones) -> Cluster:
-    """Two workers and two gateways, whole; with the short leases of the stories."""
+    """Two workers and two gateways, all ready, with the short leases of `tests/stories`."""
     zones.a.wait_ready()
     return zones.a

@@ -9,19 +9,19 @@ from tests.integration.node.party import LOBBY, Native, Party
 from tests.integration.node.python_clients import PythonPhoenix, PythonRealtime
 from tests.integration.node.stock_client import StockClient
 
-__all__ = ["BEHIND", "EVERYBODY", "Crowd"]
+__all__ = ["ALL_USERS", "BEHIND", "Crowd"]
 
-#: Who is behind the address whose first gateway is 0, and who is at gateway 1.
+#: These users connect through the balancer, which prefers gateway 0. The others connect directly.
 BEHIND = ("olaf", "otto", "ruth", "rosa", "rita", "piet")
-EVERYBODY = (*BEHIND, "oona", "orla", "paul", "nina", "nick")
+ALL_USERS = (*BEHIND, "oona", "orla", "paul", "nina", "nick")
 
-#: The packages of npm that they use.
+#: The npm package of each user.
 _PHOENIX = {"olaf": "phoenix-1-6", "oona": "phoenix-1-7", "orla": "phoenix-1-8"}
 _SUPABASE = {"ruth": "realtime-2-10", "rosa": "realtime-2-99", "rita": "realtime-2-119"}
 
 
 class Crowd:
-    """Eleven people.
+    """Eleven users.
 
     ========  =====================================================
     olaf      phoenix 1.6
@@ -44,11 +44,11 @@ class Crowd:
         self.natives: dict[str, Native] = {}
         self.marks: dict[str, int] = {}
 
-    async def come(self) -> Crowd:
-        """All are in the lobby, and each of them sees all."""
+    async def join_all(self) -> Crowd:
+        """Connect all clients to the lobby, and wait until each sees all the others."""
         party = self._party
         front = await party.front(0)
-        bases = {name: front.base if name in BEHIND else party.urls[1] for name in EVERYBODY}
+        bases = {name: front.base if name in BEHIND else party.urls[1] for name in ALL_USERS}
         for name, package in _PHOENIX.items():
             self.stock[name] = await party.stock(package, name, f"{bases[name]}/socket")
         self.stock["otto"] = await party.stock(
@@ -66,11 +66,11 @@ class Crowd:
         )
         self.natives["nina"] = await party.native("nina", 0, of="nina")
         self.natives["nick"] = await party.native("nick", 1, of="nick")
-        await self.until_there(*EVERYBODY)
+        await self.until_there(*ALL_USERS)
         return self
 
     async def until_there(self, *names: str) -> None:
-        """Return once each of these sees these, and nobody else."""
+        """Wait until each of the named users sees exactly these users."""
         keys = dict.fromkeys(names, 1)
         for name, client in self.stock.items():
             if name in names:
@@ -81,69 +81,70 @@ class Crowd:
         for native in self.natives.values():
             await native.until(f"{names}", lambda native=native: set(native.there()) == set(names))  # type: ignore[misc]
 
-    async def until_told(self, key: str, n: int, *, by: tuple[str, ...] = EVERYBODY) -> None:
-        """Return once these were told that somebody shows this number."""
+    async def until_updated(self, key: str, n: int, *, by: tuple[str, ...] = ALL_USERS) -> None:
+        """Wait until the clients in `by` have received a meta of `key` with the number `n`."""
         for name in by:
-            look = partial(self._shows, name, key, n)
+            condition = partial(self._shows, name, key, n)
             if name in self.natives:
-                await self.natives[name].until(f"{key} shows {n}", look)
+                await self.natives[name].until(f"{key} shows {n}", condition)
             elif name in self.stock:
-                await self.stock[name].until(f"{name} sees {key} show {n}", look)
+                await self.stock[name].until(f"{name} sees {key} show {n}", condition)
             else:
-                await self._python(name).hearing.until(f"{name} sees {key} show {n}", look)
+                await self._python(name).recorder.until(f"{name} sees {key} show {n}", condition)
 
     def _shows(self, name: str, key: str, n: int) -> bool:
         if name in self.natives:
             return any(meta.get("n") == n for meta in self.natives[name].there().get(key, []))
         return any(
             meta.get("n") == n
-            for told in self._heard(name)
-            if told["event"] == "join" and told.get("key") == key
-            for meta in told.get("metas") or []
+            for call in self._received(name)
+            if call["event"] == "join" and call.get("key") == key
+            for meta in call.get("metas") or []
         )
 
     def _python(self, name: str) -> PythonRealtime | PythonPhoenix:
         return self.piet if name == "piet" else self.paul
 
-    def _heard(self, name: str) -> list[dict[str, Any]]:
+    def _received(self, name: str) -> list[dict[str, Any]]:
         if name in self.stock:
-            return self.stock[name].heard
-        return self._python(name).hearing.heard
+            return self.stock[name].received
+        return self._python(name).recorder.received
 
     def mark(self) -> None:
-        """From here on counts what is told."""
+        """Mark the current position in each client's events."""
         for name in (*self.stock, "piet", "paul"):
-            self.marks[name] = len(self._heard(name))
+            self.marks[name] = len(self._received(name))
         for name, native in self.natives.items():
-            self.marks[name] = len(native.heard)
+            self.marks[name] = len(native.received)
 
     def changed(self, name: str) -> set[str]:
-        """Of whom somebody was told anything since the mark, but for being in sync."""
+        """Return the users that the client has received changes for since the mark."""
         if name in self.natives:
-            news = self.natives[name].heard[self.marks[name] :]
-            entries = (getattr(event, "entry", None) for event in news)
+            recent = self.natives[name].received[self.marks[name] :]
+            entries = (getattr(event, "entry", None) for event in recent)
             return {str(entry.key) for entry in entries if entry is not None}
-        merge_result_of = self._heard(name)[self.marks[name] :]
-        return {told["key"] for told in merge_result_of if told["event"] in ("join", "leave")}
+        recent = self._received(name)[self.marks[name] :]
+        return {call["key"] for call in recent if call["event"] in ("join", "leave")}
 
     def never_missed(self, name: str, key: str) -> bool:
-        """Whether, as far as somebody was told since the mark, the key never was without a meta."""
+        """Return whether, in the client's events since the mark, `key` always had a meta."""
         count = 1
-        for told in self._heard(name)[self.marks[name] :]:
-            if told.get("key") == key and told["event"] in ("join", "leave"):
-                count += 1 if told["event"] == "join" else -1
+        for call in self._received(name)[self.marks[name] :]:
+            if call.get("key") == key and call["event"] in ("join", "leave"):
+                count += 1 if call["event"] == "join" else -1
                 if count < 1:
                     return False
         return True
 
     async def has_rejoined(self, name: str) -> None:
-        """Return once somebody is in its channel again since the mark."""
+        """Wait until the client has rejoined its channel since the mark."""
         if name == "piet":
-            hearing = self.piet.hearing
-            await hearing.until(
+            recorder = self.piet.recorder
+            await recorder.until(
                 "piet is back",
                 lambda: any(
-                    told["event"] == "subscribed" for told in hearing.heard[self.marks["piet"] :]
+                    call["event"] == "subscribed"
+                    for call in recorder.received[self.marks["piet"] :]
                 ),
             )
             return
@@ -151,32 +152,32 @@ class Crowd:
         await client.until(
             f"{name} is back",
             lambda: any(
-                (told["event"] == "ok" and told.get("name") == "join")
-                or told.get("status") == "SUBSCRIBED"
-                for told in client.heard[self.marks[name] :]
+                (call["event"] == "ok" and call.get("name") == "join")
+                or call.get("status") == "SUBSCRIBED"
+                for call in client.received[self.marks[name] :]
             ),
         )
 
     async def say(self, speaker: str, /, **what: Any) -> None:
-        """Somebody says something, and it was taken."""
+        """Send a broadcast, and assert that it was accepted."""
         client = self.stock[speaker]
         order = what.pop("order", "say")
         answer = await client.answer(client.order(order, topic=LOBBY, **what))
         assert answer["event"] == "ok", answer
 
-    def said_to(self, name: str, word: str) -> list[Any]:
-        """What somebody heard under this name: payloads, or bytes as hexadecimal digits."""
+    def broadcasts_to(self, name: str, word: str) -> list[Any]:
+        """Return the client's received broadcasts with this name: payloads, or bytes in hex."""
         return [
-            told.get("payload", told.get("bytes"))
-            for told in self._heard(name)
-            if told["event"] == "broadcast" and told["name"] == word
+            call.get("payload", call.get("bytes"))
+            for call in self._received(name)
+            if call["event"] == "broadcast" and call["name"] == word
         ]
 
-    async def until_heard(self, word: str, *names: str) -> None:
-        """Return once these heard it."""
+    async def until_broadcast(self, word: str, *names: str) -> None:
+        """Wait until the named clients have received the broadcast."""
         for name in names:
-            look = partial(self.said_to, name, word)
+            condition = partial(self.broadcasts_to, name, word)
             if name in self.stock:
-                await self.stock[name].until(f"{name} hears {word}", look)
+                await self.stock[name].until(f"{name} receives {word}", condition)
             else:
-                await self._python(name).hearing.until(f"{name} hears {word}", look)
+                await self._python(name).recorder.until(f"{name} receives {word}", condition)

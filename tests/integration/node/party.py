@@ -26,48 +26,50 @@ SUPABASE = ("realtime-2-10", "realtime-2-99", "realtime-2-119")
 
 
 class Native:
-    """A client of the Python SDK in the lobby, and what it was told."""
+    """A client of the Python SDK in the lobby, and the events that it has received."""
 
     def __init__(self, client: PresenceClient) -> None:
         self.client = client
-        self.heard: list[Event] = []
-        self._news = asyncio.Event()
+        self.received: list[Event] = []
+        self._changed = asyncio.Event()
         self._listening = asyncio.create_task(self._listen())
 
     async def _listen(self) -> None:
         async for event in self.client.events():
-            self.heard.append(event)
-            self._news.set()
+            self.received.append(event)
+            self._changed.set()
 
     async def end(self) -> None:
         await self.client.close()
         self._listening.cancel()
         await asyncio.gather(self._listening, return_exceptions=True)
 
-    async def until(self, what: str, look: Callable[[], Any]) -> None:
-        """Return once it holds; looked at whenever there is news."""
+    async def until(self, what: str, condition: Callable[[], Any]) -> None:
+        """Wait until `condition` returns true, checking after each event."""
         try:
             async with asyncio.timeout(STEP_SECONDS):
-                while not look():
-                    self._news.clear()
-                    await self._news.wait()
+                while not condition():
+                    self._changed.clear()
+                    await self._changed.wait()
         except TimeoutError:
-            raise AssertionError(f"in vain: {what}; heard {self.heard[-8:]}") from None
+            raise AssertionError(
+                f"timed out waiting for: {what}; received {self.received[-8:]}"
+            ) from None
 
     def there(self) -> dict[str, list[dict[str, object]]]:
-        """Who is in the lobby, with the metas of their devices."""
+        """Return the users in the lobby, with the metas of their devices."""
         found = self.client.machine.who(LOBBY)
         return {str(user): [entry.meta for entry in entries] for user, entries in found.items()}
 
     def sees(self, people: dict[str, list[dict[str, object]]]) -> bool:
-        """Whether these, and nobody else, are there."""
+        """Return whether exactly these users are in the lobby."""
         return self.there() == people
 
     def about(self, user: str) -> list[str]:
-        """What was told of somebody in the lobby, in order."""
+        """Return the types of the room events received about `user`, in order."""
         return [
             type(event).__name__
-            for event in self.heard
+            for event in self.received
             if isinstance(event, Join | Update | Leave) and event.entry.key == user
         ]
 
@@ -89,18 +91,18 @@ class Party:
         await self._stack.aclose()
 
     def token(self, user: str) -> str:
-        """A token for somebody of this test."""
+        """Return a token for a user in this test's namespace."""
         return mint(user, key=TOKEN_KEY, namespace=self._name)
 
     async def stock(self, package: str, user: str, url: str, **params: Any) -> StockClient:
-        """A stock client with an open socket."""
+        """Return a stock client with an open socket."""
         if "auth_token" not in params:
             params["token"] = self.token(user)
         client = await self._stack.enter_async_context(StockClient(package, url, **params))
         return await client.connect()
 
     async def native(self, user: str, gateway: int, **meta: object) -> Native:
-        """A client of the SDK, in the lobby."""
+        """Return an SDK client that has joined the lobby."""
         urls = self.urls[gateway:] + self.urls[:gateway]
         client = connect(urls, self.token(user), knobs=REAL_KNOBS, timeout_s=20)
         native = Native(client)
@@ -110,14 +112,14 @@ class Party:
         return native
 
     async def front(self, first: int, *, sockets: bool = True) -> Balancer:
-        """An address behind which all gateways are, one of them preferred."""
+        """Return a balancer in front of all gateways that prefers gateway `first`."""
         urls = self.urls[first:] + self.urls[:first]
         return await self._stack.enter_async_context(Balancer(urls, sockets=sockets))
 
     async def enter(self, client: Guest) -> Guest:
-        """A client that ends with the party."""
+        """Enter a client's context, and exit it when the party ends."""
         return await self._stack.enter_async_context(client)
 
     def socket(self, gateway: int) -> str:
-        """The Phoenix socket of a gateway."""
+        """Return the URL of a gateway's Phoenix socket."""
         return f"{self.urls[gateway]}/socket"

@@ -1,4 +1,4 @@
-"""Stock clients for Python, in this process; each remembers what its handlers were told."""
+"""Runs stock Python clients in this process, and records the calls of their handlers."""
 
 from __future__ import annotations
 
@@ -13,53 +13,55 @@ from phoenix_channels_python_client import (  # type: ignore[import-untyped]  # 
 )
 from realtime import AsyncRealtimeChannel, AsyncRealtimeClient, RealtimeSubscribeStates
 
-from tests.integration.node.stock_client import STEP_SECONDS, Told
+from tests.integration.node.stock_client import STEP_SECONDS, HandlerCall
 
 __all__ = ["PythonPhoenix", "PythonRealtime"]
 
 
-class _Hearing:
-    """What was told, and a wait for more."""
+class _Recorder:
+    """Records handler calls, and lets tests wait for them."""
 
     def __init__(self) -> None:
-        self.heard: list[Told] = []
-        self._news = asyncio.Event()
+        self.received: list[HandlerCall] = []
+        self._changed = asyncio.Event()
 
-    def tell(self, event: str, **more: Any) -> None:
-        """A handler was told this."""
-        self.heard.append({"event": event, **more})
-        self._news.set()
+    def record(self, event: str, **more: Any) -> None:
+        """Record a handler call."""
+        self.received.append({"event": event, **more})
+        self._changed.set()
 
-    async def until(self, what: str, look: Callable[[], Any]) -> None:
-        """Return once it holds; looked at whenever there is news."""
+    async def until(self, what: str, condition: Callable[[], Any]) -> None:
+        """Wait until `condition` returns true, checking after each event."""
         try:
             async with asyncio.timeout(STEP_SECONDS):
-                while not look():
-                    self._news.clear()
-                    await self._news.wait()
+                while not condition():
+                    self._changed.clear()
+                    await self._changed.wait()
         except TimeoutError:
-            raise AssertionError(f"in vain: {what}; heard {self.heard[-12:]}") from None
+            raise AssertionError(
+                f"timed out waiting for: {what}; received {self.received[-12:]}"
+            ) from None
 
-    def of(self, *events: str, key: str | None = None) -> list[Told]:
-        """What was told of these kinds; about one key, if it is given."""
+    def of(self, *events: str, key: str | None = None) -> list[HandlerCall]:
+        """Return the events of these types, optionally only those about `key`."""
         return [
-            told
-            for told in self.heard
-            if told["event"] in events and (key is None or told.get("key") == key)
+            call
+            for call in self.received
+            if call["event"] in events and (key is None or call.get("key") == key)
         ]
 
 
 class PythonRealtime:
-    """The package `realtime`, in the lobby; tracks when it is subscribed, as apps do.
+    """A client of the `realtime` package in the lobby. Like an app, it tracks once subscribed.
 
     Args:
-        base: Address of a gateway, without a path.
-        token: Whose it is.
-        meta: What it shows.
+        base: The URL of a gateway, without a path.
+        token: The user's token.
+        meta: The meta to track.
     """
 
     def __init__(self, base: str, token: str, meta: dict[str, Any]) -> None:
-        self.hearing = _Hearing()
+        self.recorder = _Recorder()
         self.meta = meta
         self.client = AsyncRealtimeClient(f"{base}/realtime/v1", token=token)
         self.channel: AsyncRealtimeChannel | None = None
@@ -70,19 +72,19 @@ class PythonRealtime:
         config = {"presence": {"key": "", "enabled": True}, "broadcast": {"ack": True}}
         options: Any = {"config": config}
         channel = self.channel = self.client.channel("lobby", options)
-        tell = self.hearing.tell
-        channel.on_presence_sync(lambda: tell("sync"))
+        record = self.recorder.record
+        channel.on_presence_sync(lambda: record("sync"))
         channel.on_presence_join(
-            lambda key, _current, joined: tell("join", key=key, metas=list(joined))
+            lambda key, _current, joined: record("join", key=key, metas=list(joined))
         )
         channel.on_presence_leave(
-            lambda key, _current, left: tell("leave", key=key, metas=list(left))
+            lambda key, _current, left: record("leave", key=key, metas=list(left))
         )
         channel.on_broadcast(
-            "*", lambda said: tell("broadcast", name=said["event"], payload=said["payload"])
+            "*", lambda said: record("broadcast", name=said["event"], payload=said["payload"])
         )
         await channel.subscribe(self._subscribed)
-        await self.hearing.until("subscribed", lambda: self.hearing.of("subscribed"))
+        await self.recorder.until("subscribed", lambda: self.recorder.of("subscribed"))
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -93,38 +95,39 @@ class PythonRealtime:
         if state is RealtimeSubscribeStates.SUBSCRIBED:
             task = asyncio.create_task(self.track(self.meta))
             self._tasks.add(task)
-        self.hearing.tell(state.value.lower())
+        self.recorder.record(state.value.lower())
 
     async def track(self, meta: dict[str, Any]) -> None:
-        """Show this."""
+        """Track a new meta."""
         self.meta = meta
         if self.channel is not None:
             await self.channel.track(meta)
 
     def there(self) -> dict[str, int]:
-        """How many metas each key has, as the client's own state says."""
+        """Return the number of metas per key in the client's own state."""
         if self.channel is None:
             return {}
         return {key: len(metas) for key, metas in self.channel.presence_state().items()}
 
     async def until_there(self, **keys: int) -> None:
-        """Return once these, and nobody else, are there."""
-        await self.hearing.until(f"{keys} are there", lambda: self.there() == keys)
+        """Wait until exactly these keys are present."""
+        await self.recorder.until(f"{keys} are there", lambda: self.there() == keys)
 
 
 class PythonPhoenix:
-    """The package `phoenix-channels-python-client`, in the lobby: it hands over messages alone.
+    """A client of the `phoenix-channels-python-client` package in the lobby.
 
-    What they say of presence is put together here as Phoenix's own client does it.
+    The package delivers only raw messages, so this class builds the presence state as Phoenix's own
+    client does.
 
     Args:
-        base: Address of a gateway, without a path.
-        token: Whose it is.
-        meta: What it shows.
+        base: The URL of a gateway, without a path.
+        token: The user's token.
+        meta: The meta to track.
     """
 
     def __init__(self, base: str, token: str, meta: dict[str, Any]) -> None:
-        self.hearing = _Hearing()
+        self.recorder = _Recorder()
         shown = {f"meta[{name}]": str(value) for name, value in meta.items()}
         query = urlencode({"token": token, **shown})
         self.client = PHXChannelsClient(
@@ -145,31 +148,31 @@ class PythonPhoenix:
         event, payload = str(message.event), message.payload
         if event == "presence_state":
             found = {key: _by_ref(one) for key, one in payload.items()}
-            self._state, held = found, self._state
-            for key in sorted(found.keys() - held.keys()):
-                self.hearing.tell("join", key=key)
-            for key in sorted(held.keys() - found.keys()):
-                self.hearing.tell("leave", key=key)
-            self.hearing.tell("sync")
+            self._state, previous = found, self._state
+            for key in sorted(found.keys() - previous.keys()):
+                self.recorder.record("join", key=key)
+            for key in sorted(previous.keys() - found.keys()):
+                self.recorder.record("leave", key=key)
+            self.recorder.record("sync")
         elif event == "presence_diff":
             for key, one in payload["joins"].items():
                 self._state.setdefault(key, {}).update(_by_ref(one))
-                self.hearing.tell("join", key=key, metas=one["metas"])
+                self.recorder.record("join", key=key, metas=one["metas"])
             for key, one in payload["leaves"].items():
                 for ref in _by_ref(one):
                     self._state[key].pop(ref, None)
                 if not self._state[key]:
                     del self._state[key]
-                self.hearing.tell("leave", key=key, metas=one["metas"])
-            self.hearing.tell("sync")
+                self.recorder.record("leave", key=key, metas=one["metas"])
+            self.recorder.record("sync")
 
     def there(self) -> dict[str, int]:
-        """How many metas each key has."""
+        """Return the number of metas per key."""
         return {key: len(metas) for key, metas in self._state.items()}
 
     async def until_there(self, **keys: int) -> None:
-        """Return once these, and nobody else, are there."""
-        await self.hearing.until(f"{keys} are there", lambda: self.there() == keys)
+        """Wait until exactly these keys are present."""
+        await self.recorder.until(f"{keys} are there", lambda: self.there() == keys)
 
 
 def _by_ref(presence: Any) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Stock clients in processes of their own, and what stands in front of a cluster."""
+"""Runs stock clients in separate processes, and a load balancer in front of a cluster."""
 
 from __future__ import annotations
 
@@ -13,28 +13,28 @@ from typing import Any, Self
 from urllib.parse import urlsplit
 
 FOLDER = Path(__file__).parents[2] / "node"
-#: The bound of each step that has no tighter one of its own.
+#: The default timeout of each step.
 STEP_SECONDS = 15.0
 
-Told = dict[str, Any]
+HandlerCall = dict[str, Any]
 
 
 class StockClient:
-    """An unmodified client of npm, steered over a pipe; remembers all that its handlers were told.
+    """Controls an unmodified npm client through a pipe, and records the calls of its handlers.
 
     Args:
-        package: As tests/node/package.json calls it: `phoenix-1-7`, `realtime-2-99`.
-        url: Of the socket, without `/websocket`.
-        params: Of the socket; see tests/node/phoenix_client.cjs and supabase_client.cjs.
+        package: The name in tests/node/package.json, such as `phoenix-1-7` or `realtime-2-99`.
+        url: The URL of the socket, without `/websocket`.
+        params: The socket's params; see tests/node/phoenix_client.cjs and supabase_client.cjs.
     """
 
     def __init__(self, package: str, url: str, **params: Any) -> None:
         self._arguments = (package, url, json.dumps(params))
         self._process: asyncio.subprocess.Process | None = None
         self._reading: asyncio.Task[None] | None = None
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         self._ids = itertools.count(1)
-        self.heard: list[Told] = []
+        self.received: list[HandlerCall] = []
 
     async def __aenter__(self) -> Self:
         self._process = await asyncio.create_subprocess_exec(
@@ -66,21 +66,21 @@ class StockClient:
         assert self._process is not None
         assert self._process.stdout is not None
         async for line in self._process.stdout:
-            self.heard.append(json.loads(line))
-            self._news.set()
+            self.received.append(json.loads(line))
+            self._changed.set()
 
     def stop_reading(self) -> None:
-        """Its whole process stands still, and reads nothing, until `read_on`."""
+        """Suspend the client's process, so that it reads nothing until `read_on`."""
         assert self._process is not None
         self._process.send_signal(signal.SIGSTOP)
 
     def read_on(self) -> None:
-        """It goes on where it stood."""
+        """Resume the client's process."""
         assert self._process is not None
         self._process.send_signal(signal.SIGCONT)
 
     def order(self, order: str, **more: Any) -> int:
-        """Have the client do something; the id of its answer."""
+        """Send a command to the client, and return the id that its reply will have."""
         assert self._process is not None
         assert self._process.stdin is not None
         number = next(self._ids)
@@ -88,16 +88,18 @@ class StockClient:
         self._process.stdin.write(line.encode() + b"\n")
         return number
 
-    async def until(self, what: str, look: Callable[[], Any]) -> Any:
-        """What `look` gives as soon as it gives something; looked at whenever there is news."""
+    async def until(self, what: str, condition: Callable[[], Any]) -> Any:
+        """Return the first truthy result of `condition`, checking after each event."""
         try:
             async with asyncio.timeout(STEP_SECONDS):
-                while not (found := look()):
-                    self._news.clear()
-                    await self._news.wait()
+                while not (found := condition()):
+                    self._changed.clear()
+                    await self._changed.wait()
                 return found
         except TimeoutError:
-            raise AssertionError(f"in vain: {what}; heard {self.heard[-12:]}") from None
+            raise AssertionError(
+                f"timed out waiting for: {what}; received {self.received[-12:]}"
+            ) from None
 
     async def connect(self) -> Self:
         """Connect, and return when the socket is open."""
@@ -106,71 +108,71 @@ class StockClient:
         await self.until("the socket opens", lambda: len(self.of("open")) > opened)
         return self
 
-    async def answer(self, number: int) -> Told:
-        """The answer to an order."""
-        found: Told = await self.until(
+    async def answer(self, number: int) -> HandlerCall:
+        """Wait for the reply to a command, and return it."""
+        found: HandlerCall = await self.until(
             f"an answer to {number}",
-            lambda: next((told for told in self.heard if told.get("id") == number), None),
+            lambda: next((call for call in self.received if call.get("id") == number), None),
         )
         return found
 
-    async def join(self, topic: str, **params: Any) -> Told:
+    async def join(self, topic: str, **params: Any) -> HandlerCall:
         """Join a channel, and return the answer."""
         return await self.answer(self.order("join", topic=topic, params=params))
 
-    async def push(self, topic: str, name: str, payload: object) -> Told:
+    async def push(self, topic: str, name: str, payload: object) -> HandlerCall:
         """Push an event, and return the answer."""
         return await self.answer(self.order("push", topic=topic, name=name, payload=payload))
 
-    async def leave(self, topic: str) -> Told:
+    async def leave(self, topic: str) -> HandlerCall:
         """Leave a channel, and return the answer."""
         return await self.answer(self.order("leave", topic=topic))
 
     async def listed(self, topic: str) -> dict[str, list[dict[str, Any]]]:
-        """Who is there, as the client's own `Presence` says."""
+        """Return the members as the client's own `Presence` lists them."""
         found: dict[str, list[dict[str, Any]]] = (
             await self.answer(self.order("list", topic=topic))
         )["presences"]
         return found
 
-    def of(self, *events: str, key: str | None = None) -> list[Told]:
-        """What was told of these kinds, oldest first; about one key, if it is given."""
+    def of(self, *events: str, key: str | None = None) -> list[HandlerCall]:
+        """Return the events of these types, oldest first, optionally only those about `key`."""
         return [
-            told
-            for told in self.heard
-            if told["event"] in events and (key is None or told.get("key") == key)
+            call
+            for call in self.received
+            if call["event"] in events and (key is None or call.get("key") == key)
         ]
 
     async def until_listed(self, topic: str, **keys: int) -> None:
-        """Return once these, and nobody else, are there, each with so many metas."""
+        """Wait until exactly these keys are listed, each with the given number of metas."""
         seen: dict[str, int] = {}
         for _ in range(200):
-            mark = len(self.heard)
+            mark = len(self.received)
             seen = {key: len(metas) for key, metas in (await self.listed(topic)).items()}
             if seen == keys:
                 return
-            # Something about presence must come before it can differ.
+            # The list cannot change until another event arrives.
             await self.until(f"{keys} instead of {seen}", partial(self._is_beyond, mark + 1))
-        raise AssertionError(f"in vain: {keys}; there are {seen}")
+        raise AssertionError(f"timed out waiting for: {keys}; there are {seen}")
 
     def _is_beyond(self, mark: int) -> bool:
-        return len(self.heard) > mark
+        return len(self.received) > mark
 
 
 def _script_of(package: str) -> list[str]:
-    """The program that steers a package, and what Node.js must be told for it."""
+    """Return the Node.js flags and the script that control a package."""
     if not package.startswith("realtime"):
         return ["phoenix_client.cjs"]
-    # Version 2.10 knows the global WebSocket only, which Node 20 hides.
+    # Version 2.10 uses only the global WebSocket, which Node 20 puts behind a flag.
     return ["--no-warnings", "--experimental-websocket", "supabase_client.cjs"]
 
 
 class Balancer:
-    """One address in front of several gateways: a connection goes to the first that takes it.
+    """Forwards each connection to the first gateway that accepts it.
 
     Args:
-        urls: Of the gateways, in the order in which they are tried.
-        sockets: Whether it lets WebSockets through.
+        urls: The gateways, in the order in which they are tried.
+        sockets: Whether to allow WebSocket upgrades.
     """
 
     def __init__(self, urls: list[str], *, sockets: bool = True) -> None:
@@ -193,12 +195,12 @@ class Balancer:
 
     @property
     def url(self) -> str:
-        """Of the Phoenix socket behind it."""
+        """The URL of the Phoenix socket through the balancer."""
         return f"{self.base}/socket"
 
     @property
     def base(self) -> str:
-        """Of whatever is behind it."""
+        """The balancer's URL, without a path."""
         assert self._server is not None
         return f"ws://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
 
@@ -208,7 +210,8 @@ class Balancer:
                 back_reader, back_writer = await asyncio.open_connection(*gateway)
                 break
             except OSError:
-                # One that is back soon is not gone back to: who polls has its session elsewhere.
+                # Try this gateway last, even if it restarts soon: long-polling clients have moved
+                # their sessions to another one.
                 self.gateways.remove(gateway)
                 self.gateways.append(gateway)
         else:
@@ -240,6 +243,6 @@ async def _pump(
     except OSError:
         pass
     finally:
-        # Lost on one side is lost on the other, without a goodbye.
+        # If either side is lost, abort both without a close frame.
         sink.transport.abort()
         other.transport.abort()

@@ -1,4 +1,4 @@
-"""Streams of events with the reference library for `EventSource`, by the documented lines."""
+"""Tests event streams with the reference `EventSource` library and the documented code."""
 
 import asyncio
 import json
@@ -35,7 +35,7 @@ events.addEventListener("snap", (event) => console.log(event.data))
 
 
 async def started(gateway: Gateway, script: str) -> asyncio.subprocess.Process:
-    """Node.js with this script, until the gateway ends."""
+    """Run a script in Node.js until the gateway stops."""
     process = await asyncio.create_subprocess_exec(
         *("node", "--input-type=module", "--eval", script),
         cwd=FOLDER,
@@ -45,13 +45,13 @@ async def started(gateway: Gateway, script: str) -> asyncio.subprocess.Process:
     return process
 
 
-def test_a_reader_comes_again_by_itself_to_a_gateway_that_had_no_room(
+def test_an_event_source_retries_a_busy_gateway(
     node: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """By the standard it never would after any other status than 200."""
+    """The standard forbids an `EventSource` to reconnect after any status other than 200."""
     monkeypatch.setattr(event_streams, "_BUSY_RETRY_MS", 50)
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Gateway() as gateway:
             gateway.driver.drain("as the test has it")
             put_off = asyncio.Event()
@@ -69,13 +69,13 @@ def test_a_reader_comes_again_by_itself_to_a_gateway_that_had_no_room(
             async with asyncio.timeout(STEP_SECONDS):
                 assert json.loads(await process.stdout.readline())["topic"] == "room:lobby"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_page_goes_on_watching_whatever_ends_its_stream(
     node: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A gateway that is being emptied, a token that has run out, and a stream that is cut short."""
+    """Covers a draining gateway, an expired token and an interrupted stream."""
     recipe = re.search(
         r"```js\n((?:(?!```).)*EventSource.*?)```", text_of(ROOT / "docs/protocol.md"), re.DOTALL
     )
@@ -83,7 +83,7 @@ def test_a_page_goes_on_watching_whatever_ends_its_stream(
     monkeypatch.setattr(event_streams, "_BUSY_RETRY_MS", 50)
     monkeypatch.setattr(event_streams, "_RETRY_MS", 50)
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Gateway(key=KEY) as gateway:
             gateway.driver.drain("as the test has it")
             put_off = asyncio.Event()
@@ -110,4 +110,4 @@ def test_a_page_goes_on_watching_whatever_ends_its_stream(
                 topics=["room:lobby"], cursor="gQA"
             )
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""The JavaScript in the README, run as it stands beside the demo: each client sees the others."""
+"""Runs the README's JavaScript unchanged against the demo: each client sees the others."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ _PACKAGES = {
     "@supabase/realtime-js": FOLDER / "node_modules" / "realtime-2-119",
     "ws": FOLDER / "node_modules" / "ws",
 }
-#: Browsers have one, and Node.js from version 22 on.
+#: A global WebSocket exists in browsers, but in Node.js only from version 22.
 _WEBSOCKET = 'import WebSocket from "ws"\nglobalThis.WebSocket ??= WebSocket\n'
-#: What each block prints of dave, in the order of the README.
+#: The output about dave that each code block prints, in README order.
 _PRINTED = (r"\[[^]]*'dave'[^]]*\]", r"^\+ dave$", r"^  dave: \[\s+{[^}]*mood: 'curious'")
 
 
@@ -57,7 +57,7 @@ def test_the_clients_of_the_readme_see_each_other(node: None, tmp_path: Path) ->
 
 
 def prints(output: Path, pattern: str) -> None:
-    """Wait until it has."""
+    """Wait until the output matches the pattern."""
     until(
         lambda: re.search(pattern, output.read_text(), re.MULTILINE),
         within_s=STEP_SECONDS,

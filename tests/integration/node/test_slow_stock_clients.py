@@ -1,4 +1,4 @@
-"""Stock clients that stand still while their room is busy, and what they show when they go on."""
+"""Tests stock clients that stall while their room is busy, and their state after they resume."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from tests.integration.small_cluster import SmallCluster
 
 pytestmark = [pytest.mark.node, pytest.mark.sockets]
 
-#: So small that a reader which stalls is behind after a few frames.
+#: Small enough that a stalled reader falls behind after a few frames.
 LIMITS = EdgeLimits(lag_bytes_max=8_000, lag_look_ms=20)
-#: All that wire their handlers to a socket which can stand still.
+#: The packages that attach their handlers to a socket that can be stalled.
 STOCK = (*PACKAGES, "realtime-2-99", "realtime-2-119")
 
 
 class Scene:
-    """A gateway, somebody who has much to say, and a stock client that listens."""
+    """A gateway, an author of many changes, and a stock client that watches them."""
 
     def __init__(
         self, cluster: SmallCluster, stock: StockClient, say: Callable[[int], None]
@@ -36,19 +36,19 @@ class Scene:
 
     @property
     def lags(self) -> dict[str, int]:
-        """What `/v1/stats` counts of the ladder."""
+        """The counters of the slow-consumer steps, as in `/v1/stats`."""
         return self.cluster.machines[0].inspect().lags
 
-    async def busy_until(self, look: Callable[[], bool]) -> None:
-        """The author changes something with each tick until it is so."""
+    async def busy_until(self, condition: Callable[[], bool]) -> None:
+        """Send a change from the author on every tick until `condition` returns true."""
         async with asyncio.timeout(STEP_SECONDS):
-            while not look():
+            while not condition():
                 self.number += 1
                 self._say(self.number)
                 await asyncio.sleep(0.025)
 
     async def until_it_shows_the_newest(self) -> None:
-        """The stock client's own list has the author's last word, and itself."""
+        """Wait until the stock client lists the author's latest change, and itself."""
         async with asyncio.timeout(STEP_SECONDS):
             while True:
                 there = await self.stock.listed(LOBBY)
@@ -60,7 +60,7 @@ class Scene:
 
 @asynccontextmanager
 async def scene(package: str) -> AsyncIterator[Scene]:
-    """All are in the lobby."""
+    """Set up a scene with both clients in the lobby."""
     async with SmallCluster(gateways=1, limits=LIMITS, knobs=Knobs()) as cluster:
         (url,) = cluster.urls
         mount = "realtime/v1" if package.startswith("realtime") else "socket"
@@ -89,9 +89,9 @@ async def scene(package: str) -> AsyncIterator[Scene]:
 def test_a_stock_client_that_stalls_gets_one_state_in_place_of_its_backlog(
     package: str, node: None
 ) -> None:
-    """It shows the newest, and its handlers were not told of everything between."""
+    """It lists the newest state, and its handlers skip the intermediate changes."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with scene(package) as at:
             joins = len(at.stock.of("join", key="author"))
             at.stock.stop_reading()
@@ -101,23 +101,23 @@ def test_a_stock_client_that_stalls_gets_one_state_in_place_of_its_backlog(
             at.stock.read_on()
             await at.until_it_shows_the_newest()
             assert at.lags == {"held": 1, "snapshot": 1}
-            # Of those that came while it was held, the last one only.
+            # Of the changes made while it was paused, it receives only the last.
             assert len(at.stock.of("join", key="author")) - joins <= held_at + 2
             assert at.stock.of("leave", key="stock") == []
             await at.busy_until(lambda: at.number == held_at + 42)
             await at.until_it_shows_the_newest()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("package", STOCK)
-def test_a_stock_client_that_is_closed_for_it_comes_back_by_itself(
+def test_a_stock_client_closed_for_lagging_reconnects(
     package: str, node: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """4513 is a code after which each of them reconnects, joins, and shows the newest."""
+    """After close code 4513, each client reconnects, rejoins and lists the newest state."""
     monkeypatch.setattr("presence_actors.core.gateway.slow_consumers.LAG_MS_MAX", 500)
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with scene(package) as at:
             at.stock.stop_reading()
             await at.busy_until(lambda: "closed" in at.lags)
@@ -127,4 +127,4 @@ def test_a_stock_client_that_is_closed_for_it_comes_back_by_itself(
             if package.startswith("phoenix"):
                 assert at.stock.of("close")[-1]["code"] == 4513
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""The unmodified npm `phoenix` at two gateways: what its own `Presence` makes of us."""
+"""Tests the unmodified npm `phoenix` client and its `Presence` against two gateways."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from tests.stories.stage import REAL_KNOBS
 pytestmark = [pytest.mark.node, pytest.mark.sockets, pytest.mark.usefixtures("node")]
 
 
-def hold(name: str, story: Callable[[Party], Coroutine[Any, Any, None]]) -> None:
-    """Play a story."""
+def run(name: str, scenario: Callable[[Party], Coroutine[Any, Any, None]]) -> None:
+    """Run a scenario on a new cluster."""
 
     async def play() -> None:
         async with (
             SmallCluster(token_key=TOKEN_KEY, knobs=REAL_KNOBS) as cluster,
             Party(cluster, name) as party,
         ):
-            await story(party)
+            await scenario(party)
 
     asyncio.run(play())
 
@@ -34,15 +34,15 @@ def hold(name: str, story: Callable[[Party], Coroutine[Any, Any, None]]) -> None
 def test_stock_and_native_clients_see_each_other(package: str) -> None:
     """Joins, updates and leaves, in both directions, across two gateways."""
 
-    async def story(party: Party) -> None:
+    async def scenario(party: Party) -> None:
         ann, ben = await party.native("ann", 0, mood="a"), await party.native("ben", 1, mood="b")
         paul = await party.stock(package, "paul", party.socket(0))
         assert (await paul.join(LOBBY, meta={"mood": "p"}))["event"] == "ok"
         await paul.until_listed(LOBBY, ann=1, ben=1, paul=1)
-        everybody: dict[str, list[dict[str, object]]]
-        everybody = {"ann": [{"mood": "a"}], "ben": [{"mood": "b"}], "paul": [{"mood": "p"}]}
+        all_users: dict[str, list[dict[str, object]]]
+        all_users = {"ann": [{"mood": "a"}], "ben": [{"mood": "b"}], "paul": [{"mood": "p"}]}
         for native in (ann, ben):
-            await native.until("all three", partial(native.sees, everybody))
+            await native.until("all three", partial(native.sees, all_users))
 
         # An update of a native client is a join and a leave of one key, never without a meta.
         room = await ben.client.observe("lobby")
@@ -53,55 +53,57 @@ def test_stock_and_native_clients_see_each_other(package: str) -> None:
         assert joined["metas"][0]["phx_ref_prev"] == left["metas"][0]["phx_ref"]
         assert len(left["current"]["metas"]) == 1
 
-        # An update of the stock client is an update.
+        # A native client sees the stock client's update as a single `Update`.
         assert (await paul.push(LOBBY, "track", {"mood": "p2"}))["event"] == "ok"
         await ann.until("paul's new mood", lambda: ann.there()["paul"] == [{"mood": "p2"}])
         assert ann.about("paul") == ["Join", "Update"]
 
-        # Both leave, at once.
+        # Both leave without a grace period.
         await ben.client.close()
         await paul.until("ben gone", lambda: len(paul.of("leave", key="ben")) == 2)
         assert (await paul.leave(LOBBY))["event"] == "ok"
         await ann.until("paul gone", lambda: "paul" not in ann.there())
         assert ann.about("paul") == ["Join", "Update", "Leave"]
-        assert [told["topic"] for told in paul.of("channel_close")] == [LOBBY]
+        assert [call["topic"] for call in paul.of("channel_close")] == [LOBBY]
 
-    hold(f"meet-{package}", story)
+    run(f"meet-{package}", scenario)
 
 
 @pytest.mark.parametrize("package", PACKAGES)
 def test_a_lost_connection_is_not_noticed_and_a_goodbye_is(package: str) -> None:
-    """What breaks has its grace; `disconnect()` has none."""
+    """A lost connection gets a grace period; `disconnect()` does not."""
 
-    async def story(party: Party) -> None:
+    async def scenario(party: Party) -> None:
         olga = await party.stock(package, "olga", party.socket(1))
         paul = await party.stock(package, "paul", party.socket(0))
         for client in (olga, paul):
             await client.join(LOBBY, meta={})
         for client in (olga, paul):
             await client.until_listed(LOBBY, olga=1, paul=1)
-        before, own = len(olga.heard), len(paul.heard)
+        before, own = len(olga.received), len(paul.received)
         opened = len(paul.of("open"))
         paul.order("drop")
         await paul.until("open again", lambda: len(paul.of("open")) > opened)
-        await paul.until("synced", lambda: "sync" in [told["event"] for told in paul.heard[own:]])
+        await paul.until(
+            "synced", lambda: "sync" in [call["event"] for call in paul.received[own:]]
+        )
         await asyncio.sleep(REAL_KNOBS.grace_connection_ms / 1_000 + 1)
-        assert olga.heard[before:] == []
-        assert not {"join", "leave"} & {told["event"] for told in paul.heard[own:]}
+        assert olga.received[before:] == []
+        assert not {"join", "leave"} & {call["event"] for call in paul.received[own:]}
         paul.order("disconnect")
         loop = asyncio.get_running_loop()
         start = loop.time()
         await olga.until("paul gone", lambda: olga.of("leave", key="paul"))
         assert loop.time() - start < REAL_KNOBS.grace_connection_ms / 1_000
 
-    hold(f"lost-{package}", story)
+    run(f"lost-{package}", scenario)
 
 
 @pytest.mark.parametrize("package", PACKAGES)
 def test_the_older_framing_works_as_the_newer_one(package: str) -> None:
     """Two clients of two versions in one room."""
 
-    async def story(party: Party) -> None:
+    async def scenario(party: Party) -> None:
         olga = await party.stock(package, "olga", party.socket(1))
         old = await party.stock(package, "old", party.socket(0), vsn="1.0.0")
         for client in (olga, old):
@@ -111,14 +113,14 @@ def test_the_older_framing_works_as_the_newer_one(package: str) -> None:
         assert (await old.leave(LOBBY))["event"] == "ok"
         await olga.until_listed(LOBBY, olga=1)
 
-    hold(f"framing-{package}", story)
+    run(f"framing-{package}", scenario)
 
 
 @pytest.mark.parametrize("package", PACKAGES)
-def test_a_member_whose_name_every_object_has_harms_nobody(package: str) -> None:
-    """The handlers of all others go on, also in the older client, where such a key throws."""
+def test_a_user_named_like_an_object_property_breaks_no_client(package: str) -> None:
+    """All handlers keep working, even in the older client, which throws on such a key."""
 
-    async def story(party: Party) -> None:
+    async def scenario(party: Party) -> None:
         olga = await party.stock(package, "olga", party.socket(1))
         await olga.join(LOBBY, meta={})
         await olga.until_listed(LOBBY, olga=1)
@@ -131,27 +133,27 @@ def test_a_member_whose_name_every_object_has_harms_nobody(package: str) -> None
             await nasty.leave(LOBBY)
             await olga.until_listed(LOBBY, olga=1)
 
-    hold(f"names-{package}", story)
+    run(f"names-{package}", scenario)
 
 
 def test_a_token_in_the_subprotocol_is_taken() -> None:
     """The option `authToken` of phoenix 1.8."""
 
-    async def story(party: Party) -> None:
+    async def scenario(party: Party) -> None:
         paul = await party.stock(
             "phoenix-1-8", "paul", party.socket(0), auth_token=party.token("paul")
         )
         await paul.join(LOBBY, meta={})
         await paul.until_listed(LOBBY, paul=1)
 
-    hold("subprotocol", story)
+    run("subprotocol", scenario)
 
 
 @pytest.mark.parametrize("package", PACKAGES)
-def test_what_is_refused_is_told_and_leaves_the_rest_alone(package: str) -> None:
-    """A topic that is no room, an unknown event, a meta that is none, one channel too many."""
+def test_a_refused_request_returns_an_error_and_affects_nothing_else(package: str) -> None:
+    """Covers a topic that is not a room, an unknown event, a large meta and too many channels."""
 
-    async def story(party: Party) -> None:
+    async def scenario(party: Party) -> None:
         paul = await party.stock(package, "paul", party.socket(0))
         await paul.join(LOBBY, meta={})
         refused = await paul.join("user:olga")
@@ -167,14 +169,14 @@ def test_what_is_refused_is_told_and_leaves_the_rest_alone(package: str) -> None
         await paul.until_listed(LOBBY, paul=1)
         assert len(paul.of("open")) == 1
 
-    hold(f"refused-{package}", story)
+    run(f"refused-{package}", scenario)
 
 
 @pytest.mark.parametrize("package", PACKAGES)
 def test_a_client_without_a_socket_polls(package: str) -> None:
     """Joins, updates and leaves, in both directions; others notice no difference."""
 
-    async def story(party: Party) -> None:
+    async def scenario(party: Party) -> None:
         olga = await party.stock(package, "olga", party.socket(1))
         paul = await party.stock(package, "paul", party.socket(0), polls=True)
         for client in (olga, paul):
@@ -182,12 +184,14 @@ def test_a_client_without_a_socket_polls(package: str) -> None:
         for client in (olga, paul):
             await client.until_listed(LOBBY, olga=1, paul=1)
 
-        # A poll fails, and the client begins anew.
-        before, own = len(olga.heard), len(paul.heard)
+        # A poll fails, and the client reconnects.
+        before, own = len(olga.received), len(paul.received)
         paul.order("drop")
-        await paul.until("synced", lambda: "sync" in [told["event"] for told in paul.heard[own:]])
+        await paul.until(
+            "synced", lambda: "sync" in [call["event"] for call in paul.received[own:]]
+        )
         await asyncio.sleep(1)
-        assert olga.heard[before:] == []
+        assert olga.received[before:] == []
 
         assert (await paul.push(LOBBY, "track", {"n": 2}))["event"] == "ok"
         await olga.until("paul's change", lambda: olga.of("leave", key="paul"))
@@ -196,7 +200,7 @@ def test_a_client_without_a_socket_polls(package: str) -> None:
         refused = await paul.push(LOBBY, "shout", {})
         assert refused["event"] == "error"
 
-        # What docs/phoenix.md advises before a `disconnect()`, of which the gateway hears nothing.
+        # docs/phoenix.md advises this first, because `disconnect()` never reaches the gateway.
         assert (await paul.push(LOBBY, "untrack", {}))["event"] == "ok"
         paul.order("disconnect")
         loop = asyncio.get_running_loop()
@@ -204,19 +208,19 @@ def test_a_client_without_a_socket_polls(package: str) -> None:
         await olga.until_listed(LOBBY, olga=1)
         assert loop.time() - start < REAL_KNOBS.grace_connection_ms / 1_000
 
-    hold(f"polls-{package}", story)
+    run(f"polls-{package}", scenario)
 
 
 @pytest.mark.parametrize("package", PACKAGES[1:])
 def test_a_client_whose_socket_does_not_open_falls_back_to_polls(
     package: str,
 ) -> None:
-    """Something in between lets no upgrade through; version 1.6 cannot do that."""
+    """A proxy blocks the upgrade. Version 1.6 has no fallback."""
 
-    async def story(party: Party) -> None:
+    async def scenario(party: Party) -> None:
         front = await party.front(0, sockets=False)
         paul = await party.stock(package, "paul", front.url, fallback_ms=2_000)
         assert (await paul.join(LOBBY, meta={}))["event"] == "ok"
         await paul.until_listed(LOBBY, paul=1)
 
-    hold(f"fallback-{package}", story)
+    run(f"fallback-{package}", scenario)

@@ -1,4 +1,4 @@
-"""More stock clients at once than are taken in: each waits for its socket, and none fails."""
+"""Tests stock clients that exceed the admission rate: each waits for its socket, and none fails."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from tests.integration.small_cluster import SmallCluster
 
 pytestmark = [pytest.mark.node, pytest.mark.sockets]
 
-#: One comes in every two seconds: as slow as none of them would have it.
+#: One admission per second, which is slower than any of the clients would retry.
 LIMITS = EdgeLimits(admissions_per_s=1, admissions_burst=1, upgrade_wait_ms_max=8_000)
 STOCK = ("phoenix-1-6", "phoenix-1-8", "realtime-2-99", "realtime-2-119")
 
 
 def test_stock_clients_that_come_all_at_once_are_let_in_one_after_the_other(node: None) -> None:
-    """No attempt of any of them fails, though each of them would try again within a second."""
+    """No connection attempt fails, although each client would retry within a second."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with SmallCluster(gateways=1, limits=LIMITS) as cluster, AsyncExitStack() as stack:
             (url,) = cluster.urls
             clients = [
@@ -45,4 +45,4 @@ def test_stock_clients_that_come_all_at_once_are_let_in_one_after_the_other(node
             counts = cluster.drivers[0].counts
             assert (counts["opened"], counts["kept_waiting"], counts["turned_away"]) == (4, 3, 0)
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""The unmodified npm `@supabase/realtime-js` at two gateways: others hear what it writes."""
+"""Tests broadcasts of the unmodified npm `@supabase/realtime-js` across two gateways."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ NAMES = ("{4F1C}", "Smith, John", "café", "会议室", "🎉 party 🎉")
 
 
 @pytest.mark.parametrize("package", SUPABASE)
-def test_a_broadcast_is_heard_in_a_channel_of_any_name(package: str) -> None:
+def test_a_broadcast_is_delivered_in_a_channel_of_any_name(package: str) -> None:
     """Older clients garble names that are not ASCII in their binary frames."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with SmallCluster(token_key=TOKEN_KEY) as cluster, Party(cluster, "names") as party:
             ann, ben = [
                 await party.stock(package, user, f"{url}/realtime/v1")
@@ -30,8 +30,8 @@ def test_a_broadcast_is_heard_in_a_channel_of_any_name(package: str) -> None:
                     assert (await client.join(name))["event"] == "ok"
                 order = ann.order("say", topic=name, name="shout", payload={"name": name})
                 assert (await ann.answer(order))["event"] == "ok"
-                heard = {"event": "broadcast", "topic": name, "name": "shout"}
-                heard["payload"] = {"name": name}
-                await ben.until("the broadcast", lambda heard=heard: heard in ben.heard)
+                received = {"event": "broadcast", "topic": name, "name": "shout"}
+                received["payload"] = {"name": name}
+                await ben.until("the broadcast", lambda received=received: received in ben.received)
 
-    asyncio.run(story())
+    asyncio.run(scenario())

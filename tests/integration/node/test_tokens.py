@@ -1,4 +1,4 @@
-"""The JavaScript of the documents that makes a token, with the library that it names."""
+"""Runs the documented JavaScript that creates a token, with the library that it names."""
 
 import re
 import subprocess
@@ -13,7 +13,7 @@ from tests.project_files import ROOT, text_of
 pytestmark = pytest.mark.node
 
 
-def test_the_lines_of_the_documents_make_a_token(node: None, tmp_path: Path) -> None:
+def test_the_documented_javascript_creates_a_valid_token(node: None, tmp_path: Path) -> None:
     recipe = re.search(r"```js\n(.*?)```", text_of(ROOT / "docs/app-servers.md"), re.DOTALL)
     assert recipe is not None
     (tmp_path / "node_modules").symlink_to(FOLDER / "node_modules")
@@ -21,7 +21,7 @@ def test_the_lines_of_the_documents_make_a_token(node: None, tmp_path: Path) -> 
     key = tmp_path / "token.key"
     key.write_text("0123456789abcdef" * 4 + "\n")
     ran = subprocess.run(
-        ["node", "tokens.mjs"],  # noqa: S607  # the one of the PATH
+        ["node", "tokens.mjs"],  # noqa: S607  # found through PATH
         cwd=tmp_path,
         capture_output=True,
         text=True,
