@@ -1,18 +1,16 @@
-"""Where clients come in: tokens, sockets, HTTP. Drivers around the gateway's machine.
+"""A gateway's I/O: sockets, HTTP and authentication around the gateway machine.
 
-===============  ==============================================================================
-`tokens`         who a client is
-`admission`      which origins, hosts and addresses may come in at all
-`conn`           what the driver needs of a connection, whatever library serves it
-`limits`         what the edge allows, beside what a frame may hold
-`polls`          those who wait for one answer
-`driver`         connections to events, effects to connections
-`upgrade`        what becomes of a request for a socket
-`picows_conn`    a connection of picows
-`aiohttp_conn`   a connection of aiohttp
-`front_door`     which of the two gets a connection, by how its request begins
-`pages`          the page for people
-`rest`           answers for those who poll
-`server`         all of it on one port
-===============  ==============================================================================
+============  ===================================================================
+`server`      serves everything that clients can reach, on one port
+`sockets`     accepts TCP connections and upgrades them to WebSockets
+`driver`      turns connections into events, and effects into writes
+`http`        the HTTP API, and the routes of the web page in `page/`
+`phoenix`     endpoints for stock Phoenix and Supabase clients
+`auth`        verifies tokens, origins and hosts
+`webhooks`    posts notifications to an app server; runs in workers, not gateways
+============  ===================================================================
+
+Start with `server.py`, then `driver/driver.py`. Decisions about presence belong in `core/gateway`,
+and a slow or faulty client must not hold up other clients. See `test_slow_readers.py` and
+`test_bad_clients.py` in `tests/integration/edge`.
 """

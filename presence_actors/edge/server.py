@@ -1,4 +1,4 @@
-"""Everything that a gateway offers to the outside, on one port."""
+"""Serves all public endpoints of a gateway on one port."""
 
 from __future__ import annotations
 
@@ -44,8 +44,8 @@ from presence_actors.edge.sockets.proxies import FORWARDED_FOR, Proxies
 from presence_actors.edge.sockets.upgrade import (
     TOO_MANY,
     Admitted,
-    Judge,
     Refused,
+    UpgradeCheck,
     UpgradeRequest,
     offered_protocols,
 )
@@ -57,7 +57,7 @@ __all__ = ["EdgeServer"]
 
 _log = logging.getLogger(__name__)
 
-#: What `/ws` speaks, by subprotocol.
+#: The adapter for each subprotocol of `/ws`.
 _NATIVE: Final[dict[str, Adapter]] = {
     native.SUBPROTOCOL: native.NativeAdapter(),
     native_msgpack.SUBPROTOCOL: native_msgpack.MsgpackAdapter(),
@@ -65,43 +65,43 @@ _NATIVE: Final[dict[str, Adapter]] = {
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
-#: asyncio's default of 100 drops connections of a storm, which then come again after seconds.
+#: asyncio's default of 100 drops connections during a storm, and they retry only after seconds.
 _BACKLOG: Final = 4_096
-#: A thousand names as long as a UUID fit into an address.
-_ADDRESS_BYTES_MAX: Final = 40 * 1_024
-#: The longest token that a gateway takes fits into a header with its scheme.
+#: Enough for a URL with a thousand names as long as a UUID.
+_URL_BYTES_MAX: Final = 40 * 1_024
+#: Enough for the longest accepted token and its scheme.
 _HEADER_BYTES_MAX: Final = 16 * 1_024
-#: Without it the kernel hides up to 3 MB of what a client is slow to read; with it, twice this.
+#: Limits the backlog that the kernel hides from the driver to twice this, instead of up to 3 MB.
 _SEND_BUFFER_BYTES: Final = 64 * 1024
 _BUSY: Final = 503
 _FORBIDDEN: Final = 403
-#: Of RFC 6455; aiohttp takes two of its drafts as well.
+#: The version of RFC 6455. aiohttp would also accept two drafts.
 _VERSION: Final = "13"
-#: Of each 426: RFC 9110, sections 7.8 and 15.5.22.
+#: The headers of every 426: RFC 9110, sections 7.8 and 15.5.22.
 _UPGRADE: Final = {"Connection": "Upgrade", "Upgrade": "websocket"}
-#: How long a connection for HTTP may do nothing between two requests.
+#: How long an HTTP connection may be idle between requests.
 _KEEP_ALIVE_S: Final = 75
-#: Descriptors that are not for clients: peer links, files, the loop.
-_DESCRIPTORS_SPARED: Final = 200
+#: File descriptors reserved for peer links, files and the event loop.
+_DESCRIPTORS_RESERVED: Final = 200
 
 
 class EdgeServer:
-    """One gateway's WebSocket, REST API and page.
+    """Serves one gateway's WebSockets, HTTP API and web page.
 
     Args:
-        driver: What the connections are handed to.
-        host: Address to listen on; a loopback one if the driver's verifier is open.
+        driver: Receives the connections.
+        host: Address to listen on; must be loopback if the driver's verifier is open.
         port: Port to listen on; 0 for any free one.
-        allowed_origins: Pages that may open a socket, besides those of this server itself.
-        reads_need_scope: Whether reading over HTTP wants an app server's token with that scope.
-        proxies: Networks of proxies, which are believed whom they speak for.
-        gateway_name: What this gateway calls itself in its answers.
-        beat_ms: How often a silent stream of events gives a sign of life.
-        lease_ms: How long a silent WebSocket is believed in; it is pinged before that is over.
-        sockets: The library that serves WebSockets; HTTP is aiohttp's in either case.
+        allowed_origins: Origins that may open a socket, besides the server's own.
+        reads_need_scope: Whether HTTP reads require an app server's token with the read scope.
+        proxies: Networks of proxies that are trusted to report the client's address.
+        gateway_name: The gateway's name in responses.
+        beat_ms: The heartbeat interval of event streams and HTTP sessions.
+        lease_ms: How long a silent WebSocket stays open. It is pinged before that time is up.
+        sockets: The library that serves WebSockets. HTTP always uses aiohttp.
 
     Raises:
-        ConfigError: Anybody could come in from the network, or an origin is none.
+        ConfigError: An open gateway would be reachable from the network, or an origin is invalid.
     """
 
     def __init__(  # noqa: PLR0913  # a server is made once, from configuration
@@ -123,7 +123,7 @@ class EdgeServer:
                 "host",
                 host,
                 "must be a loopback address such as 127.0.0.1 while no key is configured: "
-                "without a key anybody may call himself anything",
+                "without a key any client can claim any name",
             )
         self._driver = driver
         self._host = host
@@ -134,80 +134,84 @@ class EdgeServer:
         rooms = Rooms()
         self._phoenix = PhoenixEndpoint(driver, PhoenixDialect(rooms))
         self._supabase = PhoenixEndpoint(driver, SupabaseDialect(rooms, driver.verifier))
-        self._pages = origins = CorsPolicy(self._origins)
+        self._cors = origins = CorsPolicy(self._origins)
         self._supabase_api = SupabaseApi(driver, origins)
         self._longpoll = LongPoll(driver, self._phoenix, origins)
-        door = Authorizer(driver.verifier, reads_need_scope=reads_need_scope)
-        self._rest = RestApi(driver, door, origins, gateway_name=gateway_name, beat_ms=beat_ms)
-        self._acts = CommandsApi(driver, door, beat_ms=beat_ms)
-        self._judges: dict[str, Judge] = {
-            "/ws": self._judge_native,
-            "/socket/websocket": self._judge_phoenix,
-            "/realtime/v1/websocket": self._judge_supabase,
+        authorizer = Authorizer(driver.verifier, reads_need_scope=reads_need_scope)
+        self._rest = RestApi(
+            driver, authorizer, origins, gateway_name=gateway_name, beat_ms=beat_ms
+        )
+        self._commands = CommandsApi(driver, authorizer, beat_ms=beat_ms)
+        self._upgrade_checks: dict[str, UpgradeCheck] = {
+            "/ws": self._check_native,
+            "/socket/websocket": self._check_phoenix,
+            "/realtime/v1/websocket": self._check_supabase,
         }
         self._library = sockets
         self._runner: web.AppRunner | None = None
-        self._listening: Acceptor | None = None
-        self._door: PortRouter | None = None
+        self._acceptor: Acceptor | None = None
+        self._router: PortRouter | None = None
         self._sockets: PicowsSockets | None = None
 
     async def start(self) -> int:
-        """Listen; returns the port.
+        """Start listening and return the port.
 
         Raises:
-            UsageError: The port is taken, or the address is not one of this machine.
+            UsageError: The port is in use, or the address does not belong to this machine.
         """
-        patience_ms = max(self._lease_ms, GUEST_LEASE_MS_MIN)
-        listener = _listen(self._host, self._port, patience_ms=patience_ms)
+        ack_timeout_ms = max(self._lease_ms, GUEST_LEASE_MS_MIN)
+        listener = _listen(self._host, self._port, ack_timeout_ms=ack_timeout_ms)
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         limits = self._driver.limits
         self._driver.limits = msgspec.structs.replace(
             limits,
-            connections_max=max(1, min(limits.connections_max, descriptors - _DESCRIPTORS_SPARED)),
+            connections_max=max(
+                1, min(limits.connections_max, descriptors - _DESCRIPTORS_RESERVED)
+            ),
         )
         application = web.Application(middlewares=[self._admit])
         application.add_routes(
             [
                 *(
-                    web.get(path, partial(self._upgrade, judge))
-                    for path, judge in self._judges.items()
+                    web.get(path, partial(self._upgrade, check))
+                    for path, check in self._upgrade_checks.items()
                 ),
                 *self._supabase_api.routes(),
                 *self._longpoll.routes(),
                 *page_routes(),
             ]
         )
-        application.add_routes([*self._rest.routes(), *self._acts.routes()])
-        application.on_response_prepare.extend([_hide_server, self._pages.let_read])
+        application.add_routes([*self._rest.routes(), *self._commands.routes()])
+        application.on_response_prepare.extend([_hide_server, self._cors.add_headers])
         self._runner = web.AppRunner(
             application,
             access_log=None,
             logger=_http_log(),
             shutdown_timeout=limits.close_ms / 1_000 + 1,
-            max_line_size=_ADDRESS_BYTES_MAX,
+            max_line_size=_URL_BYTES_MAX,
             max_field_size=_HEADER_BYTES_MAX,
             keepalive_timeout=_KEEP_ALIVE_S,
-            # What a client waits for ends with its connection. What it has asked to be done was
-            # handed to the machine before the first wait, and goes on.
+            # Cancel a handler when its client disconnects. A command still completes, because it is
+            # posted to the machine before the handler waits for the result.
             handler_cancellation=True,
         )
         await self._runner.setup()
-        self._listening = Acceptor(
+        self._acceptor = Acceptor(
             listener, self._protocol_factory(self._runner), per_turn=limits.accepts_per_turn
         )
-        self._listening.start()
+        self._acceptor.start()
         self._driver.host.start()
         port: int = listener.getsockname()[1]
         _log.info("Listening host=%s port=%d", self._host, port)
         return port
 
     async def stop(self, reason: str = "the gateway stops") -> None:
-        """Take nobody in any more, send everybody elsewhere, and return when they are gone."""
-        if self._listening is not None:
-            self._listening.close()
-            self._listening = None
-        if self._door is not None:
-            self._door.close()
+        """Stop accepting, send all clients elsewhere, and wait for their connections to close."""
+        if self._acceptor is not None:
+            self._acceptor.close()
+            self._acceptor = None
+        if self._router is not None:
+            self._router.close()
         self._driver.stop(reason)
         if self._sockets is not None:
             await self._sockets.stop()
@@ -222,21 +226,21 @@ class EdgeServer:
         if self._library is SocketLibrary.AIOHTTP:
             return http
         self._sockets = PicowsSockets(self._driver, lease_ms=self._lease_ms)
-        self._door = PortRouter(
-            self._judges,
+        self._router = PortRouter(
+            self._upgrade_checks,
             take_socket=self._sockets.take,
             http=http,
             fair_queue=self._driver.fair_queue,
             proxies=self._proxies,
         )
-        return self._door
+        return self._router
 
     @web.middleware
     async def _admit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         if self._driver.verifier.is_open and not is_loopback_host(request.headers.get("Host")):
             return failure(_FOREIGN_HOST.status, _FOREIGN_HOST.code, _FOREIGN_HOST.message)
         if not _is_utf8(request.raw_path):
-            return failure(400, "bad_request", "the address is no UTF-8 behind its percent signs")
+            return failure(400, "bad_request", "the percent-decoded URL is not valid UTF-8")
         address = self._proxies.client(request.remote, request.headers.getall(FORWARDED_FOR, []))
         try:
             return await handler(request.clone(remote=address))
@@ -245,36 +249,36 @@ class EdgeServer:
                 raise
             return _http_failure(request, error)
 
-    async def _upgrade(self, judge: Judge, request: web.Request) -> web.StreamResponse:
-        judged = judge(request)
-        if isinstance(judged, Admitted):
-            wait_ms = judged.wait_ms()
+    async def _upgrade(self, check: UpgradeCheck, request: web.Request) -> web.StreamResponse:
+        decision = check(request)
+        if isinstance(decision, Admitted):
+            wait_ms = decision.wait_ms()
             if wait_ms is not None:
                 await asyncio.sleep(wait_ms / 1_000)
-                return await serve_socket(request, self._driver, judged, lease_ms=self._lease_ms)
+                return await serve_socket(request, self._driver, decision, lease_ms=self._lease_ms)
             self._driver.counts["turned_away"] += 1
-            judged = TOO_MANY
-        if judged.late:
-            await self._phoenix.hold_back()
-        headers = judged.headers
-        if judged.status == _BUSY:
-            # Here and not in the judgement, which is made twice: by the front door, too.
+            decision = TOO_MANY
+        if decision.late:
+            await self._phoenix.delay_refusal()
+        headers = decision.headers
+        if decision.status == _BUSY:
+            # Assign the retry slot here: the check runs twice, since `PortRouter` calls it too.
             now_ms = asyncio.get_running_loop().time() * 1_000
             wait_ms = self._driver.admission_rate.give(now_ms)
             headers = {"Retry-After": str(math.ceil(wait_ms / 1_000))}
-        return failure(judged.status, judged.code, judged.message, headers=headers)
+        return failure(decision.status, decision.code, decision.message, headers=headers)
 
-    def _judge_native(self, request: UpgradeRequest) -> Admitted | Refused:
+    def _check_native(self, request: UpgradeRequest) -> Admitted | Refused:
         refused = self._refusal(request)
         if refused is not None:
             return refused
         # The client's order of preference decides.
-        protocol = next((word for word in offered_protocols(request) if word in _NATIVE), None)
+        protocol = next((name for name in offered_protocols(request) if name in _NATIVE), None)
         if protocol is None:
             return Refused(
                 400,
                 ErrorCode.BAD_VERSION,
-                f"this gateway speaks the subprotocols {' and '.join(_NATIVE)}; offer one in "
+                f"this gateway supports the subprotocols {' and '.join(_NATIVE)}; offer one in "
                 "Sec-WebSocket-Protocol",
             )
         adapter, address = _NATIVE[protocol], request.remote or ""
@@ -287,24 +291,24 @@ class EdgeServer:
                 address=address,
                 authorization=bearer(authorization),
             ),
-            says_goodbye=_never,
+            is_orderly_close=_never,
         )
 
-    def _judge_phoenix(self, request: UpgradeRequest) -> Admitted | Refused:
-        return self._stock_refusal(request) or self._phoenix.judge(request)
+    def _check_phoenix(self, request: UpgradeRequest) -> Admitted | Refused:
+        return self._stock_refusal(request) or self._phoenix.check_upgrade(request)
 
-    def _judge_supabase(self, request: UpgradeRequest) -> Admitted | Refused:
-        return self._stock_refusal(request) or self._supabase.judge(request)
+    def _check_supabase(self, request: UpgradeRequest) -> Admitted | Refused:
+        return self._stock_refusal(request) or self._supabase.check_upgrade(request)
 
     def _stock_refusal(self, request: UpgradeRequest) -> Refused | None:
-        """The same; a 403 is late, because a stock client asks again at once and for ever."""
+        """Like `_refusal`, but delay a 403, because stock clients retry at once and forever."""
         refused = self._refusal(request)
         if refused is None or refused.status != _FORBIDDEN:
             return refused
         return msgspec.structs.replace(refused, late=True)
 
     def _refusal(self, request: UpgradeRequest) -> Refused | None:
-        """Why this request gets no socket, whatever it speaks, or None."""
+        """Run the protocol-independent checks of an upgrade. Return the refusal, or None."""
         host = request.headers.get("Host")
         if self._driver.verifier.is_open and not is_loopback_host(host):
             return _FOREIGN_HOST
@@ -319,7 +323,7 @@ class EdgeServer:
             return Refused(
                 426,
                 "bad_request",
-                "this address speaks WebSocket only",
+                "this path accepts WebSocket upgrades only",
                 headers=_UPGRADE,
             )
         version = request.headers.get("Sec-WebSocket-Version", _VERSION)
@@ -327,11 +331,11 @@ class EdgeServer:
             return Refused(
                 426,
                 ErrorCode.BAD_VERSION,
-                f"this gateway speaks WebSocket version {_VERSION}, and not {version!r:.20}",
+                f"this gateway supports WebSocket version {_VERSION}, and not {version!r:.20}",
                 headers={**_UPGRADE, "Sec-WebSocket-Version": _VERSION},
             )
-        # Itself is one of those who wait.
-        waiting = 0 if self._door is None else max(0, len(self._door.waiting) - 1)
+        # The waiting connections include this one.
+        waiting = 0 if self._router is None else max(0, len(self._router.waiting) - 1)
         full = self._driver.refusal(request.remote or "", waiting=waiting)
         if full is not None:
             return Refused(_BUSY, ErrorCode.UNAVAILABLE, full)
@@ -341,23 +345,23 @@ class EdgeServer:
 _FOREIGN_HOST: Final = Refused(
     403,
     "forbidden_host",
-    "this gateway has no key and answers to loopback names such as localhost only",
+    "this gateway has no key and accepts loopback host names such as localhost only",
 )
 
 
 def _http_failure(request: web.Request, error: web.HTTPException) -> web.Response:
-    """What aiohttp refuses, in our form; of addresses and methods with what would do."""
+    """Convert an aiohttp error to a JSON response, with a hint for a wrong path or method."""
     match error:
         case web.HTTPNotFound():
-            words = (
-                f"nothing is at {request.path!r:.200}; GET /v1/openapi.json has all addresses, and "
+            message = (
+                f"nothing is at {request.path!r:.200}; GET /v1/openapi.json lists all paths, and "
                 "a / in a name is written as %2F"
             )
-            return failure(error.status, "not_found", words)
+            return failure(error.status, "not_found", message)
         case web.HTTPMethodNotAllowed():
             allowed = ", ".join(sorted(error.allowed_methods))
-            words = f"{request.method[:20]} does nothing here; this address takes {allowed}"
-            return failure(error.status, "bad_request", words, headers={"Allow": allowed})
+            message = f"{request.method[:20]} is not allowed; this path accepts {allowed}"
+            return failure(error.status, "bad_request", message, headers={"Allow": allowed})
     return failure(error.status, "bad_request", error.reason)
 
 
@@ -365,10 +369,10 @@ def _never(_code: int, _reason: str) -> bool:
     return False
 
 
-def _is_utf8(address: str) -> bool:
-    """Whether names in it can be read; aiohttp would take `%ff` for a name of three letters."""
+def _is_utf8(url: str) -> bool:
+    """Return whether a URL decodes as UTF-8. aiohttp would read `%ff` as three characters."""
     try:
-        unquote(address, errors="strict")
+        unquote(url, errors="strict")
     except UnicodeDecodeError:
         return False
     return True
@@ -379,36 +383,36 @@ async def _hide_server(_request: web.Request, response: web.StreamResponse) -> N
 
 
 def _http_log() -> logging.Logger:
-    """Where aiohttp logs our own faults; what a client sends that is no HTTP is not one of them."""
+    """Return a logger for aiohttp that omits errors caused by malformed requests."""
     log = logging.getLogger(f"{__name__}.http")
     if not log.filters:
-        log.addFilter(_is_our_fault)
+        log.addFilter(_is_server_error)
     return log
 
 
-def _is_our_fault(record: logging.LogRecord) -> bool:
+def _is_server_error(record: logging.LogRecord) -> bool:
     error = record.exc_info[1] if record.exc_info else None
-    strange = (http_exceptions.HttpProcessingError, web.RequestPayloadError)
-    return not isinstance(error, strange)
+    client_errors = (http_exceptions.HttpProcessingError, web.RequestPayloadError)
+    return not isinstance(error, client_errors)
 
 
-def _listen(host: str, port: int, *, patience_ms: int) -> socket.socket:
-    """A listening socket.
+def _listen(host: str, port: int, *, ack_timeout_ms: int) -> socket.socket:
+    """Return a listening socket.
 
     Args:
-        host: Its address.
-        port: Its port.
-        patience_ms: How long the kernel waits for a client that acknowledges nothing. Leases decide
-            who is gone, so this is as long as the longest.
+        host: The address to bind.
+        port: The port to bind.
+        ack_timeout_ms: How long the kernel waits for a client to acknowledge data. Leases decide
+            when a client is gone, so this equals the longest lease.
 
     Raises:
-        UsageError: There can be none.
+        UsageError: The address cannot be resolved or bound.
     """
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except OSError as error:
         raise UsageError(
-            f"host {host!r} is no address of this machine ({error.strerror})",
+            f"host {host!r} is not an address of this machine ({error.strerror})",
             remedy="give an address such as 127.0.0.1",
         ) from error
     # IPv4 first: "localhost" is both, and clients try 127.0.0.1 before anything else.
@@ -418,7 +422,7 @@ def _listen(host: str, port: int, *, patience_ms: int) -> socket.socket:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
         if hasattr(socket, "TCP_USER_TIMEOUT"):
-            listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, patience_ms)
+            listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, ack_timeout_ms)
         listener.bind(address)
         listener.listen(_BACKLOG)
     except OSError as error:

@@ -1,9 +1,9 @@
-"""Post notices to an app server: one signed request each, and its answer as an event.
+"""Posts each notification to an app server as a signed request, and reports the result.
 
-The form is that of Standard Webhooks (standardwebhooks.com), so receivers verify it with any of its
-libraries: the headers `webhook-id`, `webhook-timestamp` (seconds) and `webhook-signature`, which is
-`v1,` and the base64 of the HMAC-SHA-256 of ``ID.TIMESTAMP.BODY``, once for each key with a space
-between. When to send again is decided in `core/replica/notifications.py`.
+The format is Standard Webhooks (standardwebhooks.com), so receivers can verify it with any of its
+libraries. The headers are `webhook-id`, `webhook-timestamp` (seconds) and `webhook-signature`. The
+last has one signature per key, separated by spaces: `v1,` and the base64 of the HMAC-SHA-256 of
+``ID.TIMESTAMP.BODY``. Retries are scheduled in `core/replica/notifications.py`.
 """
 
 from __future__ import annotations
@@ -33,30 +33,30 @@ __all__ = ["KEY_ADVICE", "WebhookSender", "body_of", "signature", "webhook_keys"
 
 _log = logging.getLogger(__name__)
 
-#: How a secret is often spelt: this, and base64 behind it.
+#: The conventional prefix of a base64-encoded secret.
 _PREFIX: Final = b"whsec_"
-#: Bytes of a secret: less can be guessed.
+#: A shorter secret could be guessed.
 KEY_BYTES_MIN: Final = 24
-#: A shell command that makes a key for every library of Standard Webhooks.
+#: A shell command that generates a key that every Standard Webhooks library accepts.
 KEY_ADVICE: Final = 'echo "whsec_$(openssl rand -base64 32)"'
-#: How long a receiver may take, and how many are asked at the same time.
-_ANSWER_S: Final = 15.0
-_AT_ONCE: Final = 20
+#: The timeout of a request, and the number of concurrent requests.
+_TIMEOUT_S: Final = 15.0
+_CONCURRENCY: Final = 20
 _REASON_CHARACTERS: Final = 200
 _OK_FIRST, _OK_END = 200, 300
 _MS_PER_SECOND: Final = 1_000
-#: Longer silence is not granted. Otherwise one wrong `Retry-After` would end notices for years.
-_SILENCE_MS_MAX: Final = 24 * 3_600 * _MS_PER_SECOND
+#: The longest pause. Otherwise one wrong `Retry-After` could stop notifications for years.
+_PAUSE_MS_MAX: Final = 24 * 3_600 * _MS_PER_SECOND
 
 
 def webhook_keys(text: bytes) -> list[bytes]:
-    """The keys in a key file; each notice is signed with all of them.
+    """Parse a key file. Each notification is signed with all of its keys.
 
-    One key is ``whsec_`` and base64, or else its own bytes. More keys may follow the first form,
-    each on a line of its own.
+    A key is either ``whsec_`` followed by base64, or raw bytes. If the file starts with the first
+    form, more keys may follow, one per line.
 
     Raises:
-        ConfigError: One is not spelt like that, or too short.
+        ConfigError: A key is malformed or too short.
     """
     text = text.strip()
     # Without the prefix a line break is a part of the key.
@@ -69,9 +69,9 @@ def _key_of(key: bytes) -> bytes:
         try:
             key = base64.b64decode(key.removeprefix(_PREFIX), validate=True)
         except binascii.Error as error:
-            raise ConfigError("webhook_key", "whsec_...", "must have base64 behind it") from error
+            raise ConfigError("webhook_key", "whsec_...", "must end in valid base64") from error
     if len(key) < KEY_BYTES_MIN:
-        # Never the key itself: errors end up in logs.
+        # Report only the length, because errors end up in logs.
         raise ConfigError(
             "webhook_key",
             f"{len(key)} bytes",
@@ -81,7 +81,7 @@ def _key_of(key: bytes) -> bytes:
 
 
 def signature(key: bytes, *, id: str, timestamp: int, body: bytes) -> str:  # noqa: A002  # its name
-    """What a receiver compares with, in constant time.
+    """Return the signature of a request. A receiver should compare it in constant time.
 
     >>> signature(b"k" * 24, id="msg_1", timestamp=1, body=b"{}")
     'v1,Vmlv3+JA6+uwIIAIu7e/H4EIIl5fJFzZp8cyLkfxmYs='
@@ -92,7 +92,7 @@ def signature(key: bytes, *, id: str, timestamp: int, body: bytes) -> str:  # no
 
 
 def body_of(notify: Notify) -> bytes:
-    """What is posted; equal notices have equal bodies."""
+    """Return the request body. Equal notifications have equal bodies."""
     at = dt.datetime.fromtimestamp(notify.at / 1_000, dt.UTC)
     return msgspec.json.encode(
         {
@@ -111,13 +111,13 @@ def body_of(notify: Notify) -> bytes:
 
 
 class WebhookSender:
-    """Posts notices; nothing waits for it.
+    """Posts notifications in the background.
 
     Args:
-        url: Of the receiver.
-        keys: What is signed with: two while a receiver changes from one to the other.
-        answered: Takes each answer.
-        clock: Where the time comes from.
+        url: The receiver's URL.
+        keys: The signing keys; two during a key rotation.
+        answered: Called with the result of each attempt.
+        clock: The source of time.
     """
 
     def __init__(
@@ -133,38 +133,38 @@ class WebhookSender:
         self._answered = answered
         self._clock: Clock = clock if clock is not None else SystemClock()
         self._session: aiohttp.ClientSession | None = None
-        self._turns = asyncio.Semaphore(_AT_ONCE)
+        self._semaphore = asyncio.Semaphore(_CONCURRENCY)
         self._tasks: set[asyncio.Task[None]] = set()
-        #: The ids of notices that wait for their turn, or for an answer.
-        self._carried: set[str] = set()
-        #: Set for good by a receiver that wants no notices any more.
+        #: The ids of the notifications that are queued or in flight.
+        self._pending: set[str] = set()
+        #: Set permanently when the receiver responds with 410.
         self._is_gone = False
-        #: Until when the receiver asked for silence.
-        self._silent_until = 0
+        #: The end of the pause that the receiver requested with `Retry-After`.
+        self._paused_until = 0
 
     def send(self, notify: Notify) -> None:
-        """Post it as soon as there is room; once, however often that is asked for meanwhile."""
-        if notify.id in self._carried:
+        """Queue a notification, unless it is already queued or in flight."""
+        if notify.id in self._pending:
             return
-        self._carried.add(notify.id)
-        task = asyncio.get_running_loop().create_task(self._carry(notify))
+        self._pending.add(notify.id)
+        task = asyncio.get_running_loop().create_task(self._deliver(notify))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     async def close(self) -> None:
-        """Post nothing more."""
+        """Cancel all pending requests and close the HTTP client."""
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         if self._session is not None:
             await self._session.close()
 
-    async def _carry(self, notify: Notify) -> None:
+    async def _deliver(self, notify: Notify) -> None:
         try:
-            async with self._turns:
-                reason = self._held_back() or await self._post(notify)
+            async with self._semaphore:
+                reason = self._suspension_reason() or await self._post(notify)
         finally:
-            self._carried.discard(notify.id)
+            self._pending.discard(notify.id)
         if reason:
             _log.warning("NoticeRefused id=%s reason=%r", notify.id, reason)
         self._answered(
@@ -173,21 +173,21 @@ class WebhookSender:
                 notify.id,
                 taken=not reason,
                 reason=reason,
-                retry_after_ms=max(0, self._silent_until - self._clock.now().instant),
+                retry_after_ms=max(0, self._paused_until - self._clock.now().instant),
                 is_gone=self._is_gone,
             )
         )
 
-    def _held_back(self) -> str:
-        """Why nothing may be posted; empty if it may."""
+    def _suspension_reason(self) -> str:
+        """Return why posting is suspended, or an empty string."""
         if self._is_gone:
-            return "status 410: the receiver wants no notices any more"
-        if self._clock.now().instant < self._silent_until:
-            return "the receiver asked for time by Retry-After"
+            return "status 410: the receiver accepts no more notifications"
+        if self._clock.now().instant < self._paused_until:
+            return "the receiver requested a pause with Retry-After"
         return ""
 
     async def _post(self, notify: Notify) -> str:
-        """Why it was not taken; empty if it was."""
+        """Post a notification. Return the reason for a failure, or an empty string."""
         body = body_of(notify)
         timestamp = self._clock.now().wall // _MS_PER_SECOND
         signatures = [
@@ -200,31 +200,31 @@ class WebhookSender:
             "webhook-signature": " ".join(signatures),
         }
         if self._session is None:
-            timeout = aiohttp.ClientTimeout(total=_ANSWER_S)
+            timeout = aiohttp.ClientTimeout(total=_TIMEOUT_S)
             self._session = aiohttp.ClientSession(timeout=timeout)
         try:
-            # A redirect is an answer of somebody else: the signed body goes where it was sent only.
+            # Do not follow redirects: the signed body must go to the configured URL only.
             async with self._session.post(
                 self._url, data=body, headers=headers, allow_redirects=False
-            ) as answer:
-                return self._judge(answer)
+            ) as response:
+                return self._handle_response(response)
         except TimeoutError:
-            return f"no answer within {_ANSWER_S:.0f} s"
+            return f"no answer within {_TIMEOUT_S:.0f} s"
         except (aiohttp.ClientError, OSError) as error:
             return f"{type(error).__name__}: {error}"[:_REASON_CHARACTERS]
 
-    def _judge(self, answer: aiohttp.ClientResponse) -> str:
-        if _OK_FIRST <= answer.status < _OK_END:
+    def _handle_response(self, response: aiohttp.ClientResponse) -> str:
+        if _OK_FIRST <= response.status < _OK_END:
             return ""
-        self._is_gone |= answer.status == HTTPStatus.GONE
+        self._is_gone |= response.status == HTTPStatus.GONE
         now = self._clock.now()
-        wait_ms = retry_after_ms(answer.headers.get("Retry-After", ""), wall=now.wall)
-        self._silent_until = max(self._silent_until, now.instant + wait_ms)
-        return f"status {answer.status}"
+        wait_ms = retry_after_ms(response.headers.get("Retry-After", ""), wall=now.wall)
+        self._paused_until = max(self._paused_until, now.instant + wait_ms)
+        return f"status {response.status}"
 
 
 def retry_after_ms(text: str, *, wall: int) -> int:
-    """How long a receiver wants to be left alone: seconds, or a date; 0 if it does not say.
+    """Convert a `Retry-After` value (seconds or a date) to a delay in ms; 0 if it is invalid.
 
     >>> retry_after_ms("120", wall=0), retry_after_ms("soon", wall=0)
     (120000, 0)
@@ -232,9 +232,9 @@ def retry_after_ms(text: str, *, wall: int) -> int:
     50000
     """
     if re.fullmatch(r"[0-9]{1,9}", text.strip()):
-        return min(int(text) * _MS_PER_SECOND, _SILENCE_MS_MAX)
+        return min(int(text) * _MS_PER_SECOND, _PAUSE_MS_MAX)
     try:
         at = parsedate_to_datetime(text)
     except ValueError:
         return 0
-    return min(max(0, int(at.timestamp() * _MS_PER_SECOND) - wall), _SILENCE_MS_MAX)
+    return min(max(0, int(at.timestamp() * _MS_PER_SECOND) - wall), _PAUSE_MS_MAX)

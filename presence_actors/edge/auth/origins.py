@@ -1,9 +1,9 @@
-"""Who may come in at all, before any token is read.
+"""Checks the origin and host of a request before its token is read.
 
-A browser sends the page's origin with every WebSocket request and lets no script change it, so an
-exact comparison keeps foreign pages out (cross-site WebSocket hijacking). An open gateway trusts
-whoever reaches it, so there the name in the Host header must be a loopback one as well: a foreign
-page whose name was rebound to 127.0.0.1 has its own name there.
+A browser sends the page's origin with every WebSocket request and scripts cannot change it, so an
+exact comparison prevents cross-site WebSocket hijacking. An open gateway trusts every client that
+reaches it, so it also requires a loopback name in the Host header. That prevents DNS rebinding: a
+page rebound to 127.0.0.1 still sends its own host name.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from presence_actors.errors import ConfigError
 
 __all__ = ["bearer", "check_origins", "is_loopback", "is_loopback_host", "origin_allowed"]
 
-#: Addresses and names about which it is known: the same ones come again and again.
-_KNOWN_MAX: Final = 1_024
+#: The size of the caches below. The same few addresses and names recur.
+_CACHED_MAX: Final = 1_024
 
 
-@functools.lru_cache(maxsize=_KNOWN_MAX)
+@functools.lru_cache(maxsize=_CACHED_MAX)
 def is_loopback(address: str) -> bool:
-    """Whether an address to listen on can be reached from this machine only.
+    """Return whether a listening address is reachable from this machine only.
 
     >>> is_loopback("127.0.0.1"), is_loopback("localhost"), is_loopback("0.0.0.0")
     (True, True, False)
@@ -37,9 +37,9 @@ def is_loopback(address: str) -> bool:
         return False
 
 
-@functools.lru_cache(maxsize=_KNOWN_MAX)
+@functools.lru_cache(maxsize=_CACHED_MAX)
 def is_loopback_host(header: str | None) -> bool:
-    """Whether a Host header names this machine's loopback, with or without a port.
+    """Return whether a Host header names a loopback host, with or without a port.
 
     >>> is_loopback_host("localhost:4000"), is_loopback_host("[::1]:4000")
     (True, True)
@@ -56,10 +56,11 @@ def is_loopback_host(header: str | None) -> bool:
 
 
 def origin_allowed(origin: str | None, *, host: str | None, allowed: Collection[str]) -> bool:
-    """Whether a page of this origin may open a socket.
+    """Return whether a page of this origin may open a socket.
 
-    No origin is no browser; its token must do. Otherwise the page must come from this very server
-    (scheme aside: a proxy may have ended the TLS), or be on the list, letter for letter.
+    A request without an origin is not from a browser, so only its token counts. Otherwise the
+    origin must be this server (with either scheme, since a proxy may terminate TLS), or match an
+    entry of `allowed` exactly.
 
     >>> origin_allowed("http://good.example", host="h:1", allowed={"http://good.example"})
     True
@@ -72,15 +73,15 @@ def origin_allowed(origin: str | None, *, host: str | None, allowed: Collection[
 
 
 def check_origins(origins: Collection[str]) -> frozenset[str]:
-    """These origins, if a browser could send them so.
+    """Check that each origin is in the form that browsers send, and return them as a set.
 
     Raises:
-        ConfigError: One is no origin such as ``https://app.example`` or ``http://localhost:3000``.
+        ConfigError: An origin is not like ``https://app.example`` or ``http://localhost:3000``.
     """
     for origin in origins:
         try:
             parts = urlsplit(origin)
-            sound = (
+            valid = (
                 parts.scheme in ("http", "https")
                 and parts.netloc != ""
                 and origin == f"{parts.scheme}://{parts.netloc}".lower()
@@ -88,20 +89,20 @@ def check_origins(origins: Collection[str]) -> frozenset[str]:
                 and "*" not in origin
             )
         except ValueError:
-            sound = False
-        if not sound:
+            valid = False
+        if not valid:
             raise ConfigError(
                 "allowed_origins",
                 origin,
-                "must be scheme://host[:port] in small letters, without path or wildcard",
+                "must be scheme://host[:port] in lower case, without path or wildcard",
             )
     return frozenset(origins)
 
 
 def bearer(authorization: str | None) -> str | None:
-    """The token in an Authorization header, or None.
+    """Return the bearer token of an Authorization header, or None.
 
-    A name in it may be in UTF-8, as most programs send it, or in Latin-1, as `fetch` does.
+    A name in the token may be UTF-8, as most programs send it, or Latin-1, as `fetch` does.
 
     >>> bearer("Bearer abc"), bearer("Basic abc")
     ('abc', None)

@@ -1,15 +1,14 @@
-"""Who a client is, as its token says: a JWT under HMAC-SHA-256 with the gateway's key.
+"""Verifies and mints tokens: JWTs signed with HMAC-SHA-256 and the gateway's key.
 
-The algorithm is pinned by configuration and never taken from the token; headers that point to keys
-(``jku``, ``x5u``, ``kid``, ``jwk``) are not looked at (RFC 8725). Until the signature is verified
-every refusal has the same words, so a forger learns nothing from them. After that the refusal names
-the claim that is wrong.
+The algorithm is pinned and never taken from the token; headers that point to keys (``jku``,
+``x5u``, ``kid``, ``jwk``) are ignored (RFC 8725). Until the signature is verified, every refusal
+has the same message, so a forger learns nothing. After that the refusal names the invalid claim.
 
-An app server's token has the claim ``scope``: words with a space between (RFC 8693), of which
-those in `Scope` count.
+An app server's token has the claim ``scope``, a space-separated list (RFC 8693). Values that are
+not in `Scope` are ignored.
 
-Without a key the gateway is *open*: anybody may call himself anything by ``dev:NAME``, and an app
-server with every scope by ``dev-server:NAME``. Such a gateway serves loopback only.
+Without a key the gateway is *open*: ``dev:NAME`` authenticates as any user, and ``dev-server:NAME``
+as an app server with every scope. An open gateway serves loopback only.
 """
 
 from __future__ import annotations
@@ -43,11 +42,11 @@ __all__ = [
 
 AUDIENCE: Final = "presence"
 DEFAULT_NAMESPACE: Final = Namespace("default")
-#: RFC 7518, section 3.2: a key of HS256 has at least as many bits as the hash.
+#: RFC 7518, section 3.2: an HS256 key has at least as many bits as the hash.
 KEY_BYTES_MIN: Final = 32
-#: What a name follows where no key is configured.
+#: The prefix of a user's token at an open gateway.
 OPEN_PREFIX: Final = "dev:"
-#: The same of an app server, which may do everything there.
+#: The prefix of an app server's token at an open gateway. Grants every scope.
 OPEN_SERVER_PREFIX: Final = "dev-server:"
 
 _ALGORITHM: Final = "HS256"
@@ -56,28 +55,28 @@ _NAMESPACE_CHARACTERS: Final = frozenset(
     "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.-"
 )
 _NAMESPACE_CHARACTERS_MAX: Final = 64
-_NAMESPACE_WORDS: Final = f"1 to {_NAMESPACE_CHARACTERS_MAX} of A-Z a-z 0-9 _ . -"
+_NAMESPACE_RULE: Final = f"1 to {_NAMESPACE_CHARACTERS_MAX} of A-Z a-z 0-9 _ . -"
 #: Expiry beyond this (the year 10889) is a mistake, and does not fit a stamp.
 _EXPIRY_S_MAX: Final = ((1 << 48) - 1) // 1000
 
-#: A token may be from so far ahead: who makes it has another clock, and its bearer comes at once.
-_AHEAD_S: Final = 10
+#: The tolerated clock skew: the issuer's clock may be ahead, and a new token is used at once.
+_CLOCK_SKEW_S: Final = 10
 
-#: What the library lets through of its parsers.
-_UNREADABLE: Final = (ValueError, TypeError, OverflowError, RecursionError)
+#: Parser errors that PyJWT does not wrap.
+_PARSE_ERRORS: Final = (ValueError, TypeError, OverflowError, RecursionError)
 
 _REFUSED: Final = "the token is not valid for this gateway"
 _SIGNED: Final = "the token has the right signature, but "
 _EXPIRED: Final = "the token has expired; get a new one"
 _OPEN: Final = (
-    'this gateway has no key and takes tokens of the form "dev:NAME" only ("dev-server:NAME" of '
+    'this gateway has no key and takes tokens of the form "dev:NAME" only ("dev-server:NAME" for '
     "app servers); "
     "start it with a key to use signed tokens"
 )
 
 
 class TokenRefused(PresenceError):
-    """A token that does not say who its bearer is. `code` and `message` may be told to anybody."""
+    """Raised for an invalid token. `code` and `message` are safe to send to any client."""
 
     definite = True
 
@@ -91,7 +90,7 @@ class TokenRefused(PresenceError):
 
 
 class _Claims(msgspec.Struct, frozen=True):
-    """What a token says, as far as it matters here."""
+    """The claims that the gateway uses."""
 
     sub: str
     aud: str | list[str]
@@ -107,12 +106,13 @@ class TokenVerifier:
     """Turns a token into an identity, or refuses it.
 
     Args:
-        key: The secret shared with whoever mints the tokens; None for an open gateway. Most files
-            with a key end with a new line, and some programs sign with it: both are taken.
-        issuer: What ``iss`` must be; None where it does not matter.
+        key: The secret shared with the token issuer; None for an open gateway. Signatures are
+            accepted with and without a trailing newline in the key, since most key files end with
+            one and some programs sign with it.
+        issuer: The required ``iss``; None to accept any.
 
     Raises:
-        ConfigError: The key is too short to be one.
+        ConfigError: The key is too short.
     """
 
     def __init__(self, key: bytes | None, *, issuer: str | None = None) -> None:
@@ -126,18 +126,18 @@ class TokenVerifier:
 
     @property
     def is_open(self) -> bool:
-        """Whether anybody may call himself anything."""
+        """Whether there is no key, so that a client can claim any name."""
         return not self._keys
 
     def verify(self, token: str) -> Identity:
-        """Who the bearer of this token is.
+        """Return the identity of the token's bearer.
 
         Raises:
-            TokenRefused: Nobody that this gateway knows of.
+            TokenRefused: The token is invalid or has expired.
         """
         if self.is_open:
             return _open_identity(token)
-        payload = self._signed(token)
+        payload = self._verified_payload(token)
         try:
             return self._identity(msgspec.json.decode(payload, type=_Claims))
         except FrameRefused as refused:
@@ -145,10 +145,10 @@ class TokenVerifier:
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
             raise TokenRefused(ErrorCode.UNAUTHORIZED, f"{_SIGNED}{error}") from error
 
-    def _signed(self, token: str) -> bytes:
-        """The claims, as they were signed with our key."""
+    def _verified_payload(self, token: str) -> bytes:
+        """Verify the signature and return the payload."""
         if len(token) <= _TOKEN_CHARACTERS_MAX:
-            with contextlib.suppress(jwt.PyJWTError, *_UNREADABLE):
+            with contextlib.suppress(jwt.PyJWTError, *_PARSE_ERRORS):
                 for key in self._keys:
                     with contextlib.suppress(jwt.InvalidSignatureError):
                         payload: bytes = self._signatures.decode(token, key, [_ALGORITHM])
@@ -156,20 +156,20 @@ class TokenVerifier:
         raise TokenRefused(ErrorCode.UNAUTHORIZED, _REFUSED)
 
     def _identity(self, claims: _Claims) -> Identity:
-        """The user of these claims; raises `ValueError` or `FrameRefused` with the wrong one."""
+        """Return the claimed identity. Raise `ValueError` or `FrameRefused` for a bad claim."""
         now = time.time()
         if claims.exp > _EXPIRY_S_MAX or claims.iat > _EXPIRY_S_MAX:
             raise ValueError("exp and iat are seconds since 1970, and not milliseconds")
         if claims.exp <= now:
             raise TokenRefused(ErrorCode.TOKEN_EXPIRED, _EXPIRED)
-        if max(claims.iat, claims.nbf) > now + _AHEAD_S:
-            raise ValueError("iat or nbf lies ahead: check the clock of the machine that made it")
+        if max(claims.iat, claims.nbf) > now + _CLOCK_SKEW_S:
+            raise ValueError("iat or nbf is in the future: check the issuer's clock")
         if AUDIENCE not in ([claims.aud] if isinstance(claims.aud, str) else claims.aud):
             raise ValueError(f'aud must be "{AUDIENCE}", or a list with it')
         if self._issuer is not None and claims.iss != self._issuer:
             raise ValueError(f'iss must be "{self._issuer}"')
         if not _is_namespace(claims.ns):
-            raise ValueError(f"ns must be {_NAMESPACE_WORDS}")
+            raise ValueError(f"ns must be {_NAMESPACE_RULE}")
         return Identity(
             Namespace(claims.ns),
             UserId(identifier(claims.sub, what="sub")),
@@ -187,20 +187,20 @@ def mint(
     issuer: str | None = None,
     scopes: Iterable[Scope] = (),
 ) -> str:
-    """A token that says who its bearer is; without a key, one for an open gateway.
+    """Return a token for a user. Without a key, return one for an open gateway.
 
-    With scopes it is an app server's; an open gateway grants such a one all of them.
+    Scopes make it an app server's token. An open gateway grants such a token every scope.
 
     Raises:
-        ConfigError: The key is too short to be one.
-        UsageError: Nobody can be called so, or the token would never be valid.
+        ConfigError: The key is too short.
+        UsageError: The user name is invalid, or the token would never be valid.
     """
     try:
         user = identifier(user, what="user")
     except FrameRefused as refused:
         raise UsageError(refused.message) from refused
     if not _is_namespace(namespace):
-        raise UsageError(f"namespace {namespace!r}: give {_NAMESPACE_WORDS}")
+        raise UsageError(f"namespace {namespace!r}: give {_NAMESPACE_RULE}")
     granted = known_scopes(scopes)
     if key is None:
         if namespace != DEFAULT_NAMESPACE:
@@ -230,7 +230,7 @@ def mint(
 
 def _check_key(key: bytes) -> None:
     if len(key) < KEY_BYTES_MIN:
-        # Never the key itself: errors end up in logs.
+        # Report only the length, because errors end up in logs.
         raise ConfigError(
             "jwt_key",
             f"{len(key)} bytes",

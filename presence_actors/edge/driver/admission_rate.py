@@ -1,12 +1,11 @@
-"""How fast clients come in, and when those come again who were too many.
+"""Limits the rate at which clients are admitted, and spreads the retries of the rest.
 
-A storm (a gateway died, a network came back) is thousands of clients at the same moment. Each costs
-a gateway some tenths of a millisecond, and while it takes all of them it serves nobody else. So it
-takes a burst, and then so many a second; everybody beyond is told a moment of his own to come
-again, one after the other at the same rate. Had all been told the same, they would be the next
-storm.
+After a gateway dies or a network recovers, thousands of clients connect at once. Each costs a few
+tenths of a millisecond in which the gateway serves no other client. So the gateway admits a burst,
+and then a fixed number per second. Every further client gets its own retry slot, spaced at the same
+rate. Otherwise the retries would form the next storm.
 
-Pure: time is handed in.
+This module is pure: the caller passes the time.
 """
 
 from __future__ import annotations
@@ -20,13 +19,13 @@ _MS_PER_S: Final = 1_000
 
 
 class AdmissionRate:
-    """A bucket of tokens, and a queue of moments for those who found it empty.
+    """A token bucket that assigns retry slots while it is empty.
 
     Args:
-        per_s: How many come in each second, and how many moments are given in one.
-        burst: How many may come in at once.
-        wait_ms_max: The latest moment that is given; beyond, the queue begins again at its start.
-            A client that were told to wait for longer would take it for a refusal.
+        per_s: Admissions per second, and retry slots per second.
+        burst: The capacity of the bucket.
+        wait_ms_max: The longest retry delay, after which the slots wrap around. A client would
+            treat a longer delay as a refusal.
 
     >>> slots = AdmissionRate(per_s=10, burst=2, wait_ms_max=60_000)
     >>> [slots.take(0) for _ in range(5)], slots.take(1_000)
@@ -39,13 +38,13 @@ class AdmissionRate:
         self._wait_ms_max = wait_ms_max
         self._tokens = float(burst)
         self._filled_at: float | None = None
-        #: The last moment that was given.
-        self._given = 0.0
-        #: When those come in that wait here.
+        #: The time of the last assigned slot.
+        self._last_slot = 0.0
+        #: The admission times of the clients that wait after `reserve`.
         self._reserved: deque[float] = deque()
 
     def take(self, now_ms: float) -> int:
-        """Whether one more comes in: 0, or else after how many milliseconds it is to come again."""
+        """Admit a client and return 0, or return its retry delay in milliseconds."""
         self._fill(now_ms)
         if self._tokens >= 1:
             self._tokens -= 1
@@ -53,9 +52,9 @@ class AdmissionRate:
         return self.give(now_ms)
 
     def reserve(self, now_ms: float, *, wait_ms_max: int) -> int | None:
-        """After how many milliseconds one comes in that waits here; None: that would be too long.
+        """Return how many ms a client must wait for admission; None if over `wait_ms_max`.
 
-        It has a token of that moment, so whoever comes in the meantime stands behind it.
+        A token is reserved for that time, so later clients queue behind this one.
 
         >>> slots = AdmissionRate(per_s=10, burst=1, wait_ms_max=60_000)
         >>> [slots.reserve(0, wait_ms_max=200) for _ in range(4)], slots.take(0), slots.take(300)
@@ -65,16 +64,16 @@ class AdmissionRate:
         if self._tokens >= 1:
             self._tokens -= 1
             return 0
-        given = max(self._given, now_ms) + _MS_PER_S / self._per_s
-        if given - now_ms > wait_ms_max:
+        slot = max(self._last_slot, now_ms) + _MS_PER_S / self._per_s
+        if slot - now_ms > wait_ms_max:
             return None
-        self._given = given
-        self._reserved.append(given)
-        return round(given - now_ms)
+        self._last_slot = slot
+        self._reserved.append(slot)
+        return round(slot - now_ms)
 
     def _fill(self, now_ms: float) -> None:
-        # A token is taken when its holder comes in. Taken at once, it were paid for by then, and
-        # another one would come in beside him.
+        # A reserved token is taken at its admission time. Otherwise the bucket would have refilled
+        # by then, and would admit a second client in the same slot.
         while self._reserved and self._reserved[0] <= now_ms:
             self._gain(self._reserved.popleft())
             self._tokens -= 1
@@ -87,8 +86,8 @@ class AdmissionRate:
         self._filled_at = until_ms
 
     def give(self, now_ms: float) -> int:
-        """A moment for one that does not come in, whatever the reason."""
-        self._given = max(self._given, now_ms) + _MS_PER_S / self._per_s
-        if self._given > now_ms + self._wait_ms_max:
-            self._given = now_ms + _MS_PER_S / self._per_s
-        return max(1, round(self._given - now_ms))
+        """Assign a retry slot to a client refused for any reason, and return the delay in ms."""
+        self._last_slot = max(self._last_slot, now_ms) + _MS_PER_S / self._per_s
+        if self._last_slot > now_ms + self._wait_ms_max:
+            self._last_slot = now_ms + _MS_PER_S / self._per_s
+        return max(1, round(self._last_slot - now_ms))

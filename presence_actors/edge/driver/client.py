@@ -1,4 +1,4 @@
-"""What a gateway's driver knows of one connection."""
+"""The driver's state for one connection."""
 
 from __future__ import annotations
 
@@ -12,31 +12,31 @@ __all__ = ["Client"]
 
 
 class Client:
-    """One connection and what the driver knows of it."""
+    """A connection and its state in the driver."""
 
     __slots__ = (
         "adapter",
         "address",
         "authorization",
+        "backlog_min",
         "bad_frames",
+        "closing",
         "conn",
         "deadline",
         "dialog",
         "dirty",
-        "excused",
         "heartbeat",
         "id",
         "identity",
-        "known",
         "lagging",
-        "leaving",
         "pending",
-        "unheard",
+        "queued_frames",
+        "registered",
     )
 
     def __init__(
         self,
-        id: ConnectionId,  # noqa: A002  # what it is
+        id: ConnectionId,  # noqa: A002  # the attribute's name
         conn: Conn,
         *,
         address: str,
@@ -47,37 +47,37 @@ class Client:
     ) -> None:
         self.id = id
         self.conn = conn
-        #: What it speaks: a protocol shared with others, or else a dialog of its own.
+        #: The protocol: either an adapter shared between connections, or a dialog for this one.
         self.adapter = adapter
         self.dialog = dialog
         self.address = address
         #: The token of the Authorization header, until `hello` has used it.
         self.authorization = authorization
-        #: Who it is, where that was known before its first frame.
+        #: The identity, if the token was verified before the first frame.
         self.identity = identity
         self.bad_frames = 0
-        #: The timer for `hello`, until it was said.
+        #: The timeout for `hello`, until it arrives.
         self.deadline: asyncio.TimerHandle | None = None
-        #: Whether it has not said who it is, and counts as such.
+        #: Whether the connection counts as unauthenticated.
         self.pending = identity is None
-        #: What it has said and was not heard yet, until it is its turn.
-        self.unheard: list[str | bytes] | None = None
-        #: Whether the machine knows it.
-        self.known = False
-        #: Once it is known: the frame that says no more than that it lives.
+        #: Received frames that wait in the fair queue.
+        self.queued_frames: list[str | bytes] | None = None
+        #: Whether the connection is registered with the machine.
+        self.registered = False
+        #: The protocol's heartbeat frame, once the connection is registered.
         self.heartbeat: str | bytes | None = None
-        #: Whether it is being closed: no frame in or out any more.
-        self.leaving = False
-        #: Whether the machine was told that it is behind with reading.
+        #: Whether the connection is closing. No further frame is read or written.
+        self.closing = False
+        #: Set with `ClientLagging`, cleared with `ClientCaughtUp`.
         self.lagging = False
-        #: While anything waits for it: the least that did since it was last shown all.
-        self.excused: int | None = None
-        #: Whether something was gathered for it in this turn.
+        #: While there is a backlog: its smallest size since the last snapshot, in bytes.
+        self.backlog_min: int | None = None
+        #: Whether the connection has buffered frames and is in the write queue.
         self.dirty = False
 
     @property
     def shared(self) -> Adapter:
-        """The protocol of a connection without a dialog."""
+        """The adapter of a connection without a dialog."""
         if self.adapter is None:
             raise TypeError("a connection with a dialog has no adapter")
         return self.adapter

@@ -1,4 +1,4 @@
-"""What the driver needs of a connection, whatever library serves it."""
+"""The interfaces of connections and client protocols, independent of the socket library."""
 
 from __future__ import annotations
 
@@ -12,69 +12,69 @@ __all__ = ["Adapter", "Conn", "Dialog", "WholeConn"]
 
 
 class Conn(Protocol):
-    """One client's WebSocket. No call waits for anything.
+    """One client's WebSocket. No method blocks.
 
-    What `write` is given is gathered; `flush` hands it to the socket as one piece. So a client that
-    is told ten things in one turn costs one system call.
+    `write` buffers frames and `flush` sends them together, so ten frames in one iteration of the
+    event loop cost one system call.
     """
 
     def write(self, data: bytes, *, binary: bool = False) -> None:
-        """Gather a frame: text, as UTF-8, or a binary one."""
+        """Buffer a UTF-8 text frame or a binary frame."""
         ...
 
     def flush(self) -> None:
-        """Hand what was gathered to the socket; without effect once it is closing."""
+        """Send the buffered frames, unless the connection is closing."""
         ...
 
     @property
     def descriptor(self) -> int:
-        """The socket's number, for who sends what `take` gave; negative if there is none."""
+        """The file descriptor for sending the result of `take`; negative if there is none."""
         ...
 
     def take(self) -> bytes | None:
-        """What was gathered, as frames that may go to `descriptor` at once.
+        """Remove and return the buffered frames, ready to be sent directly to `descriptor`.
 
-        None if something stands between them and the socket, or they are long: `flush` them. The
-        caller sends in this turn of the loop, and gives the rest to `send_rest`.
+        Return None if they are long or must go through the transport; then call `flush`. The caller
+        must send in this iteration of the event loop, and pass any remainder to `send_rest`.
         """
         ...
 
     def send_rest(self, data: bytes) -> None:
-        """Send what the socket did not take."""
+        """Send the bytes that a direct send left over."""
         ...
 
     def close(self, code: int, reason: str) -> None:
-        """Flush, then close in an orderly way; abort if the client does not answer in time."""
+        """Flush and start the closing handshake. Abort if the client does not answer in time."""
         ...
 
     def abort(self) -> None:
-        """Cut it off: what was not sent yet is lost."""
+        """Drop the connection and discard unsent data."""
         ...
 
     @property
     def is_backed_up(self) -> bool:
-        """Whether anything is unsent; asked before each frame, so it must cost next to nothing."""
+        """Whether any data is unsent. Read before each frame, so it must be cheap."""
         ...
 
     @property
     def unsent_bytes(self) -> int:
-        """What the client has been slow to read: bytes handed to the socket and still here."""
+        """The backlog: bytes that were flushed and still wait for the client to read."""
         ...
 
 
 class WholeConn:
-    """For connections from which nothing can be taken: all of it goes by `flush`."""
+    """Base class for connections without direct sends: all data goes through `flush`."""
 
     __slots__ = ()
 
     descriptor: Final = -1
 
     def take(self) -> None:
-        """Never."""
+        """Return None, so that the caller uses `flush`."""
 
     def send_rest(self, data: bytes) -> None:
-        """Nobody took anything."""
-        raise NotImplementedError(f"{len(data)} bytes of what was never taken")
+        """Raise, because `take` never returns data."""
+        raise NotImplementedError(f"{len(data)} bytes left over, but take() returns no data")
 
 
 class Adapter(Protocol):
@@ -82,41 +82,41 @@ class Adapter(Protocol):
 
     @property
     def binary(self) -> bool:
-        """Whether `encode` gives binary frames, and no text."""
+        """Whether `encode` returns binary frames rather than text."""
         ...
 
     @property
     def heartbeat(self) -> str | bytes:
-        """The frame that says no more than that the client lives: it need not be decoded."""
+        """The heartbeat frame, which the driver recognises without decoding it."""
         ...
 
     def decode(self, frame: str | bytes) -> ClientMessage | None:
-        """What a client says; None if it need not be understood; raises `FrameRefused`.
+        """Decode a frame. Return None if it can be ignored; raise `FrameRefused` if invalid.
 
-        A text frame is a string, a binary one is bytes.
+        A text frame is a string, a binary frame is bytes.
         """
         ...
 
     def encode(self, message: ServerMessage) -> bytes:
-        """The payload of a frame; text as UTF-8."""
+        """Return the payload of the message's frame, with text as UTF-8."""
         ...
 
 
 class Dialog(Protocol):
-    """One connection of a client protocol that has a state: not one frame for one message."""
+    """One connection of a stateful protocol, in which frames and messages are not one to one."""
 
     def receive(self, data: str | bytes) -> Turn:
-        """What a text frame, or a binary one, leads to; raises `FrameRefused`."""
+        """Handle a text or binary frame from the client. Raise `FrameRefused` if it is invalid."""
         ...
 
     def hear(self, message: ServerMessage) -> Turn:
-        """What a message of the machine leads to."""
+        """Handle a message from the machine."""
         ...
 
     def hear_said(self, said: Said) -> Turn:
-        """What it leads to that somebody said something in a room."""
+        """Handle a broadcast in a room."""
         ...
 
     def closed(self) -> None:
-        """The connection is gone."""
+        """Record that the connection has closed."""
         ...

@@ -1,8 +1,7 @@
-"""Connections to events, effects to connections: everything of a gateway that does I/O.
+"""Turns connections into events for the gateway machine, and carries out its effects.
 
-The machine decides; this driver keeps what a decision cannot wait for: which connections have not
-said who they are yet (with a deadline and caps), how many unreadable frames each has sent, and how
-far each is behind with reading.
+The machine makes the decisions. The driver tracks only what cannot wait for one: unauthenticated
+connections (with a deadline and caps), and each connection's count of invalid frames and backlog.
 """
 
 from __future__ import annotations
@@ -79,21 +78,21 @@ from presence_actors.wire.turns import Introduction, Turn
 
 __all__ = ["GatewayDriver"]
 
-_PLAINLY: Final = QueryOptions()
+_DEFAULT_OPTIONS: Final = QueryOptions()
 
 
 class GatewayDriver:
-    """Runs a gateway's machine for the clients of one server. All calls from one event loop.
+    """Runs a gateway machine for the clients of one server. Use it from one event loop only.
 
     Args:
-        machine: What decides.
-        verifier: Tells who a client is.
+        machine: The gateway machine.
+        verifier: Verifies the tokens of clients.
         send_peer: Sends messages to a node, in one frame; neither waits nor raises.
-        on_broken: Called once if the machine breaks; nothing works any more by then.
-        limits: What the edge allows.
-        clock: Where the machine's time comes from.
-        name: Names the machine in the log.
-        rings: Whether many sends may be one system call, where the kernel offers that.
+        on_broken: Called once if the machine fails. The driver is unusable by then.
+        limits: The limits of the edge.
+        clock: The machine's clock.
+        name: The machine's name in the log.
+        rings: Whether to batch sends through io_uring where it is available.
     """
 
     def __init__(
@@ -112,7 +111,7 @@ class GatewayDriver:
         self._verifier = verifier
         self._send_peer = send_peer
         self.limits = limits if limits is not None else EdgeLimits()
-        #: Post what does not come from clients here: messages of peers, changes of the cluster.
+        #: Post events that are not from clients here: peer messages and cluster changes.
         self.host: MachineHost[GatewayEvent, GatewayEffect] = MachineHost(
             machine,
             carry_out=self._carry_out,
@@ -122,49 +121,49 @@ class GatewayDriver:
             name=name,
         )
         self._clients: dict[ConnectionId, Client] = {}
-        #: Whoever comes or goes, one after the other, between those who stay.
+        #: Interleaves connects and disconnects with the traffic of open connections.
         self.fair_queue = FairQueue(self.limits.arrivals_per_turn)
-        self._strangers = UnauthenticatedClients(self.fair_queue, self._hear)
-        #: Who comes in during a storm, and when the others come again.
+        self._unauthenticated = UnauthenticatedClients(self.fair_queue, self._handle_frame)
+        #: Limits admissions during a storm, and assigns retry slots.
         self.admission_rate = AdmissionRate(
             per_s=self.limits.admissions_per_s,
             burst=self.limits.admissions_burst,
             wait_ms_max=self.limits.retry_ms_max,
         )
-        self._polls = PendingRequests()
+        self._requests = PendingRequests()
         self._ids = itertools.count(1)
         self._slow_readers = SlowReaders(self.host.post)
-        #: Whether new connections are refused before they are ones.
+        #: Whether new connections are refused. Set by `drain`, cleared by `end_drain`.
         self._drained = False
-        #: What happened, by name: for /v1/stats and metrics.
+        #: Counters for /v1/stats and metrics.
         self.counts: Counter[str] = Counter()
         self._heartbeats = HeartbeatBatch(self.host.post, self.counts)
-        self._flushes = WriteQueue(self.counts, rings=rings)
+        self._write_queue = WriteQueue(self.counts, rings=rings)
 
-    # --- what the server calls ------------------------------------------------------------------
+    # --- called by the server -------------------------------------------------------------------
 
     @property
     def verifier(self) -> TokenVerifier:
-        """Tells who a client is."""
+        """The verifier of client tokens."""
         return self._verifier
 
     @property
     def connections(self) -> int:
-        """How many connections there are, with those that have not said `hello`."""
+        """The number of connections, including unauthenticated ones."""
         return len(self._clients)
 
     @property
     def unauthenticated(self) -> int:
-        """How many of them have not said `hello`."""
-        return len(self._strangers)
+        """The number of unauthenticated connections."""
+        return len(self._unauthenticated)
 
     def inspect(self) -> GatewayState:
-        """Where the machine stands."""
+        """Return an inspection of the machine."""
         return self._machine.inspect()
 
     @property
     def unready(self) -> str | None:
-        """Why clients are not to be sent here, in a word; None if they may be."""
+        """The one-word reason why the gateway is not ready for clients, or None."""
         if self.host.stopped:
             return "stopped"
         if self._drained:
@@ -172,17 +171,20 @@ class GatewayDriver:
         return None if self._machine.inspect().ready else "starting"
 
     def refusal(self, address: str, *, waiting: int = 0) -> str | None:
-        """Why no further connection of this address is taken now, or None; so many wait."""
+        """Return why a new connection from this address is refused, or None.
+
+        `waiting` counts accepted connections that have not reached the driver yet.
+        """
         if self.host.stopped:
             return "this gateway is stopping"
         if self._drained:
-            return "this gateway is being emptied; connect to another one"
+            return "this gateway is draining; connect to another one"
         if len(self._clients) + waiting >= self.limits.connections_max:
             return f"this gateway has {self.limits.connections_max} connections and takes no more"
-        return self._strangers.refusal(address, self.limits)
+        return self._unauthenticated.refusal(address, self.limits)
 
     def reserve(self) -> int | None:
-        """For how many ms a stock client waits for its connection; None: it would be too long."""
+        """Reserve a stock client's admission. Return the wait in ms, or None if it is too long."""
         now_ms = asyncio.get_running_loop().time() * 1_000
         wait_ms = self.admission_rate.reserve(now_ms, wait_ms_max=self.limits.upgrade_wait_ms_max)
         if wait_ms:
@@ -192,7 +194,7 @@ class GatewayDriver:
     def opened(
         self, conn: Conn, *, adapter: Adapter, address: str, authorization: str | None = None
     ) -> ConnectionId:
-        """A connection is open; from now on it has a name and a deadline."""
+        """Add a connection, start its `hello` timeout, and return its id."""
         client = Client(
             ConnectionId(next(self._ids)),
             conn,
@@ -201,20 +203,20 @@ class GatewayDriver:
             authorization=authorization,
         )
         self._clients[client.id] = client
-        self._strangers.note(client)
+        self._unauthenticated.note(client)
         self.counts["opened"] += 1
-        self._strangers.expect(client, self.limits.hello_ms, self._hello_missed)
+        self._unauthenticated.expect(client, self.limits.hello_ms, self._hello_missed)
         return client.id
 
     def opened_dialog(
         self, conn: Conn, *, dialog: Dialog, identity: Identity | None, address: str
     ) -> ConnectionId:
-        """A connection is open whose token was read before, and which says `hello` in no words."""
+        """Add a connection that had its token read beforehand and sends no `hello`."""
         client = Client(
             ConnectionId(next(self._ids)), conn, address=address, dialog=dialog, identity=identity
         )
         self._clients[client.id] = client
-        self._strangers.note(client)
+        self._unauthenticated.note(client)
         self.counts["opened"] += 1
         self._await_introduction(client)
         return client.id
@@ -222,10 +224,10 @@ class GatewayDriver:
     def opened_watcher(
         self, conn: Conn, *, adapter: Adapter, identity: Identity, address: str, sub: Sub
     ) -> ConnectionId:
-        """A stream is open on which a client hears of this and cannot speak."""
+        """Add a receive-only stream, subscribed to `sub`."""
         client = Client(ConnectionId(next(self._ids)), conn, adapter=adapter, address=address)
         client.pending = False
-        client.known = True
+        client.registered = True
         self._clients[client.id] = client
         self.counts["opened"] += 1
         self.host.post(ClientConnected(client.id, identity, watches_only=True))
@@ -233,62 +235,66 @@ class GatewayDriver:
         return client.id
 
     def received(self, connection: ConnectionId, frame: str | bytes) -> None:
-        """A text frame came in; or a binary one, as bytes."""
+        """Handle a text frame (str) or a binary frame (bytes)."""
         client = self._clients.get(connection)
-        if client is None or client.leaving:
+        if client is None or client.closing:
             return
         if frame == client.heartbeat:
             self._heartbeats.add(connection)
             return
         self.counts["frames_in"] += 1
-        if client.known:
-            self._hear(client, frame)
+        if client.registered:
+            self._handle_frame(client, frame)
         else:
-            self._strangers.received(client, frame)
+            self._unauthenticated.received(client, frame)
 
-    def _hear(self, client: Client, frame: str | bytes) -> None:
-        if client.leaving:
+    def _handle_frame(self, client: Client, frame: str | bytes) -> None:
+        if client.closing:
             return
         try:
             if client.dialog is not None:
-                self._converse(client, client.dialog.receive(frame), came_in=True)
+                self._apply_turn(client, client.dialog.receive(frame), from_client=True)
                 return
             message = client.shared.decode(frame)
         except FrameRefused as refused:
             self._refuse(client, refused)
             return
         if message is not None:
-            self._take(client, message)
+            self._handle_message(client, message)
 
     def refused(self, connection: ConnectionId, refused: FrameRefused) -> None:
-        """Something came in that is too big to be read."""
+        """Refuse a frame that the connection could not read, such as an oversized one."""
         client = self._clients.get(connection)
-        if client is not None and not client.leaving:
+        if client is not None and not client.closing:
             self._refuse(client, refused)
 
     def closed(self, connection: ConnectionId, *, orderly: bool = False) -> None:
-        """A connection is gone, whoever ended it; orderly if the client said that it goes."""
+        """Remove a connection that either side closed. `orderly` means a deliberate leave."""
         client = self._clients.pop(connection, None)
         if client is None:
             return
         self.counts["closed"] += 1
-        self._strangers.settle(client)
-        client.leaving = True
+        self._unauthenticated.settle(client)
+        client.closing = True
         if client.dialog is not None:
             client.dialog.closed()
-        if client.known:
-            self.fair_queue.add(partial(self._report_gone, client, orderly=orderly))
+        if client.registered:
+            self.fair_queue.add(partial(self._report_disconnect, client, orderly=orderly))
 
     async def query(
-        self, namespace: str, topics: list[str], users: list[UserId], asked: QueryOptions = _PLAINLY
+        self,
+        namespace: str,
+        topics: list[str],
+        users: list[UserId],
+        options: QueryOptions = _DEFAULT_OPTIONS,
     ) -> Answer:
-        """Who is in these rooms, and what these users show.
+        """Return the entries of these rooms and the statuses of these users.
 
         Raises:
-            GatewayBusy: Too many ask at the same time.
-            Unavailable: No answer in time, or the gateway is stopping.
+            GatewayBusy: Too many requests are pending.
+            Unavailable: The query timed out, or the gateway is stopping.
         """
-        return await self._polls.ask(
+        return await self._requests.ask(
             Answer,
             lambda request: self.host.post(
                 QueryReceived(
@@ -296,189 +302,192 @@ class GatewayDriver:
                     namespace,
                     topics,
                     users,
-                    cursor=asked.cursor,
-                    wait_ms=asked.wait_ms,
-                    limit=asked.limit,
-                    after=asked.after,
-                    max_staleness_ms=asked.max_staleness_ms,
+                    cursor=options.cursor,
+                    wait_ms=options.wait_ms,
+                    limit=options.limit,
+                    after=options.after,
+                    max_staleness_ms=options.max_staleness_ms,
                 )
             ),
             drop=lambda request: self.host.post(QueryDropped(request)),
-            wait_ms=asked.wait_ms,
+            wait_ms=options.wait_ms,
             stopped=self.host.stopped,
             limits=self.limits,
         )
 
-    async def command(self, namespace: Namespace, act: Command) -> CommandResult:
-        """Have this done; the answer says that a replica has it, or why it was refused.
+    async def command(self, namespace: Namespace, command: Command) -> CommandResult:
+        """Run a command. The result confirms that a replica has it, or contains the refusal.
 
         Raises:
-            Unavailable: Too many ask, or no answer in time: then it may still happen.
+            Unavailable: Too many requests are pending, or the command timed out. After a timeout it
+                may still take effect.
         """
-        return await self._polls.ask(
+        return await self._requests.ask(
             CommandResult,
-            lambda request: self.host.post(ActRequested(request, namespace, act)),
+            lambda request: self.host.post(ActRequested(request, namespace, command)),
             stopped=self.host.stopped,
             limits=self.limits,
         )
 
     def drain(self, reason: str, *, spread_ms: int = 0) -> None:
-        """Have the machine send its clients elsewhere, evenly over this time; take nobody in."""
+        """Refuse new clients, and send the connected ones elsewhere evenly over `spread_ms`."""
         self._drained = True
         self.host.post(DrainRequested(reason, spread_ms))
 
     def end_drain(self) -> None:
-        """Take clients in again."""
+        """Accept new clients again."""
         self._drained = False
         self.host.post(DrainCancelled())
 
     def stop(self, reason: str) -> None:
-        """Tell every client to go elsewhere, close all connections with 1012, stop the machine."""
-        # The machine knows where to send them; whom it does not send away is sent by us.
+        """Send all clients elsewhere, close their connections with 1012, and stop the machine."""
+        # Drain first, because only the machine has redirect targets. Then close what is left.
         self.drain(reason)
         for client in list(self._clients.values()):
-            if client.known:
+            if client.registered:
                 self._write(client, Goaway(reason=reason))
-            if not client.leaving:
+            if not client.closing:
                 self._close(client, CloseCode.DRAIN, reason)
         self._slow_readers.stop()
-        self._flushes.close()
+        self._write_queue.close()
         self.host.close()
-        self._polls.stop(reason)
+        self._requests.stop(reason)
 
     # --- from connections to the machine --------------------------------------------------------
 
-    def _take(self, client: Client, message: ClientMessage) -> None:
+    def _handle_message(self, client: Client, message: ClientMessage) -> None:
         if isinstance(message, Hello):
-            self._greet(client, message)
+            self._handle_hello(client, message)
             return
-        if not client.known:
-            self._end(client, Err(code=ErrorCode.UNAUTHORIZED, message="say hello first"))
+        if not client.registered:
+            self._fail(client, Err(code=ErrorCode.UNAUTHORIZED, message="send hello first"))
             return
         self.host.post(ClientSent(client.id, message))
         if isinstance(message, Bye):
-            self._part(client, CloseCode.NORMAL, "bye", orderly=True)
+            self._disconnect(client, CloseCode.NORMAL, "bye", orderly=True)
 
-    def _greet(self, client: Client, hello: Hello) -> None:
-        """Let a client in. A later hello shows a newer token; if refused, it changes nothing."""
+    def _handle_hello(self, client: Client, hello: Hello) -> None:
+        """Authenticate a client. A later hello renews the token, or changes nothing if refused."""
         wait_ms = (
             0
-            if client.known
+            if client.registered
             else self.admission_rate.take(asyncio.get_running_loop().time() * 1_000)
         )
         if wait_ms:
-            self._turn_away(client, wait_ms)
+            self._refuse_admission(client, wait_ms)
             return
         token = hello.token if hello.token is not None else client.authorization
         if token is None:
-            words = "give a token, in hello or in the Authorization header"
-            code = ErrorCode.BAD_FRAME if client.known else ErrorCode.UNAUTHORIZED
-            self._refuse(client, FrameRefused(code, words))
+            reason = "give a token, in hello or in the Authorization header"
+            code = ErrorCode.BAD_FRAME if client.registered else ErrorCode.UNAUTHORIZED
+            self._refuse(client, FrameRefused(code, reason))
             return
         try:
             identity = self._verifier.verify(token)
         except TokenRefused as refused:
-            refuse = self._write if client.known else self._end
+            refuse = self._write if client.registered else self._fail
             refuse(client, Err(code=refused.code, message=refused.message))
             return
-        if client.known:
+        if client.registered:
             self.host.post(TokenRenewed(client.id, identity))
         else:
             self._welcome(client, identity, hello)
 
-    def _turn_away(self, client: Client, wait_ms: int) -> None:
-        """Too many come at once: tell it when it is its turn."""
+    def _refuse_admission(self, client: Client, wait_ms: int) -> None:
+        """Refuse a client that exceeds the admission rate, and send it a retry delay."""
         self.counts["turned_away"] += 1
-        words = f"too many come at once: come again after {wait_ms} ms"
-        self._write(client, Err(code=ErrorCode.RATE_LIMITED, message=words, retry_after_ms=wait_ms))
-        self._part(client, CloseCode.TOO_MANY, words)
+        reason = f"too many clients are connecting: retry after {wait_ms} ms"
+        self._write(
+            client, Err(code=ErrorCode.RATE_LIMITED, message=reason, retry_after_ms=wait_ms)
+        )
+        self._disconnect(client, CloseCode.TOO_MANY, reason)
 
     def _welcome(self, client: Client, identity: Identity, hello: Hello) -> None:
-        self._strangers.settle(client)
-        client.known = True
+        self._unauthenticated.settle(client)
+        client.registered = True
         client.heartbeat = client.shared.heartbeat
         client.authorization = None
         self.counts["greeted"] += 1
         self.host.post(ClientConnected(client.id, identity))
-        # Without the token: what the machine is told stays in the flight recorder.
+        # Strip the token, because events are kept in the flight recorder.
         self.host.post(ClientSent(client.id, msgspec.structs.replace(hello, token=None)))
 
-    def _converse(self, client: Client, turn: Turn, *, came_in: bool = False) -> None:
-        """Carry out one turn of a dialog."""
+    def _apply_turn(self, client: Client, turn: Turn, *, from_client: bool = False) -> None:
+        """Send the frames of a dialog's turn, and post its events."""
         for frame in turn.frames:
-            self._gather(client, frame, binary=turn.binary)
-        if client.leaving:
+            self._buffer(client, frame, binary=turn.binary)
+        if client.closing:
             return
         if turn.introduction is not None:
-            # If the machine knows it, it is somebody else from now on.
-            self._report_gone(client, orderly=True)
-        if turn.identity is not None and client.known:
+            # A new introduction replaces the connection's earlier registration, if any.
+            self._report_disconnect(client, orderly=True)
+        if turn.identity is not None and client.registered:
             self.host.post(TokenRenewed(client.id, turn.identity))
         elif turn.identity is not None:
             client.identity = turn.identity
         if turn.introduction is not None:
             self._introduce(client, turn.introduction)
-        if client.known:
+        if client.registered:
             for message in turn.messages:
                 self.host.post(ClientSent(client.id, message))
-            if came_in and not turn.messages:
-                # Whatever it says is a sign of life.
+            if from_client and not turn.messages:
+                # Every frame counts as a heartbeat.
                 self.host.post(ClientSent(client.id, Ping(quiet=True)))
-        elif came_in and not client.pending:
+        elif from_client and not client.pending:
             self._await_introduction(client)
 
     def _introduce(self, client: Client, introduction: Introduction) -> None:
         identity, client.identity = client.identity, None
         if identity is None:
             return
-        self._strangers.settle(client)
-        client.known = True
+        self._unauthenticated.settle(client)
+        client.registered = True
         self.counts["greeted"] += 1
-        words = msgspec.structs.astuple(introduction)
-        self.host.post(GuestConnected(client.id, identity, *words))
+        fields = msgspec.structs.astuple(introduction)
+        self.host.post(GuestConnected(client.id, identity, *fields))
 
     def _await_introduction(self, client: Client) -> None:
-        self._strangers.expect(client, self.limits.idle_ms, self._idled)
+        self._unauthenticated.expect(client, self.limits.idle_ms, self._idle_timed_out)
 
-    def _idled(self, client: Client) -> None:
-        self._part(client, CloseCode.IDLE, f"nothing heard for {self.limits.idle_ms} ms")
+    def _idle_timed_out(self, client: Client) -> None:
+        self._disconnect(client, CloseCode.IDLE, f"nothing received for {self.limits.idle_ms} ms")
 
     def _refuse(self, client: Client, refused: FrameRefused) -> None:
         self.counts["refused"] += 1
         err = Err(code=refused.code, message=refused.message, id=refused.id)
         if closing_code(refused.code) is not None:
-            self._end(client, err)
+            self._fail(client, err)
             return
         self._write(client, err)
         if refused.code is not ErrorCode.BAD_FRAME or refused.id is not None:
-            # A client that is newer than this gateway is no broken one, nor is one that asked for
-            # what cannot be, and was told so.
+            # Count only unreadable frames. A client is not faulty for being newer than this
+            # gateway, or for an invalid request that got its error reply.
             return
         client.bad_frames += 1
         if client.bad_frames > self.limits.bad_frames_max:
-            self._part(client, CloseCode.BAD, "too many unreadable frames")
-        elif client.known:
+            self._disconnect(client, CloseCode.BAD, "too many unreadable frames")
+        elif client.registered:
             self.host.post(ClientRefused(client.id))
 
-    def _end(self, client: Client, err: Err) -> None:
-        """Say why, and close."""
+    def _fail(self, client: Client, err: Err) -> None:
+        """Send an error and close the connection."""
         self._write(client, err)
         code = closing_code(err.code)
-        self._part(client, code if code is not None else CloseCode.BAD, err.message)
+        self._disconnect(client, code if code is not None else CloseCode.BAD, err.message)
 
     def _hello_missed(self, client: Client) -> None:
         self.counts["hello_missed"] += 1
-        self._part(client, CloseCode.IDLE, f"no hello within {self.limits.hello_ms} ms")
+        self._disconnect(client, CloseCode.IDLE, f"no hello within {self.limits.hello_ms} ms")
 
-    def _part(self, client: Client, code: int, reason: str, *, orderly: bool = False) -> None:
-        """Close it, and tell the machine at once: a slow socket must not hold up what follows."""
-        if not client.leaving:
+    def _disconnect(self, client: Client, code: int, reason: str, *, orderly: bool = False) -> None:
+        """Close the connection and notify the machine at once, however slow the socket is."""
+        if not client.closing:
             self._close(client, code, reason)
-        self._report_gone(client, orderly=orderly)
+        self._report_disconnect(client, orderly=orderly)
 
-    def _report_gone(self, client: Client, *, orderly: bool = False) -> None:
-        if client.known:
-            client.known = False
+    def _report_disconnect(self, client: Client, *, orderly: bool = False) -> None:
+        if client.registered:
+            client.registered = False
             self.host.post(ClientDisconnected(client.id, orderly))
 
     # --- from the machine to connections --------------------------------------------------------
@@ -488,85 +497,85 @@ class GatewayDriver:
             case Deliver():
                 self._deliver(effect)
             case PassOn():
-                self._pass_on(effect)
+                self._deliver_broadcast(effect)
             case Send():
                 self._send_peer(effect.to, effect.messages)
             case Mark():
                 client = self._clients.get(effect.connection)
-                if client is not None and not client.leaving:
-                    self._gather(client, mark_event(effect.cursor))
+                if client is not None and not client.closing:
+                    self._buffer(client, mark_event(effect.cursor))
             case CloseClient():
                 client = self._clients.get(effect.connection)
                 if client is not None:
                     self._close(client, effect.code, effect.reason)
             case Answer() | CommandResult():
-                self._polls.answered(effect)
+                self._requests.answered(effect)
             case _:
                 assert_never(effect)
 
     def _deliver(self, effect: Deliver) -> None:
-        """Encoded once for each protocol; the loop is paid for each delivery, so it is lean."""
+        """Deliver a message, encoded once per protocol. The loop is the hot path of a fan-out."""
         clients, encoded = self._clients, dict[Adapter, bytes]()
         if isinstance(effect.message, Snap):
-            shown = (clients.get(connection) for connection in effect.connections)
-            self._slow_readers.excuse(shown, self.limits)
+            recipients = (clients.get(connection) for connection in effect.connections)
+            self._slow_readers.excuse(recipients, self.limits)
         last, data, binary = None, b"", False
         for connection in effect.connections:
             client = clients.get(connection)
-            if client is None or client.leaving:
+            if client is None or client.closing:
                 continue
             adapter = client.adapter
             if adapter is None or client.dialog is not None:
                 self._write(client, effect.message)
                 continue
             if adapter is not last:
-                known = encoded.get(adapter)
-                if known is None:
-                    known = encoded[adapter] = adapter.encode(effect.message)
-                data, binary, last = known, adapter.binary, adapter
-            if client.dirty or (client.excused is None and not client.conn.is_backed_up):
+                cached = encoded.get(adapter)
+                if cached is None:
+                    cached = encoded[adapter] = adapter.encode(effect.message)
+                data, binary, last = cached, adapter.binary, adapter
+            if client.dirty or (client.backlog_min is None and not client.conn.is_backed_up):
                 if not client.dirty:
-                    self._flushes.add(client)
+                    self._write_queue.add(client)
                 client.conn.write(data, binary=binary)
             else:
-                self._gather(client, data, binary=binary)
+                self._buffer(client, data, binary=binary)
         if isinstance(effect.message, Snap) and not effect.message.last:
-            # A large room: what is there goes on its way while the next parts are encoded.
+            # Send this part of a large snapshot while the next parts are encoded.
             for connection in effect.connections:
                 if connection in clients:
                     clients[connection].conn.flush()
 
-    def _pass_on(self, effect: PassOn) -> None:
-        """What is said in a room is not worth a backlog: who is behind with reading misses it."""
+    def _deliver_broadcast(self, effect: PassOn) -> None:
+        """Deliver a broadcast. Slow readers miss it, since it is not worth a backlog."""
         for connection in effect.connections:
             client = self._clients.get(connection)
-            if client is None or client.leaving or client.dialog is None:
+            if client is None or client.closing or client.dialog is None:
                 continue
             if client.conn.unsent_bytes > self.limits.lag_bytes_max:
                 self.counts["broadcasts_missed"] += 1
             else:
-                self._converse(client, client.dialog.hear_said(effect.said))
+                self._apply_turn(client, client.dialog.hear_said(effect.said))
 
     def _write(self, client: Client, message: ServerMessage) -> None:
-        if client.leaving:
+        if client.closing:
             return
         if client.dialog is not None:
-            self._converse(client, client.dialog.hear(message))
+            self._apply_turn(client, client.dialog.hear(message))
         else:
             adapter = client.shared
-            self._gather(client, adapter.encode(message), binary=adapter.binary)
+            self._buffer(client, adapter.encode(message), binary=adapter.binary)
 
-    def _gather(self, client: Client, data: bytes, *, binary: bool = False) -> None:
+    def _buffer(self, client: Client, data: bytes, *, binary: bool = False) -> None:
         if not client.dirty:
-            # Asked once a turn: what one turn has to say may be more, a large room's snapshot, say.
-            waits = client.conn.is_backed_up or client.excused is not None
-            if waits and self._slow_readers.is_too_slow(client, self.limits):
+            # Check once per flush: one batch, such as a large snapshot, may exceed the limit.
+            has_backlog = client.conn.is_backed_up or client.backlog_min is not None
+            if has_backlog and self._slow_readers.is_too_slow(client, self.limits):
                 self.counts["too_slow"] += 1
-                self._part(client, CloseCode.TOO_SLOW, "too slow to read")
+                self._disconnect(client, CloseCode.TOO_SLOW, "too slow to read")
                 return
-            self._flushes.add(client)
+            self._write_queue.add(client)
         client.conn.write(data, binary=binary)
 
     def _close(self, client: Client, code: int, reason: str) -> None:
-        client.leaving = True
+        client.closing = True
         client.conn.close(code, reason)

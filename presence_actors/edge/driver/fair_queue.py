@@ -1,11 +1,11 @@
-"""Whoever comes or goes waits for his turn, so that those who stay are served in between.
+"""Limits how many connects and disconnects one iteration of the event loop handles.
 
-What a connection costs once (a handshake, a hello, its end) is some tenths of a millisecond. After
-a pause of the network thousands of such things come in within one turn of the loop. So only some of
-them are done in each turn, in the order of their coming, and what the connected say goes between.
+A handshake, a hello or a disconnect costs a few tenths of a millisecond, and after a network outage
+thousands arrive in one iteration. Each iteration runs only some, in order of arrival, so that open
+connections are still served.
 
-How many is a matter of time. Where those who stay need little, a turn is short, and one newcomer in
-each is enough; where they need much, one in each would be far too few, and newcomers get a share.
+The budget depends on time. Under light load iterations are short, and one callback in each is
+enough. Under heavy load that would be far too few, so the queue gets a share of the time.
 """
 
 from __future__ import annotations
@@ -18,49 +18,50 @@ from typing import Final
 
 __all__ = ["FairQueue"]
 
-#: Of the time between two turns, what newcomers may take before the rest of them wait again.
+#: The queue's time budget, as a fraction of the previous iteration's duration.
 _SHARE: Final = 0.25
 
 
 class FairQueue:
-    """So many go through in one turn of the loop, at once as long as nobody waits.
+    """Runs a limited number of callbacks per iteration, immediately while none is queued.
 
     Args:
-        per_turn: How many, however short the turns are; more for a quarter of the time.
-        clock: Seconds.
+        per_turn: Callbacks allowed in even the shortest iteration. More run if they fit in a
+            quarter of the time.
+        clock: Returns the time in seconds.
     """
 
     def __init__(self, per_turn: int, *, clock: Callable[[], float] = perf_counter) -> None:
         self._per_turn = per_turn
         self._clock = clock
-        #: When the present turn began.
+        #: When the current iteration began.
         self._began = 0.0
-        #: How many may still go in this turn.
+        #: How many more callbacks may run in this iteration.
         self._left = per_turn
         self._waiting: deque[Callable[[], None]] = deque()
-        self._turning = False
+        self._scheduled = False
 
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def add(self, go: Callable[[], None]) -> None:
-        """One more, which goes behind all who wait."""
-        if not self._turning:
-            self._turning = True
+    def add(self, callback: Callable[[], None]) -> None:
+        """Run a callback after all that are already queued."""
+        if not self._scheduled:
+            self._scheduled = True
             self._began = self._clock()
-            asyncio.get_running_loop().call_soon(self._turn)
+            asyncio.get_running_loop().call_soon(self._run_batch)
         if self._left and not self._waiting:
             self._left -= 1
-            go()
+            callback()
         else:
-            self._waiting.append(go)
+            self._waiting.append(callback)
 
-    def _turn(self) -> None:
+    def _run_batch(self) -> None:
         if self._left == self._per_turn:
-            # Nobody came in the last turn.
-            self._turning = False
+            # No callback ran in the last iteration.
+            self._scheduled = False
             return
-        asyncio.get_running_loop().call_soon(self._turn)
+        asyncio.get_running_loop().call_soon(self._run_batch)
         now = self._clock()
         until, self._began = now + _SHARE * (now - self._began), now
         self._left = self._per_turn

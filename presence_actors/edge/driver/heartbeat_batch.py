@@ -1,7 +1,7 @@
-"""Heartbeats of one turn of the loop, of which the machine hears together.
+"""Batches the heartbeats of one iteration of the event loop into one event.
 
-They are nearly all that ever comes in, and each says the same: this client lives. As one event they
-are recorded, timed and handled once.
+Nearly all incoming frames are heartbeats, and they carry no data. A batch is recorded, timed and
+handled once.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ __all__ = ["HeartbeatBatch"]
 
 
 class HeartbeatBatch:
-    """Gathers them until the next turn.
+    """Collects heartbeats until the next iteration of the event loop.
 
     Args:
-        post: Tells the machine.
-        counts: Where frames are counted.
+        post: Posts an event to the machine.
+        counts: The counters, for `frames_in`.
     """
 
     def __init__(self, post: Callable[[HeartbeatsReceived], None], counts: Counter[str]) -> None:
@@ -30,12 +30,12 @@ class HeartbeatBatch:
         self._connections: list[ConnectionId] = []
 
     def add(self, connection: ConnectionId) -> None:
-        """This client lives, and wants no answer."""
+        """Record a heartbeat that needs no reply."""
         if not self._connections:
-            asyncio.get_running_loop().call_soon(self._tell)
+            asyncio.get_running_loop().call_soon(self._flush)
         self._connections.append(connection)
 
-    def _tell(self) -> None:
+    def _flush(self) -> None:
         connections, self._connections = self._connections, []
         self._counts["frames_in"] += len(connections)
         self._post(HeartbeatsReceived(connections))

@@ -1,13 +1,12 @@
-"""Many sends in one system call: an io_uring of the kernel, filled in columns.
+"""Batches many sends into one system call with io_uring.
 
-What a `send` costs beside its work in the kernel, it costs for each; here it is paid once for up to
-`SENDS_MAX` of them. The ring is two pieces of memory that the kernel shares with us (io_uring(7),
-io_uring_setup(2), io_uring_enter(2)); numpy writes the requests there as columns, so a fan-out to
-250 clients is three assignments and one call.
+The overhead of a `send` call is paid once for up to `SENDS_MAX` sends. The ring is two memory
+regions shared with the kernel (io_uring(7), io_uring_setup(2), io_uring_enter(2)). numpy writes the
+requests column by column, so a fan-out to 250 clients is three assignments and one call.
 
-Nothing is left under way between two calls: each send is told not to wait, so the kernel has done
-it, or refused it, before `io_uring_enter` returns, and has copied the bytes. What a full socket did
-not take is the caller's to send as always.
+Nothing is in flight between two calls. Every send is non-blocking, so the kernel has copied the
+bytes or refused the send before `io_uring_enter` returns. The caller sends the usual way whatever a
+full socket did not accept.
 """
 
 from __future__ import annotations
@@ -29,17 +28,17 @@ __all__ = ["ARENA_BYTES", "SENDS_MAX", "RingUnavailable", "SendRing", "find_ring
 _log = logging.getLogger(__name__)
 
 SENDS_MAX: Final = 256
-#: What the frames of one call may take together.
+#: The maximum total size of the frames of one call.
 ARENA_BYTES: Final = 256 * 1024
 
-#: The same on all machines whose system calls were numbered together, which these were.
+#: System call numbers, which the architectures in `_MACHINES` share.
 _SETUP: Final = 425
 _ENTER: Final = 426
 _MACHINES: Final = ("x86_64", "aarch64")
 _OP_SEND: Final = 26
 _ENTER_GETEVENTS: Final = 1
 _FEATURE_SINGLE_MMAP: Final = 1
-#: One thread submits, and reaps what is done when it asks: the kernel need not interrupt it.
+#: One thread submits and collects the completions, so the kernel need not interrupt it.
 _SETUP_FLAGS: Final = (1 << 12 | 1 << 13, 0)  # SINGLE_ISSUER | DEFER_TASKRUN, from Linux 6.1 on
 _OFFSET_SQES: Final = 0x1000_0000
 
@@ -57,7 +56,7 @@ _PARAMS: Final = np.dtype(
         ("wq_fd", "<u4"),
         ("reserved", "<u4", 3),
         ("sq", [*_OFFSETS, ("user_addr", "<u8")]),
-        # Of the completions, `flags` and `dropped` are called `overflow` and `cqes`, in this place.
+        # In the completion queue, `flags` and `dropped` stand for `overflow` and `cqes`.
         ("cq", [*_OFFSETS, ("user_addr", "<u8")]),
     ]
 )
@@ -81,14 +80,14 @@ _library: Final = ctypes.CDLL(None, use_errno=True)
 
 
 class RingUnavailable(OSError):
-    """The kernel gives us no io_uring: it is too old, or somebody has forbidden it."""
+    """Raised if the kernel is too old for io_uring, or io_uring is disabled."""
 
 
 class SendRing:
-    """Sends to up to `SENDS_MAX` sockets in one call. For one thread.
+    """Sends to up to `SENDS_MAX` sockets in one call. Use it from one thread only.
 
     Raises:
-        RingUnavailable: There is none here.
+        RingUnavailable: The system has no usable io_uring.
     """
 
     def __init__(self) -> None:
@@ -106,10 +105,10 @@ class SendRing:
         self._requests["msg_flags"] = socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL
         self._requests["user_data"] = self._order
         self._arena = np.zeros(ARENA_BYTES, dtype=np.uint8)
-        #: Where frames are put that are sent next.
+        #: The buffer for the frames of the next `send`.
         self.arena = self._arena.data
         self._base = np.uint64(self._arena.ctypes.data)
-        #: What the kernel says when it takes nothing at all; then nothing more is asked of it.
+        #: Set if the kernel refuses a whole call. The ring must not be used after that.
         self.broken: OSError | None = None
 
     def __enter__(self) -> Self:
@@ -119,20 +118,20 @@ class SendRing:
         self.close()
 
     def close(self) -> None:
-        """Give it back."""
+        """Release the ring."""
         os.close(self._fd)
 
     def send(self, descriptors: list[int], offsets: list[int], lengths: list[int]) -> list[int]:
-        """Send a piece of the arena to each of these sockets.
+        """Send a slice of the arena to each of these sockets.
 
         Args:
-            descriptors: n sockets, each once, with n at most `SENDS_MAX`.
-            offsets: Where in the arena its piece begins.
-            lengths: How many bytes that has.
+            descriptors: At most `SENDS_MAX` distinct sockets.
+            offsets: The start of each socket's slice in the arena.
+            lengths: The length of each slice in bytes.
 
         Returns:
-            How many bytes each took; 0 or a negative error number where it took none. If the kernel
-            refuses the whole call, which it has no reason to, `broken` says why.
+            The bytes that each socket accepted; 0 or a negative error number if none. If the kernel
+            unexpectedly refuses the whole call, `broken` holds the error.
         """
         count = len(descriptors)
         order = self._order[:count]
@@ -154,23 +153,23 @@ class SendRing:
         return results.tolist()
 
     def _enter(self, count: int) -> None:
-        """Have them done. With `MSG_DONTWAIT` they are when it returns, unless a signal came."""
+        """Submit the sends. With `MSG_DONTWAIT` one call completes all, unless interrupted."""
         submitted = 0
         while (missing := count - int(self._cq_tail[0] - self._cq_head[0])) > 0:
-            went = _library.syscall(
+            result = _library.syscall(
                 _ENTER, self._fd, count - submitted, missing, _ENTER_GETEVENTS, None, 0
             )
-            if went >= 0:
-                submitted += went
+            if result >= 0:
+                submitted += result
                 continue
             number = ctypes.get_errno()
             if number != errno.EINTR:
-                # What was submitted before has been done, and nothing of the rest.
+                # The sends submitted so far are complete, and the rest have not started.
                 self.broken = OSError(number, os.strerror(number))
                 return
 
     def _map(self, params: NDArray[np.void]) -> None:
-        """The memory that is shared with the kernel, as columns."""
+        """Map the memory shared with the kernel as numpy arrays."""
         (found,) = params
         if not found["features"] & _FEATURE_SINGLE_MMAP:
             raise RingUnavailable(errno.ENOSYS, "this io_uring is too old")
@@ -203,19 +202,19 @@ def _set_up(params: NDArray[np.void]) -> int:
     number = 0
     for flags in _SETUP_FLAGS:
         params["flags"] = flags
-        made = _library.syscall(_SETUP, SENDS_MAX, ctypes.c_void_p(params.ctypes.data))
-        if made >= 0:
-            return int(made)
+        fd = _library.syscall(_SETUP, SENDS_MAX, ctypes.c_void_p(params.ctypes.data))
+        if fd >= 0:
+            return int(fd)
         number = ctypes.get_errno()
         if number != errno.EINVAL:
             break
-    raise RingUnavailable(number, f"no io_uring here: {os.strerror(number)}")
+    raise RingUnavailable(number, f"io_uring is unavailable: {os.strerror(number)}")
 
 
 def find_ring() -> SendRing | None:
-    """A ring, if there may be one on this machine."""
+    """Return a new ring, or None if io_uring is unavailable."""
     try:
         return SendRing()
     except OSError as error:
-        _log.info("each send is a system call of its own: %s", error)
+        _log.info("using one system call per send: %s", error)
         return None

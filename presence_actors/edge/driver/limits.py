@@ -1,4 +1,4 @@
-"""What the edge of one gateway allows; what a frame may hold stands in `core.limits`."""
+"""The limits of a gateway's edge. Limits on the content of frames are in `core.limits`."""
 
 from __future__ import annotations
 
@@ -10,54 +10,54 @@ __all__ = ["EdgeLimits"]
 
 
 class EdgeLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """What the edge of one gateway allows; beside each, what happens beyond."""
+    """The limits of a gateway's edge, each with what happens beyond it."""
 
-    #: A connection says `hello` within this. Beyond: close 4508.
+    #: Time for a connection to send `hello`. Beyond: close 4508.
     hello_ms: int = 5_000
-    #: A Phoenix connection without a channel says something within this, and one without a token
-    #: brings one. Beyond: close 4508.
+    #: Time for a Phoenix connection without a channel to send a frame, and for one without a token
+    #: to send a token. Beyond: close 4508.
     idle_ms: int = GUEST_LEASE_MS_MIN
-    #: How long a Phoenix client waits for its refusal: it tries again at once, and for ever.
+    #: Delay before refusing a Phoenix client, which retries at once and forever.
     refusal_ms: int = 2_000
-    #: How many wait so at the same time. Beyond: refused at once.
+    #: Refusals that are delayed at the same time. Beyond: refused at once.
     refusals_max: int = 1_000
-    #: How long a long poll of a Phoenix client waits for news, and how long after the last one its
-    #: session ends. Beyond: the client starts a new one.
+    #: How long a Phoenix long poll waits for frames, and how long a session outlives its last poll.
+    #: Beyond: the client starts a new one.
     poll_ms: int = 10_000
     poll_gone_ms: int = 15_000
-    #: Connections that have not said `hello`, in all and of one address. Beyond: HTTP 503.
-    #: A proxy that does not say whom it speaks for is no one address.
+    #: Unauthenticated connections, in total and per address. Beyond: HTTP 503. A proxy that does
+    #: not forward the client's address is exempt from the limit per address.
     unauthenticated_max: int = 10_000
     unauthenticated_per_address_max: int = 100
-    #: Connections that are accepted in one turn of the loop. Beyond: they wait in the kernel's
-    #: queue, while those who are connected have their turn.
+    #: Connections accepted per iteration of the event loop. Beyond: they wait in the kernel's queue
+    #: while open connections are served.
     accepts_per_turn: int = 4
-    #: Handshakes, first words and ends of connections in one turn, or a quarter of the time if that
-    #: is more. Beyond: in the next ones.
+    #: Handshakes, first frames and disconnects per iteration, or as many as fit in a quarter of the
+    #: time if that is more. Beyond: deferred to later iterations.
     arrivals_per_turn: int = 1
-    #: Clients that say `hello` in a second, and at once. Beyond: `rate_limited`, close 4529, and
-    #: for each a moment of his own to come again, at the latest after so long.
+    #: Clients admitted per second, and in a burst. Beyond: `rate_limited` with an individual retry
+    #: delay of at most `retry_ms_max`, and close 4529.
     admissions_per_s: int = 2_000
     admissions_burst: int = 10_000
     retry_ms_max: int = 60_000
-    #: How long a stock client, which cannot be told so, waits for its socket instead; some give up
-    #: after 10 s. Beyond: HTTP 503.
+    #: How long the upgrade of a stock client is delayed instead, since it accepts no retry delay.
+    #: Some give up after 10 s. Beyond: HTTP 503.
     upgrade_wait_ms_max: int = 8_000
-    #: Connections in all. Beyond: HTTP 503. The server lowers it to what the process may open.
+    #: Total connections. Beyond: HTTP 503. The server lowers it to fit the limit on open files.
     connections_max: int = 100_000
-    #: Queries of pollers that wait for an answer, and how long each waits. Beyond: HTTP 503.
-    #: Those that wait for news are counted apart.
+    #: Pending queries, and the timeout of each. Beyond: HTTP 503. Long polls are counted
+    #: separately.
     queries_max: int = 1_000
     long_polls_max: int = 10_000
     query_ms: int = 2_000
-    #: By how much what waits for one client may grow, before it gets a snapshot in place of what it
-    #: misses; and how often we look whether it has caught up.
+    #: How much a client's backlog may grow before it is paused and later gets a snapshot instead;
+    #: and the interval between checks of whether it has caught up.
     lag_bytes_max: int = 32 * 1024
     lag_look_ms: int = 100
-    #: The same of answers, which it gets meanwhile. Beyond: close 4513.
+    #: How much the backlog may grow through replies, which are never paused. Beyond: close 4513.
     unsent_bytes_max: int = UNSENT_BYTES_MAX
-    #: How long a client has to answer the closing frame, and to read what was sent before it.
-    #: Beyond: the socket is cut off.
+    #: Time for a client to read its backlog and answer the close frame. Beyond: the connection is
+    #: aborted.
     close_ms: int = 5_000
-    #: Unreadable frames of one connection that are answered. Beyond: close 4400.
+    #: Unreadable frames tolerated per connection. Beyond: close 4400.
     bad_frames_max: int = BAD_FRAMES_MAX

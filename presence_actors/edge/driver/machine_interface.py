@@ -1,4 +1,4 @@
-"""The gateway's machine, as far as the edge knows it."""
+"""The part of the gateway machine's interface that the edge uses."""
 
 from __future__ import annotations
 
@@ -12,25 +12,25 @@ __all__ = ["GatewayLike", "GatewayState"]
 
 
 class GatewayState(Protocol):
-    """What `inspect` of the machine gives: a Struct that says at least this."""
+    """The result of `inspect`: a Struct with at least this field."""
 
     @property
     def ready(self) -> bool:
-        """Whether clients may be sent here."""
+        """Whether the gateway is ready for clients."""
         ...
 
 
 class GatewayLike(Protocol):
-    """The gateway's machine, as far as this driver knows it."""
+    """The methods of the gateway machine that the driver calls."""
 
     def handle(self, event: GatewayEvent, now: Now) -> list[GatewayEffect]:
-        """Take one event; return what is to be done."""
+        """Handle one event and return its effects."""
         ...
 
     def deadline(self) -> Instant | None:
-        """When to wake the machine, if ever."""
+        """Return when to wake the machine, or None."""
         ...
 
     def inspect(self) -> GatewayState:
-        """Where it stands, for people."""
+        """Return a summary of the machine's state, for operators."""
         ...

@@ -24,7 +24,7 @@ Kind = TypeVar("Kind", Answer, CommandResult)
 
 
 class QueryOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """How a poll wants its answer."""
+    """The options of a query."""
 
     cursor: str | None = None
     wait_ms: int = 0
@@ -34,12 +34,12 @@ class QueryOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PendingRequests:
-    """Who waits for which answer."""
+    """Matches the machine's answers to the requests that wait for them."""
 
     def __init__(self) -> None:
         self._waiting: dict[RequestId, asyncio.Future[Answer | CommandResult]] = {}
         self._ids = itertools.count(1)
-        #: How many wait: for what is known, and for news.
+        #: The number of pending requests, keyed by whether they are long polls.
         self._counts = Counter[bool]()
 
     async def ask(
@@ -52,26 +52,26 @@ class PendingRequests:
         limits: EdgeLimits,
         wait_ms: int = 0,
     ) -> Kind:
-        """The answer, of this kind, to what `post` asks for under the number that it is given.
+        """Post a request under a new id, and wait for its answer.
 
         Args:
-            kind: What the answer is.
-            post: Asks.
-            drop: Told if the client goes before there is an answer; what has no `drop` goes on.
+            kind: The expected type of the answer.
+            post: Posts the request with the given id.
+            drop: Called if the client disconnects first. Without it the request keeps running.
             stopped: Whether the gateway is stopping.
-            limits: How many may wait, and for how long.
-            wait_ms: How long it may wait for news; whoever does so is counted apart.
+            limits: Bounds the number of pending requests and their duration.
+            wait_ms: How long to wait for changes. Such long polls are counted separately.
 
         Raises:
-            GatewayBusy: Too many wait already.
-            Unavailable: No answer in time, or the gateway is stopping.
+            GatewayBusy: Too many requests are pending.
+            Unavailable: The request timed out, or the gateway is stopping.
         """
         if stopped:
             raise _unavailable("the gateway is stopping")
-        most = limits.long_polls_max if wait_ms else limits.queries_max
-        if self._counts[wait_ms > 0] >= most:
+        limit = limits.long_polls_max if wait_ms else limits.queries_max
+        if self._counts[wait_ms > 0] >= limit:
             raise GatewayBusy(
-                what=f"{most} polls wait already",
+                what=f"{limit} requests are already pending",
                 where="the gateway",
                 retry_after_ms=_RETRY_MS,
             )
@@ -97,13 +97,13 @@ class PendingRequests:
         return answered
 
     def answered(self, answer: Answer | CommandResult) -> None:
-        """An answer has come; one that comes too late is dropped."""
+        """Complete the request that this answer belongs to. Drop a late answer."""
         waiting = self._waiting.get(answer.request)
         if waiting is not None and not waiting.done():
             waiting.set_result(answer)
 
     def stop(self, reason: str) -> None:
-        """Nobody gets an answer any more."""
+        """Fail all pending requests with `Unavailable`."""
         for waiting in self._waiting.values():
             if not waiting.done():
                 waiting.set_exception(_unavailable(reason))

@@ -1,9 +1,9 @@
-"""Which clients of a gateway are behind with reading, and which have caught up.
+"""Detects clients that fall behind with reading, and when they have caught up.
 
-What one turn has to say may be any size, a large room's snapshot, say, and to be still reading that
-is not to be behind. What counts is by how much more waits than the least that did since then: a
-client that reads as fast as news come never gets there, however large its snapshot was, and one
-that reads nothing gets there after so many bytes, however fast they come.
+One batch of frames, such as a large room's snapshot, can be any size, and a client that is still
+reading it is not lagging. So lag is the growth of the backlog above its minimum since then. A
+client that keeps up with changes never reaches the limit, however large its snapshot was. A client
+that reads nothing reaches it after a fixed number of bytes, at any rate of change.
 """
 
 from __future__ import annotations
@@ -20,61 +20,61 @@ __all__ = ["SlowReaders"]
 
 
 class SlowReaders:
-    """Looks at what waits in the sockets, and tells the machine, which decides what follows.
+    """Monitors backlogs and reports lagging clients to the machine, which decides what to do.
 
     Args:
-        post: Tells the machine.
+        post: Posts an event to the machine.
     """
 
     def __init__(self, post: Callable[[ClientLagging | ClientCaughtUp], None]) -> None:
         self._post = post
         self._lagging: dict[ConnectionId, Client] = {}
-        self._looking: asyncio.TimerHandle | None = None
+        self._check_timer: asyncio.TimerHandle | None = None
 
     def is_too_slow(self, client: Client, limits: EdgeLimits) -> bool:
-        """Whether it is so far behind that it must go; the machine is told that it is behind."""
+        """Return whether to disconnect the client. Notify the machine when it starts to lag."""
         unsent = client.conn.unsent_bytes
         if unsent == 0:
-            client.excused = None
+            client.backlog_min = None
             return False
-        if client.excused is None or unsent < client.excused:
-            client.excused = unsent
-        behind = unsent - client.excused
+        if client.backlog_min is None or unsent < client.backlog_min:
+            client.backlog_min = unsent
+        behind = unsent - client.backlog_min
         if behind <= min(limits.lag_bytes_max, limits.unsent_bytes_max):
             return False
-        if client.lagging or not client.known:
+        if client.lagging or not client.registered:
             return behind > limits.unsent_bytes_max
         client.lagging = True
         self._lagging[client.id] = client
         self._post(ClientLagging(client.id))
-        self._look_later(limits.lag_look_ms)
+        self._schedule_check(limits.lag_look_ms)
         return False
 
     def excuse(self, clients: Iterable[Client | None], limits: EdgeLimits) -> None:
-        """These are shown something whole, of whatever size; but not ever more of it."""
+        """Exempt a snapshot of any size from lag, unless the backlog is already over the limit."""
         for client in clients:
             if client is not None and client.conn.unsent_bytes <= limits.unsent_bytes_max:
-                client.excused = None
+                client.backlog_min = None
 
     def stop(self) -> None:
-        """Look no more."""
-        if self._looking is not None:
-            self._looking.cancel()
-            self._looking = None
+        """Stop the periodic check."""
+        if self._check_timer is not None:
+            self._check_timer.cancel()
+            self._check_timer = None
 
-    def _look_later(self, after_ms: int) -> None:
-        if self._looking is None:
+    def _schedule_check(self, after_ms: int) -> None:
+        if self._check_timer is None:
             loop = asyncio.get_running_loop()
-            self._looking = loop.call_later(after_ms / 1_000, self._look, after_ms)
+            self._check_timer = loop.call_later(after_ms / 1_000, self._check_caught_up, after_ms)
 
-    def _look(self, after_ms: int) -> None:
-        self._looking = None
+    def _check_caught_up(self, after_ms: int) -> None:
+        self._check_timer = None
         for client in list(self._lagging.values()):
-            if not client.known:
+            if not client.registered:
                 del self._lagging[client.id]
             elif client.conn.unsent_bytes == 0:
                 del self._lagging[client.id]
-                client.lagging, client.excused = False, None
+                client.lagging, client.backlog_min = False, None
                 self._post(ClientCaughtUp(client.id))
         if self._lagging:
-            self._look_later(after_ms)
+            self._schedule_check(after_ms)

@@ -1,4 +1,4 @@
-"""Connections that have not said who they are: how many, for how long, and whose turn it is."""
+"""Limits the number and lifetime of unauthenticated connections, and queues their frames."""
 
 from __future__ import annotations
 
@@ -14,42 +14,44 @@ from presence_actors.edge.driver.limits import EdgeLimits
 
 __all__ = ["UnauthenticatedClients"]
 
-#: Frames of one of them that wait for its turn. Beyond: its turn is now.
-_UNHEARD_MAX: Final = 16
+#: Queued frames per connection. At this many, they are handled at once.
+_QUEUED_FRAMES_MAX: Final = 16
 
 
 class UnauthenticatedClients:
-    """Who is connected and not known yet.
+    """Tracks connections that are not yet registered with the machine.
 
     Args:
-        fair_queue: Gives each his turn.
-        hear: Takes a frame when it is its turn.
+        fair_queue: Schedules the handling of their frames.
+        handle_frame: Called with each frame that leaves the queue.
     """
 
-    def __init__(self, fair_queue: FairQueue, hear: Callable[[Client, str | bytes], None]) -> None:
+    def __init__(
+        self, fair_queue: FairQueue, handle_frame: Callable[[Client, str | bytes], None]
+    ) -> None:
         self._fair_queue = fair_queue
-        self._hear = hear
+        self._handle_frame = handle_frame
         self._per_address: Counter[str] = Counter()
 
     def __len__(self) -> int:
         return self._per_address.total()
 
     def refusal(self, address: str, limits: EdgeLimits) -> str | None:
-        """Why there can be no further one of this address, or None; empty is no one address."""
-        most = limits.unauthenticated_per_address_max
-        if address and self._per_address[address] >= most:
-            return "too many connections of this address have not said hello yet"
+        """Return why a new connection is refused, or None. An empty address means unknown."""
+        limit = limits.unauthenticated_per_address_max
+        if address and self._per_address[address] >= limit:
+            return "too many connections from this address have not sent hello yet"
         if len(self) >= limits.unauthenticated_max:
-            return "too many connections have not said hello yet"
+            return "too many connections have not sent hello yet"
         return None
 
     def note(self, client: Client) -> None:
-        """One more connection; it counts while it has yet to say who it is."""
+        """Count a new connection if it is unauthenticated."""
         if client.pending:
             self._per_address[client.address] += 1
 
     def expect(self, client: Client, within_ms: int, missed: Callable[[Client], None]) -> None:
-        """It says something within this time; what waits for its turn was said in time."""
+        """Call `missed` after `within_ms`. Queued frames arrived in time, and restart the wait."""
         if client.deadline is not None:
             client.deadline.cancel()
         client.deadline = asyncio.get_running_loop().call_later(
@@ -57,7 +59,7 @@ class UnauthenticatedClients:
         )
 
     def settle(self, client: Client) -> None:
-        """It is none of those any more. Idempotent."""
+        """Cancel the connection's timeout and stop counting it. Idempotent."""
         if client.deadline is not None:
             client.deadline.cancel()
             client.deadline = None
@@ -66,27 +68,27 @@ class UnauthenticatedClients:
             self._per_address[client.address] -= 1
             if self._per_address[client.address] <= 0:
                 del self._per_address[client.address]
-            # Nobody asks any more.
+            # The address was needed only for the count.
             client.address = ""
 
     def received(self, client: Client, frame: str | bytes) -> None:
-        """A frame of one of them, which is heard when it is its turn, behind its earlier ones."""
-        if client.unheard:
-            client.unheard.append(frame)
-            if len(client.unheard) >= _UNHEARD_MAX:
-                self._hear_all(client)
+        """Queue a frame behind the connection's earlier frames."""
+        if client.queued_frames:
+            client.queued_frames.append(frame)
+            if len(client.queued_frames) >= _QUEUED_FRAMES_MAX:
+                self._handle_queued(client)
         else:
-            client.unheard = [frame]
-            self._fair_queue.add(partial(self._hear_all, client))
+            client.queued_frames = [frame]
+            self._fair_queue.add(partial(self._handle_queued, client))
 
-    def _hear_all(self, client: Client) -> None:
-        frames, client.unheard = client.unheard, None
+    def _handle_queued(self, client: Client) -> None:
+        frames, client.queued_frames = client.queued_frames, None
         for frame in frames or ():
-            self._hear(client, frame)
+            self._handle_frame(client, frame)
 
     def _missed(self, client: Client, within_ms: int, missed: Callable[[Client], None]) -> None:
         client.deadline = None
-        if client.unheard:
+        if client.queued_frames:
             self.expect(client, within_ms, missed)
         else:
             missed(client)

@@ -1,4 +1,4 @@
-"""The connections for which something was gathered in this turn of the loop."""
+"""Flushes the connections that have buffered frames."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ __all__ = ["WriteQueue"]
 
 _log = logging.getLogger(__name__)
 
-#: Connections that are written to together, some 5 us for each.
-_TOGETHER: Final = 250
-#: After so long the rest waits for the next turn of the loop, so that heartbeats and peer links get
-#: theirs between two slices of a large fan-out. By time and not by number: a busy gateway has long
-#: turns, and with a few hundred connections in each it would fall behind although it is not full.
-_TURN_S: Final = 0.004
-#: For fewer a ring costs more than it saves.
-_RING_FROM: Final = 8
+#: Connections per slice. Each takes about 5 us.
+_SLICE_SIZE: Final = 250
+#: The time budget per iteration of the event loop, so that heartbeats and peer links are served
+#: during a large fan-out. It is a time, not a count: a busy gateway has long iterations, and at a
+#: few hundred connections in each it would fall behind despite spare capacity.
+_BUDGET_S: Final = 0.004
+#: For fewer connections, io_uring costs more than it saves.
+_RING_CLIENTS_MIN: Final = 8
 
 
 class WriteQueue:
-    """Writes to each of them once, in the turns that follow, in slices.
+    """Flushes each queued connection once, in slices over the next iterations of the event loop.
 
     Args:
-        counts: Where it says how many were written to together.
-        rings: Whether a slice may go to the kernel in one call, if it offers that.
+        counts: The counters, for `sent_together`.
+        rings: Whether to send a slice through io_uring where it is available.
     """
 
     def __init__(self, counts: Counter[str], *, rings: bool) -> None:
@@ -41,7 +41,7 @@ class WriteQueue:
         self._ring: SendRing | None = None
 
     def add(self, client: Client) -> None:
-        """Something was gathered for it, for the first time since it was last written to."""
+        """Queue a connection for the first frame buffered since its last flush."""
         client.dirty = True
         self._dirty.append(client)
         if not self._flushing:
@@ -49,16 +49,16 @@ class WriteQueue:
             asyncio.get_running_loop().call_soon(self._flush)
 
     def close(self) -> None:
-        """Give the ring back; what comes now goes without."""
+        """Release the ring. Later flushes use ordinary sends."""
         self._rings = False
         if self._ring is not None:
             self._ring.close()
             self._ring = None
 
     def _flush(self) -> None:
-        until = monotonic() + _TURN_S
+        until = monotonic() + _BUDGET_S
         while self._dirty:
-            slice_, self._dirty = self._dirty[:_TOGETHER], self._dirty[_TOGETHER:]
+            slice_, self._dirty = self._dirty[:_SLICE_SIZE], self._dirty[_SLICE_SIZE:]
             self._flush_slice(slice_)
             if monotonic() >= until:
                 break
@@ -70,23 +70,23 @@ class WriteQueue:
     def _flush_slice(self, clients: list[Client]) -> None:
         ring = self._ring_for(len(clients))
         if ring is not None:
-            self._flush_together(clients, ring)
+            self._flush_through_ring(clients, ring)
             return
         for client in clients:
             client.dirty = False
             client.conn.flush()
 
     def _ring_for(self, count: int) -> SendRing | None:
-        if count < _RING_FROM or not self._rings:
+        if count < _RING_CLIENTS_MIN or not self._rings:
             return None
         if self._ring is None:
-            # Here, since a ring belongs to the thread that first uses it.
+            # Created lazily, because a ring belongs to the thread that first uses it.
             self._ring = find_ring()
             self._rings = self._ring is not None
         return self._ring
 
-    def _flush_together(self, clients: list[Client], ring: SendRing) -> None:
-        """Most of them are told the same, so a frame stands in the arena once for all of these."""
+    def _flush_through_ring(self, clients: list[Client], ring: SendRing) -> None:
+        """Flush through the ring. Most clients get the same frame, and share one copy of it."""
         batch = _Batch(ring)
         last, offset = b"", 0
         for client in clients:
@@ -103,25 +103,25 @@ class WriteQueue:
         batch.send()
         self._counts["sent_together"] += batch.sent
         if ring.broken is not None:
-            _log.warning("each send is a system call of its own from now on: %s", ring.broken)
+            _log.warning("io_uring failed, using one system call per send: %s", ring.broken)
             self.close()
 
 
 class _Batch:
-    """What goes to the kernel with one call."""
+    """The sends of one system call."""
 
     def __init__(self, ring: SendRing) -> None:
         self._ring = ring
         self._used = 0
-        #: n of each: who is told, and where in the arena it stands.
+        #: Parallel lists: each recipient, and the position of its frame in the arena.
         self.clients: list[Client] = []
         self.offsets: list[int] = []
         self.lengths: list[int] = []
-        #: How many frames went out.
+        #: The number of frames sent.
         self.sent = 0
 
     def place(self, frame: bytes) -> int:
-        """Where the frame stands in the arena; if there is no room, the rest is sent first."""
+        """Copy a frame into the arena and return its offset. Send first if the arena is full."""
         if self._used + len(frame) > ARENA_BYTES:
             self.send()
         offset, self._used = self._used, self._used + len(frame)
@@ -129,14 +129,14 @@ class _Batch:
         return offset
 
     def send(self) -> None:
-        """Send what there is; what a socket does not take is for its transport to keep."""
+        """Send the batch. Bytes that a socket does not accept are buffered by its transport."""
         if not self.clients:
             return
         descriptors = [client.conn.descriptor for client in self.clients]
         results = self._ring.send(descriptors, self.offsets, self.lengths)
         if results != self.lengths:
-            everything = zip(self.clients, self.offsets, self.lengths, results, strict=True)
-            for client, offset, length, taken in everything:
+            sends = zip(self.clients, self.offsets, self.lengths, results, strict=True)
+            for client, offset, length, taken in sends:
                 if taken != length:
                     rest = self._ring.arena[offset + max(0, taken) : offset + length]
                     client.conn.send_rest(bytes(rest))

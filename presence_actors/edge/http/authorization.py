@@ -1,4 +1,4 @@
-"""Who may ask what over HTTP: tokens and scopes before a handler, refusals as JSON behind it."""
+"""Checks tokens and scopes before an HTTP handler runs, and turns its errors into JSON."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ __all__ = ["EVENTS", "TOKEN", "Authorizer"]
 Handler = Callable[[web.Request, Identity], Awaitable[web.StreamResponse]]
 Guarded = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
-#: Whoever reads at an open gateway without a token.
-_NOBODY: Final = UserId("")
+#: The user of a read without a token at an open gateway.
+_ANONYMOUS: Final = UserId("")
 
-#: All others are 400.
+#: The HTTP status for each error code. All other codes map to 400.
 _STATUSES: Final = {
     ErrorCode.FORBIDDEN: 403,
     ErrorCode.TOO_BIG: 413,
@@ -33,63 +33,63 @@ _STATUSES: Final = {
 }
 
 
-_TOO_OFTEN: Final = 429
+_TOO_MANY_REQUESTS: Final = 429
 
-#: Where a token may stand in the address, since `EventSource` can send no header; and as what.
+#: The route that accepts a token in the URL (`EventSource` cannot set headers), and its parameter.
 EVENTS: Final = "/v1/events"
-TOKEN: Final = "token"  # noqa: S105  # a name
-#: How long such a token is good at most; and how far ahead the clock of its maker may be.
-_ADDRESS_TOKEN_S_MAX: Final = 3_600
+TOKEN: Final = "token"  # noqa: S105  # a parameter name
+#: The longest remaining lifetime of a token in a URL, and how far the issuer's clock may be ahead.
+_URL_TOKEN_S_MAX: Final = 3_600
 _DRIFT_S: Final = 60
 
 
 class Authorizer:
-    """Lets requests in to handlers.
+    """Wraps handlers with authentication and authorization.
 
     Args:
-        verifier: Tells whose a token is.
-        reads_need_scope: Whether only app servers may read, by `Scope.READ`.
+        verifier: Verifies tokens.
+        reads_need_scope: Whether reads require an app server's token with `Scope.READ`.
     """
 
     def __init__(self, verifier: TokenVerifier, *, reads_need_scope: bool) -> None:
         self._verifier = verifier
-        self._to_read = Scope.READ if reads_need_scope else None
+        self._read_scope = Scope.READ if reads_need_scope else None
 
-    def reading(self, handler: Handler) -> Guarded:
-        """For whoever may read; at an open gateway without a token, too."""
-        return self._guarded(handler, scope=self._to_read, may_be_nobody=True)
+    def for_reads(self, handler: Handler) -> Guarded:
+        """Wrap a handler that reads. An open gateway requires no token for it."""
+        return self._guarded(handler, scope=self._read_scope, allow_anonymous=True)
 
     def may_read(self, request: web.Request) -> bool:
-        """Whether `reading` would let this request in."""
+        """Return whether `for_reads` would accept this request."""
         try:
-            _require(self._to_read, self._identity(request, may_be_nobody=True))
+            _require(self._read_scope, self._identity(request, allow_anonymous=True))
         except (TokenRefused, FrameRefused):
             return False
         return True
 
-    def acting(self, scope: Scope, handler: Handler) -> Guarded:
-        """For app servers with this scope; at an open gateway with a token, too.
+    def for_scope(self, scope: Scope, handler: Handler) -> Guarded:
+        """Wrap a handler for app servers with this scope. Even an open gateway requires a token.
 
-        So no page of elsewhere can act there: it cannot send the header without being asked.
+        That keeps out cross-origin pages, which cannot send the header without a preflight.
         """
-        return self._guarded(handler, scope=scope, may_be_nobody=False)
+        return self._guarded(handler, scope=scope, allow_anonymous=False)
 
-    def speaking(self, handler: Handler) -> Guarded:
-        """For whoever has a token and speaks for himself."""
-        return self._guarded(handler, scope=None, may_be_nobody=False)
+    def for_user(self, handler: Handler) -> Guarded:
+        """Wrap a handler that acts for the token's own user, and needs no scope."""
+        return self._guarded(handler, scope=None, allow_anonymous=False)
 
-    def _guarded(self, handler: Handler, *, scope: Scope | None, may_be_nobody: bool) -> Guarded:
+    def _guarded(self, handler: Handler, *, scope: Scope | None, allow_anonymous: bool) -> Guarded:
         async def guarded(request: web.Request) -> web.StreamResponse:
             try:
-                identity = self._identity(request, may_be_nobody=may_be_nobody)
+                identity = self._identity(request, allow_anonymous=allow_anonymous)
                 _require(scope, identity)
                 return await handler(request, identity)
             except TokenRefused as refused:
                 return failure(401, refused.code, refused.message)
             except FrameRefused as refused:
                 status = _STATUSES.get(refused.code, 400)
-                later = {"Retry-After": "1"} if status == _TOO_OFTEN else None
-                return failure(status, refused.code, refused.message, headers=later)
+                headers = {"Retry-After": "1"} if status == _TOO_MANY_REQUESTS else None
+                return failure(status, refused.code, refused.message, headers=headers)
             except Unavailable as unavailable:
                 retry_s = -(-(unavailable.retry_after_ms or 1_000) // 1_000)
                 return failure(
@@ -101,28 +101,28 @@ class Authorizer:
 
         return guarded
 
-    def _identity(self, request: web.Request, *, may_be_nobody: bool) -> Identity:
+    def _identity(self, request: web.Request, *, allow_anonymous: bool) -> Identity:
         token = bearer(request.headers.get("Authorization"))
         if token is not None:
             return self._verifier.verify(token)
-        in_address = request.path == EVENTS
-        if in_address and request.query.get(TOKEN):
-            return self._brief(request.query[TOKEN])
-        if may_be_nobody and self._verifier.is_open:
-            return Identity(DEFAULT_NAMESPACE, _NOBODY)
-        words = "give a token: Authorization: Bearer TOKEN"
-        if in_address:
-            words += f", or {TOKEN}=TOKEN in the address"
-        raise TokenRefused(ErrorCode.UNAUTHORIZED, words)
+        allows_url_token = request.path == EVENTS
+        if allows_url_token and request.query.get(TOKEN):
+            return self._verify_url_token(request.query[TOKEN])
+        if allow_anonymous and self._verifier.is_open:
+            return Identity(DEFAULT_NAMESPACE, _ANONYMOUS)
+        message = "give a token: Authorization: Bearer TOKEN"
+        if allows_url_token:
+            message += f", or {TOKEN}=TOKEN in the URL"
+        raise TokenRefused(ErrorCode.UNAUTHORIZED, message)
 
-    def _brief(self, token: str) -> Identity:
-        """The bearer of a token in an address, which proxies and browsers may write down."""
+    def _verify_url_token(self, token: str) -> Identity:
+        """Verify a token from a URL. It must expire soon, as proxies and browsers may log it."""
         identity = self._verifier.verify(token)
-        ends = identity.expires
-        if ends is not None and ends / 1_000 > time.time() + _ADDRESS_TOKEN_S_MAX + _DRIFT_S:
+        expires = identity.expires
+        if expires is not None and expires / 1_000 > time.time() + _URL_TOKEN_S_MAX + _DRIFT_S:
             raise TokenRefused(
                 ErrorCode.UNAUTHORIZED,
-                "a token in an address may end up in logs: give one that ends within an hour",
+                "a token in a URL may end up in logs: give one that expires within an hour",
             )
         return identity
 
@@ -130,5 +130,5 @@ class Authorizer:
 def _require(scope: Scope | None, identity: Identity) -> None:
     if scope is not None and scope not in identity.scopes:
         raise FrameRefused(
-            ErrorCode.FORBIDDEN, f"this wants the token of an app server with the scope {scope}"
+            ErrorCode.FORBIDDEN, f"this requires an app server's token with the scope {scope}"
         )

@@ -1,7 +1,7 @@
-"""Acts over HTTP: what app servers do to others, and what devices without a socket say.
+"""Serves commands over HTTP: those of app servers, and the heartbeats of HTTP sessions.
 
-Every answer of 200 says that a replica has it. A 503 says that this is not certain; all of it can
-be said again with the same effect as once.
+Status 200 means that a replica has the command, and 503 that the outcome is uncertain. Every
+command can be repeated with the same effect as sending it once.
 """
 
 from __future__ import annotations
@@ -44,23 +44,23 @@ from presence_actors.wire.requests import (
 
 __all__ = ["Carried", "Chosen", "CommandsApi", "Ended", "Kicked"]
 
-#: Of one user's devices together. Beyond: 429.
+#: The rate limit for all devices of one user together. Beyond: 429.
 _BEATS_PER_SECOND: Final = 2
 _BEATS_BURST: Final = 20
-#: So many beats may be lost before a device is.
+#: The default lease, in heartbeat intervals.
 _BEATS_MISSED: Final = 3
 _RETRY_MS: Final = 1_000
 
 
 class Kicked(msgspec.Struct, frozen=True):
-    """Sessions that began until then end, wherever they are held."""
+    """The result of a kick: sessions that started up to `until` end, on every gateway."""
 
     user: str
     until: WallMs
 
 
 class Chosen(msgspec.Struct, frozen=True):
-    """What the user shows on all devices now."""
+    """The user's intent, which applies to all devices."""
 
     user: str
     status: str
@@ -70,65 +70,65 @@ class Chosen(msgspec.Struct, frozen=True):
 
 
 class Carried(msgspec.Struct, frozen=True):
-    """A device without a socket is here."""
+    """A live HTTP session: the presence of a device without a socket."""
 
     user: str
     session: str
     since: WallMs
-    #: Until when it is here if nothing more comes; and how often to come so that nobody hears of
-    #: the death of a gateway.
+    #: How long the session lasts without a heartbeat, and the heartbeat interval at which the loss
+    #: of a gateway goes unnoticed by subscribers.
     lease_ms: int
     beat_ms: int
 
 
 class Ended(msgspec.Struct, frozen=True):
-    """A device without a socket is here no longer."""
+    """An HTTP session that has ended."""
 
     user: str
     session: str
 
 
 class CommandsApi:
-    """The routes that change something.
+    """Serves the routes that change state.
 
     Args:
-        driver: What does it.
-        door: Lets in who may.
-        beat_ms: How often a device without a socket is asked to come.
-        clock: Where the time comes from.
+        driver: Runs the commands.
+        authorizer: Checks tokens and scopes.
+        beat_ms: The heartbeat interval recommended to HTTP sessions.
+        clock: The source of time.
     """
 
     def __init__(
         self,
         driver: GatewayDriver,
-        door: Authorizer,
+        authorizer: Authorizer,
         *,
         beat_ms: int,
         clock: Clock | None = None,
     ) -> None:
         self._driver = driver
-        self._door = door
+        self._authorizer = authorizer
         self._beat_ms = beat_ms
-        #: How long a device is believed in that does not say how long.
+        #: The lease of an HTTP session that does not request one.
         self._lease_ms = max(_BEATS_MISSED * beat_ms, CARRIED_LEASE_MS_MIN)
         self._clock: Clock = clock if clock is not None else SystemClock()
-        self._rates = RateLimiter(per_second=_BEATS_PER_SECOND, burst=_BEATS_BURST)
+        self._rate_limiter = RateLimiter(per_second=_BEATS_PER_SECOND, burst=_BEATS_BURST)
 
     def routes(self) -> list[web.RouteDef]:
-        """All of them."""
-        acting = self._door.acting
+        """Return the routes to serve."""
+        for_scope = self._authorizer.for_scope
         user = f"/v1/users/{segment('user')}"
         sessions, intent = f"{user}/sessions", f"{user}/intent"
         presence = f"{user}/presence/{segment('session')}"
         return [
-            web.delete(sessions, acting(Scope.KICK, self._kick)),
-            web.delete(f"{sessions}/{segment('ref')}", acting(Scope.KICK, self._kick)),
-            web.put(intent, acting(Scope.INTENT, self._choose)),
-            web.delete(intent, acting(Scope.INTENT, self._unchoose)),
-            web.put(presence, acting(Scope.PUBLISH, self._publish)),
-            web.delete(presence, acting(Scope.PUBLISH, self._withdraw)),
-            web.post("/v1/heartbeat", self._door.speaking(self._beat)),
-            web.delete("/v1/heartbeat", self._door.speaking(self._end)),
+            web.delete(sessions, for_scope(Scope.KICK, self._kick)),
+            web.delete(f"{sessions}/{segment('ref')}", for_scope(Scope.KICK, self._kick)),
+            web.put(intent, for_scope(Scope.INTENT, self._set_intent)),
+            web.delete(intent, for_scope(Scope.INTENT, self._clear_intent)),
+            web.put(presence, for_scope(Scope.PUBLISH, self._publish)),
+            web.delete(presence, for_scope(Scope.PUBLISH, self._withdraw)),
+            web.post("/v1/heartbeat", self._authorizer.for_user(self._beat)),
+            web.delete("/v1/heartbeat", self._authorizer.for_user(self._end)),
         ]
 
     async def _kick(self, request: web.Request, identity: Identity) -> web.Response:
@@ -136,25 +136,25 @@ class CommandsApi:
         user = _user_of(request)
         ref = request.match_info.get("ref")
         text = kick_text(request.query.get("reason"))
-        act = Kick(user, ref=None if ref is None else ref_of(ref), text=text)
-        return await self._act(
-            identity, act, lambda acted: Kicked(user, WallMs(acted.at or WallMs(0)))
+        command = Kick(user, ref=None if ref is None else ref_of(ref), text=text)
+        return await self._run(
+            identity, command, lambda result: Kicked(user, WallMs(result.at or WallMs(0)))
         )
 
-    async def _choose(self, request: web.Request, identity: Identity) -> web.Response:
+    async def _set_intent(self, request: web.Request, identity: Identity) -> web.Response:
         only(request.query, known=())
         body = decode_body(await _body_of(request), IntentBody)
-        return await self._have_chosen(
+        return await self._apply_intent(
             _user_of(request), intent_of(body, self._clock.now().wall), identity
         )
 
-    async def _unchoose(self, request: web.Request, identity: Identity) -> web.Response:
+    async def _clear_intent(self, request: web.Request, identity: Identity) -> web.Response:
         only(request.query, known=())
-        return await self._have_chosen(_user_of(request), Intent(), identity)
+        return await self._apply_intent(_user_of(request), Intent(), identity)
 
-    async def _have_chosen(self, user: UserId, intent: Intent, identity: Identity) -> web.Response:
+    async def _apply_intent(self, user: UserId, intent: Intent, identity: Identity) -> web.Response:
         chosen = Chosen(user, intent.status, intent.text, intent.emoji, intent.until)
-        return await self._act(identity, Choose(user, intent), lambda _acted: chosen)
+        return await self._run(identity, Choose(user, intent), lambda _result: chosen)
 
     async def _publish(self, request: web.Request, identity: Identity) -> web.Response:
         only(request.query, known=())
@@ -162,62 +162,68 @@ class CommandsApi:
         body = decode_body(await _body_of(request), PresenceBody)
         user = _user_of(request)
         publish = presence_of(body, user, name, lease_ms=self._lease_ms)
-        return await self._act(
-            identity, publish, lambda acted: self._carried(user, name, publish.lease_ms, acted)
+        return await self._run(
+            identity,
+            publish,
+            lambda result: self._session_body(user, name, publish.lease_ms, result),
         )
 
     async def _withdraw(self, request: web.Request, identity: Identity) -> web.Response:
         only(request.query, known=())
-        return await self._end_carried(request.match_info["session"], _user_of(request), identity)
+        return await self._end_session(request.match_info["session"], _user_of(request), identity)
 
     async def _beat(self, request: web.Request, identity: Identity) -> web.Response:
         only(request.query, known=())
-        self._slow_down(identity)
+        self._check_rate(identity)
         body = decode_body(await _body_of(request), HeartbeatBody)
         publish = heartbeat_of(body, identity.user, lease_ms=self._lease_ms)
-        return await self._act(
+        return await self._run(
             identity,
             publish,
-            lambda acted: self._carried(identity.user, body.session, publish.lease_ms, acted),
+            lambda result: self._session_body(
+                identity.user, body.session, publish.lease_ms, result
+            ),
         )
 
     async def _end(self, request: web.Request, identity: Identity) -> web.Response:
         only(request.query, known=("session",))
-        self._slow_down(identity)
-        return await self._end_carried(request.query.get("session", ""), identity.user, identity)
+        self._check_rate(identity)
+        return await self._end_session(request.query.get("session", ""), identity.user, identity)
 
-    async def _end_carried(self, name: str, user: UserId, identity: Identity) -> web.Response:
-        act = Withdraw(user, session_named(name))
-        return await self._act(identity, act, lambda _acted: Ended(user, name))
+    async def _end_session(self, name: str, user: UserId, identity: Identity) -> web.Response:
+        command = Withdraw(user, session_named(name))
+        return await self._run(identity, command, lambda _result: Ended(user, name))
 
-    # What they share.
+    # Shared by the handlers.
 
-    async def _act(
-        self, identity: Identity, act: Command, shown: Callable[[CommandResult], object]
+    async def _run(
+        self, identity: Identity, command: Command, to_body: Callable[[CommandResult], object]
     ) -> web.Response:
-        full = self._driver.refusal("") if isinstance(act, Publish) else None
+        full = self._driver.refusal("") if isinstance(command, Publish) else None
         if full is not None:
             raise GatewayBusy(what=full, where="", retry_after_ms=_RETRY_MS)
-        acted = await self._driver.command(identity.namespace, act)
-        refusal = acted.refusal
+        result = await self._driver.command(identity.namespace, command)
+        refusal = result.refusal
         if refusal is None:
-            return answer(shown(acted))
+            return answer(to_body(result))
         if refusal.code is ErrorCode.UNAVAILABLE:
             raise GatewayBusy(what=refusal.message, where="", retry_after_ms=_RETRY_MS)
         status = 409 if refusal.code is ErrorCode.KICKED else 400
         return failure(status, refusal.code, refusal.message)
 
-    def _carried(self, user: UserId, session: str, lease_ms: int, acted: CommandResult) -> Carried:
+    def _session_body(
+        self, user: UserId, session: str, lease_ms: int, result: CommandResult
+    ) -> Carried:
         beat_ms = min(lease_ms // 2, self._beat_ms)
-        return Carried(user, session, acted.at or WallMs(0), lease_ms, beat_ms)
+        return Carried(user, session, result.at or WallMs(0), lease_ms, beat_ms)
 
-    def _slow_down(self, identity: Identity) -> None:
+    def _check_rate(self, identity: Identity) -> None:
         name = f"{identity.namespace}/{identity.user}"
-        wait_s = self._rates.wait_s(name, asyncio.get_running_loop().time())
+        wait_s = self._rate_limiter.wait_s(name, asyncio.get_running_loop().time())
         if wait_s:
             raise FrameRefused(
                 ErrorCode.RATE_LIMITED,
-                f"the devices of one user may come {_BEATS_PER_SECOND} times a second together",
+                f"a user's devices may send {_BEATS_PER_SECOND} requests per second in total",
             )
 
 
@@ -226,7 +232,7 @@ def _user_of(request: web.Request) -> UserId:
 
 
 async def _body_of(request: web.Request) -> bytes:
-    """The body, or as much of it as shows that it is too big."""
+    """Read the body, stopping as soon as it exceeds the size limit."""
     data = bytearray()
     async with body_in_time():
         while len(data) <= CLIENT_FRAME_BYTES_MAX:

@@ -1,4 +1,4 @@
-"""Pages of other origins that may ask over HTTP: those that may open a socket, and no others."""
+"""Allows cross-origin HTTP requests from exactly the origins that may open a socket."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ _ALLOW_ORIGIN = "Access-Control-Allow-Origin"
 
 
 class CorsPolicy:
-    """Which pages may ask.
+    """Checks the origin of requests and sets the CORS headers.
 
     Args:
-        allowed: Origins, besides those of this server itself.
+        allowed: The allowed origins, besides the server's own.
     """
 
     def __init__(self, allowed: Collection[str]) -> None:
         self._allowed = allowed
 
     def refusal(self, request: web.Request) -> web.Response | None:
-        """Why a request of this page is not answered, or None."""
+        """Return a 403 response if the request's origin is not allowed, or None."""
         origin = request.headers.get("Origin")
         if origin_allowed(origin, host=request.headers.get("Host"), allowed=self._allowed):
             return None
@@ -36,11 +36,11 @@ class CorsPolicy:
             f"pages of {origin!r:.80} may not connect; allow them with --origin",
         )
 
-    async def let_read(self, request: web.Request, response: web.StreamResponse) -> None:
-        """Before each answer goes out: let the page that asked read it, if it may.
+    async def add_headers(self, request: web.Request, response: web.StreamResponse) -> None:
+        """Add the headers that let an allowed origin read the response. Runs for every response.
 
-        What a browser asks about first (other methods, a token in a header) is still up to the
-        routes with a `preflight`.
+        Requests that need a preflight (other methods, a token in a header) still work only on
+        routes that serve `preflight`.
         """
         if _ALLOW_ORIGIN in response.headers:
             return
@@ -51,7 +51,7 @@ class CorsPolicy:
             response.headers["Access-Control-Expose-Headers"] = "ETag, Retry-After"
 
     async def preflight(self, request: web.Request) -> web.Response:
-        """What a browser asks before it lets a page ask."""
+        """Answer a CORS preflight request."""
         refusal = self.refusal(request)
         if refusal is not None:
             return refusal

@@ -1,6 +1,6 @@
-"""Streams of server-sent events: connections that hear and do not speak.
+"""Serves server-sent events: connections on which the client only receives.
 
-What is told goes straight to the transport, as on a WebSocket, so a slow reader holds up nobody.
+Events go straight to the transport, as on a WebSocket, so a slow reader delays no other client.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from presence_actors.wire.refusals import FrameRefused
 
 __all__ = ["EventConn", "EventStreams"]
 
-#: When a reader that lost its stream comes again. Readers have no jitter of their own, so a gateway
-#: that stops hands them over within its admission.
+#: The reconnect delay after a lost stream. Readers add no jitter of their own, so those of a
+#: gateway that stops reconnect together.
 _RETRY_MS: Final = 2_000
-#: The same of one that finds no room, or a gateway that is being emptied.
+#: The reconnect delay if the gateway is full or draining.
 _BUSY_RETRY_MS: Final = 5_000
 _MEDIA_TYPE: Final = "text/event-stream"
 _HEADERS: Final = {
@@ -49,45 +49,45 @@ class EventConn(WholeConn):
     def __init__(self, transport: asyncio.Transport, *, chunked: bool) -> None:
         self._transport = transport
         self._chunked = chunked
-        self._gathered: list[bytes] = []
+        self._buffered: list[bytes] = []
         #: Set when the stream is to end.
         self.ended = asyncio.Event()
 
     def write(self, data: bytes, *, binary: bool = False) -> None:  # noqa: ARG002  # text only
-        """Gather an event."""
-        self._gathered.append(data)
+        """Buffer an event."""
+        self._buffered.append(data)
 
     def flush(self) -> None:
-        """Hand what was gathered to the transport, as one chunk."""
-        gathered, self._gathered = self._gathered, []
-        if not gathered or self.ended.is_set() or self._transport.is_closing():
+        """Write the buffered events to the transport as one chunk."""
+        buffered, self._buffered = self._buffered, []
+        if not buffered or self.ended.is_set() or self._transport.is_closing():
             return
-        data = b"".join(gathered)
+        data = b"".join(buffered)
         self._transport.write(b"%x\r\n%b\r\n" % (len(data), data) if self._chunked else data)
 
     def close(self, code: int, reason: str) -> None:
-        """Say why, and end."""
+        """Send the close code and reason, and end the stream."""
         self.write(close_event(code, reason))
         self.flush()
         self.ended.set()
 
     @property
     def is_backed_up(self) -> bool:
-        """Whether anything is unsent."""
+        """Whether any data is unsent."""
         return self._transport.get_write_buffer_size() > 0
 
     @property
     def unsent_bytes(self) -> int:
-        """What the client has been slow to read."""
+        """The size of the transport's write buffer."""
         return self._transport.get_write_buffer_size()
 
     def abort(self) -> None:
-        """Cut it off."""
+        """Drop the connection and discard unsent data."""
         self._transport.abort()
 
 
 class EventStreams:
-    """The route that gives out streams."""
+    """Serves ``/v1/events``."""
 
     def __init__(self, driver: GatewayDriver, *, beat_ms: int) -> None:
         self._driver = driver
@@ -95,16 +95,16 @@ class EventStreams:
         self._beat_ms = beat_ms
 
     async def serve(self, request: web.Request, identity: Identity) -> web.StreamResponse:
-        """One stream, until either side ends it.
+        """Serve one stream until either side ends it.
 
         Raises:
-            FrameRefused: Nothing to watch, too much of it, or names that cannot be.
-            Unavailable: There is no room, and the reader does not say that it reads streams.
+            FrameRefused: The request names no topics or users, too many, or invalid ones.
+            Unavailable: The gateway takes no connections, and `Accept` lacks the stream's type.
         """
-        sub = _wanted(request)
+        sub = _subscription_of(request)
         full = self._driver.refusal(request.remote or "")
         if full is not None:
-            return self._put_off(request, full)
+            return self._retry_later(request, full)
         response = web.StreamResponse(headers=_HEADERS)
         await response.prepare(request)
         transport = request.transport
@@ -117,22 +117,22 @@ class EventStreams:
             conn, adapter=self._adapter, identity=identity, address=request.remote or "", sub=sub
         )
         try:
-            await self._until_over(conn)
+            await self._keep_alive(conn)
         finally:
             self._driver.closed(connection)
         await self._finish(response, conn)
         return response
 
-    def _put_off(self, request: web.Request, why: str) -> web.Response:
-        """An answer after which the reader comes again, each at a moment of its own."""
+    def _retry_later(self, request: web.Request, reason: str) -> web.Response:
+        """Return a response that makes the reader reconnect in its own retry slot."""
         if _MEDIA_TYPE not in request.headers.get("Accept", ""):
-            raise Unavailable(what=why, where="", retry_after_ms=_BUSY_RETRY_MS)
+            raise Unavailable(what=reason, where="", retry_after_ms=_BUSY_RETRY_MS)
         now_ms = asyncio.get_running_loop().time() * 1_000
         retry_ms = _BUSY_RETRY_MS + self._driver.admission_rate.give(now_ms)
-        return web.Response(body=put_off(retry_ms, CloseCode.BUSY, why), headers=_HEADERS)
+        return web.Response(body=put_off(retry_ms, CloseCode.BUSY, reason), headers=_HEADERS)
 
-    async def _until_over(self, conn: EventConn) -> None:
-        """Beat until the gateway ends the stream; a client that goes cancels this."""
+    async def _keep_alive(self, conn: EventConn) -> None:
+        """Send heartbeats until the gateway ends the stream. A disconnect cancels this."""
         while not conn.ended.is_set():
             try:
                 async with asyncio.timeout(self._beat_ms / 1_000):
@@ -149,7 +149,7 @@ class EventStreams:
             conn.abort()
 
 
-def _wanted(request: web.Request) -> Sub:
+def _subscription_of(request: web.Request) -> Sub:
     query = request.query
     only(query, known=("topics", "users", "cursor", TOKEN), repeated=("topics", "users"))
     topics, users = split_watched(named_in(request, "topics"), named_in(request, "users"))

@@ -1,7 +1,7 @@
-"""The OpenAPI document of this server, at ``/v1/openapi.json``.
+"""Builds the OpenAPI document served at ``/v1/openapi.json``.
 
-What bodies look like comes from the types that make them; which answers a request may get stands
-here, and a test holds that each of them can be had and that no route is missing.
+Schemas are generated from the body types. The responses of each operation are listed here; a test
+checks that each can occur and that no route is missing.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ _EVENTS: Final = "text/event-stream"
 
 
 class Failure(msgspec.Struct, frozen=True):
-    """A refusal: a code for programs and a sentence for people."""
+    """An error, with a machine-readable code and a human-readable message."""
 
     code: str
     message: str
 
 
 class Stale(msgspec.Struct, frozen=True):
-    """Not new enough, or not known at all yet: how much is known, and as of when."""
+    """An error for data that is too stale or not loaded yet, with its quality and time."""
 
     code: str
     message: str
@@ -43,41 +43,41 @@ class Stale(msgspec.Struct, frozen=True):
 
 
 class Users(msgspec.Struct, frozen=True):
-    """What these users show, in the order asked for."""
+    """The statuses of the requested users, in request order."""
 
     users: list[StatusFrame]
     cursor: str | None
 
 
 class Health(msgspec.Struct, frozen=True):
-    """The process works."""
+    """The result of a successful liveness check."""
 
     status: str
     gateway: str
 
 
 class Readiness(msgspec.Struct, frozen=True):
-    """Whether clients may be sent here; for whoever may read, also where the machine stands."""
+    """Whether the gateway is ready for clients. Includes its state if the caller may read."""
 
     ready: bool
     gateway: str
-    #: Why not.
+    #: Why the gateway is not ready.
     reason: Literal["starting", "draining", "stopped"] | None
     machine: dict[str, object] | None = None
 
 
 class Polled(msgspec.Struct, frozen=True):
-    """What a Phoenix client is told that polls; its status stands here, as in Phoenix."""
+    """A Phoenix long-poll response. As in Phoenix, the status is in the body."""
 
     status: int
-    #: Of the client's session.
+    #: The session token.
     token: str | None = None
-    #: Frames.
+    #: The frames for the client.
     messages: list[str] = []
 
 
 class Edge(msgspec.Struct, frozen=True):
-    """Connections, and what happened to them."""
+    """Connection counts and event counters."""
 
     connections: int
     unauthenticated: int
@@ -85,55 +85,55 @@ class Edge(msgspec.Struct, frozen=True):
 
 
 class Stats(msgspec.Struct, frozen=True):
-    """What the gateway and its machine count."""
+    """The statistics of the gateway's edge and machine."""
 
     gateway: str
     edge: Edge
     machine: dict[str, object]
 
 
-#: The body of an answer: a type; a media type that has no schema; or none at all.
+#: A response body: a type, a media type without a schema, or None for no body.
 Body = type | str | None
 
 
 class Operation(msgspec.Struct, frozen=True, kw_only=True):
-    """One thing that may be asked."""
+    """One operation of the API."""
 
     method: str
     path: str
     summary: str
-    #: What a token must have; empty where none is needed.
+    #: The scope that the token needs; empty if no token is required.
     scope: str = ""
-    #: Parameters behind the question mark: name, what it means, and whether it must be there.
+    #: Query parameters as (name, description, required).
     query: tuple[tuple[str, str, bool], ...] = ()
     body: type | None = None
-    #: The media type of a body that has no schema here.
+    #: The media type of a request body without a schema.
     takes: str = ""
     answers: dict[int, tuple[str, Body]]
 
 
 _REFUSED: Final[dict[int, tuple[str, Body]]] = {
-    400: ("A name, parameter or field that cannot be.", Failure),
-    401: ("No token, or one that is not good here.", Failure),
-    403: ("The token lacks the scope, or this is nobody's to ask.", Failure),
-    409: ("The session was kicked; it does not go on under this name.", Failure),
+    400: ("A name, parameter or field is invalid.", Failure),
+    401: ("The token is missing or invalid.", Failure),
+    403: ("The token lacks the scope, or the request is forbidden for any token.", Failure),
+    409: ("The session was kicked and cannot continue under this name.", Failure),
     413: ("The body is too big.", Failure),
-    429: ("Too often; see Retry-After.", Failure),
-    503: ("Not now, and for an act: perhaps. Say it again after Retry-After.", Failure),
+    429: ("Too many requests; see Retry-After.", Failure),
+    503: ("Unavailable; a command may still take effect. Retry after Retry-After.", Failure),
 }
-_NEWS: Final = (
-    ("cursor", "From an earlier answer: only what changed since then.", False),
+_POLL_PARAMETERS: Final = (
+    ("cursor", "The cursor of an earlier response, to get only later changes.", False),
     ("wait", "If nothing changed, how long to wait for a change, such as 30s.", False),
-    ("max_staleness", "503 instead of an answer of which a part is older; 4s or more.", False),
+    ("max_staleness", "Return 503 if any part of the data is older than this; 4s or more.", False),
 )
-_NAMES: Final = "{}, with commas between and %2C for one in a name; may come several times."
+_NAMES: Final = "{}, comma-separated; write a comma in a name as %2C. May be repeated."
 _READ: Final = Scope.READ.value
-_OWN: Final = "the token of a user"
-_FOREIGN: Final = "Pages of this origin may not ask."
-#: Before anybody looks what was asked for.
-_ANYWHERE: Final[dict[int, tuple[str, Body]]] = {
-    400: ("The address is no UTF-8.", Failure),
-    403: ("A gateway without a key answers to loopback names only.", Failure),
+_ANY_USER: Final = "the token of a user"
+_FOREIGN: Final = "The origin is not allowed."
+#: Errors that the middleware can return for any route.
+_COMMON_ERRORS: Final[dict[int, tuple[str, Body]]] = {
+    400: ("The URL is not valid UTF-8.", Failure),
+    403: ("A gateway without a key accepts loopback host names only.", Failure),
 }
 
 
@@ -144,71 +144,71 @@ def _answers(*statuses: int, **others: tuple[str, Body]) -> dict[int, tuple[str,
 
 
 def _preflight(path: str) -> Operation:
-    """What a browser asks before it lets a page of another origin ask."""
+    """Return the CORS preflight operation of a path."""
     return Operation(
         method="options",
         path=path,
-        summary="Whether a page of another origin may ask.",
-        answers=_answers(s204=("It may.", None), s403=(_FOREIGN, Failure)),
+        summary="Check whether a cross-origin request is allowed (CORS preflight).",
+        answers=_answers(s204=("The origin is allowed.", None), s403=(_FOREIGN, Failure)),
     )
 
 
-def _reading() -> list[Operation]:
-    stale = ("Not new enough, or no answer in time.", Stale)
-    same = ("Nothing changed since the answer with this ETag.", None)
-    asked = [
+def _queries() -> list[Operation]:
+    stale = ("The data is too stale, or the query timed out.", Stale)
+    same = ("Nothing changed since the response with this ETag.", None)
+    queries = [
         Operation(
             method="get",
             path="/v1/topics/{topic}",
-            summary="Who is in a room: a page of it, or what changed since a cursor.",
+            summary="Get a page of a room's entries, or the changes since a cursor.",
             scope=_READ,
             query=(
-                ("limit", f"Entries of a page, 1 to {QUERY_ENTRIES_MAX}.", False),
-                ("page", "What `next` of the page before says.", False),
-                *_NEWS,
+                ("limit", f"Entries per page, 1 to {QUERY_ENTRIES_MAX}.", False),
+                ("page", "The value of `next` in the previous page.", False),
+                *_POLL_PARAMETERS,
             ),
             answers=_answers(400, 401, 403, s200=("The room.", TopicAnswer), s304=same, s503=stale),
         ),
         Operation(
             method="get",
             path="/v1/users",
-            summary="What users show.",
+            summary="Get the statuses of users.",
             scope=_READ,
-            query=(("ids", _NAMES.format("Users"), True), *_NEWS),
+            query=(("ids", _NAMES.format("Users"), True), *_POLL_PARAMETERS),
             answers=_answers(400, 401, 403, s200=("The users.", Users), s304=same, s503=stale),
         ),
         Operation(
             method="get",
             path="/v1/events",
-            summary="A stream of server-sent events about rooms and users.",
+            summary="Stream server-sent events about rooms and users.",
             scope=_READ,
             query=(
                 ("topics", _NAMES.format("Rooms"), False),
                 ("users", _NAMES.format("Users"), False),
                 ("cursor", "The id of the last event; or the header Last-Event-ID.", False),
-                ("token", "For browsers, which send no header: one that ends in an hour.", False),
+                ("token", "For EventSource, which sets no headers. Must expire within 1 h.", False),
             ),
             answers=_answers(400, 401, 403, 503, s200=("The stream.", _EVENTS)),
         ),
         Operation(
             method="get",
             path="/v1/stats",
-            summary="What this gateway counts.",
+            summary="Get the statistics of this gateway.",
             scope=_READ,
-            answers=_answers(401, 403, s200=("The counts.", Stats)),
+            answers=_answers(401, 403, s200=("The statistics.", Stats)),
         ),
     ]
-    return [*asked, *(_preflight(operation.path) for operation in asked)]
+    return [*queries, *(_preflight(operation.path) for operation in queries)]
 
 
 def _commands() -> list[Operation]:
-    reason = (("reason", "Why, in words for the user.", False),)
-    kicked = ("These sessions end.", Kicked)
+    reason = (("reason", "The reason to show to the user.", False),)
+    kicked = ("The sessions are being ended.", Kicked)
     return [
         Operation(
             method="delete",
             path="/v1/users/{user}/sessions",
-            summary="End all sessions that a user has now.",
+            summary="End all current sessions of a user.",
             scope=Scope.KICK,
             query=reason,
             answers=_answers(400, 401, 403, 503, s200=kicked),
@@ -216,7 +216,7 @@ def _commands() -> list[Operation]:
         Operation(
             method="delete",
             path="/v1/users/{user}/sessions/{ref}",
-            summary="End the session that the entry with this ref is of.",
+            summary="End the session that owns the entry with this ref.",
             scope=Scope.KICK,
             query=reason,
             answers=_answers(400, 401, 403, 503, s200=kicked),
@@ -224,91 +224,91 @@ def _commands() -> list[Operation]:
         Operation(
             method="put",
             path="/v1/users/{user}/intent",
-            summary="Choose what a user shows on all devices.",
+            summary="Set a user's intent: the status shown on all devices.",
             scope=Scope.INTENT,
             body=IntentBody,
-            answers=_answers(400, 401, 403, 413, 503, s200=("The choice.", Chosen)),
+            answers=_answers(400, 401, 403, 413, 503, s200=("The intent.", Chosen)),
         ),
         Operation(
             method="delete",
             path="/v1/users/{user}/intent",
-            summary="Take the choice back.",
+            summary="Clear a user's intent.",
             scope=Scope.INTENT,
-            answers=_answers(400, 401, 403, 503, s200=("No choice.", Chosen)),
+            answers=_answers(400, 401, 403, 503, s200=("The cleared intent.", Chosen)),
         ),
         Operation(
             method="put",
             path="/v1/users/{user}/presence/{session}",
-            summary="Have a user be here by a device without a socket, or renew that.",
+            summary="Start or renew an HTTP session for a user's device without a socket.",
             scope=Scope.PUBLISH,
             body=PresenceBody,
-            answers=_answers(400, 401, 403, 409, 413, 503, s200=("It is here.", Carried)),
+            answers=_answers(400, 401, 403, 409, 413, 503, s200=("The session.", Carried)),
         ),
         Operation(
             method="delete",
             path="/v1/users/{user}/presence/{session}",
-            summary="End that at once.",
+            summary="End a user's HTTP session immediately.",
             scope=Scope.PUBLISH,
-            answers=_answers(400, 401, 403, 503, s200=("It is not here.", Ended)),
+            answers=_answers(400, 401, 403, 503, s200=("The session has ended.", Ended)),
         ),
         Operation(
             method="post",
             path="/v1/heartbeat",
-            summary="A device without a socket is here: start, or renew.",
-            scope=_OWN,
+            summary="Start or renew the caller's HTTP session, for a device without a socket.",
+            scope=_ANY_USER,
             body=HeartbeatBody,
-            answers=_answers(400, 401, 403, 409, 413, 429, 503, s200=("It is here.", Carried)),
+            answers=_answers(400, 401, 403, 409, 413, 429, 503, s200=("The session.", Carried)),
         ),
         Operation(
             method="delete",
             path="/v1/heartbeat",
-            summary="It is here no longer.",
-            scope=_OWN,
-            query=(("session", "What the device calls itself.", True),),
-            answers=_answers(400, 401, 429, 503, s200=("It is not here.", Ended)),
+            summary="End the caller's HTTP session.",
+            scope=_ANY_USER,
+            query=(("session", "The session name that the device chose.", True),),
+            answers=_answers(400, 401, 429, 503, s200=("The session has ended.", Ended)),
         ),
     ]
 
 
 def _long_polling() -> list[Operation]:
-    """Phoenix's way without a socket."""
+    """Return the operations of Phoenix's long-poll transport."""
     path, foreign = "/socket/longpoll", (_FOREIGN, Failure)
     return [
         Operation(
             method="get",
             path=path,
-            summary="Begin a session of a Phoenix client that polls, or poll.",
-            query=(("vsn", "1.0.0 or 2.0.0.", False), ("token", "Of the session, or user.", False)),
-            answers=_answers(s200=("What there is to say.", Polled), s403=foreign),
+            summary="Start a Phoenix long-poll session, or poll for frames.",
+            query=(("vsn", "1.0.0 or 2.0.0.", False), ("token", "Session or user token.", False)),
+            answers=_answers(s200=("The status and any frames.", Polled), s403=foreign),
         ),
         Operation(
             method="post",
             path=path,
-            summary="Frames of such a client, one in a line.",
-            query=(("token", "Of the session.", False),),
+            summary="Send frames in a Phoenix long-poll session, one per line.",
+            query=(("token", "The session token.", False),),
             takes="application/x-ndjson",
-            answers=_answers(413, s200=("Whether they were taken.", Polled), s403=foreign),
+            answers=_answers(413, s200=("Whether the frames were accepted.", Polled), s403=foreign),
         ),
         _preflight(path),
     ]
 
 
-def _speaking() -> list[Operation]:
-    """Supabase's way to say something without a socket, and what a browser asks before."""
+def _broadcasts() -> list[Operation]:
+    """Return Supabase's HTTP broadcast operations and their preflights."""
     found: list[Operation] = []
     for path, summary in (
-        ("/realtime/v1/api/broadcast", "Say several things in rooms, as Supabase clients do."),
-        ("/realtime/v1/api/broadcast/{topic}/events/{event}", "Say one thing in a room."),
+        ("/realtime/v1/api/broadcast", "Send several broadcasts to rooms, as Supabase clients do."),
+        ("/realtime/v1/api/broadcast/{topic}/events/{event}", "Send one broadcast to a room."),
     ):
         found += [
             Operation(
                 method="post",
                 path=path,
                 summary=summary,
-                scope=_OWN,
+                scope=_ANY_USER,
                 takes="*/*",
                 answers=_answers(
-                    400, 401, 413, 429, s202=("It was said.", None), s403=(_FOREIGN, Failure)
+                    400, 401, 413, 429, s202=("Accepted.", None), s403=(_FOREIGN, Failure)
                 ),
             ),
             _preflight(path),
@@ -317,34 +317,34 @@ def _speaking() -> list[Operation]:
 
 
 def _sockets() -> list[Operation]:
-    upgraded = ("The socket; docs/protocol.md and others say what is spoken.", None)
-    full = ("No room now, or this gateway is being emptied.", Failure)
-    plain = ("No upgrade was asked for.", Failure)
+    upgraded = ("Upgraded. See docs/protocol.md and related pages for the protocols.", None)
+    full = ("The gateway is full or draining.", Failure)
+    plain = ("The request is not a WebSocket upgrade.", Failure)
     found = [
         Operation(
             method="get",
             path="/ws",
-            summary="The WebSocket of native clients.",
+            summary="Open a WebSocket for native clients.",
             answers=_answers(
                 s101=upgraded,
-                s400=("No subprotocol of ours is offered.", Failure),
+                s400=("No supported subprotocol was offered.", Failure),
                 s403=(_FOREIGN, Failure),
                 s426=plain,
                 s503=full,
             ),
         )
     ]
-    for path, whose, token in (
+    for path, dialect, token in (
         ("/socket/websocket", "Phoenix", "token"),
         ("/realtime/v1/websocket", "Supabase", "apikey"),
     ):
         query = (("vsn", "1.0.0 or 2.0.0.", False), (token, "The token of the user.", False))
-        refused = ("No token of ours, or pages of this origin may not ask.", Failure)
+        refused = ("The token is missing or invalid, or the origin is not allowed.", Failure)
         found.append(
             Operation(
                 method="get",
                 path=path,
-                summary=f"The WebSocket of {whose} clients.",
+                summary=f"Open a WebSocket for {dialect} clients.",
                 query=query,
                 answers=_answers(s101=upgraded, s403=refused, s426=plain, s503=full),
             )
@@ -358,74 +358,74 @@ def _open() -> list[Operation]:
         Operation(
             method="get",
             path="/healthz",
-            summary="Whether the process works.",
-            answers=_answers(s200=("It works.", Health), s503=("It has stopped.", Failure)),
+            summary="Check whether the gateway is running.",
+            answers=_answers(s200=("Running.", Health), s503=("Stopped.", Failure)),
         ),
         Operation(
             method="get",
             path="/readyz",
-            summary="Whether clients may be sent here.",
-            answers=_answers(s200=("They may.", Readiness), s503=("Not yet.", Readiness)),
+            summary="Check whether the gateway is ready for clients.",
+            answers=_answers(s200=("Ready.", Readiness), s503=("Not ready.", Readiness)),
         ),
         Operation(
             method="get",
             path="/v1/openapi.json",
-            summary="This document.",
+            summary="Get this document.",
             answers=_answers(s200=("The document.", _JSON)),
         ),
         Operation(
             method="get",
             path="/v1/presence.js",
-            summary="The JavaScript client, an ES module, for pages of any origin.",
+            summary="Get the JavaScript client, an ES module, for pages of any origin.",
             answers=_answers(s200=("The module.", "text/javascript"), s304=("Unchanged.", None)),
         ),
         Operation(
             method="get",
             path="/v1/presence.d.ts",
-            summary="The types of that module, for TypeScript.",
+            summary="Get the TypeScript declarations of the JavaScript client.",
             answers=_answers(s200=("The types.", "text/plain"), s304=("Unchanged.", None)),
         ),
         Operation(
             method="get",
             path="/",
-            summary="A page for people that shows who is here.",
+            summary="Get the web page that shows live presence.",
             answers=_answers(s200=("The page.", "text/html")),
         ),
         Operation(
             method="get",
             path="/static/{name}",
-            summary="A file of that page.",
+            summary="Get a static file of the web page.",
             answers=_answers(s200=("The file.", "text/css"), s404=missing),
         ),
     ]
 
 
 def operations() -> list[Operation]:
-    """All that may be asked of this server."""
-    return [*_reading(), *_commands(), *_sockets(), *_long_polling(), *_speaking(), *_open()]
+    """Return all operations of the server."""
+    return [*_queries(), *_commands(), *_sockets(), *_long_polling(), *_broadcasts(), *_open()]
 
 
 def document() -> dict[str, object]:
-    """The document, in OpenAPI 3.1."""
-    asked = operations()
+    """Return the OpenAPI 3.1 document."""
+    all_operations = operations()
     bodies = {
         body.__name__: body
-        for operation in asked
+        for operation in all_operations
         for body in (operation.body, *(body for _, body in operation.answers.values()))
         if isinstance(body, type)
     }
     _, schemas = msgspec.json.schema_components(
-        bodies.values(), schema_hook=_anything, ref_template=_REF + "{name}"
+        bodies.values(), schema_hook=_any_json_schema, ref_template=_REF + "{name}"
     )
     paths: dict[str, dict[str, object]] = {}
-    for operation in asked:
-        paths.setdefault(operation.path, {})[operation.method] = _spelt(operation)
+    for operation in all_operations:
+        paths.setdefault(operation.path, {})[operation.method] = _operation_object(operation)
     return {
         "openapi": "3.1.0",
         "info": {
             "title": "presence-actors",
             "version": version("presence-actors"),
-            "summary": "Who is here, and what they show.",
+            "summary": "Presence in rooms, and the statuses of users.",
         },
         "paths": paths,
         "components": {
@@ -435,34 +435,36 @@ def document() -> dict[str, object]:
                     "type": "http",
                     "scheme": "bearer",
                     "bearerFormat": "JWT",
-                    "description": "HS256; the claim `scope` makes it an app server's.",
+                    "description": "HS256; an app server's token has the claim `scope`.",
                 }
             },
         },
     }
 
 
-def _spelt(operation: Operation) -> dict[str, object]:
-    spelt: dict[str, object] = {
+def _operation_object(operation: Operation) -> dict[str, object]:
+    spec: dict[str, object] = {
         "operationId": _name_of(operation),
         "summary": operation.summary,
         "parameters": [*_in_path(operation.path), *_in_query(operation.query)],
         "responses": {
             str(status): _response(description, body)
-            for status, (description, body) in sorted({**_ANYWHERE, **operation.answers}.items())
+            for status, (description, body) in sorted(
+                {**_COMMON_ERRORS, **operation.answers}.items()
+            )
         },
     }
     if operation.scope:
-        # Schemes of this kind have no scopes in OpenAPI 3.1, but may list roles.
-        spelt["security"] = [{"bearer": [] if operation.scope == _OWN else [operation.scope]}]
+        # Bearer schemes have no scopes in OpenAPI 3.1, but may list roles.
+        spec["security"] = [{"bearer": [] if operation.scope == _ANY_USER else [operation.scope]}]
     if operation.takes:
-        spelt["requestBody"] = {"required": True, "content": {operation.takes: {}}}
+        spec["requestBody"] = {"required": True, "content": {operation.takes: {}}}
     if operation.body is not None:
-        spelt["requestBody"] = {
+        spec["requestBody"] = {
             "required": True,
             "content": {_JSON: {"schema": {"$ref": _REF + operation.body.__name__}}},
         }
-    return spelt
+    return spec
 
 
 def _name_of(operation: Operation) -> str:
@@ -501,8 +503,8 @@ def _response(description: str, body: Body) -> dict[str, object]:
     return {"description": description, "content": {_JSON: {"schema": schema}}}
 
 
-def _anything(kind: type) -> dict[str, object]:
-    """The schema of what may be any JSON."""
+def _any_json_schema(kind: type) -> dict[str, object]:
+    """Return the schema for `object`, which allows any JSON value."""
     if kind is not object:
         raise NotImplementedError(kind)
     return {"description": "Any JSON."}

@@ -1,6 +1,6 @@
-"""Serve the page for people at ``/``, and the JavaScript client for pages of any origin.
+"""Serves the web page at ``/``, and the JavaScript client for pages of any origin.
 
-The client is the file `js/presence.js` of the project; a link brings it into the package.
+The client is the project's `js/presence.js`, symlinked into the package.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _TYPES: Final = {
 }
 _CLIENT: Final = {"presence.js": "text/javascript", "presence.d.ts": "text/plain"}
 _HEADERS: Final = {
-    # Nothing but our own files, and our own socket.
+    # Allow only this server's files and socket.
     "Content-Security-Policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
         "img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
@@ -32,7 +32,7 @@ _HEADERS: Final = {
     "X-Content-Type-Options": "nosniff",
 }
 _CLIENT_HEADERS: Final = {
-    # Nothing in it is secret, and whom it may connect to is decided at `/ws`.
+    # The file is public, and `/ws` checks which origins may connect.
     "Access-Control-Allow-Origin": "*",
     "Cross-Origin-Resource-Policy": "cross-origin",
     "Cache-Control": "no-cache",
@@ -41,7 +41,7 @@ _CLIENT_HEADERS: Final = {
 
 
 def page_routes() -> list[web.RouteDef]:
-    """The routes of the page."""
+    """Return the routes of the web page and the JavaScript client."""
     folder = files("presence_actors.edge") / "page"
     contents = {name: (folder / name).read_bytes() for name in _TYPES}
 
@@ -71,8 +71,8 @@ def _client_file(name: str) -> Callable[[web.Request], Awaitable[web.Response]]:
     tag = hashlib.sha256(body).hexdigest()[:16]
 
     async def send(request: web.Request) -> web.Response:
-        known = [one.value for one in request.if_none_match or ()]
-        if tag in known or "*" in known:
+        cached_tags = [one.value for one in request.if_none_match or ()]
+        if tag in cached_tags or "*" in cached_tags:
             response = web.Response(status=304, headers=_CLIENT_HEADERS)
         else:
             response = web.Response(

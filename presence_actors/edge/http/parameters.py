@@ -1,4 +1,4 @@
-"""What a request over HTTP asks for: its parameters, checked, and refused with a sentence."""
+"""Parses and validates the parameters of HTTP requests."""
 
 from __future__ import annotations
 
@@ -31,24 +31,24 @@ __all__ = [
     "users_of",
 ]
 
-#: How long a poll may wait for news: less than proxies wait for an answer.
+#: The longest wait of a long poll, shorter than the read timeout of proxies.
 WAIT_MS_MAX: Final = 55_000
-#: Who sends a body more slowly keeps a connection for nothing.
+#: The timeout for a request body. A slower client only ties up a connection.
 _BODY_S: Final = 10
 
 
 def query_options_of(
     query: MultiMapping[str], *, paged: bool, beside: tuple[str, ...] = ()
 ) -> QueryOptions:
-    """How a poll wants its answer.
+    """Parse the options of a query.
 
     Args:
-        query: The parameters of the address.
-        paged: Whether the answer may come in pages.
-        beside: Parameters that are not read here, and may come several times.
+        query: The query parameters.
+        paged: Whether the response can be paginated.
+        beside: Further allowed parameters, which may be repeated and are not parsed here.
 
     Raises:
-        FrameRefused: A parameter is unknown, comes twice, or has a value that it cannot have.
+        FrameRefused: A parameter is unknown, repeated or invalid.
     """
     known = ("cursor", "wait", "max_staleness", *(("limit", "page") if paged else ()))
     only(query, known=(*beside, *known), repeated=beside)
@@ -57,21 +57,21 @@ def query_options_of(
     if "wait" in values and cursor is None:
         raise FrameRefused(
             ErrorCode.BAD_FRAME,
-            "wait wants a cursor: give that of the last answer, so that nothing is missed",
+            "wait requires a cursor: give the last response's cursor, so that nothing is missed",
         )
     if "page" in values and cursor is not None:
-        raise FrameRefused(
-            ErrorCode.BAD_FRAME, "page and cursor are two things: give page, or cursor, not both"
-        )
+        raise FrameRefused(ErrorCode.BAD_FRAME, "give either page or cursor, not both")
     after = values.get("page", "")
     if after and not is_ref(after):
         raise FrameRefused(
-            ErrorCode.BAD_FRAME, 'page is no page of ours; give what "next" of an answer says'
+            ErrorCode.BAD_FRAME, 'page is invalid; give the value of "next" from a response'
         )
     stale = values.get("max_staleness")
     return QueryOptions(
         cursor=cursor,
-        wait_ms=0 if "wait" not in values else _duration("wait", values["wait"], most=WAIT_MS_MAX),
+        wait_ms=0
+        if "wait" not in values
+        else _duration("wait", values["wait"], max_ms=WAIT_MS_MAX),
         max_staleness_ms=None if stale is None else _duration("max_staleness", stale),
         limit=_limit(values.get("limit")),
         after=after,
@@ -79,15 +79,15 @@ def query_options_of(
 
 
 def segment(name: str) -> str:
-    """The part of a route that takes any name; `{name}` alone takes none with a brace in it."""
+    """Return a route segment that matches any name. Plain `{name}` rejects names with braces."""
     return f"{{{name}:[^/]+}}"
 
 
 def users_of(request: web.BaseRequest) -> list[UserId]:
-    """Who is asked about: ``?ids=alice,bob&ids=carol``, each once.
+    """Return the users in ``?ids=alice,bob&ids=carol``, without duplicates.
 
     Raises:
-        FrameRefused: Nobody, too many, or somebody who cannot be called so.
+        FrameRefused: There are no users, too many, or an invalid name.
     """
     named = named_in(request, "ids")
     if not named:
@@ -101,24 +101,24 @@ def users_of(request: web.BaseRequest) -> list[UserId]:
 
 
 def named_in(request: web.BaseRequest, parameter: str) -> list[str]:
-    """The names in a parameter that may come several times, each time with a list.
+    """Return the names in a comma-separated parameter that may be repeated.
 
-    A comma ends a name; one that is written as `%2C` is part of it.
+    A comma written as `%2C` is part of a name.
     """
     pairs = (pair.partition("=") for pair in request.rel_url.raw_query_string.split("&"))
     return [
         unquote_plus(name)
-        for known, _, names in pairs
-        if unquote_plus(known) == parameter
+        for key, _, names in pairs
+        if unquote_plus(key) == parameter
         for name in names.split(",")
     ]
 
 
 def cursor_of(text: str | None, *, what: str = "cursor") -> str | None:
-    """A cursor, if it may be one.
+    """Check the length of a cursor and return the cursor.
 
     Raises:
-        FrameRefused: It is longer than any.
+        FrameRefused: The cursor is too long.
     """
     if text is not None and len(text) > CURSOR_CHARACTERS_MAX:
         raise FrameRefused(
@@ -130,48 +130,48 @@ def cursor_of(text: str | None, *, what: str = "cursor") -> str | None:
 
 @contextlib.asynccontextmanager
 async def body_in_time() -> AsyncIterator[None]:
-    """Around what reads the body of a request: it comes soon and whole, or is refused.
+    """Limit the time for reading a request body, and turn read failures into HTTP errors.
 
     Raises:
-        web.HTTPException: It did not come in time, is damaged, or whoever sent it has gone.
+        web.HTTPException: The body timed out or is malformed, or the client disconnected.
     """
     try:
         async with asyncio.timeout(_BODY_S):
             yield
     except TimeoutError as error:
-        words = f"the body did not come within {_BODY_S} s"
-        raise web.HTTPRequestTimeout(reason=words) from error
+        reason = f"the body did not arrive within {_BODY_S} s"
+        raise web.HTTPRequestTimeout(reason=reason) from error
     except (web.RequestPayloadError, HttpProcessingError) as error:
-        words = "the body is not what Content-Encoding or Transfer-Encoding says"
-        raise web.HTTPBadRequest(reason=words) from error
+        reason = "the body does not match its Content-Encoding or Transfer-Encoding"
+        raise web.HTTPBadRequest(reason=reason) from error
     except ConnectionError as error:
-        # Phones go in the middle of a word. Nobody reads this.
+        # Mobile clients often disconnect mid-request. This response is never delivered.
         raise web.HTTPBadRequest(reason="the connection was lost") from error
 
 
 def only(
     query: MultiMapping[str], *, known: tuple[str, ...], repeated: tuple[str, ...] = ()
 ) -> None:
-    """Nothing but these parameters, each once unless it may be repeated.
+    """Check that all parameters are in `known`, and that only those in `repeated` repeat.
 
     Raises:
-        FrameRefused: A parameter is unknown, or comes twice.
+        FrameRefused: A parameter is unknown or wrongly repeated.
     """
     for name in query:
         if name not in known:
             raise FrameRefused(
                 ErrorCode.BAD_FRAME,
-                f"no parameter {name[:40]!r} here; known are {', '.join(known) or 'none'}",
+                f"unknown parameter {name[:40]!r}; allowed: {', '.join(known) or 'none'}",
             )
         if name not in repeated and len(query.getall(name)) > 1:
-            raise FrameRefused(ErrorCode.BAD_FRAME, f"the parameter {name} comes twice")
+            raise FrameRefused(ErrorCode.BAD_FRAME, f"the parameter {name} is given twice")
 
 
-def _duration(name: str, text: str, *, most: int | None = None) -> int:
+def _duration(name: str, text: str, *, max_ms: int | None = None) -> int:
     span_ms = span_of(name, text)
-    if most is not None and span_ms > most:
+    if max_ms is not None and span_ms > max_ms:
         raise FrameRefused(
-            ErrorCode.BAD_FRAME, f"{name} is {span_ms} ms; at most {most} ms are allowed"
+            ErrorCode.BAD_FRAME, f"{name} is {span_ms} ms; at most {max_ms} ms are allowed"
         )
     return span_ms
 

@@ -1,26 +1,26 @@
-"""How often somebody may ask: a token bucket for each, and no memory of whom it has refilled.
+"""Limits request rates with one token bucket per name. Full buckets are discarded.
 
-A bucket is only a time: that at which it would be full again (the generic cell rate algorithm).
+A bucket is stored as the time at which it is full again (the generic cell rate algorithm).
 """
 
 from __future__ import annotations
 
 __all__ = ["RateLimiter"]
 
-#: Shorter waits are errors of floating point, which would refuse the last of a burst.
+#: Shorter waits are rounding errors, which would refuse the last request of a burst.
 _ROUNDING_S = 1e-6
 
 
 class RateLimiter:
-    """Buckets by name.
+    """Keeps a token bucket for each name.
 
     >>> rates = RateLimiter(per_second=2, burst=2)
     >>> [rates.wait_s("alice", now) for now in (0.0, 0.0, 0.0, 0.5)]
     [0.0, 0.0, 0.5, 0.0]
 
     Args:
-        per_second: How often in the long run.
-        burst: How often at once.
+        per_second: The sustained rate.
+        burst: The capacity of a bucket.
     """
 
     def __init__(self, *, per_second: float, burst: int) -> None:
@@ -30,7 +30,7 @@ class RateLimiter:
         self._sweep_at = 1_024
 
     def wait_s(self, name: str, now: float, *, count: int = 1) -> float:
-        """0, and all of it counts; or after how many seconds it may ask again."""
+        """Take `count` tokens and return 0, or take none and return the seconds to wait."""
         full_at = max(self._full_at.get(name, now), now) + (count - 1) * self._interval
         wait = full_at - now - self._tolerance
         if wait > _ROUNDING_S:

@@ -1,4 +1,4 @@
-"""How this server answers over HTTP: JSON, and of refusals a code and a sentence."""
+"""Builds JSON responses, including errors."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ __all__ = ["HEADERS", "answer", "encode", "failure"]
 
 _ENCODER: Final = msgspec.json.Encoder()
 _UNAUTHORIZED: Final = 401
-#: Of every answer.
+#: The headers of every JSON response.
 HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 
 
 def encode(body: object) -> bytes:
-    """The body as it is sent."""
+    """Encode a body as JSON."""
     return _ENCODER.encode(body)
 
 
 def answer(
     body: object, *, status: int = 200, headers: dict[str, str] | None = None
 ) -> web.Response:
-    """A JSON answer that no cache keeps."""
+    """Return a JSON response that must not be cached."""
     return web.Response(
         status=status,
         body=encode(body),
@@ -35,8 +35,8 @@ def answer(
 def failure(
     status: int, code: str, message: str, *, headers: dict[str, str] | None = None
 ) -> web.Response:
-    """A refusal: a code for programs and a sentence for people."""
+    """Return an error response with a machine-readable code and a human-readable message."""
     if status == _UNAUTHORIZED:
-        # RFC 9110, section 15.5.2: a 401 names the scheme that it asks for.
+        # RFC 9110, section 15.5.2: a 401 names the required scheme.
         headers = {"WWW-Authenticate": "Bearer", **(headers or {})}
     return answer({"code": code, "message": message}, status=status, headers=headers)

@@ -1,4 +1,4 @@
-"""Answers for those who poll, and for those who watch over the gateway: JSON over HTTP.
+"""Serves queries, health checks and statistics as JSON over HTTP.
 
 Errors are ``{"code": ..., "message": ...}`` with the same codes as on the WebSocket.
 """
@@ -29,33 +29,33 @@ __all__ = ["RestApi", "answer", "failure"]
 
 
 def _tag(body: object) -> str:
-    """An entity tag, the same at every gateway that sees the same.
+    """Return an ETag that is equal on all gateways with the same view.
 
-    A weak one, since the cursors beside what is seen differ from one gateway to the other.
+    The tag is weak, because the cursor in the response differs between gateways.
     """
     return f'W/"{hashlib.blake2b(encode(body), digest_size=12).hexdigest()}"'
 
 
-def _unless_known(request: web.Request, body: object, tag: str | None) -> web.Response:
-    """The answer; or 304 if the client says that it has it already."""
+def _conditional_response(request: web.Request, body: object, tag: str | None) -> web.Response:
+    """Return the body, or 304 if If-None-Match matches the tag."""
     if tag is None:
         return answer(body)
     headers = {"ETag": tag, "Cache-Control": "private, no-cache", "Vary": "Authorization"}
-    known = ",".join(request.headers.getall("If-None-Match", []))
+    cached_tags = ",".join(request.headers.getall("If-None-Match", []))
     opaque = tag.removeprefix("W/")
-    if known.strip() == "*" or any(
-        one.strip().removeprefix("W/") == opaque for one in known.split(",")
+    if cached_tags.strip() == "*" or any(
+        one.strip().removeprefix("W/") == opaque for one in cached_tags.split(",")
     ):
         return web.Response(status=304, headers={**HEADERS, **headers})
     return answer(body, headers=headers)
 
 
 def _too_stale(what: str, quality: str, as_of: int | None) -> web.Response:
-    known = "is not known yet" if as_of is None else f"is known as of {as_of} only"
+    detail = "is not known yet" if as_of is None else f"is known as of {as_of} only"
     return answer(
         {
             "code": ErrorCode.STALE,
-            "message": f"part of {what} {known}; ask again, or with a greater max_staleness",
+            "message": f"part of {what} {detail}; retry, or give a greater max_staleness",
             "quality": quality,
             "as_of": as_of,
         },
@@ -65,33 +65,33 @@ def _too_stale(what: str, quality: str, as_of: int | None) -> web.Response:
 
 
 class RestApi:
-    """The routes that answer with JSON.
+    """Serves the read-only routes.
 
     Args:
-        driver: What is asked.
-        door: Lets in who may read.
-        origins: Whose pages may read.
-        gateway_name: What this gateway calls itself.
-        beat_ms: How often a silent stream of events gives a sign of life.
+        driver: Runs the queries.
+        authorizer: Checks tokens and scopes.
+        origins: The CORS policy.
+        gateway_name: The gateway's name in responses.
+        beat_ms: The heartbeat interval of event streams.
     """
 
     def __init__(
         self,
         driver: GatewayDriver,
-        door: Authorizer,
+        authorizer: Authorizer,
         origins: CorsPolicy,
         *,
         gateway_name: str,
         beat_ms: int,
     ) -> None:
         self._driver = driver
-        self._door = door
+        self._authorizer = authorizer
         self._origins = origins
         self._name = gateway_name
         self._streams = EventStreams(driver, beat_ms=beat_ms)
 
     def routes(self) -> list[web.RouteDef]:
-        """All of them."""
+        """Return the routes to serve."""
         readers = {
             f"/v1/topics/{segment('topic')}": self._topic,
             "/v1/users": self._users,
@@ -103,8 +103,8 @@ class RestApi:
             web.get("/readyz", self._readyz),
             web.get("/v1/openapi.json", self._openapi),
             *(
-                # An answer to HEAD has no body, and that of a stream would never end.
-                web.get(path, self._door.reading(reader), allow_head=path != EVENTS)
+                # No HEAD for streams: the response would have no body and never end.
+                web.get(path, self._authorizer.for_reads(reader), allow_head=path != EVENTS)
                 for path, reader in readers.items()
             ),
             *(web.options(path, self._origins.preflight) for path in readers),
@@ -118,7 +118,7 @@ class RestApi:
     async def _readyz(self, request: web.Request) -> web.Response:
         reason = self._driver.unready
         body: dict[str, object] = {"ready": reason is None, "gateway": self._name, "reason": reason}
-        if self._door.may_read(request):
+        if self._authorizer.may_read(request):
             body["machine"] = self._driver.inspect()
         if reason is None:
             return answer(body)
@@ -128,34 +128,34 @@ class RestApi:
         return answer(document())
 
     async def _query(
-        self, identity: Identity, topics: list[str], users: list[UserId], asked: QueryOptions
+        self, identity: Identity, topics: list[str], users: list[UserId], options: QueryOptions
     ) -> Answer:
-        answered = await self._driver.query(identity.namespace, topics, users, asked)
-        if answered.refusal is not None:
-            raise FrameRefused(answered.refusal.code, answered.refusal.message)
-        return answered
+        result = await self._driver.query(identity.namespace, topics, users, options)
+        if result.refusal is not None:
+            raise FrameRefused(result.refusal.code, result.refusal.message)
+        return result
 
     async def _topic(self, request: web.Request, identity: Identity) -> web.Response:
         topic = room_topic(request.match_info["topic"])
-        asked = query_options_of(request.query, paged=True)
-        answered = await self._query(identity, [topic], [], asked)
-        if not answered.topics:
+        options = query_options_of(request.query, paged=True)
+        result = await self._query(identity, [topic], [], options)
+        if not result.topics:
             raise Unavailable(what="no answer", where=topic, retry_after_ms=1_000)
-        (room,) = answered.topics
-        if answered.stale:
+        (room,) = result.topics
+        if result.stale:
             return _too_stale(topic, room.quality, room.as_of)
         tag = _tag(msgspec.structs.replace(room, cursor=None))
-        return _unless_known(request, room, tag if asked.cursor is None else None)
+        return _conditional_response(request, room, tag if options.cursor is None else None)
 
     async def _users(self, request: web.Request, identity: Identity) -> web.Response:
-        asked = query_options_of(request.query, paged=False, beside=("ids",))
+        options = query_options_of(request.query, paged=False, beside=("ids",))
         users = users_of(request)
-        answered = await self._query(identity, [], users, asked)
-        if answered.stale:
-            oldest = min((user.as_of for user in answered.users if user.as_of), default=None)
+        result = await self._query(identity, [], users, options)
+        if result.stale:
+            oldest = min((user.as_of for user in result.users if user.as_of), default=None)
             return _too_stale("the users", "partial" if oldest else "starting", oldest)
-        body = {"users": answered.users, "cursor": answered.cursor}
-        return _unless_known(request, body, _tag(answered.users))
+        body = {"users": result.users, "cursor": result.cursor}
+        return _conditional_response(request, body, _tag(result.users))
 
     async def _stats(self, _request: web.Request, _identity: Identity) -> web.Response:
         driver = self._driver

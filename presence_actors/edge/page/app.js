@@ -1,4 +1,4 @@
-// The page: who is here, in which rooms, and what happens, as one gateway tells it.
+// Shows the users, rooms and live events that one gateway reports.
 
 import { connect } from "./presence.js"
 
@@ -28,17 +28,17 @@ const roomName = (topic) => topic.replace(/^room:/, "")
 let token = sessionStorage.getItem("presence-token") ?? "dev:viewer"
 let client = null
 let rooms = []
-/** Rooms of which it is known who is there. */
+/** Rooms that have received their first snapshot. */
 let known = new Set()
 let friends = null
-/** Server time minus ours. */
+/** Server time minus local time, in ms. */
 let skew = 0
-/** {user: the last status that was none of doubt} */
+/** {user: the last status other than unknown or unreachable} */
 const lastKnown = new Map()
 const inDoubt = (status) => status === "unknown" || status === "unreachable"
 let dirty = true
 
-// --- small things --------------------------------------------------------------------------------
+// --- helpers -------------------------------------------------------------------------------------
 
 function make(tag, classes = "", text = "") {
   const element = document.createElement(tag)
@@ -47,14 +47,14 @@ function make(tag, classes = "", text = "") {
   return element
 }
 
-/** Text that a user wrote: it has a direction of its own, and turns nothing beside it around. */
+/** Return an element for user-provided text, isolated from the direction of its neighbours. */
 function said(tag, text, classes = "") {
   const element = make(tag, `said ${classes}`.trim(), text)
   element.dir = "auto"
   return element
 }
 
-/** The same inside of a plain string. */
+/** Isolate the direction of user-provided text within a plain string. */
 const isolated = (text) => `\u2068${text}\u2069`
 
 function setText(element, text) {
@@ -95,9 +95,9 @@ function ago(wallMs) {
 
 const clock = (wallMs) => new Date(wallMs).toLocaleTimeString([], { hour12: false })
 
-// --- what is known -------------------------------------------------------------------------------
+// --- derived state -------------------------------------------------------------------------------
 
-/** Everybody who has an entry in a room, or a status that is worth showing. */
+/** Return all users with an entry in a room, sorted by status and name. */
 function people() {
   const found = new Map()
   const doubted = new Set(rooms.flatMap(({ view }) => view.unreachable ?? []))
@@ -113,7 +113,7 @@ function people() {
   }
   for (const person of found.values()) {
     const frame = friends.statuses.get(person.user)
-    // Without a status of its own yet, a person whose entries are all in doubt is.
+    // Until the user's status arrives, derive it from the entries.
     const told = frame && frame.status !== "unknown"
     person.status = told ? frame.status : fold(person.entries, doubted)
     person.frame = frame ?? {}
@@ -126,7 +126,7 @@ function people() {
     left.user.localeCompare(right.user))
 }
 
-/** What the user chose to show on all devices, or else what this one shows. */
+/** Return the user's intent, or else the status of this device. */
 const statusOf = (entry) => entry.intent || entry.status
 
 function fold(entries, doubted) {
@@ -149,7 +149,7 @@ function personRow(user) {
   name.append(said("b", user), said("i", ""))
   const person = make("span", "person")
   const picture = face(user, "")
-  // The name stands beside it.
+  // Screen readers already get the name next to it.
   picture.ariaHidden = "true"
   person.append(picture, name)
   who.append(person)
@@ -232,7 +232,7 @@ function drawRooms() {
   list.replaceChildren(...items)
 }
 
-/** What cannot be heard, as far as any room says: a zone, or a process of our own zone. */
+/** Return the zones, and the processes of this zone, that any room reports as silent. */
 function silentParts() {
   return [...new Set(rooms.flatMap(({ view }) => view.silent ?? []))].sort()
 }
@@ -241,11 +241,11 @@ const partName = (part) => (part.includes("/") ? part : `zone ${part}`)
 const capital = (words) => words[0].toUpperCase() + words.slice(1)
 
 let silentBefore = []
-/** One line for a cut and one for its end, however many people it is about. */
+/** Log one line when a partition starts and one when it ends, however many users it affects. */
 function tellOfSilence() {
   const now = silentParts()
   const fresh = now.filter((part) => !silentBefore.includes(part))
-  // Whoever was silent before its whole zone was is not heard again by that.
+  // A process also leaves the list when its whole zone goes silent. That is not a recovery.
   const back = silentBefore.filter((part) => !now.includes(part) && !now.includes(part.split("/")[0]))
   silentBefore = now
   for (const part of fresh) tell("lost", [[partName(part)], " cannot be heard: its people are unreachable"])
@@ -283,7 +283,7 @@ function draw() {
   drawBanner()
 }
 
-/** A line of the log: strings are ours, and what stands in a list is what users wrote. */
+/** Add a line to the log. A part wrapped in an array is user-provided text. */
 function tell(kind, parts) {
   const line = make("li")
   line.dataset.kind = kind
@@ -303,7 +303,7 @@ const STATES = { connecting: "connecting", live: "live", lost: "reconnecting", e
 function showLink(state, words = "") {
   const link = byId("link")
   link.dataset.state = state
-  // What is shown stays, but is no news any more.
+  // Keep the content, but mark it as stale.
   document.body.classList.toggle("stale", state !== "live")
   setText(link, words || STATES[state])
 }
@@ -336,11 +336,11 @@ function listenTo(room) {
     tellOfSilence()
   })
   room.onJoin(({ user, entry }) => {
-    // The first picture of a room is where we begin, not what happened.
+    // Entries of the first snapshot are initial state, not joins.
     if (known.has(room)) tell("join", [[user], " came into ", [name], " · ", said("span", entry.device)])
   })
   room.onUpdate(({ user, entry, previous }) => {
-    // The user's own status tells of a choice, once for all rooms.
+    // The status event logs a change of intent, once for all rooms.
     if (entry.intent !== previous.intent) return
     const change = entry.status !== previous.status ?
       `${previous.status} → ${entry.status}` : changedMeta(previous.meta, entry.meta)
@@ -358,7 +358,7 @@ function showStatusEvent({ user, status }) {
   const known = lastKnown.get(user)
   if (inDoubt(status.status)) return
   lastKnown.set(user, status.status)
-  // A user who shows the same before and after a doubt has done nothing.
+  // Log nothing if the status is the same as before it was unknown or unreachable.
   if (!known || known === status.status) return
   const why = status.reason ? `, ${LEAVE_WORDS[status.reason] ?? status.reason}` : ""
   tell("status", [[user], `: ${known} → ${status.status}${why}`])

@@ -1,6 +1,6 @@
-"""The upgrade of a Phoenix client: its version, its token, and a refusal that takes its time.
+"""Checks the version and token of a Phoenix client's upgrade, and delays refusals.
 
-Supabase's clients come the same way; the dialect says what differs.
+Supabase clients use the same code, with a different `Dialect`.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ __all__ = ["Dialect", "PhoenixDialect", "PhoenixEndpoint"]
 
 
 class Dialect(Protocol):
-    """What Phoenix clients and Supabase clients do differently."""
+    """The differences between Phoenix and Supabase clients."""
 
     @property
     def token_param(self) -> str:
-        """The parameter with the token."""
+        """The name of the query parameter that carries the token."""
         ...
 
     def is_key(self, token: str) -> bool:
-        """Whether it is the key of an app, which says nothing of a user."""
+        """Return whether the token is an API key, which identifies no user."""
         ...
 
     def dialog(
@@ -55,28 +55,28 @@ class Dialect(Protocol):
         *,
         small_frames: bool,
     ) -> Dialog:
-        """A new connection of this user, or of a client that has yet to bring a good token.
+        """Return a new connection's dialog. `identity` is None if it has no valid token yet.
 
         Raises:
-            FrameRefused: There can be none.
+            FrameRefused: The connection is refused.
         """
         ...
 
 
 class PhoenixDialect:
-    """Phoenix Channels, as the npm package `phoenix` speaks them.
+    """Phoenix Channels, as implemented by the npm package `phoenix`.
 
     Args:
-        rooms: The pictures of all rooms of the gateway.
+        rooms: The views of all rooms of the gateway.
     """
 
-    token_param: Final = "token"  # noqa: S105  # a name
+    token_param: Final = "token"  # noqa: S105  # a parameter name
 
     def __init__(self, rooms: Rooms) -> None:
         self._rooms = rooms
 
     def is_key(self, _token: str) -> bool:
-        """Never: this protocol has none."""
+        """Return False: Phoenix has no API keys."""
         return False
 
     def dialog(
@@ -87,7 +87,7 @@ class PhoenixDialect:
         *,
         small_frames: bool,
     ) -> Dialog:
-        """A new connection."""
+        """Return a new connection's dialog."""
         if identity is None:
             raise FrameRefused(ErrorCode.TOKEN_EXPIRED, "the token has expired")
         return PhoenixDialog(
@@ -100,55 +100,55 @@ class PhoenixDialect:
 
 
 class PhoenixEndpoint:
-    """Decides about the upgrades at one path of one gateway, such as ``/socket/websocket``.
+    """Admits or refuses the upgrades at one path, such as ``/socket/websocket``.
 
     Args:
-        driver: What the connections are handed to.
-        dialect: What they speak.
+        driver: Receives the admitted connections.
+        dialect: The protocol served at this path.
     """
 
     def __init__(self, driver: GatewayDriver, dialect: Dialect) -> None:
         self._driver = driver
         self._dialect = dialect
-        #: How many wait for their refusal.
-        self._refusing = 0
+        #: The number of refusals being delayed.
+        self._delayed_refusals = 0
 
-    def judge(self, request: UpgradeRequest) -> Admitted | Refused:
-        """Whether a request that may have a socket gets one for this protocol."""
+    def check_upgrade(self, request: UpgradeRequest) -> Admitted | Refused:
+        """Admit or refuse a request that has passed the server's protocol-independent checks."""
         offered = offered_protocols(request)
         token = (
             bearer_in(offered)
             or request.query.get(self._dialect.token_param)
             or bearer(request.headers.get("Authorization"))
         )
-        met = self.meet(request.query, token, agent=request.headers.get("User-Agent", ""))
-        if isinstance(met, Refused):
-            return met
-        dialog, identity = met
+        result = self.negotiate(request.query, token, agent=request.headers.get("User-Agent", ""))
+        if isinstance(result, Refused):
+            return result
+        dialog, identity = result
         address = request.remote or ""
         return Admitted(
-            # Never the one with the token in it: an answer ends up in logs.
+            # Never echo the subprotocol that carries the token: responses end up in logs.
             protocol=PROTOCOL if PROTOCOL in offered else None,
             opened=lambda conn: self._driver.opened_dialog(
                 conn, dialog=dialog, identity=identity, address=address
             ),
-            says_goodbye=says_goodbye,
+            is_orderly_close=says_goodbye,
             wait_ms=self._driver.reserve,
             frame_bytes_max=STOCK_FRAME_BYTES_MAX,
         )
 
-    def meet(
+    def negotiate(
         self, params: Mapping[str, str], token: str | None, *, agent: str
     ) -> tuple[Dialog, Identity | None] | Refused:
-        """The dialog with a client that comes with these, and who it is."""
+        """Check a client's version and token. Return its dialog and identity, or a refusal."""
         version = version_of(params.get("vsn"))
         if version is None:
             return _refused(
-                ErrorCode.BAD_VERSION, "this gateway speaks vsn 1.0.0 and 2.0.0; ask for one"
+                ErrorCode.BAD_VERSION, "this gateway supports vsn 1.0.0 and 2.0.0; request one"
             )
         if token is None:
-            words = f"give a token, as the parameter {self._dialect.token_param}"
-            return _refused(ErrorCode.UNAUTHORIZED, words)
+            message = f"give a token, as the parameter {self._dialect.token_param}"
+            return _refused(ErrorCode.UNAUTHORIZED, message)
         try:
             identity = self._bearer(token)
             small_frames = takes_small_frames_only(agent)
@@ -165,17 +165,17 @@ class PhoenixEndpoint:
                 return None
             raise
 
-    async def hold_back(self) -> None:
-        """Let a refusal take its time."""
+    async def delay_refusal(self) -> None:
+        """Sleep before a refusal, unless too many refusals are already being delayed."""
         limits = self._driver.limits
-        if self._refusing < limits.refusals_max:
-            self._refusing += 1
+        if self._delayed_refusals < limits.refusals_max:
+            self._delayed_refusals += 1
             try:
                 await asyncio.sleep(limits.refusal_ms / 1_000)
             finally:
-                self._refusing -= 1
+                self._delayed_refusals -= 1
 
 
 def _refused(code: ErrorCode, message: str) -> Refused:
-    """403, but late: a stock client tries again six times in the first 0.6 s, and for ever."""
+    """Return a delayed 403: a stock client retries six times in the first 0.6 s, and forever."""
     return Refused(403, code, message, late=True)

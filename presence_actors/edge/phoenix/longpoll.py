@@ -1,21 +1,21 @@
-"""Phoenix clients without a WebSocket: frames go out in answers to polls, and come in as bodies.
+"""Serves Phoenix's long-poll transport: clients GET frames by polling, and POST their own.
 
 ::
 
-    GET  without a session   {"status": 410, "token": ..., "messages": []}, and there is one
-    GET  with one            {"status": 200, "messages": [frames]} or, after a while, 204
+    GET  without a session   {"status": 410, "token": ..., "messages": []}, starting a session
+    GET  with one            {"status": 200, "messages": [frames]} or, after a timeout, 204
     POST frames              {"status": 200}, or 410 without a session
 
-The HTTP status is 200 in every case. A session belongs to this gateway: behind several of them a
-client's requests have to come to the same one.
+The HTTP status is 200 in every case. A session exists on one gateway only, so a load balancer must
+route all requests of a client to the same gateway.
 
-Where a stock server answers a GET whose session is gone with a new one, this answers 500: clients
-before phoenix 1.8.16 take a new one for the old, and never join their channels again. After 500
-all of them connect anew, and do.
+A GET for an ended session gets 500, where a stock server starts a new session. Clients before
+phoenix 1.8.16 mistake a new session for the old one, and never rejoin their channels. After 500 all
+versions reconnect and rejoin.
 
-A client that disconnects says no goodbye, and one whose poll failed begins a new session. To the
-gateway both look the same. So a session ends with the connection of its last poll, or when its
-client speaks in a new one. From then on it has its grace, as a lost WebSocket has.
+A client sends nothing when it disconnects, and starts a new session when a poll fails. The gateway
+cannot distinguish the two. So a session ends when the connection of its latest poll drops, or when
+its client posts in a new session. Its grace period then starts, as for a lost WebSocket.
 """
 
 from __future__ import annotations
@@ -44,17 +44,17 @@ from presence_actors.wire.refusals import FrameRefused
 __all__ = ["LongPoll"]
 
 _PREFIX: Final = "poll-"
-#: Frames of one body that are taken before others have their turn.
+#: Frames of one body to handle before yielding to the event loop.
 _LINES_AT_ONCE: Final = 100
-#: The type of a body with a frame in each line; any other body is one frame.
+#: The media type of a body with one frame per line. Any other body is a single frame.
 _LINES: Final = "application/x-ndjson"
 _OK: Final = 200
-_NOTHING: Final = 204
+_NO_CONTENT: Final = 204
 _FORBIDDEN: Final = 403
 _GONE: Final = 410
-_BROKEN: Final = 500
+_SERVER_ERROR: Final = 500
 
-#: A client as far as it can be told from others: its namespace, its user, and its family
+#: The best available identification of a client: its namespace, user and family
 #: (core/gateway/derived_sessions.py).
 _Client = tuple[Namespace, UserId, str]
 
@@ -65,87 +65,87 @@ class _Session(WholeConn):
     def __init__(self, client: _Client) -> None:
         self.client = client
         self.connection = ConnectionId(0)
-        #: When it ends, unless it is asked before.
+        #: The timer that ends the session. Each poll restarts it.
         self.end: asyncio.TimerHandle | None = None
         self.is_over = False
-        self._gathered: list[bytes] = []
+        self._buffered: list[bytes] = []
         self._bytes = 0
-        #: Set when there is something to say to whoever polls.
-        self._news = asyncio.Event()
-        #: How many polls came so far: only the last one is answered with frames.
+        #: Set to wake the pending poll.
+        self._wakeup = asyncio.Event()
+        #: The number of polls so far. Only the latest poll receives frames.
         self.polls = 0
-        #: Whether the last one waits for its answer.
+        #: Whether the latest poll is pending.
         self.is_polled = False
-        #: The sessions that the client may have given up for this one, and how many polls each had
-        #: had when this one began. Cleared by the first body.
-        self.silent: dict[str, int] = {}
+        #: The sessions that this one may replace, with their poll counts when this one started.
+        #: Cleared by the first POST.
+        self.predecessors: dict[str, int] = {}
 
-    # What the driver calls.
+    # Called by the driver.
 
     def write(self, data: bytes, *, binary: bool = False) -> None:
-        """Gather a frame. This dialect has binary frames from clients only."""
+        """Buffer a text frame. In this dialect only clients send binary frames."""
         if not binary:
-            self._gathered.append(data)
+            self._buffered.append(data)
             self._bytes += len(data)
 
     def flush(self) -> None:
-        """Hand what was gathered to the poll that waits, if there is one."""
-        if self._gathered:
-            self._news.set()
+        """Wake the pending poll, if any, to send the buffered frames."""
+        if self._buffered:
+            self._wakeup.set()
 
     def close(self, _code: int, _reason: str) -> None:
-        """The session is over once its client has what was said before."""
+        """End the session once the client has fetched the buffered frames."""
         self.is_over = True
-        self._news.set()
+        self._wakeup.set()
 
     def abort(self) -> None:
-        """The session is over, and its client gets nothing more."""
-        self._gathered, self._bytes = [], 0
+        """End the session and discard the buffered frames."""
+        self._buffered, self._bytes = [], 0
         self.close(0, "")
 
     @property
     def is_backed_up(self) -> bool:
-        """Whether the client has not asked for all."""
+        """Whether any frame waits to be fetched."""
         return self._bytes > 0
 
     @property
     def unsent_bytes(self) -> int:
-        """What the client has not asked for yet."""
+        """The size of the frames that wait to be fetched."""
         return self._bytes
 
-    # What requests call.
+    # Called by the request handlers.
 
     async def frames(self, within_ms: int) -> list[bytes]:
-        """What there is to say, as soon as there is something; nothing for an older poll."""
+        """Wait for frames and return them. Return none on timeout, or if a newer poll arrives."""
         self.polls += 1
         self.is_polled = True
-        mine = self.polls
-        # An older one goes, with nothing.
-        self._news.set()
+        poll_number = self.polls
+        # Wake an older poll, which returns no frames.
+        self._wakeup.set()
         try:
             await asyncio.sleep(0)
-            if not self._gathered and not self.is_over:
-                self._news.clear()
+            if not self._buffered and not self.is_over:
+                self._wakeup.clear()
             async with asyncio.timeout(within_ms / 1_000):
-                await self._news.wait()
+                await self._wakeup.wait()
         except TimeoutError:
             return []
         finally:
-            if mine == self.polls:
+            if poll_number == self.polls:
                 self.is_polled = False
-        if mine != self.polls:
+        if poll_number != self.polls:
             return []
-        gathered, self._gathered, self._bytes = self._gathered, [], 0
-        return gathered
+        buffered, self._buffered, self._bytes = self._buffered, [], 0
+        return buffered
 
 
 class LongPoll:
     """Serves ``/socket/longpoll`` of one gateway.
 
     Args:
-        driver: What the connections are handed to.
-        endpoint: Tells who a client is.
-        origins: Which pages may ask.
+        driver: Receives the connections.
+        endpoint: Authenticates clients.
+        origins: The CORS policy.
     """
 
     def __init__(
@@ -155,11 +155,11 @@ class LongPoll:
         self._endpoint = endpoint
         self._origins = origins
         self._sessions: dict[str, _Session] = {}
-        #: The tokens of the sessions of each client.
+        #: The session tokens of each client.
         self._tokens: dict[_Client, list[str]] = {}
 
     def routes(self) -> list[web.RouteDef]:
-        """What to serve."""
+        """Return the routes to serve."""
         path = "/socket/longpoll"
         return [
             web.get(path, self._get),
@@ -170,30 +170,30 @@ class LongPoll:
     async def _get(self, request: web.Request) -> web.StreamResponse:
         refusal = self._origins.refusal(request)
         if refusal is not None:
-            await self._endpoint.hold_back()
+            await self._endpoint.delay_refusal()
             return refusal
         token = _session_in(request)
         session = self._sessions.get(token)
         if not token:
-            status, found = await self._begin(request)
-            return answer({"status": status, "token": found, "messages": []})
+            status, new_token = await self._begin(request)
+            return answer({"status": status, "token": new_token, "messages": []})
         if session is None:
-            return answer({"status": _BROKEN, "messages": []})
-        # This client sends no heartbeats: that it asks is a sign of life.
+            return answer({"status": _SERVER_ERROR, "messages": []})
+        # Long-poll clients send no heartbeats, so each poll counts as one.
         self._driver.host.post(ClientSent(session.connection, Ping(quiet=True)))
-        self._stay(token, session, self._driver.limits.poll_ms)
+        self._extend(token, session, self._driver.limits.poll_ms)
         try:
             frames = await session.frames(self._driver.limits.poll_ms)
         except asyncio.CancelledError:
             if not session.is_polled:
-                self._forget(token)
+                self._end_session(token)
             raise
-        self._stay(token, session, 0)
+        self._extend(token, session, 0)
         if session.is_over and not frames:
-            self._forget(token)
-            return answer({"status": _BROKEN, "messages": []})
+            self._end_session(token)
+            return answer({"status": _SERVER_ERROR, "messages": []})
         body: dict[str, object] = {
-            "status": _OK if frames else _NOTHING,
+            "status": _OK if frames else _NO_CONTENT,
             "token": token,
             "messages": [frame.decode() for frame in frames],
         }
@@ -209,20 +209,20 @@ class LongPoll:
         if session is None or session.is_over:
             return answer({"status": _GONE})
         self._end_replaced(session)
-        # Some clients put all that they have to say into one body.
+        # Some clients batch all their frames into one body.
         lines = body.splitlines() if request.content_type == _LINES else [body]
-        # A client may say all and go at once.
-        await asyncio.shield(self._take_all(session, lines))
+        # Shielded, because a client may disconnect right after sending the body.
+        await asyncio.shield(self._handle_lines(session, lines))
         return answer({"status": _OK})
 
-    async def _take_all(self, session: _Session, lines: list[bytes]) -> None:
+    async def _handle_lines(self, session: _Session, lines: list[bytes]) -> None:
         for index, line in enumerate(lines, 1):
-            self._take(session, line.strip())
+            self._handle_line(session, line.strip())
             if index % _LINES_AT_ONCE == 0:
                 await asyncio.sleep(0)
 
-    def _take(self, session: _Session, line: bytes) -> None:
-        """One frame: JSON, or a binary one in base64."""
+    def _handle_line(self, session: _Session, line: bytes) -> None:
+        """Handle one frame: JSON, or binary data in base64."""
         if not line:
             return
         try:
@@ -237,40 +237,45 @@ class LongPoll:
         self._driver.received(session.connection, frame)
 
     async def _begin(self, request: web.Request) -> tuple[int, str | None]:
-        """The status and the token of a new session, if there is to be one."""
+        """Start a session. Return the status and the session token, which is None if refused."""
         address = request.remote or ""
         if self._driver.refusal(address) is not None:
-            return _BROKEN, None
+            return _SERVER_ERROR, None
         token = (
             request.headers.get("X-Phoenix-AuthToken")
-            or next((value for value in request.query.getall("token", []) if _is_ours(value)), None)
+            or next(
+                (value for value in request.query.getall("token", []) if _is_user_token(value)),
+                None,
+            )
             or None
         )
-        met = self._endpoint.meet(request.query, token, agent=request.headers.get("User-Agent", ""))
-        if isinstance(met, Refused):
-            await self._endpoint.hold_back()
+        result = self._endpoint.negotiate(
+            request.query, token, agent=request.headers.get("User-Agent", "")
+        )
+        if isinstance(result, Refused):
+            await self._endpoint.delay_refusal()
             return _FORBIDDEN, None
-        dialog, identity = met
+        dialog, identity = result
         wait_ms = self._driver.reserve()
         if wait_ms is None:
             self._driver.counts["turned_away"] += 1
-            await self._endpoint.hold_back()
-            return _BROKEN, None
+            await self._endpoint.delay_refusal()
+            return _SERVER_ERROR, None
         await asyncio.sleep(wait_ms / 1_000)
         client = _client_of(request, identity)
         session = _Session(client)
-        session.silent = self._silent(client)
+        session.predecessors = self._idle_sessions(client)
         session.connection = self._driver.opened_dialog(
             session, dialog=dialog, identity=identity, address=address
         )
-        found = _PREFIX + secrets.token_urlsafe(24)
-        self._sessions[found] = session
-        self._tokens.setdefault(client, []).append(found)
-        self._stay(found, session, 0)
-        return _GONE, found
+        new_token = _PREFIX + secrets.token_urlsafe(24)
+        self._sessions[new_token] = session
+        self._tokens.setdefault(client, []).append(new_token)
+        self._extend(new_token, session, 0)
+        return _GONE, new_token
 
-    def _silent(self, client: _Client) -> dict[str, int]:
-        """The sessions of a client whose last poll was answered, and how many polls each had."""
+    def _idle_sessions(self, client: _Client) -> dict[str, int]:
+        """Return the poll count of each of the client's sessions that is between polls."""
         sessions = {token: self._sessions[token] for token in self._tokens.get(client, ())}
         return {
             token: session.polls
@@ -279,29 +284,29 @@ class LongPoll:
         }
 
     def _end_replaced(self, session: _Session) -> None:
-        """End the sessions that were not polled since this one began.
+        """End the client's sessions that were not polled since this one started.
 
-        Their entries are then carried on by this one. Another tab with equal parameters has polled
+        This session then takes over their entries. Another tab with equal parameters has polled
         again in the meantime, and keeps its session.
         """
-        silent, session.silent = session.silent, {}
-        for token, polls in silent.items():
+        predecessors, session.predecessors = session.predecessors, {}
+        for token, polls in predecessors.items():
             other = self._sessions.get(token)
             if other is not None and other.polls == polls:
-                self._forget(token)
+                self._end_session(token)
 
-    def _stay(self, token: str, session: _Session, for_ms: int) -> None:
-        """The session lasts for this time, and then as long as a client may take to ask again."""
+    def _extend(self, token: str, session: _Session, for_ms: int) -> None:
+        """Keep the session for `for_ms`, plus the time that a client has to poll again."""
         if session.end is not None:
             session.end.cancel()
         if token in self._sessions:
             span_ms = for_ms + self._driver.limits.poll_gone_ms
             session.end = asyncio.get_running_loop().call_later(
-                span_ms / 1_000, self._forget, token
+                span_ms / 1_000, self._end_session, token
             )
 
-    def _forget(self, token: str) -> None:
-        """The client is gone, and says no goodbye: it has its grace."""
+    def _end_session(self, token: str) -> None:
+        """End a session as a lost connection, which starts its grace period."""
         session = self._sessions.pop(token, None)
         if session is None:
             return
@@ -316,19 +321,19 @@ class LongPoll:
 
 
 def _session_in(request: web.Request) -> str:
-    """The token of the session: in a header, or the last of the parameters of that name."""
+    """Return the session token, from the header or else the last `token` parameter."""
     header = request.headers.get("X-Phoenix-Longpoll-Token")
     values = [header] if header else request.query.getall("token", [])
     return values[-1] if values and values[-1].startswith(_PREFIX) else ""
 
 
 def _client_of(request: web.Request, identity: Identity | None) -> _Client:
-    """The client that asks for a session; without a good token it gets none."""
+    """Identify the client that requests a session. It must have a valid token."""
     if identity is None:
         raise TypeError("a client without a user")
     return identity.namespace, identity.user, Claims.of(request.query).family()
 
 
-def _is_ours(token: str) -> bool:
-    """Whether it may be a token of a user: older clients say `token` twice, and once with null."""
+def _is_user_token(token: str) -> bool:
+    """Return whether this can be a user's token. Older clients also send `token=null`."""
     return token not in ("", "null") and not token.startswith(_PREFIX)

@@ -1,4 +1,4 @@
-"""Supabase Realtime at the door: its sockets' dialect, and broadcasts over HTTP."""
+"""Serves Supabase Realtime: its socket dialect, and broadcasts over HTTP."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ _BYTES: Final = "application/octet-stream"
 
 
 class SupabaseDialect:
-    """Channels as `@supabase/realtime-js` speaks them.
+    """Channels, as implemented by `@supabase/realtime-js`.
 
     Args:
-        rooms: The pictures of all rooms of the gateway.
-        verifier: Tells who the bearer of a newer token is.
+        rooms: The views of all rooms of the gateway.
+        verifier: Verifies tokens that arrive after the upgrade.
     """
 
-    token_param: Final = "apikey"  # noqa: S105  # a name
+    token_param: Final = "apikey"  # noqa: S105  # a parameter name
 
     def __init__(self, rooms: Rooms, verifier: TokenVerifier) -> None:
         self._rooms = rooms
@@ -46,7 +46,7 @@ class SupabaseDialect:
         self._verifier = verifier
 
     def is_key(self, token: str) -> bool:
-        """Whether it is the key of a project."""
+        """Return whether the token is a project's API key."""
         return is_key(token)
 
     def dialog(
@@ -57,10 +57,10 @@ class SupabaseDialect:
         *,
         small_frames: bool,
     ) -> Dialog:
-        """A new connection.
+        """Return a new connection's dialog.
 
-        The key in the address may have expired, or say nothing of a user: such a client keeps it
-        there for ever, and brings tokens with its joins.
+        The key in the URL may have expired or identify no user. Supabase clients never update it,
+        and send tokens with their joins.
         """
         return SupabaseDialog(
             version=version,
@@ -80,22 +80,22 @@ class SupabaseDialect:
 
 
 class SupabaseApi:
-    """``POST /realtime/v1/api/broadcast``: for those who have no socket.
+    """Serves ``POST /realtime/v1/api/broadcast`` for clients without a socket.
 
     Args:
-        driver: What it is handed to.
-        origins: Which pages may ask.
+        driver: Receives the broadcasts.
+        origins: The CORS policy.
     """
 
     def __init__(self, driver: GatewayDriver, origins: CorsPolicy) -> None:
         self._driver = driver
         self._origins = origins
-        self._rates = RateLimiter(
+        self._rate_limiter = RateLimiter(
             per_second=BROADCASTS_PER_SECOND_MAX, burst=BROADCASTS_PER_SECOND_MAX
         )
 
     def routes(self) -> list[web.RouteDef]:
-        """What to serve."""
+        """Return the routes to serve."""
         many = "/realtime/v1/api/broadcast"
         one = f"{many}/{segment('topic')}/events/{segment('event')}"
         return [
@@ -106,20 +106,20 @@ class SupabaseApi:
         ]
 
     async def _post_many(self, request: web.Request) -> web.StreamResponse:
-        return await self._answered(request, posted)
+        return await self._handle_post(request, posted)
 
     async def _post_one(self, request: web.Request) -> web.StreamResponse:
         topic, event = request.match_info["topic"], request.match_info["event"]
         binary = request.content_type == _BYTES
-        # As in a binary frame; `persist[ttl]=60` is a wish for `persist`.
-        wishes = {name.partition("[")[0]: value for name, value in request.query.items()}
+        # The same options as in a binary frame; `persist[ttl]=60` requests `persist`.
+        options = {name.partition("[")[0]: value for name, value in request.query.items()}
 
-        def said(body: bytes) -> list[Broadcast]:
-            return [broadcast_of(topic, Spoken(event, body, binary, encode(wishes).decode()))]
+        def parse(body: bytes) -> list[Broadcast]:
+            return [broadcast_of(topic, Spoken(event, body, binary, encode(options).decode()))]
 
-        return await self._answered(request, said)
+        return await self._handle_post(request, parse)
 
-    async def _answered(
+    async def _handle_post(
         self, request: web.Request, read: Callable[[bytes], list[Broadcast]]
     ) -> web.Response:
         refusal = self._origins.refusal(request)
@@ -130,9 +130,9 @@ class SupabaseApi:
                 body = await request.read()
         except web.HTTPRequestEntityTooLarge as error:
             return failure(413, ErrorCode.TOO_BIG, error.reason)
-        return self._say(request, read, body)
+        return self._broadcast(request, read, body)
 
-    def _say(
+    def _broadcast(
         self, request: web.Request, read: Callable[[bytes], list[Broadcast]], body: bytes
     ) -> web.Response:
         try:
@@ -142,12 +142,12 @@ class SupabaseApi:
             return failure(401, refused.code, refused.message)
         except FrameRefused as refused:
             return failure(400, refused.code, refused.message)
-        if any(len(said.payload) > CLIENT_FRAME_BYTES_MAX for said in broadcasts):
-            words = f"a broadcast may have at most {CLIENT_FRAME_BYTES_MAX} bytes"
-            return failure(413, ErrorCode.TOO_BIG, words)
-        if not self._may(identity, len(broadcasts)):
-            words = f"you may say {BROADCASTS_PER_SECOND_MAX} things a second; nobody heard these"
-            return failure(429, ErrorCode.RATE_LIMITED, words, headers={"Retry-After": "1"})
+        if any(len(broadcast.payload) > CLIENT_FRAME_BYTES_MAX for broadcast in broadcasts):
+            message = f"a broadcast may have at most {CLIENT_FRAME_BYTES_MAX} bytes"
+            return failure(413, ErrorCode.TOO_BIG, message)
+        if not self._within_rate(identity, len(broadcasts)):
+            message = f"at most {BROADCASTS_PER_SECOND_MAX} broadcasts per second; none was sent"
+            return failure(429, ErrorCode.RATE_LIMITED, message, headers={"Retry-After": "1"})
         self._driver.host.post(BroadcastPosted(identity.namespace, broadcasts))
         return web.Response(status=202)
 
@@ -157,6 +157,6 @@ class SupabaseApi:
             raise TokenRefused(ErrorCode.UNAUTHORIZED, "give a token, in the header apikey")
         return self._driver.verifier.verify(token)
 
-    def _may(self, identity: Identity, count: int) -> bool:
-        who = f"{identity.namespace}/{identity.user}"
-        return not self._rates.wait_s(who, asyncio.get_running_loop().time(), count=count)
+    def _within_rate(self, identity: Identity, count: int) -> bool:
+        name = f"{identity.namespace}/{identity.user}"
+        return not self._rate_limiter.wait_s(name, asyncio.get_running_loop().time(), count=count)

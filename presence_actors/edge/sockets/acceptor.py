@@ -1,12 +1,11 @@
-"""Connections that wait to be accepted: some in each turn of the loop, so that others get theirs.
+"""Accepts a limited number of connections per iteration of the event loop.
 
-In a storm thousands wait. To accept one is cheap, but each brings a request, a handshake, a hello
-and a welcome, some tenths of a millisecond together; were all of them accepted in one turn, the
-next turns would belong to them, and whoever is connected already would wait for seconds. The loops'
-own servers give no choice: asyncio's takes all at once, and uvloop's one in a turn, however short
-the turn is.
+In a storm thousands of connections are pending. Accepting one is cheap, but its request, handshake,
+hello and welcome cost a few tenths of a millisecond. Accepting all at once would stall open
+connections for seconds. The built-in servers offer no setting for this: asyncio accepts all at
+once, and uvloop one per iteration, however short the iteration is.
 
-Those who wait do so in the kernel's queue, and cost nothing here.
+Pending connections stay in the kernel's queue, where they cost this process nothing.
 """
 
 from __future__ import annotations
@@ -21,17 +20,17 @@ __all__ = ["Acceptor"]
 
 _log = logging.getLogger(__name__)
 
-#: How long nothing is accepted after the system had no descriptor or memory for one more.
+#: How long to stop accepting after running out of file descriptors or memory.
 _PAUSE_S: Final = 0.5
 
 
 class Acceptor:
-    """Accepts on a listening socket.
+    """Accepts connections on a listening socket.
 
     Args:
-        listener: Listens already, and does not block. Closed by `close`.
-        protocol: Makes the protocol of each connection.
-        per_turn: How many are accepted in one turn of the loop.
+        listener: A non-blocking socket that is already listening. Closed by `close`.
+        protocol: The protocol factory.
+        per_turn: Connections to accept per iteration of the event loop.
     """
 
     def __init__(
@@ -45,17 +44,17 @@ class Acceptor:
         self._protocol = protocol
         self._per_turn = per_turn
         self._loop = asyncio.get_running_loop()
-        #: What makes connections of sockets; the loop itself holds tasks weakly.
-        self._making: set[asyncio.Task[object]] = set()
+        #: The tasks that set up transports. The event loop keeps only weak references to them.
+        self._setup_tasks: set[asyncio.Task[object]] = set()
         self._pause: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Accept from now on."""
+        """Start or resume accepting."""
         self._pause = None
         self._loop.add_reader(self._listener.fileno(), self._accept)
 
     def close(self) -> None:
-        """Accept no more; who is connected stays so."""
+        """Stop accepting. Open connections stay open."""
         if self._pause is not None:
             self._pause.cancel()
             self._pause = None
@@ -70,19 +69,19 @@ class Acceptor:
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError as error:
-                # No descriptor, most likely: the one that waits would be tried again at once.
+                # Probably out of descriptors. Without a pause, the accept would be retried at once.
                 _log.warning("Accepting pauses seconds=%s error=%s", _PAUSE_S, error)
                 self._loop.remove_reader(self._listener.fileno())
                 self._pause = self._loop.call_later(_PAUSE_S, self.start)
                 return
             accepted.settimeout(0)
-            task = self._loop.create_task(self._make(accepted))
-            self._making.add(task)
-            task.add_done_callback(self._making.discard)
+            task = self._loop.create_task(self._set_up(accepted))
+            self._setup_tasks.add(task)
+            task.add_done_callback(self._setup_tasks.discard)
 
-    async def _make(self, accepted: socket.socket) -> None:
+    async def _set_up(self, accepted: socket.socket) -> None:
         try:
             await self._loop.connect_accepted_socket(self._protocol, accepted)
         except OSError:
-            # It is gone already.
+            # The client has already disconnected.
             accepted.close()

@@ -1,9 +1,9 @@
-"""A connection served by aiohttp.
+"""Serves WebSocket connections with aiohttp.
 
-aiohttp's own `send_str` is a coroutine that waits for a slow reader, so one of them would hold up a
-whole fan-out, or need a task for each send. Frames are therefore written to the transport, which
-never waits; a server's text frame is a header of two to ten bytes and the text, and goes in whole,
-so it may stand between frames that aiohttp writes itself (pings, pongs, the closing one).
+aiohttp's `send_str` waits for a slow reader, so it would stall a whole fan-out or need a task per
+send. Frames are therefore written to the transport, which never blocks. Each frame (a header of two
+to ten bytes, and the payload) is written whole, so it interleaves safely with aiohttp's own ping,
+pong and close frames.
 """
 
 from __future__ import annotations
@@ -22,20 +22,20 @@ from presence_actors.edge.sockets.frames import (
     CLOSE,
     TEXT,
     TOO_BIG,
-    cut_reason,
     data_frame,
+    truncate_reason,
 )
 from presence_actors.edge.sockets.upgrade import Admitted
 
 __all__ = ["AiohttpConn", "serve_socket"]
 
-#: How long what a client is still sending is read and dropped after a frame that is too big: if the
-#: socket were closed at once, its kernel would throw away the closing frame, too.
+#: How long input is read and discarded after an oversized frame. If the socket were closed at once,
+#: the client's kernel would discard the close frame too.
 _DISCARD_MS: Final = 500
 
 
 class AiohttpConn(WholeConn):
-    """One client's WebSocket; see `Conn`. aiohttp writes frames of its own between ours."""
+    """One client's WebSocket; see `Conn`. aiohttp writes control frames to the same transport."""
 
     def __init__(
         self, socket: web.WebSocketResponse, transport: asyncio.Transport, *, close_ms: int
@@ -43,48 +43,48 @@ class AiohttpConn(WholeConn):
         self._socket = socket
         self._transport = transport
         self._close_ms = close_ms
-        self._gathered: list[bytes] = []
+        self._buffered: list[bytes] = []
         self._closing: asyncio.Task[None] | None = None
 
     def write(self, data: bytes, *, binary: bool = False) -> None:
-        """Gather a frame: text, as UTF-8, or a binary one."""
-        self._gathered.append(data_frame(BINARY if binary else TEXT, data))
+        """Buffer a UTF-8 text frame or a binary frame."""
+        self._buffered.append(data_frame(BINARY if binary else TEXT, data))
 
     def flush(self) -> None:
-        """Hand what was gathered to the transport."""
-        if not self._gathered:
+        """Write the buffered frames to the transport."""
+        if not self._buffered:
             return
-        gathered, self._gathered = self._gathered, []
+        buffered, self._buffered = self._buffered, []
         if self._closing is None and not self._socket.closed and not self._transport.is_closing():
-            self._transport.write(gathered[0] if len(gathered) == 1 else b"".join(gathered))
+            self._transport.write(buffered[0] if len(buffered) == 1 else b"".join(buffered))
 
     def close(self, code: int, reason: str) -> None:
-        """Flush, then close in an orderly way; abort if the client does not answer in time."""
+        """Flush and start the closing handshake. Abort if the client does not answer in time."""
         if self._closing is None:
             self.flush()
             self._closing = asyncio.get_running_loop().create_task(self._close(code, reason))
 
     def abort(self) -> None:
-        """Cut it off."""
+        """Drop the connection and discard unsent data."""
         self._transport.abort()
 
     @property
     def is_backed_up(self) -> bool:
-        """Whether anything is unsent."""
+        """Whether any data is unsent."""
         return self._transport.get_write_buffer_size() > 0
 
     @property
     def unsent_bytes(self) -> int:
-        """What the client has been slow to read."""
+        """The size of the transport's write buffer."""
         return self._transport.get_write_buffer_size()
 
     async def closed(self) -> None:
-        """Returns when an end that was asked for has come."""
+        """Wait for `close` to complete, if it was called."""
         if self._closing is not None:
             await self._closing
 
     async def _close(self, code: int, reason: str) -> None:
-        message = cut_reason(reason)
+        message = truncate_reason(reason)
         try:
             async with asyncio.timeout(self._close_ms / 1_000):
                 if code == WSCloseCode.MESSAGE_TOO_BIG:
@@ -92,11 +92,11 @@ class AiohttpConn(WholeConn):
                 else:
                     await self._socket.close(code=code, message=message)
         except TimeoutError:
-            # It does not read: there is no orderly end with it.
+            # The client is not reading, so the closing handshake cannot complete.
             self._transport.abort()
 
     async def _close_amid_frame(self, code: int, message: bytes) -> None:
-        """Close while a frame is still coming in that will never be read."""
+        """Close while an oversized frame is still arriving."""
         if not self._transport.is_closing():
             self._transport.write(data_frame(CLOSE, code.to_bytes(2, "big") + message))
             await asyncio.sleep(_DISCARD_MS / 1_000)
@@ -104,12 +104,12 @@ class AiohttpConn(WholeConn):
 
 
 class _Socket(web.WebSocketResponse):
-    """aiohttp's WebSocket; a frame that is too big is the driver's to refuse."""
+    """An aiohttp WebSocket that lets the driver refuse oversized frames."""
 
     def __init__(self, admitted: Admitted, *, lease_ms: int, close_ms: int) -> None:
         super().__init__(
             timeout=close_ms / 1_000,
-            # aiohttp pings after this silence, and gives up after half of it more.
+            # aiohttp pings after this much silence, and waits half as long for the pong.
             heartbeat=lease_ms / 1_500,
             protocols=() if admitted.protocol is None else (admitted.protocol,),
             compress=False,
@@ -121,7 +121,7 @@ class _Socket(web.WebSocketResponse):
     async def close(
         self, *, code: int = WSCloseCode.OK, message: bytes = b"", drain: bool = True
     ) -> bool:
-        # aiohttp calls this itself, from within `receive`, and would say nothing but the code.
+        # aiohttp calls this from `receive`, and would send the code without an explanation.
         if code == WSCloseCode.MESSAGE_TOO_BIG and self.on_too_big is not None:
             self.on_too_big()
             return True
@@ -131,13 +131,13 @@ class _Socket(web.WebSocketResponse):
 async def serve_socket(
     request: web.Request, driver: GatewayDriver, admitted: Admitted, *, lease_ms: int
 ) -> web.WebSocketResponse:
-    """Upgrade, and serve the connection until it is gone.
+    """Upgrade the request, and serve the connection until it closes.
 
     Args:
-        request: The upgrade.
-        driver: What the frames are handed to.
-        admitted: What was decided about the request.
-        lease_ms: How long a silent client is believed in; it is pinged before that is over.
+        request: The upgrade request.
+        driver: Receives the frames.
+        admitted: The result of the upgrade check.
+        lease_ms: How long a silent connection stays open. It is pinged before that time is up.
     """
     close_ms = driver.limits.close_ms
     socket = _Socket(admitted, lease_ms=lease_ms, close_ms=close_ms)
@@ -156,7 +156,7 @@ async def serve_socket(
                 case WSMsgType.TEXT | WSMsgType.BINARY:
                     driver.received(connection, message.data)
                 case WSMsgType.CLOSE:
-                    orderly = admitted.says_goodbye(int(message.data), message.extra or "")
+                    orderly = admitted.is_orderly_close(int(message.data), message.extra or "")
                     break
                 case _:
                     break

@@ -1,4 +1,4 @@
-"""The frames of RFC 6455 that both bindings write themselves."""
+"""Builds the RFC 6455 frames that the picows and aiohttp bindings write directly."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.wire.refusals import FrameRefused
 
-__all__ = ["BINARY", "CLOSE", "TEXT", "TOO_BIG", "cut_reason", "data_frame"]
+__all__ = ["BINARY", "CLOSE", "TEXT", "TOO_BIG", "data_frame", "truncate_reason"]
 
 TEXT: Final = 0x1
 BINARY: Final = 0x2
@@ -21,14 +21,14 @@ _MEDIUM_MAX: Final = 0xFFFF
 #: Section 5.5: a control frame carries at most 125 bytes, two of them the code.
 _REASON_BYTES_MAX: Final = 123
 
-#: What a client hears of a frame that is too big to be read.
+#: The error for an oversized frame.
 TOO_BIG: Final = FrameRefused(
     ErrorCode.TOO_BIG, f"a frame may have at most {CLIENT_FRAME_BYTES_MAX} bytes"
 )
 
 
 def data_frame(opcode: int, payload: bytes) -> bytes:
-    r"""A server's frame (section 5.2): final, and not masked.
+    r"""Return a final, unmasked server frame (section 5.2).
 
     >>> data_frame(TEXT, b"hi")
     b'\x81\x02hi'
@@ -41,10 +41,10 @@ def data_frame(opcode: int, payload: bytes) -> bytes:
     return struct.pack("!BBQ", first, 127, size) + payload
 
 
-def cut_reason(reason: str) -> bytes:
-    """As much of the reason of a closing frame as fits into one, in whole characters.
+def truncate_reason(reason: str) -> bytes:
+    """Truncate a close reason to fit a close frame, at a character boundary.
 
-    >>> len(cut_reason("é" * 100))
+    >>> len(truncate_reason("é" * 100))
     122
     """
     return reason.encode()[:_REASON_BYTES_MAX].decode(errors="ignore").encode()

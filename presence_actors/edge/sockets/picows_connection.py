@@ -1,7 +1,7 @@
-"""A connection served by picows, which knows frames and hardly anything else.
+"""Serves WebSocket connections with picows, which does little more than parse frames.
 
-What it leaves to us is here: messages in pieces, reserved bits, the closing handshake, pings to a
-silent client, and an end that the client can read.
+This module adds fragmented messages, the check of reserved bits, the closing handshake, pings to
+silent clients, and a delayed close that lets the client read the close frame.
 """
 
 from __future__ import annotations
@@ -23,37 +23,37 @@ from presence_actors.edge.sockets.frames import (
     CLOSE,
     TEXT,
     TOO_BIG,
-    cut_reason,
     data_frame,
+    truncate_reason,
 )
-from presence_actors.edge.sockets.picows_handshake import Outside, protocol_of, request_of
+from presence_actors.edge.sockets.picows_handshake import PicowsShim, protocol_of, request_of
 from presence_actors.edge.sockets.upgrade import Admitted
 
 __all__ = ["PicowsConn", "PicowsSockets"]
 
 _log = logging.getLogger(__name__)
 
-#: Beyond, picows hands the transport a view of its own buffer, which the next frame overwrites
-#: while the first still waits in a full socket.
+#: For larger frames, picows passes the transport a view of its own buffer. If the socket is full,
+#: the next frame overwrites the unsent one.
 _COPIED_BYTES_MAX: Final = 8_192
-#: How long what a client is still sending is read and dropped after a frame that broke the
-#: protocol: if the socket were closed at once, its kernel would throw away the closing frame, too.
+#: How long input is read and discarded after a protocol error. If the socket were closed at once,
+#: the client's kernel would discard the close frame too.
 _DISCARD_MS: Final = 500
-#: A client that lets so much wait gets no answer to its pings: they would wait, too.
+#: A client with a larger backlog gets no pongs, which would only add to it.
 _PONG_UNSENT_BYTES_MAX: Final = 16 * 1024
-#: Connections that are looked at in one turn of the loop.
-_LOOKED_AT_PER_TURN: Final = 1_000
-#: Rounds of silence, three in a lease, after which a client is asked, and after which it is gone.
-_ASKED_AFTER: Final = 2
-_GONE_AFTER: Final = 3
+#: Liveness checks per iteration of the event loop.
+_CHECKS_PER_ITERATION: Final = 1_000
+#: Silent rounds (three per lease) after which a client is pinged, and after which it is dropped.
+_PING_AFTER_ROUNDS: Final = 2
+_DROP_AFTER_ROUNDS: Final = 3
 
-#: In place of what was read and is not asked for again.
+#: Replaces the handshake's headers after the upgrade.
 _NO_HEADERS: Final[CIMultiDict[str]] = CIMultiDict()
 
 _CODE_BYTES: Final = 2
 _CODE_MAX: Final = 4_999
-#: RFC 6455, section 7.4.1: these never stand in a frame. picows lets them pass.
-_CODES_UNSAID: Final = (0, 1_005, 1_006)
+#: RFC 6455, section 7.4.1: these codes must not appear in a frame. picows does not reject them.
+_RESERVED_CODES: Final = (0, 1_005, 1_006)
 _PROTOCOL_ERROR: Final = 1_002
 _INVALID_TEXT: Final = 1_007
 _TOO_BIG: Final = 1_009
@@ -64,16 +64,16 @@ class PicowsConn(WSListener):
 
     __slots__ = (
         "_binary",
+        "_buffered",
         "_closing",
         "_connection",
+        "_fragments",
         "_frame_bytes_max",
-        "_gathered",
-        "_heard",
+        "_is_orderly_close",
         "_more",
         "_opened",
-        "_pieces",
-        "_says_goodbye",
-        "_silent",
+        "_received_frame",
+        "_silent_rounds",
         "_sockets",
         "_transport",
         "_wire",
@@ -84,55 +84,55 @@ class PicowsConn(WSListener):
     def __init__(self, sockets: PicowsSockets, wire: asyncio.Transport, admitted: Admitted) -> None:
         self._sockets = sockets
         self._wire = wire
-        #: What to do once the upgrade is through.
+        #: Called once the upgrade is complete.
         self._opened: Callable[[Conn], ConnectionId] | None = admitted.opened
-        self._says_goodbye = admitted.says_goodbye
+        self._is_orderly_close = admitted.is_orderly_close
         self._frame_bytes_max = admitted.frame_bytes_max
         self._connection = ConnectionId(0)
         self._transport: WSTransport | None = None
-        #: The first that was gathered, nearly always the only one; and what came behind it.
-        self._gathered: bytes | None = None
+        #: The first buffered frame, nearly always the only one. Later frames go to `_more`.
+        self._buffered: bytes | None = None
         self._binary = False
         self._more: list[tuple[bool, bytes]] | None = None
-        #: The transport tells us: see `pause_writing`.
+        #: Set by `pause_writing`, cleared by `resume_writing`.
         self.is_backed_up = False
-        #: The pieces of an unfinished message, and whether it is a text.
-        self._pieces: tuple[bool, bytearray] | None = None
-        #: Set from the first closing frame on, whosoever; cuts the connection off.
+        #: An unfinished fragmented message: whether it is text, and its payload so far.
+        self._fragments: tuple[bool, bytearray] | None = None
+        #: The timer that aborts the connection. Set by the first close frame from either side.
         self._closing: asyncio.TimerHandle | None = None
-        self._heard = True
-        self._silent = 0
+        self._received_frame = True
+        self._silent_rounds = 0
         self.descriptor = -1
 
-    # --- what the driver calls ------------------------------------------------------------------
+    # --- called by the driver -------------------------------------------------------------------
 
     def write(self, data: bytes, *, binary: bool = False) -> None:
-        """Gather a frame: text, as UTF-8, or a binary one."""
-        if self._gathered is None:
-            self._gathered, self._binary = data, binary
+        """Buffer a UTF-8 text frame or a binary frame."""
+        if self._buffered is None:
+            self._buffered, self._binary = data, binary
         elif self._more is None:
             self._more = [(binary, data)]
         else:
             self._more.append((binary, data))
 
     def flush(self) -> None:
-        """Hand what was gathered to the socket, as one piece."""
-        data, transport = self._gathered, self._transport
+        """Send the buffered frames in one write."""
+        data, transport = self._buffered, self._transport
         if data is None or transport is None:
             return
-        more, self._gathered, self._more = self._more, None, None
+        more, self._buffered, self._more = self._more, None, None
         if self._closing is not None:
             return
         if more is None and len(data) <= _COPIED_BYTES_MAX:
             transport.send(_BINARY if self._binary else _TEXT, data)
         elif not self._wire.is_closing():
-            all_of_it = [(self._binary, data), *(more or ())]
-            frames = [data_frame(BINARY if binary else TEXT, one) for binary, one in all_of_it]
+            buffered = [(self._binary, data), *(more or ())]
+            frames = [data_frame(BINARY if binary else TEXT, one) for binary, one in buffered]
             self._wire.write(b"".join(frames))
 
     def take(self) -> bytes | None:
-        """What was gathered, as frames, if nothing stands between them and the socket."""
-        data, more, wire = self._gathered, self._more or (), self._wire
+        """Remove and return the buffered frames, if they can be sent directly to the socket."""
+        data, more, wire = self._buffered, self._more or (), self._wire
         if (
             data is None
             or self._closing is not None
@@ -142,167 +142,167 @@ class PicowsConn(WSListener):
             or wire.is_closing()
         ):
             return None
-        self._gathered = self._more = None
+        self._buffered = self._more = None
         first = self._sockets.framed(data, binary=self._binary)
         if not more:
             return first
         return b"".join([first, *(data_frame(BINARY if of else TEXT, one) for of, one in more)])
 
     def send_rest(self, data: bytes) -> None:
-        """Send what a full socket did not take."""
+        """Send the bytes that a direct send left over."""
         self._wire.write(data)
 
     def close(self, code: int, reason: str) -> None:
-        """Flush, then close in an orderly way; abort if the client does not answer in time."""
+        """Flush and start the closing handshake. Abort if the client does not answer in time."""
         if self._closing is None and self._transport is not None:
             self.flush()
-            self._cut_off_later(self._sockets.close_ms)
-            self._transport.send_close(code, cut_reason(reason))  # type: ignore[arg-type]  # any
+            self._abort_later(self._sockets.close_ms)
+            self._transport.send_close(code, truncate_reason(reason))  # type: ignore[arg-type]  # any
 
     def abort(self) -> None:
-        """Cut it off."""
+        """Drop the connection and discard unsent data."""
         self._wire.abort()
 
     @property
     def unsent_bytes(self) -> int:
-        """What the client has been slow to read."""
+        """The size of the transport's write buffer."""
         return self._wire.get_write_buffer_size()
 
-    # --- what picows calls ----------------------------------------------------------------------
+    # --- called by picows -----------------------------------------------------------------------
 
     def on_ws_connected(self, transport: WSTransport) -> None:
-        """The upgrade is through."""
+        """Pass the upgraded connection to the driver."""
         self._transport = transport
-        # With these limits it is told to us as soon as one byte waits.
+        # Have `pause_writing` called as soon as one byte is unsent.
         self._wire.set_write_buffer_limits(high=0)
-        # Under TLS what goes into the socket is not what we write.
+        # Direct sends would bypass TLS.
         if self._wire.get_extra_info("sslcontext") is None:
             self.descriptor = self._wire.get_extra_info("socket").fileno()
-        # They would be kept for as long as the connection: 4 kB.
+        # Otherwise the headers occupy 4 kB for the lifetime of the connection.
         transport.request.headers = transport.response.headers = _NO_HEADERS
         opened, self._opened = self._opened, None
         if opened is not None:
             self._connection = opened(self)
 
     def on_ws_frame(self, transport: WSTransport, frame: WSFrame) -> None:
-        """One frame has come in whole."""
-        self._heard = True
+        """Handle a complete frame."""
+        self._received_frame = True
         kind = frame.msg_type
         if frame.rsv1 or frame.rsv2 or frame.rsv3:
-            self._fail(_PROTOCOL_ERROR, "reserved bits, and no extension was agreed on")
+            self._fail(_PROTOCOL_ERROR, "reserved bits are set, but no extension was negotiated")
         elif kind is _CLOSE:
             self._on_close(frame.get_payload_as_bytes())
         elif self._closing is not None:
             return
-        elif kind is _TEXT and frame.fin and self._pieces is None:
+        elif kind is _TEXT and frame.fin and self._fragments is None:
             try:
                 text = frame.get_payload_as_utf8_text()
             except UnicodeDecodeError:
-                self._fail(_INVALID_TEXT, "a text must be UTF-8")
+                self._fail(_INVALID_TEXT, "text must be valid UTF-8")
                 return
             self._sockets.received(self._connection, text)
-        elif kind is _BINARY and frame.fin and self._pieces is None:
+        elif kind is _BINARY and frame.fin and self._fragments is None:
             self._sockets.received(self._connection, frame.get_payload_as_bytes())
         elif kind is _PING:
             if self.unsent_bytes <= _PONG_UNSENT_BYTES_MAX:
                 transport.send_pong(frame.get_payload_as_bytes())
         elif kind is not _PONG:
-            self._on_piece(kind, frame)
+            self._on_fragment(kind, frame)
 
     def on_ws_disconnected(self, _transport: WSTransport) -> None:
-        """The socket is gone."""
-        self.gone()
+        """Clean up after the socket has closed."""
+        self.release()
 
     def pause_writing(self) -> None:
-        """Something had to wait: the socket is full."""
+        """Record that the socket is full and data is unsent."""
         self.is_backed_up = True
 
     def resume_writing(self) -> None:
-        """All of it is sent."""
+        """Record that all data is sent."""
         self.is_backed_up = False
 
-    # --- what `PicowsSockets` calls -------------------------------------------------------------
+    # --- called by `PicowsSockets` and the transport wrappers -----------------------------------
 
-    def broke_protocol(self, code: int, words: str) -> None:
-        """A frame cannot even be read; what comes behind it is no frame any more."""
+    def on_protocol_error(self, code: int, reason: str) -> None:
+        """Close after a frame that cannot be parsed, and discard all further input."""
         if self._closing is None:
             if code == _TOO_BIG:
                 self._sockets.driver.refused(self._connection, TOO_BIG)
             else:
-                self._fail(code, words)
+                self._fail(code, reason)
         self._wire.set_protocol(_Discarding(self))
-        self._cut_off_later(_DISCARD_MS)
+        self._abort_later(_DISCARD_MS)
 
-    def look(self) -> None:
-        """A third of the lease has passed: ask a silent client; give up one that stays silent."""
-        if self._heard:
-            self._heard, self._silent = False, 0
+    def check_liveness(self) -> None:
+        """Ping a silent client, and drop one that stays silent. Called three times per lease."""
+        if self._received_frame:
+            self._received_frame, self._silent_rounds = False, 0
             return
-        self._silent += 1
-        if self._silent == _ASKED_AFTER and self._transport is not None:
+        self._silent_rounds += 1
+        if self._silent_rounds == _PING_AFTER_ROUNDS and self._transport is not None:
             self._transport.send_ping()
-        elif self._silent >= _GONE_AFTER:
+        elif self._silent_rounds >= _DROP_AFTER_ROUNDS:
             self._wire.abort()
 
-    def gone(self) -> None:
-        """The socket is gone."""
+    def release(self) -> None:
+        """Release a closed connection and notify the driver."""
         if self._closing is not None:
             self._closing.cancel()
-        # It knows us: together we would stay until the collector comes by, which is rare here.
+        # Break the reference cycle with the transport, since the garbage collector rarely runs.
         self._opened = self._transport = None
         self.descriptor = -1
         self._sockets.forget(self)
         self._sockets.driver.closed(self._connection)
 
-    # --- the rest -------------------------------------------------------------------------------
+    # --- internals ------------------------------------------------------------------------------
 
-    def _on_piece(self, kind: WSMsgType, frame: WSFrame) -> None:
-        """A piece of a message."""
-        if (kind is _CONTINUATION) != (self._pieces is not None):
-            self._fail(_PROTOCOL_ERROR, "a piece without a beginning, or a beginning within one")
+    def _on_fragment(self, kind: WSMsgType, frame: WSFrame) -> None:
+        """Handle a fragment of a message."""
+        if (kind is _CONTINUATION) != (self._fragments is not None):
+            self._fail(_PROTOCOL_ERROR, "unexpected or missing continuation frame")
             return
         payload = frame.get_payload_as_bytes()
-        is_text, pieces = self._pieces or (kind is _TEXT, bytearray())
-        if len(pieces) + len(payload) > self._frame_bytes_max:
-            self._pieces = None
+        is_text, fragments = self._fragments or (kind is _TEXT, bytearray())
+        if len(fragments) + len(payload) > self._frame_bytes_max:
+            self._fragments = None
             self._sockets.driver.refused(self._connection, TOO_BIG)
             return
-        pieces += payload
-        self._pieces = None if frame.fin else (is_text, pieces)
+        fragments += payload
+        self._fragments = None if frame.fin else (is_text, fragments)
         if not frame.fin:
             return
         if not is_text:
-            self._sockets.received(self._connection, bytes(pieces))
+            self._sockets.received(self._connection, bytes(fragments))
             return
         try:
-            text = pieces.decode()
+            text = fragments.decode()
         except UnicodeDecodeError:
-            self._fail(_INVALID_TEXT, "a text must be UTF-8")
+            self._fail(_INVALID_TEXT, "text must be valid UTF-8")
             return
         self._sockets.received(self._connection, text)
 
     def _on_close(self, payload: bytes) -> None:
-        """The client closes, or answers that we do."""
+        """Handle a close frame, which either starts or completes the closing handshake."""
         code = int.from_bytes(payload[:_CODE_BYTES], "big") if payload else None
-        if code is not None and (code in _CODES_UNSAID or code > _CODE_MAX):
-            self._fail(_PROTOCOL_ERROR, "no code that a frame may have")
+        if code is not None and (code in _RESERVED_CODES or code > _CODE_MAX):
+            self._fail(_PROTOCOL_ERROR, "invalid close code")
             return
         if self._closing is None:
             reason = payload[_CODE_BYTES:].decode()
-            # As aiohttp has it: no code is code 0.
-            is_goodbye = self._says_goodbye(code or 0, reason)
+            # A missing code is reported as 0, as in aiohttp.
+            is_goodbye = self._is_orderly_close(code or 0, reason)
             self._sockets.driver.closed(self._connection, orderly=is_goodbye)
             self.flush()
-            self._cut_off_later(self._sockets.close_ms)
+            self._abort_later(self._sockets.close_ms)
             self._wire.write(data_frame(CLOSE, payload[:_CODE_BYTES]))
         self._wire.close()
 
-    def _fail(self, code: int, words: str) -> None:
-        """The client broke the protocol; what it may still say does not count."""
-        self.close(code, words)
+    def _fail(self, code: int, reason: str) -> None:
+        """Close after a protocol error, and ignore the client's further messages."""
+        self.close(code, reason)
         self._sockets.driver.closed(self._connection)
 
-    def _cut_off_later(self, after_ms: int) -> None:
+    def _abort_later(self, after_ms: int) -> None:
         if self._closing is not None:
             self._closing.cancel()
         loop = asyncio.get_running_loop()
@@ -318,111 +318,113 @@ _PONG: Final = WSMsgType.PONG
 
 
 class _Discarding(asyncio.BufferedProtocol):
-    """Reads and drops what a client still sends."""
+    """Reads and discards a client's remaining input."""
 
-    #: For all: nobody reads what is written into it.
-    _scrap: Final = bytearray(64 * 1024)
+    #: Shared by all instances, since it is never read.
+    _scratch: Final = bytearray(64 * 1024)
 
     def __init__(self, conn: PicowsConn) -> None:
         self._conn = conn
 
     def get_buffer(self, _size: int) -> bytearray:
-        """Room for what will be dropped."""
-        return self._scrap
+        """Return the scratch buffer."""
+        return self._scratch
 
     def buffer_updated(self, _size: int) -> None:
-        """Dropped."""
+        """Discard the data."""
 
     def connection_lost(self, _error: Exception | None) -> None:
-        """The socket is gone."""
-        self._conn.gone()
+        """Clean up after the socket has closed."""
+        self._conn.release()
 
 
 class PicowsSockets:
-    """All connections of one gateway that picows serves.
+    """Tracks all picows connections of one gateway.
 
     Args:
-        driver: What the frames are handed to.
-        lease_ms: How long a silent client is believed in; it is pinged before that is over.
+        driver: Receives the frames.
+        lease_ms: How long a silent connection stays open. It is pinged before that time is up.
     """
 
     def __init__(self, driver: GatewayDriver, *, lease_ms: int) -> None:
         self.driver = driver
-        #: Asked for with each frame.
+        #: Bound once, because it is called for every frame.
         self.received = driver.received
         self.close_ms = driver.limits.close_ms
         self._lease_ms = lease_ms
         self._conns: dict[PicowsConn, None] = {}
-        self._to_look_at: deque[PicowsConn] = deque()
-        self._looking: asyncio.Handle | None = None
-        self._emptied = asyncio.Event()
-        #: The last payload that was put into a frame: most are for many.
+        self._unchecked: deque[PicowsConn] = deque()
+        self._check_timer: asyncio.Handle | None = None
+        self._all_closed = asyncio.Event()
+        #: A cache of the last framed payload. Most payloads go to many clients.
         self._payload = b""
         self._binary = False
         self._frame = data_frame(TEXT, b"")
 
     def take(self, wire: asyncio.Transport, key: str, data: bytes, admitted: Admitted) -> None:
-        """Serve a connection whose request, which had this key, was admitted; `data` came behind.
+        """Serve an admitted connection, given its WebSocket key and the data after its request.
 
-        picows reads a request of its own and would refuse some that are right, Firefox's among
-        them; so it gets one that says no more than what counts.
+        picows parses the request itself and would refuse some valid ones, including Firefox's, so
+        it is fed a minimal request instead.
         """
         conn = PicowsConn(self, wire, admitted)
-        outside = Outside(wire, conn)
-        protocol = protocol_of(conn, outside, admitted)
+        shim = PicowsShim(wire, conn)
+        protocol = protocol_of(conn, shim, admitted)
         self._conns[conn] = None
-        self._look_later()
+        self._schedule_check()
         wire.set_protocol(protocol)
-        protocol.connection_made(outside)
+        protocol.connection_made(shim)
         data = request_of(key) + data
         while data:
-            room = protocol.get_buffer(-1)
-            part = data[: len(room)]
-            room[: len(part)] = part
+            buffer = protocol.get_buffer(-1)
+            part = data[: len(buffer)]
+            buffer[: len(part)] = part
             data = data[len(part) :]
             protocol.buffer_updated(len(part))
 
     def framed(self, payload: bytes, *, binary: bool) -> bytes:
-        """The frame of a payload; the same object for the same payload as the time before."""
+        """Return the frame for a payload, reusing the last frame if the payload is the same."""
         if payload is not self._payload or binary is not self._binary:
             self._payload, self._binary = payload, binary
             self._frame = data_frame(BINARY if binary else TEXT, payload)
         return self._frame
 
     def forget(self, conn: PicowsConn) -> None:
-        """It is gone."""
+        """Remove a closed connection."""
         self._conns.pop(conn, None)
         if not self._conns:
-            self._emptied.set()
+            self._all_closed.set()
 
     async def stop(self) -> None:
-        """Return when all are gone; those that do not go are cut off."""
-        self._emptied.clear()
+        """Wait for all connections to close, and abort the rest after a timeout."""
+        self._all_closed.clear()
         if self._conns:
             try:
                 async with asyncio.timeout(self.close_ms / 1_000 + 1):
-                    await self._emptied.wait()
+                    await self._all_closed.wait()
             except TimeoutError:
                 for conn in list(self._conns):
                     conn.abort()
-        if self._looking is not None:
-            self._looking.cancel()
+        if self._check_timer is not None:
+            self._check_timer.cancel()
 
-    def _look_later(self) -> None:
-        if self._looking is None:
+    def _schedule_check(self) -> None:
+        if self._check_timer is None:
             loop = asyncio.get_running_loop()
-            self._looking = loop.call_later(self._lease_ms / 1_000 / _GONE_AFTER, self._look)
+            self._check_timer = loop.call_later(
+                self._lease_ms / 1_000 / _DROP_AFTER_ROUNDS, self._check_slice
+            )
 
-    def _look(self) -> None:
-        """A round over all connections, in slices."""
-        self._looking = None
-        if not self._to_look_at:
-            self._to_look_at.extend(self._conns)
-        for _ in range(min(_LOOKED_AT_PER_TURN, len(self._to_look_at))):
-            conn = self._to_look_at.popleft()
+    def _check_slice(self) -> None:
+        """Check the liveness of all connections, one slice per iteration of the event loop."""
+        self._check_timer = None
+        if not self._unchecked:
+            self._unchecked.extend(self._conns)
+        for _ in range(min(_CHECKS_PER_ITERATION, len(self._unchecked))):
+            conn = self._unchecked.popleft()
             if conn in self._conns:
-                conn.look()
-        if self._to_look_at:
-            self._looking = asyncio.get_running_loop().call_soon(self._look)
+                conn.check_liveness()
+        if self._unchecked:
+            self._check_timer = asyncio.get_running_loop().call_soon(self._check_slice)
         elif self._conns:
-            self._look_later()
+            self._schedule_check()

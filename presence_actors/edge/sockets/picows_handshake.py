@@ -1,9 +1,9 @@
-"""What picows sees of the outside.
+"""Sets up picows with a substitute transport, logger and upgrade request.
 
-Its own end of a connection comes 10 ms after a frame that breaks the protocol; with unread input
-the kernel would then throw away the closing frame as well. So picows gets a transport whose `close`
-is ours, and a log in which we hear of such a frame first. It also gets a request of ours to read,
-since the client's was read and admitted before.
+picows closes a connection 10 ms after a protocol error. With unread input, the kernel would then
+discard the close frame too. So picows gets a transport that ignores `close`, and a logger that
+reports the error to the connection first. It also gets a synthetic request, because the client's
+request has already been parsed and admitted.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from picows.picows import WSProtocol  # type: ignore[attr-defined]  # not in its
 
 from presence_actors.edge.sockets.upgrade import Admitted
 
-__all__ = ["Outside", "protocol_of", "request_of"]
+__all__ = ["PicowsShim", "protocol_of", "request_of"]
 
 _log = logging.getLogger(__name__)
 
-#: Where every connection starts; it grows with what comes in.
+#: The initial size of a connection's read buffer, which grows as needed.
 _READ_BUFFER_BYTES: Final = 2_048
 _REQUEST: Final = (
     b"GET / HTTP/1.1\r\nHost: here\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
@@ -34,81 +34,81 @@ _SWITCHING: Final = (
 )
 
 
-class Faulty(Protocol):
-    """Whoever hears of a frame that is none."""
+class ProtocolErrorHandler(Protocol):
+    """Receives the protocol errors that picows detects."""
 
-    def broke_protocol(self, code: int, words: str) -> None:
-        """It cannot be read; what to close with."""
+    def on_protocol_error(self, code: int, reason: str) -> None:
+        """Handle an invalid frame, given the close code and reason."""
         ...
 
 
 def request_of(key: str) -> bytes:
-    """What picows has to read before it answers: no more than what counts.
+    """Return a minimal upgrade request for picows to answer.
 
-    It would refuse some requests that are right, Firefox's among them.
+    picows would refuse some valid requests, including Firefox's.
     """
     return _REQUEST % key.encode()
 
 
-class Outside:
-    """What picows sees of the outside: the transport, except for its end, and a log."""
+class PicowsShim:
+    """Acts as transport, socket and logger for picows, and ignores `close`."""
 
     __slots__ = ("_conn", "_wire", "get_write_buffer_size", "write")
 
-    def __init__(self, wire: asyncio.Transport, conn: Faulty) -> None:
+    def __init__(self, wire: asyncio.Transport, conn: ProtocolErrorHandler) -> None:
         self._wire = wire
         self._conn = conn
-        # With each frame; so these are the transport's own.
+        # Bound directly to the transport, because they are called for every frame.
         self.write = wire.write
         self.get_write_buffer_size = wire.get_write_buffer_size
 
     def get_extra_info(self, name: str) -> object:
-        """Of the transport; as its socket, us."""
+        """Delegate to the transport, but return this object as the socket."""
         return self if name == "socket" else self._wire.get_extra_info(name)
 
     def fileno(self) -> int:
-        """Of the socket."""
+        """Return the socket's file descriptor."""
         number: int = self._wire.get_extra_info("socket").fileno()
         return number
 
     def setsockopt(self, *_option: int) -> None:
-        """Not done: it would have every packet acknowledged at once.
+        """Ignore the option: picows would have every packet acknowledged immediately.
 
-        That nearly doubles the packets, where our answer carries the acknowledgement. What else it
-        asks for, that nothing waits to be sent, the loop has seen to.
+        That nearly doubles the packets where a reply could carry the acknowledgement. The other
+        option, TCP_NODELAY, is already set by the event loop.
         """
 
     def getsockopt(self, *_option: int) -> int:
-        """Only for a log that nobody reads."""
+        """Return 0. picows uses the value only in a log message that is discarded."""
         return 0
 
     def close(self) -> None:
-        """Not now: whoever ends a connection sees to it that the client can read why."""
+        """Do nothing. The connection closes itself once the client could read the reason."""
 
-    def isEnabledFor(self, level: int) -> bool:  # noqa: N802  # a logger's name for it
-        """Faults of ours only."""
+    def isEnabledFor(self, level: int) -> bool:  # noqa: N802  # the name in `logging.Logger`
+        """Enable errors only."""
         return level >= logging.ERROR
 
     def error(self, message: str, *values: object) -> None:
-        """A frame of the client is none; it is given as the code and the words to close with."""
+        """Pass the close code and reason of a protocol error to the connection; log the rest."""
         match values:
-            case ((WSCloseCode() as code, words), *_):
-                self._conn.broke_protocol(int(code.value), str(words))
+            case ((WSCloseCode() as code, reason), *_):
+                self._conn.on_protocol_error(int(code.value), str(reason))
             case _:
                 _log.error(message, *values)
 
     def exception(self, message: str, *values: object) -> None:
-        """A fault of ours."""
+        """Log an internal error."""
         _log.exception(message, *values)
 
     def info(self, _message: str, *_values: object) -> None:
-        """Nobody reads it."""
+        """Discard the message."""
 
     debug = warning = info
 
 
 class _Switching(WSUpgradeResponse):
-    """The answer to a request for a socket; picows adds the accept key to its headers."""
+    """The 101 response to an upgrade. picows adds the accept key to its headers."""
 
     __slots__ = ()
 
@@ -119,28 +119,28 @@ class _Switching(WSUpgradeResponse):
             self.headers["Sec-WebSocket-Protocol"] = subprotocol
 
     def to_bytes(self) -> bytearray:
-        """As it goes to the client."""
+        """Serialise the response."""
         lines = [f"{name}: {value}\r\n" for name, value in self.headers.items()]
         return bytearray(b"%b%b\r\n" % (_SWITCHING, "".join(lines).encode()))
 
 
-def protocol_of(conn: WSListener, outside: Outside, admitted: Admitted) -> WSProtocol:
-    """What serves a connection once it has read `request_of` its key."""
+def protocol_of(conn: WSListener, shim: PicowsShim, admitted: Admitted) -> WSProtocol:
+    """Return the picows protocol for a connection. Feed it `request_of(key)` first."""
     response = _Switching(admitted.protocol)
     return WSProtocol(
-        None,  # host and port, of a client
-        None,  # path, of a client
+        None,  # host and port (client side only)
+        None,  # path (client side only)
         False,  # noqa: FBT003  # is_client_side
         lambda _request: WSUpgradeResponseWithListener(response, conn),
-        outside,  # logger
+        shim,  # logger
         True,  # noqa: FBT003  # disconnect_on_exception
-        None,  # websocket_handshake_timeout: the request is here
-        False,  # noqa: FBT003  # enable_auto_ping: it is a task for each connection
+        None,  # websocket_handshake_timeout: the request has already arrived
+        False,  # noqa: FBT003  # enable_auto_ping: would cost a task per connection
         1,  # auto_ping_idle_timeout
         1,  # auto_ping_reply_timeout
         1,  # auto_ping_strategy
         False,  # noqa: FBT003  # enable_auto_pong
         admitted.frame_bytes_max,
-        None,  # extra_headers, of a client
+        None,  # extra_headers (client side only)
         _READ_BUFFER_BYTES,
     )

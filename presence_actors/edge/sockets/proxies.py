@@ -1,4 +1,4 @@
-"""Where a client is that comes through a proxy of ours."""
+"""Finds the address of a client behind trusted proxies."""
 
 from __future__ import annotations
 
@@ -11,36 +11,36 @@ from presence_actors.config import parse_network
 
 __all__ = ["FORWARDED_FOR", "Proxies"]
 
-#: The header in which a proxy says whom it speaks for.
+#: The header in which a proxy reports the client's address.
 FORWARDED_FOR: Final = "X-Forwarded-For"
 
-#: Addresses of which it is known whose they are: proxies are few, and come again and again.
-_KNOWN_MAX: Final = 1_024
+#: The size of the cache of address lookups. Proxies are few, and their addresses recur.
+_CACHED_MAX: Final = 1_024
 
 
 class Proxies:
-    """The proxies in front of a gateway. Loopback is always one of them.
+    """The trusted proxies in front of a gateway. Loopback is always trusted.
 
     Args:
-        networks: Where others are, such as ``10.0.0.0/8``.
+        networks: Further trusted networks, such as ``10.0.0.0/8``.
 
     Raises:
-        ConfigError: One is no network.
+        ConfigError: A network is invalid.
     """
 
     def __init__(self, networks: Collection[str] = ()) -> None:
         self._networks = [parse_network("proxies", text) for text in networks]
-        self._is_ours = functools.lru_cache(maxsize=_KNOWN_MAX)(self._look_up)
+        self._is_trusted = functools.lru_cache(maxsize=_CACHED_MAX)(self._look_up)
 
     def client(self, peer: str | None, forwarded: Iterable[str]) -> str:
-        """The client's address; empty if nobody says it that can be believed.
+        """Return the client's address, or an empty string if no trusted source reports it.
 
-        Each proxy adds whom it was called by to the end of the list. So what stands before the
-        first who is no proxy of ours, read from the end, may be invented.
+        Each proxy appends the address of its peer. So the client is the last entry that is not a
+        trusted proxy, and earlier entries may be forged.
 
         Args:
-            peer: Whose connection it is.
-            forwarded: The values of all `FORWARDED_FOR`, in their order.
+            peer: The remote address of the connection.
+            forwarded: The values of all `FORWARDED_FOR` headers, in order.
 
         >>> proxies = Proxies(["10.0.0.0/8"])
         >>> proxies.client("192.0.2.7", ["198.51.100.1"]), proxies.client("10.0.0.5", [])
@@ -50,7 +50,7 @@ class Proxies:
         """
         address = _bare(peer or "")
         entries = ",".join(forwarded).split(",")
-        while address and self._is_ours(address):
+        while address and self._is_trusted(address):
             address = _bare(entries.pop()) if entries else ""
         return address
 
@@ -62,7 +62,7 @@ class Proxies:
 
 
 def _bare(entry: str) -> str:
-    """The address of an entry, which some proxies write with a port; empty if it is none."""
+    """Return an entry's address without the port that some proxies add; empty if invalid."""
     text = entry.strip()
     for candidate in (text, text.rpartition(":")[0].removeprefix("[").removesuffix("]")):
         try:

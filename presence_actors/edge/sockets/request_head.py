@@ -1,8 +1,8 @@
-"""The head of a request that arrives, read just far enough to know who is to serve it.
+"""Parses a request head just far enough to route the connection.
 
-It is read by the letter. Whatever is unusual (another method, a folded line, a body, an old version
-of anything) is no upgrade for us: a full HTTP server answers it, with the right refusal if it is
-wrong.
+Parsing is strict. Anything unusual (another method, a folded line, a body, an old protocol version)
+does not count as an upgrade here. The full HTTP server answers such a request, with the proper
+error if it is invalid.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from multidict import CIMultiDict, CIMultiDictProxy, MultiDict, MultiDictProxy
 __all__ = [
     "HEAD_BYTES_MAX",
     "SocketRequest",
-    "behind_head",
+    "after_head",
     "is_whole",
     "may_be_request",
     "may_be_upgrade",
     "read_upgrade",
 ]
 
-#: Bytes of a head. Beyond: it is not read here.
+#: The size of an upgrade's head. Beyond: it is not parsed here.
 HEAD_BYTES_MAX: Final = 16 * 1024
-#: The same of a request that is none for a socket: addresses may hold a thousand names.
+#: The size of any other request's head. Its URL may contain a thousand names.
 _ANY_HEAD_BYTES_MAX: Final = 64 * 1024
 
 _EOL: Final = b"\r\n"
@@ -39,7 +39,7 @@ _KEY: Final = re.compile(r"[A-Za-z0-9+/]{22}==")
 
 
 class SocketRequest:
-    """A request for a WebSocket that is well-formed; see `UpgradeRequest`."""
+    """A well-formed WebSocket upgrade request; see `UpgradeRequest`."""
 
     __slots__ = ("_query", "headers", "path", "remote")
 
@@ -47,22 +47,22 @@ class SocketRequest:
         self.path = path
         self._query = query
         self.headers: CIMultiDictProxy[str] = CIMultiDictProxy(headers)
-        #: The address that it comes from, as far as that is known.
+        #: The client's address, if known.
         self.remote: str | None = None
 
     @property
     def key(self) -> str:
-        """What the answer has to prove that it has read."""
+        """The Sec-WebSocket-Key, from which the response derives its accept key."""
         return self.headers["Sec-WebSocket-Key"]
 
     @property
     def query(self) -> MultiDictProxy[str]:
-        """The parameters behind the question mark."""
+        """The query parameters."""
         return MultiDictProxy(MultiDict(parse_qsl(self._query, keep_blank_values=True)))
 
 
 def may_be_upgrade(start: bytes) -> bool:
-    """Whether what begins so may become a request that `read_upgrade` takes.
+    """Return whether these bytes can start a request that `read_upgrade` accepts.
 
     >>> may_be_upgrade(b"GE"), may_be_upgrade(b"GET /ws"), may_be_upgrade(b"POST /v1/heartbeat")
     (True, True, False)
@@ -71,7 +71,7 @@ def may_be_upgrade(start: bytes) -> bool:
 
 
 def may_be_request(start: bytes) -> bool:
-    """Whether what begins so may become the head of a request, be it for a socket or not.
+    """Return whether these bytes can start any HTTP request head.
 
     >>> may_be_request(b"POST /v1/heart"), may_be_request(b"{}")
     (True, False)
@@ -80,21 +80,21 @@ def may_be_request(start: bytes) -> bool:
 
 
 def is_whole(start: bytes) -> bool:
-    """Whether the head has come in to its end."""
+    """Return whether the head is complete."""
     return _END in start
 
 
-def behind_head(data: bytes) -> bytes:
-    """What came in behind a head that is whole."""
+def after_head(data: bytes) -> bytes:
+    """Return the data that follows a complete head."""
     return data[data.index(_END) + len(_END) :]
 
 
 def read_upgrade(data: bytes, *, paths: Collection[str]) -> SocketRequest | None:
-    """The request for a WebSocket at one of these paths, if that is what stands here.
+    """Parse a WebSocket upgrade for one of these paths. Return None for any other request.
 
     Args:
-        data: A whole head, and whatever came in behind it.
-        paths: Where there are sockets.
+        data: A complete head, and any data after it.
+        paths: The WebSocket paths.
     """
     text = data[: data.index(_END) + len(_EOL)].decode("latin-1")
     line, _, rest = text.partition("\r\n")
@@ -117,12 +117,12 @@ def _headers(text: str) -> CIMultiDict[str] | None:
 
 
 def _value(text: str) -> str:
-    """As aiohttp reads the values of headers: names of people are in UTF-8."""
+    """Decode a header value as UTF-8, as aiohttp does. It may contain a user name."""
     return text if text.isascii() else text.encode("latin-1").decode(errors="surrogateescape")
 
 
 def _is_upgrade(headers: CIMultiDict[str]) -> bool:
-    """RFC 6455, section 4.2.1."""
+    """Return whether the headers satisfy RFC 6455, section 4.2.1."""
     return (
         headers.get("Upgrade", "").lower() == "websocket"
         and "upgrade" in [word.strip() for word in headers.get("Connection", "").lower().split(",")]

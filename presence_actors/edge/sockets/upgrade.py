@@ -1,4 +1,4 @@
-"""What becomes of a request for a WebSocket, decided before the upgrade, for any library."""
+"""The input and the results of an upgrade check, independent of the socket library."""
 
 from __future__ import annotations
 
@@ -13,61 +13,61 @@ from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.driver.connection import Conn
 
-__all__ = ["TOO_MANY", "Admitted", "Judge", "Refused", "UpgradeRequest", "offered_protocols"]
+__all__ = ["TOO_MANY", "Admitted", "Refused", "UpgradeCheck", "UpgradeRequest", "offered_protocols"]
 
 
 class UpgradeRequest(Protocol):
-    """As much of a request as the decision needs."""
+    """The parts of a request that an upgrade check needs."""
 
     @property
     def headers(self) -> CIMultiDictProxy[str]:
-        """The headers, by any case of their names."""
+        """The headers, with case-insensitive names."""
         ...
 
     @property
     def query(self) -> MultiMapping[str]:
-        """The parameters behind the question mark."""
+        """The query parameters."""
         ...
 
     @property
     def remote(self) -> str | None:
-        """The address that it comes from."""
+        """The client's address."""
         ...
 
 
 class Admitted(msgspec.Struct, frozen=True):
-    """It gets its socket."""
+    """An admitted upgrade."""
 
     #: The subprotocol to answer with, if any.
     protocol: str | None
-    #: Tells the driver of the connection.
+    #: Passes the open connection to the driver.
     opened: Callable[[Conn], ConnectionId]
-    #: Whether a client that closes with this code and reason is gone for good.
-    says_goodbye: Callable[[int, str], bool]
-    #: For how many ms it waits for its socket, since too many come; None: it gets none.
+    #: Returns whether a client that closes with this code and reason has left for good.
+    is_orderly_close: Callable[[int, str], bool]
+    #: Returns how many ms the admission rate delays the upgrade, or None to refuse it.
     wait_ms: Callable[[], int | None] = lambda: 0
-    #: Bytes of the longest frame that is read. Beyond: close 1009.
+    #: The largest accepted frame, in bytes. Beyond: close 1009.
     frame_bytes_max: int = CLIENT_FRAME_BYTES_MAX
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """It gets an HTTP answer."""
+    """A refused upgrade, with its HTTP response."""
 
     status: int
     code: str
     message: str
     headers: dict[str, str] = {}
-    #: Whether the answer takes its time, because its client asks again at once.
+    #: Whether to delay the response, because the client would retry at once.
     late: bool = False
 
 
-#: Of one that would wait for too long.
-TOO_MANY: Final = Refused(503, ErrorCode.UNAVAILABLE, "too many come at once", late=True)
+#: The refusal for a client that would wait too long for admission.
+TOO_MANY: Final = Refused(503, ErrorCode.UNAVAILABLE, "too many clients are connecting", late=True)
 
-Judge = Callable[[UpgradeRequest], Admitted | Refused]
+UpgradeCheck = Callable[[UpgradeRequest], Admitted | Refused]
 
 
 def offered_protocols(request: UpgradeRequest) -> list[str]:
-    """The subprotocols that a client offers, in its order."""
+    """Return the subprotocols that a client offers, in its order of preference."""
     header = ",".join(request.headers.getall("Sec-WebSocket-Protocol", []))
-    return [word.strip() for word in header.split(",")]
+    return [name.strip() for name in header.split(",")]
