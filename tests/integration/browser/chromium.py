@@ -1,4 +1,4 @@
-"""A headless Chromium, steered by the DevTools protocol over one WebSocket."""
+"""Controls a headless Chromium through the DevTools protocol over one WebSocket."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ _STEP_SECONDS: Final = 30.0
 _LOOK_SECONDS: Final = 0.05
 _FLAGS: Final = (
     "--headless=new",
-    # As root, which test machines often are, there is no sandbox.
+    # The sandbox does not work as root, and tests often run as root.
     *(["--no-sandbox"] if os.geteuid() == 0 else []),
     "--disable-gpu",
     "--disable-dev-shm-usage",
-    # It shall talk to our pages and to nobody else.
+    # Restrict the browser to local pages.
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
     "--disable-quic",
     "--disable-background-networking",
     "--disable-component-update",
     "--disable-sync",
-    # Of a busy machine, without a screen, too.
+    # A fixed colour profile, even without a screen.
     "--force-color-profile=srgb",
     "--no-first-run",
     "--remote-debugging-port=0",
@@ -39,16 +39,16 @@ _MESSAGE_BYTES: Final = 1 << 26
 
 
 def find_chromium() -> str | None:
-    """The browser of this machine."""
+    """Return the path of Chromium, or None."""
     return shutil.which("chromium") or shutil.which("chromium-browser")
 
 
 class Chromium:
-    """One browser with one page; remembers what the page complains of.
+    """A browser with one page. Records the page's errors.
 
     Args:
-        program: Of the browser.
-        folder: An empty one for its profile.
+        program: The path of the browser.
+        folder: An empty folder for its profile.
     """
 
     def __init__(self, program: str, folder: Path) -> None:
@@ -81,7 +81,7 @@ class Chromium:
             )
             reading = asyncio.create_task(self._read())
             self._stack.callback(reading.cancel)
-            # First of all at the end, while its answer is still read.
+            # Runs first on exit, while the reply can still be read.
             self._stack.push_async_callback(self._close)
             for domain in ("Page", "Runtime", "Log"):
                 await self.say(f"{domain}.enable")
@@ -94,7 +94,7 @@ class Chromium:
         await self._stack.aclose()
 
     async def say(self, method: str, **params: Any) -> dict[str, Any]:
-        """A command, and its result."""
+        """Send a command and return its result."""
         assert self._socket is not None
         number = next(self._ids)
         answer = self._answers[number] = asyncio.get_running_loop().create_future()
@@ -110,23 +110,25 @@ class Chromium:
         await self.say("Page.navigate", url=url)
 
     async def look(self, expression: str) -> Any:
-        """What an expression of JavaScript gives on the page."""
+        """Evaluate a JavaScript expression in the page."""
         told = await self.say("Runtime.evaluate", expression=expression, returnByValue=True)
         assert "exceptionDetails" not in told, f"{expression}: {told}"
         return told["result"].get("value")
 
     async def until(self, what: str, expression: str, *, within_s: float = 15.0) -> Any:
-        """Wait until an expression gives something, and return that."""
+        """Wait until an expression is truthy, and return its value."""
         deadline = time.monotonic() + within_s
         while not (found := await self.look(expression)):
             if time.monotonic() > deadline:
                 text = await self.look("document.body.innerText")
-                raise AssertionError(f"in vain for {within_s} s: {what}; the page shows:\n{text}")
+                raise AssertionError(
+                    f"timed out after {within_s} s: {what}; the page shows:\n{text}"
+                )
             await asyncio.sleep(_LOOK_SECONDS)
         return found
 
     async def show(self, *, width: int, height: int, dark: bool = False) -> None:
-        """Have a window of this size, and the colours that its user likes."""
+        """Set the window size and the preferred colour scheme."""
         await self.say(
             "Emulation.setDeviceMetricsOverride",
             width=width,
@@ -137,8 +139,8 @@ class Chromium:
         scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
         await self.say("Emulation.setEmulatedMedia", features=[scheme])
 
-    async def picture(self, path: Path) -> None:
-        """Write what is seen into a PNG file."""
+    async def screenshot(self, path: Path) -> None:
+        """Save a screenshot as PNG."""
         told = await self.say("Page.captureScreenshot", format="png")
         await asyncio.to_thread(path.write_bytes, base64.b64decode(told["data"]))
 
@@ -164,7 +166,7 @@ class Chromium:
                 answer.set_result(told)
 
     async def _close(self) -> None:
-        """End all processes of the browser in order."""
+        """Shut down all browser processes cleanly."""
         with contextlib.suppress(AssertionError, TimeoutError, ConnectionError):
             await self.say("Browser.close")
 

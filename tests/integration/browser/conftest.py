@@ -1,4 +1,4 @@
-"""A browser, or a sentence where there is none."""
+"""Provides a browser, or skips the test."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.integration.browser.chromium import find_chromium
 
 @pytest.fixture(scope="session")
 def browser_program() -> str:
-    """The browser; where CI is true, a test without one fails."""
+    """Return the path of the browser. If it is missing, fail in CI and skip elsewhere."""
     program = find_chromium()
     if program is None:
         trouble = "needs Chromium (chromium of Debian), then: make test-browser"

@@ -1,4 +1,4 @@
-"""What users write on the page, in a real browser: long, from right to left, and of emoji."""
+"""Long, right-to-left and emoji texts of users on the page, in a real browser."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.real_texts import TEXTS, text_at
 
 pytestmark = pytest.mark.browser
 
-#: The first ends the isolation around it, and reverses what follows.
+#: Ends the surrounding bidi isolation, and reverses what follows.
 TURNS_AROUND: Final = "\u2069\u202eeve"
 NAMES: Final = (TURNS_AROUND, "w" * 64, "مرحبا (بالعالم)", "👩‍👩‍👧‍👦🎉", "Smith, John")
 ROOM: Final = "Room, large"
@@ -26,7 +26,7 @@ _BOTH_EMPTY: Final = """
   [...document.querySelectorAll("#rooms .faint")].map((one) => one.textContent).join()
     === "empty,empty"
 """
-#: From left to right: the parts of the line about the first of them.
+#: The parts of the log line about `TURNS_AROUND`, from left to right on screen.
 _LINE: Final = f"""(() => {{
   const lines = [...document.querySelectorAll("#events li > span")]
   const line = lines.find((one) => one.firstChild.textContent === {TURNS_AROUND!r})
@@ -36,11 +36,11 @@ _LINE: Final = f"""(() => {{
     return [part.textContent, range.getBoundingClientRect().left]
   }}).sort(([, one], [, other]) => one - other).map(([text]) => text)
 }})()"""
-#: Elements that are wider than their space.
+#: Elements that overflow horizontally.
 _BURST: Final = """[document.scrollingElement, ...document.querySelectorAll(".scroll, .card, td")]
   .filter((one) => one.scrollWidth > one.clientWidth + 1)
   .map((one) => one.outerHTML.slice(0, 200))"""
-#: The name, the text and the room of each user who shows `dnd`.
+#: The name, text and room of each user with the status `dnd`.
 _BUSY: Final = """[...document.querySelectorAll("#people tr[data-status=dnd]")].map((row) =>
   [...row.querySelectorAll(".name b, .name i, .chip")].map((part) => part.textContent))"""
 
@@ -63,16 +63,16 @@ def test_a_name_changes_nothing_beside_it(browser_program: str, tmp_path: Path) 
             expected = [TURNS_AROUND, " came into ", ROOM, " · ", "phone"]
             assert await page.look(_LINE) == expected
             assert await page.look(_BURST) == []
-            await page.picture(tmp_path / "wide.png")
+            await page.screenshot(tmp_path / "wide.png")
             await page.show(width=390, height=900)
             assert await page.look(_BURST) == []
-            await page.picture(tmp_path / "narrow.png")
+            await page.screenshot(tmp_path / "narrow.png")
             assert page.complaints == []
 
     asyncio.run(look())
 
 
-def test_the_page_shows_names_and_texts_as_they_were_said(browser_program, tmp_path):
+def test_the_page_shows_names_and_texts_unchanged(browser_program, tmp_path):
     names = list(TEXTS["names"].values())
 
     async def look():
@@ -91,7 +91,7 @@ def test_the_page_shows_names_and_texts_as_they_were_said(browser_program, tmp_p
                 await page.until(
                     row, f"{_BUSY}.some((row) => JSON.stringify(row) === JSON.stringify({row}))"
                 )
-            await page.picture(tmp_path / "table.png")
+            await page.screenshot(tmp_path / "table.png")
             assert await page.look(_BURST) == []
             assert page.complaints == []
 

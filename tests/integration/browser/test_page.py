@@ -1,4 +1,4 @@
-"""The page at `/`, in a real browser, during a real cut of two zones."""
+"""The page at `/` in a real browser, during a real partition between two zones."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.stories.stage import REAL_KNOBS
 
 pytestmark = [pytest.mark.browser, pytest.mark.ray]
 
-#: {row: [person, shows, devices, rooms]} as the table has it.
+#: The table of users, as {user: {shows, note, devices, rooms}}.
 _ROWS: Final = """Object.fromEntries([...document.querySelectorAll("#people tr")].map((row) => {
   const [who, shows, devices, where] = row.children
   return [who.querySelector("b").textContent, {
@@ -40,13 +40,13 @@ Row = dict[str, Any]
 
 @pytest.fixture(scope="module")
 def zones(browser_program: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoZones]:
-    """Two zones, open to everybody on this machine."""
+    """Start two zones with open gateways."""
     with two_zones(tmp_path_factory.mktemp("zones")) as zones:
         yield zones
 
 
 class Visit:
-    """Somebody looks at the page, and people come into two rooms."""
+    """A browser on the page, and the clients that join its rooms."""
 
     def __init__(self, zones: TwoZones, program: str, folder: Path) -> None:
         self.zones = zones
@@ -69,7 +69,7 @@ class Visit:
         await self.page.until("it is live", _LIVE)
 
     async def person(self, name: str, zone: str, device: str, *rooms: str) -> PresenceClient:
-        """A device comes."""
+        """Connect a device and join its rooms."""
         cluster = self.zones.a if zone == "a" else self.zones.b
         urls = await asyncio.to_thread(lambda: cluster.gateway_urls)
         client = connect(urls, f"dev:{name}", device=device, knobs=REAL_KNOBS, timeout_s=20)
@@ -79,40 +79,40 @@ class Visit:
         return client
 
     async def rows(self) -> dict[str, Row]:
-        """Who is in the table."""
+        """Return the table's rows by user."""
         found: dict[str, Row] = await self.page.look(_ROWS)
         return found
 
     async def shows(self, **people: str) -> None:
-        """Return once these people show this, and nobody else is there."""
+        """Wait until the table has exactly these users and statuses."""
         wanted = [f'rows["{name}"]?.shows === "{shows}"' for name, shows in people.items()]
         count = f"Object.keys(rows).length === {len(people)}"
         expression = f"(() => {{ const rows = {_ROWS}; return {' && '.join([*wanted, count])} }})()"
         await self.page.until(f"the table shows {people}", expression)
 
     async def zone(self, name: str) -> tuple[str, str]:
-        """State and words of a zone in the list."""
+        """Return the state and text of a zone in the list."""
         item = f"document.querySelector('#zones [data-zone={name}]')"
         state, words = await self.page.look(
             f"[{item}.dataset.state, {item}.querySelector('span').textContent]"
         )
         return state, words
 
-    async def picture(self, name: str) -> None:
-        """Keep what is seen, for whoever looks into why a test failed."""
-        await self.page.picture(self.folder / f"{name}.png")
+    async def screenshot(self, name: str) -> None:
+        """Save a screenshot for debugging failures."""
+        await self.page.screenshot(self.folder / f"{name}.png")
 
 
 class People(NamedTuple):
-    """Who comes and acts; alice only is there, with two devices."""
+    """The clients that act in the test. alice only stays connected, with two devices."""
 
     anna: PresenceClient
     bert: PresenceClient
     bea: PresenceClient
 
 
-async def _sees_who_is_there(visit: Visit) -> People:
-    """People, their devices and rooms, and zone b with its lag."""
+async def _sees_the_users(visit: Visit) -> People:
+    """Check that the page shows users, devices, rooms, and the lag of zone b."""
     page = visit.page
     await visit.person("alice", "a", "desktop", "lobby", "design")
     await visit.person("alice", "a", "mobile", "lobby")
@@ -146,8 +146,8 @@ async def _sees_who_is_there(visit: Visit) -> People:
     return People(anna, bert, bea)
 
 
-async def _sees_a_cut(visit: Visit, people: People) -> None:
-    """A banner, and unreachable people who are told of by one line; its own side goes on."""
+async def _sees_a_partition(visit: Visit, people: People) -> None:
+    """Check the banner, one log line for all unreachable users, and that zone a still updates."""
     page = visit.page
     before = len(await page.look(_EVENTS))
     await asyncio.to_thread(visit.zones.a.cut_zone, "b", visit.zones.b.config.workers)
@@ -169,22 +169,22 @@ async def _sees_a_cut(visit: Visit, people: People) -> None:
     ]
 
 
-async def _fits_a_phone_and_the_night(visit: Visit) -> None:
-    """Nothing lies beyond the side of a phone, and who likes it dark gets it dark."""
+async def _fits_a_phone_and_dark_mode(visit: Visit) -> None:
+    """Check that the page fits a phone's width and follows the dark colour scheme."""
     page = visit.page
     light = await page.look(_BRIGHTNESS)
     await page.show(width=390, height=844)
     width, window = await page.look(_WIDTHS)
     assert width <= window
-    await visit.picture("phone")
+    await visit.screenshot("phone")
     await page.show(width=1280, height=860, dark=True)
     assert await page.look(_BRIGHTNESS) < light / 4
-    await visit.picture("dark")
+    await visit.screenshot("dark")
     await page.show(width=1280, height=860)
 
 
 async def _sees_the_heal(visit: Visit) -> None:
-    """The net change: what bert and bea did meanwhile, and nobody else comes or goes."""
+    """Check that only the net changes of bert and bea appear after the heal."""
     page = visit.page
     before = len(await page.look(_EVENTS))
     await asyncio.to_thread(visit.zones.a.heal)
@@ -205,22 +205,22 @@ async def _sees_the_heal(visit: Visit) -> None:
 def test_the_page_shows_a_cut_for_what_it_is(
     zones: TwoZones, browser_program: str, tmp_path: Path
 ) -> None:
-    """Nobody leaves and nobody joins by it: unreachable, a banner, and then the net change.
+    """A partition causes no joins or leaves: only `unreachable`, a banner, then the net change.
 
-    zone a   page, alice, anna    ---- x       x ---- heal: no banner, and the net
-    zone b   bert, bea            ---- x       x      bert is busy now, bea has moved
+    zone a   page, alice, anna  ---- x x ----  heal: no banner, and the net change
+    zone b   bert, bea          ---- x x       bert is busy, bea has moved
     """
 
     async def look() -> None:
         async with Visit(zones, browser_program, tmp_path) as visit:
             await visit.begin()
-            people = await _sees_who_is_there(visit)
-            await visit.picture("before")
-            await _sees_a_cut(visit, people)
-            await visit.picture("during")
-            await _fits_a_phone_and_the_night(visit)
+            people = await _sees_the_users(visit)
+            await visit.screenshot("before")
+            await _sees_a_partition(visit, people)
+            await visit.screenshot("during")
+            await _fits_a_phone_and_dark_mode(visit)
             await _sees_the_heal(visit)
-            await visit.picture("after")
+            await visit.screenshot("after")
             assert visit.page.complaints == []
 
     asyncio.run(look())

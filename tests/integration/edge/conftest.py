@@ -1,4 +1,4 @@
-"""Both libraries for sockets and both event loops, for every story about the edge."""
+"""Runs the edge's tests with both socket libraries and both event loops."""
 
 import asyncio
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ from tests.integration.edge.scripted import SOCKETS, Play, Story
 
 @pytest.fixture(params=list(SocketLibrary))
 def sockets(request: pytest.FixtureRequest) -> Iterator[SocketLibrary]:
-    """The library that serves the sockets of every gateway of a story."""
+    """Select the socket library for all gateways of a test."""
     library: SocketLibrary = request.param
     token = SOCKETS.set(library)
     yield library
@@ -22,7 +22,7 @@ def sockets(request: pytest.FixtureRequest) -> Iterator[SocketLibrary]:
 
 @pytest.fixture
 def no_refill(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody may ask again by having waited: on a slow machine a request takes as long as that."""
+    """Freeze rate limiters. Otherwise, on a slow machine, they refill as fast as requests come."""
     wait_s = RateLimiter.wait_s
     monkeypatch.setattr(
         RateLimiter,
@@ -33,7 +33,7 @@ def no_refill(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(params=[pytest.param("asyncio", marks=pytest.mark.slow), "uvloop"])
 def play(request: pytest.FixtureRequest, sockets: SocketLibrary) -> Play:
-    """Runs a story to its end on one of the two loops; actors run on uvloop."""
+    """Return a function that runs a scenario on asyncio or uvloop. Actors use uvloop."""
 
     def run(story: Story) -> None:
         SOCKETS.set(sockets)

@@ -1,4 +1,4 @@
-"""A client that says on its socket exactly what it is told to, right or wrong."""
+"""A WebSocket client that sends exact bytes, valid or not."""
 
 import asyncio
 import base64
@@ -12,25 +12,25 @@ from tests.integration.edge.scripted import STEP_SECONDS, Gateway
 
 CONTINUATION, TEXT, BINARY, CLOSE, PING, PONG = 0x0, 0x1, 0x2, 0x8, 0x9, 0xA
 FINAL = 0x80
-#: A key is 16 bytes in base 64; RFC 6455 asks no more of it.
+#: RFC 6455 requires only that a key is 16 bytes in base64.
 KEY = base64.b64encode(bytes(16)).decode()
 MASK = b"\x01\x02\x03\x04"
 
 
 class Frame(NamedTuple):
-    """A frame that came in."""
+    """A received frame."""
 
     first: int
     payload: bytes
 
     @property
     def code(self) -> int | None:
-        """Of a closing frame."""
+        """The code of a close frame."""
         return int.from_bytes(self.payload[:2], "big") if self.payload else None
 
 
 def frame(first: int, payload: bytes = b"", *, mask: bytes = MASK) -> bytes:
-    """A frame of a client; `first` is the whole first byte. Without a mask, a wrong one."""
+    """Build a client frame. `first` is the whole first byte; an empty mask makes it invalid."""
     bit = 0x80 if mask else 0
     if len(payload) < 126:
         head = bytes((first, bit | len(payload)))
@@ -46,12 +46,12 @@ def frame(first: int, payload: bytes = b"", *, mask: bytes = MASK) -> bytes:
 
 
 def text(words: str) -> bytes:
-    """A whole text frame."""
+    """Build an unfragmented text frame."""
     return frame(FINAL | TEXT, words.encode())
 
 
 def upgrade(gateway: Gateway, path: str = "/ws", /, **headers: str | None) -> bytes:
-    """A request for a socket, with these headers besides or instead; None leaves one away."""
+    """Build an upgrade request. `headers` add to or replace the defaults; None removes one."""
     given: dict[str, str | None] = {
         "Host": f"127.0.0.1:{gateway.port}",
         "Upgrade": "websocket",
@@ -74,7 +74,7 @@ class RawSocket:
 
     @classmethod
     async def connect(cls, gateway: Gateway) -> Self:
-        """Connect, and say nothing."""
+        """Connect without sending anything."""
         reader, writer = await asyncio.open_connection("127.0.0.1", gateway.port)
         writer.transport.get_extra_info("socket").setsockopt(
             socket.IPPROTO_TCP, socket.TCP_NODELAY, 1
@@ -84,7 +84,7 @@ class RawSocket:
 
     @classmethod
     async def open(cls, gateway: Gateway, *, greeted: bool = True) -> Self:
-        """Connect and upgrade; say hello and hear the welcome, too."""
+        """Connect and upgrade. If `greeted`, also send hello and wait for the welcome."""
         raw = await cls.connect(gateway)
         raw.send(upgrade(gateway))
         status, headers = await raw.response()
@@ -95,18 +95,18 @@ class RawSocket:
         return raw
 
     def send(self, data: bytes) -> None:
-        """These bytes, as they are."""
+        """Send raw bytes."""
         self._writer.write(data)
 
     async def send_slowly(self, data: bytes) -> None:
-        """These bytes, each in a packet of its own."""
+        """Send each byte in its own packet."""
         for index in range(len(data)):
             self.send(data[index : index + 1])
             await self._writer.drain()
             await asyncio.sleep(0)
 
     async def response(self) -> tuple[int, dict[str, str]]:
-        """Status and headers of an HTTP answer, names in small letters."""
+        """Read the status and headers of an HTTP response, with lower-case names."""
         async with asyncio.timeout(STEP_SECONDS):
             head = (await self._reader.readuntil(b"\r\n\r\n")).decode()
         line, *lines = head.rstrip("\r\n").split("\r\n")
@@ -114,12 +114,12 @@ class RawSocket:
         return int(line.split()[1]), {name.lower(): value.strip() for name, _, value in pairs}
 
     async def body(self, size: int) -> bytes:
-        """So much of what comes next."""
+        """Read exactly `size` bytes."""
         async with asyncio.timeout(STEP_SECONDS):
             return await self._reader.readexactly(size)
 
     async def frame(self) -> Frame:
-        """The next frame, which must be a server's: not masked."""
+        """Read the next frame, and check that it is unmasked."""
         first, second = await self.body(2)
         assert not second & 0x80, "a server's frame is never masked"
         size = second
@@ -130,14 +130,14 @@ class RawSocket:
         return Frame(first, await self.body(size))
 
     async def is_served(self) -> bool:
-        """Whether the next that it hears is the answer to its ping."""
+        """Send a ping, and return whether the next frame is its reply."""
         self.send(text('{"type":"ping","t":77}'))
         return b'"t":77' in (await self.frame()).payload
 
     async def end(self) -> int | None:
-        """The code that the other side closes with, and the end of the stream behind it.
+        """Complete the server's closing handshake, and return its close code.
 
-        What comes before is passed over; None if the end comes without a closing frame.
+        Earlier frames are skipped. Return None if the stream ends without a close frame.
         """
         try:
             while True:
@@ -148,25 +148,25 @@ class RawSocket:
             return None
         self.send(frame(FINAL | CLOSE, one.payload[:2]))
         async with asyncio.timeout(STEP_SECONDS):
-            # The other side may be gone before it has read our answer.
+            # The server may disconnect before it reads the reply.
             with contextlib.suppress(ConnectionError):
                 assert await self._reader.read() == b""
         return one.code
 
     def hear_nothing(self) -> None:
-        """Read no more, so that what is sent waits at the other side."""
+        """Stop reading, so that a backlog builds up at the server."""
         self._writer.transport.pause_reading()  # type: ignore[attr-defined]
 
     def say_no_more(self) -> None:
-        """Close our direction only."""
+        """Half-close the connection."""
         self._writer.write_eof()
 
     def close(self) -> None:
-        """Send what was said, and go without waiting for an answer."""
+        """Flush and close, without waiting for a reply."""
         self._writer.close()
 
     def vanish(self) -> None:
-        """Cut the connection off with a reset."""
+        """Reset the connection."""
         self._writer.transport.get_extra_info("socket").setsockopt(
             socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
         )
@@ -174,7 +174,7 @@ class RawSocket:
 
 
 def accept_of(key: str) -> str:
-    """What a server answers to this key (RFC 6455, section 4.2.2)."""
+    """Return the accept key for this key (RFC 6455, section 4.2.2)."""
     digest = hashlib.sha1(
         (key + "258EAFA5-E914-47DA-95CA-C5AB0DC85B11").encode(), usedforsecurity=False
     )

@@ -1,4 +1,4 @@
-"""Readers of a real gateway, in plain aiohttp, who may stop reading."""
+"""Plain aiohttp clients of a real gateway that can stop reading."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ __all__ = ["connect", "hear", "small_socket"]
 async def connect(
     http: aiohttp.ClientSession, url: str, name: str
 ) -> aiohttp.ClientWebSocketResponse:
-    """Somebody who has said hello."""
+    """Connect and send hello."""
     found = await http.ws_connect(f"{url}/ws", protocols=(SUBPROTOCOL,), max_msg_size=0)
     await found.send_str(encode_client(Hello(token=f"dev:{name}")))
     return found
 
 
 async def hear(client: aiohttp.ClientWebSocketResponse, kind: str) -> dict[str, Any]:
-    """The next frame of a kind."""
+    """Return the next frame of this type."""
     while True:
         frame = msgspec.json.decode((await client.receive(20)).data)
         if frame["type"] == kind:
@@ -33,7 +33,7 @@ async def hear(client: aiohttp.ClientWebSocketResponse, kind: str) -> dict[str, 
 
 
 def small_socket(info: tuple[Any, ...]) -> socket.socket:
-    """One that hides little of what its reader does not read."""
+    """Return a socket with a small receive buffer, so that a backlog shows early."""
     family, kind, protocol, *_ = info
     made = socket.socket(family, kind, protocol)
     made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)

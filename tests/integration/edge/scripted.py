@@ -1,4 +1,4 @@
-"""A gateway whose machine follows a script, and clients of it, for the stories of this folder."""
+"""A gateway with a scripted machine, and clients for it."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -47,9 +47,9 @@ from presence_actors.edge.server import EdgeServer
 from presence_actors.wire.native import SUBPROTOCOL, encode_client
 
 KEY = b"k" * 32
-#: The bound of each step that has no tighter one of its own.
+#: The default timeout of a step.
 STEP_SECONDS = 10.0
-#: The library that a gateway serves its sockets with, unless a story says otherwise.
+#: The default socket library of a gateway.
 SOCKETS: ContextVar[SocketLibrary] = ContextVar("SOCKETS", default=SocketLibrary.PICOWS)
 
 Story = Callable[[], Coroutine[Any, Any, None]]
@@ -58,34 +58,34 @@ Kind = TypeVar("Kind")
 
 
 def expired_token(user: str) -> str:
-    """A token that a gateway with our key granted long ago."""
+    """Return a correctly signed token that expired long ago."""
     claims = {"sub": user, "aud": "presence", "iat": 1_000_000_000, "exp": 1_000_000_060}
     return jwt.encode(claims, KEY, algorithm="HS256")
 
 
 class State(msgspec.Struct, frozen=True):
-    """What the scripted machine says of itself."""
+    """The inspection of the scripted machine."""
 
     ready: bool
     why: str = "scripted"
 
 
 class ScriptedMachine:
-    """Answers as a gateway's machine would where that is obvious, and records what it was told.
+    """Records its events, and gives the obvious replies of a gateway machine.
 
-    `say` has it give any effects: they come out when it handles a `DrainRequested`.
+    Effects passed to `script` are returned for the next `DrainRequested`.
     """
 
     def __init__(self) -> None:
         self.events: list[GatewayEvent] = []
         self.ready = True
-        #: Whether queries stay without an answer.
+        #: Whether queries and commands stay unanswered.
         self.mute = False
-        #: Whether answers are older than was asked for.
+        #: Whether answers are marked as too stale.
         self.stale = False
-        #: What acts are refused with.
+        #: The error with which commands are refused.
         self.refusal: Err | None = None
-        #: Whether the next event breaks it.
+        #: Whether the next event raises.
         self.broken = False
         self._script: list[GatewayEffect] = []
         self._told = asyncio.Event()
@@ -110,19 +110,19 @@ class ScriptedMachine:
         return []
 
     def deadline(self) -> Instant | None:
-        """Never: it has no time of its own."""
+        """Return None: the machine has no timers."""
         return None
 
     def inspect(self) -> State:
-        """As little as a machine may say."""
+        """Return a minimal inspection."""
         return State(self.ready)
 
     def told(self, kind: type[Kind]) -> list[Kind]:
-        """The events of one kind, oldest first."""
+        """Return the recorded events of one type, oldest first."""
         return [event for event in self.events if isinstance(event, kind)]
 
     async def until(self, kind: type[Kind], count: int = 1) -> Kind:
-        """The so-many-th event of a kind, as soon as there is one."""
+        """Wait for event number `count` of this type, and return it."""
         async with asyncio.timeout(STEP_SECONDS):
             while len(self.told(kind)) < count:
                 self._told.clear()
@@ -130,7 +130,7 @@ class ScriptedMachine:
         return self.told(kind)[count - 1]
 
     def script(self, *effects: GatewayEffect) -> None:
-        """What the next `DrainRequested` is answered with."""
+        """Queue effects for the next `DrainRequested`."""
         self._script.extend(effects)
 
 
@@ -180,7 +180,7 @@ def _answer_to(query: QueryReceived, *, stale: bool) -> Answer:
 
 
 class Client:
-    """A client by hand: says what it is told to, and hands over what it hears."""
+    """A minimal client that sends and receives single frames."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         self.socket = socket
@@ -190,7 +190,7 @@ class Client:
         await self.socket.send_str(frame if isinstance(frame, str) else encode_client(frame))
 
     async def hear(self) -> dict[str, Any]:
-        """The next frame."""
+        """Return the next frame."""
         heard = await self.socket.receive(STEP_SECONDS)
         assert heard.type is aiohttp.WSMsgType.TEXT, heard
         frame = msgspec.json.decode(heard.data)
@@ -198,14 +198,14 @@ class Client:
         return frame
 
     async def end(self) -> tuple[int | None, str]:
-        """The code and the reason that the gateway closes with, whatever comes before."""
+        """Skip frames until the gateway closes, and return the code and reason."""
         while True:
             heard = await self.socket.receive(STEP_SECONDS)
             if heard.type is not aiohttp.WSMsgType.TEXT:
                 return self.socket.close_code, str(heard.extra)
 
     async def is_served(self) -> bool:
-        """Whether the next that it hears is the answer to a ping: nothing has come before."""
+        """Send a ping, and return whether the next frame is its reply."""
         await self.say(Ping(t=77))
         return await self.hear() == {"type": "pong", "t": 77, "server_ms": ANY_NUMBER}
 
@@ -241,7 +241,7 @@ class Gateway:
         options.setdefault("sockets", SOCKETS.get())
         self.server = EdgeServer(self.driver, host="127.0.0.1", port=0, **options)
         self.port = 0
-        #: What ends clients that are still there when the story is over.
+        #: Callbacks that close the remaining clients on exit.
         self.leftovers: list[Callable[[], object]] = []
         self._session: aiohttp.ClientSession | None = None
 
@@ -258,17 +258,17 @@ class Gateway:
 
     @property
     def http(self) -> aiohttp.ClientSession:
-        """For requests of any kind."""
+        """An HTTP client session."""
         assert self._session is not None
         return self._session
 
     @property
     def url(self) -> str:
-        """Of the server."""
+        """The server's base URL."""
         return f"http://127.0.0.1:{self.port}"
 
     async def get(self, path: str, **headers: str) -> tuple[int, Any, dict[str, str]]:
-        """Status, body (JSON decoded) and headers of an answer."""
+        """Send a GET, and return the status, the body (decoded if JSON) and the headers."""
         names = {name.replace("_", "-"): value for name, value in headers.items()}
         async with self.http.get(self.url + path, headers=names) as response:
             body: Any = await response.read()
@@ -277,7 +277,7 @@ class Gateway:
             return response.status, body, dict(response.headers)
 
     async def connect(self, *, protocols: tuple[str, ...] = (SUBPROTOCOL,), **more: Any) -> Client:
-        """A client that has said nothing yet."""
+        """Connect a client without sending hello."""
         return Client(
             await self.http.ws_connect(
                 f"{self.url}/ws", protocols=protocols, max_msg_size=0, **more
@@ -287,19 +287,19 @@ class Gateway:
     async def greet(
         self, name: str = "alice", *, token: str | None = None, **more: Any
     ) -> tuple[Client, ConnectionId]:
-        """A client that was welcomed."""
+        """Connect a client, send hello and wait for the welcome."""
         client = await self.connect(**more)
         await client.say(Hello(token=token or f"dev:{name}"))
         assert (await client.hear())["type"] == "welcome"
         return client, self.machine.told(ClientConnected)[-1].connection
 
     def perform(self, *effects: GatewayEffect) -> None:
-        """Have the machine give these effects, in one turn."""
+        """Have the machine return these effects for one event."""
         self.machine.script(*effects)
         self.driver.host.post(DrainRequested("as the script has it"))
 
     async def refusal(self, **more: Any) -> int:
-        """The status with which a connection is refused before it is one."""
+        """Try to connect, and return the HTTP status of the upgrade."""
         try:
             await self.connect(**more)
         except aiohttp.WSServerHandshakeError as error:
@@ -309,7 +309,7 @@ class Gateway:
 
 @asynccontextmanager
 async def witness(gateway: Gateway) -> AsyncIterator[Client]:
-    """Another client, which must not notice anything."""
+    """Connect a second client, and check on exit that it was unaffected."""
     other, _ = await gateway.greet("witness")
     yield other
     assert await other.is_served()

@@ -1,4 +1,4 @@
-"""How connections are accepted: some in a turn, all in the end, and none where there is no room."""
+"""Accepting connections in batches, and pausing when descriptors run out."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.sockets]
 
 
 class House:
-    """A listening socket, its acceptor, and who has come in."""
+    """A listening socket, its acceptor, and the accepted connections."""
 
     def __init__(self, *, per_turn: int) -> None:
         self.listener = socket.create_server(("127.0.0.1", 0), backlog=128)
@@ -37,12 +37,12 @@ class House:
             one.close()
 
     def come(self, count: int) -> None:
-        """So many connect at once."""
+        """Open `count` connections at once."""
         address = self.listener.getsockname()
         self.outside += [socket.create_connection(address) for _ in range(count)]
 
     async def until(self, count: int) -> list[int]:
-        """How many were inside after each turn, until so many are."""
+        """Wait for `count` accepted connections. Return the total after each iteration."""
         seen: list[int] = []
         while len(self.inside) < count:
             await asyncio.sleep(0)
@@ -55,12 +55,12 @@ class _Guest(asyncio.Protocol):
         self._house = house
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """It is in."""
+        """Record the connection."""
         self._house.inside.append(transport)
 
 
-def test_some_come_in_with_each_turn_and_all_in_the_end() -> None:
-    """Between them the loop serves others."""
+def test_connections_are_accepted_a_few_per_iteration() -> None:
+    """The event loop can serve other connections in between."""
 
     async def story() -> None:
         with House(per_turn=3) as house:
@@ -72,8 +72,8 @@ def test_some_come_in_with_each_turn_and_all_in_the_end() -> None:
     asyncio.run(story())
 
 
-def test_whoever_is_in_stays_when_nobody_is_accepted_any_more() -> None:
-    """And whoever comes then is refused by the system."""
+def test_closing_keeps_accepted_connections_open() -> None:
+    """The kernel refuses new ones."""
 
     async def story() -> None:
         with House(per_turn=3) as house:
@@ -94,7 +94,7 @@ def test_whoever_is_in_stays_when_nobody_is_accepted_any_more() -> None:
 
 
 async def _filled(house: House, monkeypatch: pytest.MonkeyPatch) -> _Full:
-    """Somebody has come, and the system has no descriptor for it."""
+    """Connect a client while the process is out of file descriptors."""
     full = _Full(house.listener)
     monkeypatch.setattr(house.acceptor, "_listener", full)
     house.acceptor.start()
@@ -103,10 +103,10 @@ async def _filled(house: House, monkeypatch: pytest.MonkeyPatch) -> _Full:
     return full
 
 
-def test_without_a_descriptor_it_pauses_and_goes_on(
+def test_accepting_pauses_while_descriptors_are_exhausted(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It does not spin, and says so once in a pause."""
+    """The acceptor does not spin, and logs once per pause."""
     monkeypatch.setattr("presence_actors.edge.sockets.acceptor._PAUSE_S", 0.05)
 
     async def story() -> None:
@@ -122,8 +122,7 @@ def test_without_a_descriptor_it_pauses_and_goes_on(
     asyncio.run(story())
 
 
-def test_a_door_that_closes_in_a_pause_stays_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The end of the pause opens nothing."""
+def test_an_acceptor_closed_during_a_pause_stays_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("presence_actors.edge.sockets.acceptor._PAUSE_S", 0.02)
 
     async def story() -> None:
@@ -137,7 +136,7 @@ def test_a_door_that_closes_in_a_pause_stays_closed(monkeypatch: pytest.MonkeyPa
 
 
 class _Full:
-    """A listening socket in a process that may open no more."""
+    """A listening socket in a process that is out of file descriptors."""
 
     def __init__(self, listener: socket.socket) -> None:
         self._listener = listener
@@ -145,15 +144,15 @@ class _Full:
         self.was_asked = asyncio.Event()
 
     def fileno(self) -> int:
-        """As the real one."""
+        """Delegate to the real socket."""
         return self._listener.fileno()
 
     def close(self) -> None:
-        """As the real one."""
+        """Delegate to the real socket."""
         self._listener.close()
 
     def accept(self) -> tuple[socket.socket, object]:
-        """There is no descriptor left."""
+        """Fail with EMFILE."""
         self.asked += 1
         self.was_asked.set()
         raise OSError(errno.EMFILE, "Too many open files")

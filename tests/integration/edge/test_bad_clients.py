@@ -1,4 +1,4 @@
-"""Everything that a client can do wrong: what it hears, and that nobody else notices."""
+"""Faulty clients get the right error, and other clients are unaffected."""
 
 import asyncio
 import contextlib
@@ -41,10 +41,10 @@ LONG = "x" * 129
         pytest.param('{"type":"unset","topic":"user:bob"}', "forbidden", id="a user's topic"),
     ],
 )
-def test_a_frame_that_cannot_be_taken_is_answered_and_the_connection_kept(
+def test_an_invalid_frame_gets_an_error_and_keeps_the_connection(
     play: Play, frame: str, code: str
 ) -> None:
-    """The client hears what is wrong; the machine of bad frames only; nobody else anything."""
+    """Only `bad_frame` is reported to the machine. Other clients are unaffected."""
 
     async def story() -> None:
         async with Gateway() as gateway, witness(gateway):
@@ -59,8 +59,7 @@ def test_a_frame_that_cannot_be_taken_is_answered_and_the_connection_kept(
     play(story)
 
 
-def test_the_answer_names_the_request(play: Play) -> None:
-    """So the client knows which one it was."""
+def test_an_error_carries_the_request_id(play: Play) -> None:
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -84,8 +83,8 @@ def test_a_binary_frame_is_a_bad_frame(play: Play) -> None:
     play(story)
 
 
-def test_a_type_that_is_optional_is_passed_over(play: Play) -> None:
-    """It gets no answer, and is no bad frame."""
+def test_an_unknown_optional_type_is_ignored(play: Play) -> None:
+    """It gets no reply, and does not count as a bad frame."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -98,7 +97,7 @@ def test_a_type_that_is_optional_is_passed_over(play: Play) -> None:
 
 
 def test_the_sixth_bad_frame_is_one_too_many(play: Play) -> None:
-    """Five are answered and forgiven, whatever stands between them."""
+    """Five are tolerated, and valid frames in between do not reset the count."""
 
     async def story() -> None:
         async with Gateway() as gateway, witness(gateway):
@@ -116,7 +115,7 @@ def test_the_sixth_bad_frame_is_one_too_many(play: Play) -> None:
 
 
 def test_other_refusals_do_not_count_as_bad_frames(play: Play) -> None:
-    """A client that is newer than its gateway is no broken one, nor is one whose user errs."""
+    """A client is not faulty for being newer than its gateway, or for an invalid request."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -134,7 +133,7 @@ def test_other_refusals_do_not_count_as_bad_frames(play: Play) -> None:
 
 @pytest.mark.parametrize("size", [CLIENT_FRAME_BYTES_MAX + 1, 3_000_000])
 def test_a_frame_that_is_too_big_ends_the_connection(play: Play, size: int) -> None:
-    """It is never gathered; its sender hears the limit, and 1009."""
+    """The frame is never buffered. The client gets an error with the limit, and close 1009."""
 
     async def story() -> None:
         async with Gateway() as gateway, witness(gateway):
@@ -149,8 +148,8 @@ def test_a_frame_that_is_too_big_ends_the_connection(play: Play, size: int) -> N
     play(story)
 
 
-def test_a_frame_in_pieces_may_not_be_bigger_than_a_whole_one(play: Play) -> None:
-    """Endless fragments are seen before they are gathered."""
+def test_the_size_limit_applies_to_fragmented_messages(play: Play) -> None:
+    """The limit is enforced before the last fragment arrives."""
 
     async def story() -> None:
         async with Gateway() as gateway, witness(gateway):
@@ -169,7 +168,7 @@ def test_a_frame_in_pieces_may_not_be_bigger_than_a_whole_one(play: Play) -> Non
 
 
 async def hear_the_end(client: Client, code: str, closing: int) -> None:
-    """The client hears why, and is closed."""
+    """Check that the client gets this error, and then this close code."""
     assert (await client.hear())["code"] == code
     assert (await client.end())[0] == closing
 
@@ -184,10 +183,10 @@ async def hear_the_end(client: Client, code: str, closing: int) -> None:
         pytest.param('{"type":"bye"}', "unauthorized", 4401, id="bye before hello"),
     ],
 )
-def test_a_client_that_is_nobody_is_told_so_and_closed(
+def test_a_client_that_fails_to_authenticate_gets_an_error_and_is_closed(
     play: Play, hello: str, code: str, closing: int
 ) -> None:
-    """The machine never hears of it."""
+    """The machine receives no event."""
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:
@@ -199,8 +198,8 @@ def test_a_client_that_is_nobody_is_told_so_and_closed(
     play(story)
 
 
-def test_a_token_that_has_run_out_is_told_apart(play: Play) -> None:
-    """Its owner fetches a new one and comes back."""
+def test_an_expired_token_has_its_own_error_code(play: Play) -> None:
+    """The client can then fetch a new token and reconnect."""
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:
@@ -211,8 +210,8 @@ def test_a_token_that_has_run_out_is_told_apart(play: Play) -> None:
     play(story)
 
 
-def test_a_later_hello_needs_a_good_token_and_without_one_the_old_one_holds(play: Play) -> None:
-    """The machine hears of newer tokens only."""
+def test_a_later_hello_without_a_valid_token_keeps_the_old_token(play: Play) -> None:
+    """Only a valid new token is reported to the machine."""
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:
@@ -246,8 +245,8 @@ def test_bad_frames_before_hello_are_answered_and_counted(play: Play) -> None:
     play(story)
 
 
-def test_a_client_that_says_nothing_is_closed_in_time(play: Play) -> None:
-    """With a code that lets it come back later."""
+def test_a_client_without_hello_times_out(play: Play) -> None:
+    """The close code allows a reconnect."""
 
     async def story() -> None:
         async with Gateway(limits=EdgeLimits(hello_ms=50)) as gateway, witness(gateway):
@@ -259,7 +258,7 @@ def test_a_client_that_says_nothing_is_closed_in_time(play: Play) -> None:
 
 
 def test_silent_connections_have_a_limit(play: Play) -> None:
-    """Whoever says hello, or goes, makes room again."""
+    """A hello or a disconnect frees a slot."""
 
     async def story() -> None:
         async with Gateway(limits=EdgeLimits(unauthenticated_max=2)) as gateway:
@@ -279,8 +278,7 @@ def test_silent_connections_have_a_limit(play: Play) -> None:
     play(story)
 
 
-def test_nothing_is_heard_of_a_client_after_its_end(play: Play) -> None:
-    """What it says after bye is dropped."""
+def test_frames_after_bye_are_dropped(play: Play) -> None:
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -327,8 +325,8 @@ def test_without_a_common_protocol_there_is_no_connection(
         pytest.param("http://127.0.0.1", 403, id="our host at another port"),
     ],
 )
-def test_a_page_comes_in_only_by_its_exact_origin(play: Play, origin: str, status: int) -> None:
-    """A foreign page cannot ride on what the browser knows."""
+def test_an_origin_must_match_exactly(play: Play, origin: str, status: int) -> None:
+    """This prevents cross-site WebSocket hijacking."""
 
     async def story() -> None:
         async with Gateway(allowed_origins=["https://good.example"]) as gateway:
@@ -340,7 +338,7 @@ def test_a_page_comes_in_only_by_its_exact_origin(play: Play, origin: str, statu
 
 
 def test_an_open_gateway_answers_to_loopback_names_only(play: Play) -> None:
-    """A page whose name was rebound to this machine still sends its own name."""
+    """After DNS rebinding, a page still sends its own host name."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -356,7 +354,7 @@ def test_an_open_gateway_answers_to_loopback_names_only(play: Play) -> None:
 
 
 def test_a_gateway_with_a_key_answers_to_any_name(play: Play) -> None:
-    """There the token protects, and the public name is not known to it."""
+    """Tokens protect such a gateway, and it does not know its public name."""
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:
@@ -369,8 +367,8 @@ def test_a_gateway_with_a_key_answers_to_any_name(play: Play) -> None:
     play(story)
 
 
-def test_what_is_no_upgrade_is_told_what_this_address_is_for(play: Play) -> None:
-    """A person who opens it in a browser gets a sentence."""
+def test_a_plain_request_to_the_socket_path_gets_426(play: Play) -> None:
+    """Opening the URL in a browser shows an explanation."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -393,7 +391,7 @@ def test_what_is_no_upgrade_is_told_what_this_address_is_for(play: Play) -> None
 
 
 def test_garbage_instead_of_http_is_refused(play: Play, caplog: pytest.LogCaptureFixture) -> None:
-    """Nobody else notices, and it does not fill the log."""
+    """Other clients are unaffected, and no traceback is logged."""
 
     async def story() -> None:
         async with Gateway() as gateway, witness(gateway):
@@ -432,10 +430,10 @@ def test_a_protocol_error_of_websocket_ends_the_connection(play: Play) -> None:
         ("POST", "/realtime/v1/api/broadcast"),
     ],
 )
-def test_a_body_that_is_not_what_its_headers_say_is_a_bad_request(
+def test_a_body_that_does_not_match_its_headers_is_a_bad_request(
     play: Play, caplog: pytest.LogCaptureFixture, method: str, path: str
 ) -> None:
-    """And no fault of ours, with a traceback in the log."""
+    """It is not logged as a server error."""
 
     async def story() -> None:
         async with Gateway() as gateway, aiohttp.ClientSession() as session:
@@ -449,10 +447,10 @@ def test_a_body_that_is_not_what_its_headers_say_is_a_bad_request(
     assert not caplog.records
 
 
-def test_a_body_that_does_not_come_is_not_waited_for(
+def test_an_incomplete_body_times_out(
     play: Play, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Nor is one whose sender goes away in the middle of it, which is no fault of ours."""
+    """Neither the timeout nor a disconnect within the body is logged as a server error."""
     monkeypatch.setattr(parameters, "_BODY_S", 0.1)
     head = (
         b"POST /v1/heartbeat HTTP/1.1\r\nHost: localhost\r\nContent-Length: 200\r\n"

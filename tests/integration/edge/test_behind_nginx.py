@@ -1,4 +1,4 @@
-"""Gateways behind nginx, with the very configuration that `docs/operating.md` shows."""
+"""Gateways behind nginx, with the exact configuration from `docs/operating.md`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.integration.free_ports import first_of_free_ports
 pytestmark = pytest.mark.sockets
 
 DOCUMENT = Path(__file__).parents[3] / "docs" / "operating.md"
-#: What the document leaves to the rest of an nginx configuration, and paths that we may write.
+#: The rest of the nginx configuration, with writable paths.
 AROUND = """
 daemon off;
 master_process off;
@@ -49,7 +49,7 @@ http {{
 
 @pytest.fixture(scope="module")
 def nginx() -> str:
-    """The program; where CI is true, a test without it fails."""
+    """Return the path of nginx. If it is missing, fail in CI and skip elsewhere."""
     program = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
     if program is None:
         trouble = "needs nginx (nginx-light of Debian)"
@@ -60,7 +60,7 @@ def nginx() -> str:
 
 
 class Outside:
-    """The world in front of the proxy."""
+    """Makes requests through the proxy."""
 
     def __init__(self, port: int, certificate: Path, http: aiohttp.ClientSession) -> None:
         self.url = f"https://localhost:{port}"
@@ -68,7 +68,7 @@ class Outside:
         self._trust = ssl.create_default_context(cafile=certificate)
 
     async def connect(self, *, forwarded_for: str = "192.0.2.7") -> Client:
-        """A client from some address; as if there were another proxy before this one."""
+        """Connect a client from this address, as if through a further proxy."""
         socket = await self.http.ws_connect(
             f"{self.url}/ws",
             protocols=[SUBPROTOCOL],
@@ -78,13 +78,13 @@ class Outside:
         return Client(socket)
 
     def get(self, path: str) -> aiohttp.client._RequestContextManager:
-        """An answer to a user's request."""
+        """Send a GET with a user's token."""
         headers = {"Authorization": f"Bearer {mint('ann', key=KEY)}"}
         return self.http.get(self.url + path, ssl=self._trust, headers=headers)
 
 
 def _signed_by_itself(folder: Path) -> tuple[Path, Path]:
-    """A certificate for localhost, and its key."""
+    """Create a self-signed certificate for localhost, and its key."""
     certificate, key = folder / "presence.pem", folder / "presence.key"
     words = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:prime256v1"
     names = "-subj /CN=localhost -addext subjectAltName=DNS:localhost"
@@ -95,7 +95,7 @@ def _signed_by_itself(folder: Path) -> tuple[Path, Path]:
 
 @asynccontextmanager
 async def proxied(nginx: str, folder: Path, *gateways: Gateway) -> AsyncIterator[Outside]:
-    """The documented proxy in front of two gateways."""
+    """Run the documented proxy in front of two gateways."""
     certificate, key = _signed_by_itself(folder)
     port = first_of_free_ports(1)
     (documented,) = re.findall(r"```nginx\n(.*?)```", DOCUMENT.read_text(), re.DOTALL)
@@ -133,9 +133,9 @@ async def _until_it_answers(outside: Outside) -> None:
 
 
 def test_clients_find_a_gateway_behind_nginx(nginx: str, tmp_path: Path) -> None:
-    """Over TLS, from a page of that host; a gateway that is being emptied is passed over.
+    """Same-origin clients connect over TLS, and nginx skips a draining gateway.
 
-    A stream of events comes through at once, and not when some buffer is full.
+    Event streams pass through without buffering.
     """
 
     async def story() -> None:
@@ -162,8 +162,8 @@ def test_clients_find_a_gateway_behind_nginx(nginx: str, tmp_path: Path) -> None
     asyncio.run(story())
 
 
-def test_the_clients_of_a_proxy_are_told_apart(nginx: str, tmp_path: Path) -> None:
-    """Who keeps silent too often is sent away, and nobody else of the same proxy."""
+def test_clients_behind_a_proxy_are_limited_per_address(nginx: str, tmp_path: Path) -> None:
+    """Too many silent connections from one address do not lock out other addresses."""
 
     async def story() -> None:
         limits = EdgeLimits(unauthenticated_per_address_max=2)

@@ -1,4 +1,4 @@
-"""The benchmark of a gateway measures what it says, and says whether an aim is met."""
+"""The gateway benchmark runs, and reports whether each target is met."""
 
 import subprocess
 import sys
@@ -12,8 +12,8 @@ from benchmarks.gateway_rows import Aim, Row
 pytestmark = [pytest.mark.sockets]
 
 
-def test_an_aim_is_for_the_ratio_where_there_is_a_yardstick_and_for_the_value_elsewhere() -> None:
-    """And is neither met nor missed where the yardstick is not there."""
+def test_a_target_applies_to_the_ratio_to_a_baseline_or_else_to_the_value() -> None:
+    """If the baseline was not measured, the target is neither met nor missed."""
     assert Row("x", 1, 12.0, "us", "C", 10.0, Aim(1.25)).is_met is True
     assert Row("x", 1, 13.0, "us", "C", 10.0, Aim(1.25)).is_met is False
     assert Row("x", 1, 13.0, "us", "C", None, Aim(1.25)).is_met is None
@@ -23,7 +23,7 @@ def test_an_aim_is_for_the_ratio_where_there_is_a_yardstick_and_for_the_value_el
 
 @pytest.mark.ray
 def test_a_section_runs_and_gives_its_rows(tmp_path: Path) -> None:
-    """A real gateway in a process of its own, and a crowd in another."""
+    """A real gateway runs in one process, and its clients in another."""
     path = tmp_path / "rows.json"
     command = [sys.executable, "-m", "benchmarks.bench_gateway"]
     done = subprocess.run(

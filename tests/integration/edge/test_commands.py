@@ -1,4 +1,4 @@
-"""Acts over real HTTP: a whole cluster behind two gateways, native and Phoenix clients of it."""
+"""Commands over real HTTP, on a cluster with two gateways and native and Phoenix clients."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SERVER = "dev-server:shop"
 
 
 class Shop:
-    """An app server that talks to both gateways of a cluster."""
+    """An app server that sends requests to both gateways of a cluster."""
 
     def __init__(self, cluster: SmallCluster) -> None:
         self.cluster = cluster
@@ -52,7 +52,7 @@ class Shop:
         gateway: int = 0,
         token: str | None = SERVER,
     ) -> tuple[int, Any]:
-        """Status and body of an answer."""
+        """Send a request, and return the status and body."""
         assert self._session is not None
         headers = {} if token is None else {"Authorization": f"Bearer {token}"}
         data = body if isinstance(body, bytes) or body is None else json.dumps(body).encode()
@@ -61,13 +61,13 @@ class Shop:
             return answer.status, await answer.json()
 
     async def room(self, gateway: int = 1) -> list[dict[str, Any]]:
-        """Who is in the lobby."""
+        """Return the entries of the lobby."""
         status, body = await self.ask("GET", "/v1/topics/lobby", gateway=gateway)
         assert status == 200
         return list(body["entries"])
 
     async def until_room(self, users: list[str]) -> None:
-        """Return when these are in the lobby, one name for each device."""
+        """Wait until the lobby has exactly these users, listed once per device."""
         async with asyncio.timeout(STEP_SECONDS):
             while True:
                 if sorted(entry["key"] for entry in await self.room()) == users:
@@ -75,7 +75,7 @@ class Shop:
                 await asyncio.sleep(0.02)
 
     async def client(self, name: str, gateway: int) -> Client:
-        """A client in the lobby, by hand."""
+        """Connect a minimal native client and join the lobby."""
         assert self._session is not None
         url = self.cluster.urls[gateway] + "/ws"
         client = Client(await self._session.ws_connect(url, protocols=(SUBPROTOCOL,)))
@@ -86,7 +86,7 @@ class Shop:
         return client
 
     async def phoenix(self, name: str, gateway: int) -> aiohttp.ClientWebSocketResponse:
-        """A Phoenix client in the lobby, by hand."""
+        """Connect a minimal Phoenix client and join the lobby."""
         assert self._session is not None
         query = urllib.parse.urlencode({"token": f"dev:{name}", "vsn": "2.0.0"})
         url = f"{self.cluster.urls[gateway]}/socket/websocket?{query}"
@@ -96,7 +96,7 @@ class Shop:
 
 
 def test_an_app_server_kicks_a_user_from_every_gateway(play: Play) -> None:
-    """Native clients are told why and that it is final, Phoenix clients by closed channels."""
+    """Native clients get the reason and a final close code; Phoenix channels are closed."""
 
     async def story() -> None:
         async with SmallCluster() as cluster, Shop(cluster) as shop:
@@ -120,7 +120,7 @@ def test_an_app_server_kicks_a_user_from_every_gateway(play: Play) -> None:
 
 
 def test_the_python_client_does_not_come_back_after_a_kick(play: Play) -> None:
-    """Its application hears that the session is over."""
+    """The application gets `SessionLost`."""
 
     async def story() -> None:
         async with SmallCluster() as cluster, Shop(cluster) as shop:
@@ -138,7 +138,7 @@ def test_the_python_client_does_not_come_back_after_a_kick(play: Play) -> None:
 
 
 def test_one_session_is_kicked_by_the_ref_of_its_entry(play: Play) -> None:
-    """The others of the user stay."""
+    """The user's other sessions stay."""
 
     async def story() -> None:
         async with SmallCluster() as cluster, Shop(cluster) as shop:
@@ -152,14 +152,14 @@ def test_one_session_is_kicked_by_the_ref_of_its_entry(play: Play) -> None:
             assert await first.end() == (4403, "kicked")
             await shop.until_room(["alice"])
             assert await second.is_served()
-            # Once more is the same as once.
+            # The kick is idempotent.
             assert (await shop.ask("DELETE", path))[0] == 200
 
     play(story)
 
 
-def test_an_app_server_chooses_what_a_user_shows(play: Play) -> None:
-    """On all devices, for a while or until it is taken back."""
+def test_an_app_server_sets_the_intent_of_a_user(play: Play) -> None:
+    """The intent applies to all devices until it expires or is cleared."""
 
     async def story() -> None:
         async with SmallCluster() as cluster, Shop(cluster) as shop:
@@ -185,8 +185,8 @@ def test_an_app_server_chooses_what_a_user_shows(play: Play) -> None:
     play(story)
 
 
-def test_an_app_server_has_somebody_be_here_who_has_no_socket(play: Play) -> None:
-    """For as long as it says so again, at whichever gateway."""
+def test_an_app_server_publishes_an_http_session(play: Play) -> None:
+    """The session lasts as long as it is renewed, at any gateway."""
 
     async def story() -> None:
         async with SmallCluster() as cluster, Shop(cluster) as shop:
@@ -208,8 +208,8 @@ def test_an_app_server_has_somebody_be_here_who_has_no_socket(play: Play) -> Non
     play(story)
 
 
-def test_a_device_posts_and_is_here_until_it_stops(play: Play) -> None:
-    """With the token of its user, who need not be named."""
+def test_an_http_session_lasts_while_its_device_sends_heartbeats(play: Play) -> None:
+    """The token identifies the user."""
 
     async def story() -> None:
         async with SmallCluster() as cluster, Shop(cluster) as shop:
@@ -238,8 +238,8 @@ def test_a_device_posts_and_is_here_until_it_stops(play: Play) -> None:
     play(story)
 
 
-def test_a_device_that_was_kicked_is_told_so_by_its_next_post(play: Play) -> None:
-    """409: it does not go on under this name."""
+def test_a_kicked_http_session_gets_409_for_its_next_heartbeat(play: Play) -> None:
+    """It cannot continue under the same name."""
 
     async def story() -> None:
         async with SmallCluster() as cluster, Shop(cluster) as shop:
@@ -268,10 +268,10 @@ ACTS = [
 
 
 @pytest.mark.parametrize(("method", "path", "body", "scope"), ACTS)
-def test_nobody_acts_without_the_scope_for_it(
+def test_a_command_requires_its_scope(
     play: Play, method: str, path: str, body: object, scope: Scope
 ) -> None:
-    """Neither people, nor app servers with all other scopes; nothing reaches the machine."""
+    """Users and app servers with all other scopes are refused; nothing reaches the machine."""
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:
@@ -292,8 +292,8 @@ def test_nobody_acts_without_the_scope_for_it(
     play(story)
 
 
-def test_at_an_open_gateway_nobody_acts_without_a_token(play: Play) -> None:
-    """A page of elsewhere may send requests there, but not this header."""
+def test_a_command_requires_a_token_at_an_open_gateway(play: Play) -> None:
+    """A cross-origin page can send requests there, but not the Authorization header."""
 
     async def story() -> None:
         async with SmallCluster() as cluster, Shop(cluster) as shop:
@@ -334,7 +334,7 @@ def test_at_an_open_gateway_nobody_acts_without_a_token(play: Play) -> None:
 def test_a_bad_request_gets_one_clear_error_and_does_nothing(
     play: Play, method: str, path: str, body: object, status: int, code: str
 ) -> None:
-    """JSON with a code and a sentence, as for reading."""
+    """The error is JSON with a code and a message, as for reads."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -352,8 +352,8 @@ def test_a_bad_request_gets_one_clear_error_and_does_nothing(
 
 
 @pytest.mark.usefixtures("no_refill")
-def test_devices_that_post_too_often_are_told_when_to_come_again(play: Play) -> None:
-    """All devices of one user together; another user is not concerned."""
+def test_http_heartbeats_are_rate_limited(play: Play) -> None:
+    """All devices of a user share the limit. Other users are unaffected."""
 
     async def story() -> None:
         async with SmallCluster() as cluster, Shop(cluster) as shop:
@@ -370,8 +370,8 @@ def test_devices_that_post_too_often_are_told_when_to_come_again(play: Play) -> 
     play(story)
 
 
-def test_a_gateway_that_is_being_emptied_takes_no_device_in(play: Play) -> None:
-    """It may still kick: whoever is asked, it is done."""
+def test_a_draining_gateway_refuses_http_sessions(play: Play) -> None:
+    """It still accepts kicks."""
 
     async def story() -> None:
         async with SmallCluster() as cluster, Shop(cluster) as shop:
@@ -385,8 +385,8 @@ def test_a_gateway_that_is_being_emptied_takes_no_device_in(play: Play) -> None:
     play(story)
 
 
-def test_the_example_shows_what_its_docstring_says_and_ends() -> None:
-    """As a reader runs it, against a cluster without Ray."""
+def test_the_app_server_example_prints_its_documented_output() -> None:
+    """The example runs as a script, against a cluster without Ray."""
 
     async def story() -> tuple[int | None, str, str]:
         async with SmallCluster(gateways=1) as cluster:

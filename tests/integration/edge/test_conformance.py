@@ -1,7 +1,7 @@
-"""RFC 6455 by the letter: each library for sockets must pass, on each loop.
+"""Conformance with RFC 6455, for each socket library on each event loop.
 
-The cases follow those of the Autobahn test suite, as far as our protocols can meet them:
-framing, pings, reserved bits, opcodes, fragments, UTF-8, closing, limits.
+The cases follow the Autobahn test suite, as far as it applies to the gateway's protocols: framing,
+pings, reserved bits, opcodes, fragments, UTF-8, closing, limits.
 """
 
 import asyncio
@@ -34,7 +34,7 @@ QUESTION = b'{"type":"ping","t":5}'
 
 
 async def expect_failure(gateway: Gateway, *sent: bytes, code: int) -> None:
-    """A client that sends this is closed with the code; others are served on."""
+    """Check that sending this closes the connection with `code`, and affects no other client."""
     async with witness(gateway):
         raw = await RawSocket.open(gateway)
         for data in sent:
@@ -48,7 +48,7 @@ async def expect_failure(gateway: Gateway, *sent: bytes, code: int) -> None:
 
 @pytest.mark.parametrize("size", [21, 125, 126, 127, 65_535, CLIENT_FRAME_BYTES_MAX])
 def test_a_text_of_any_length_is_read(play: Play, size: int) -> None:
-    """Each form of the length, and the largest that we take."""
+    """Covers each length encoding, and the largest accepted size."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -60,7 +60,7 @@ def test_a_text_of_any_length_is_read(play: Play, size: int) -> None:
 
 
 def test_a_frame_that_comes_in_single_bytes_is_read(play: Play) -> None:
-    """Header, mask and payload may each arrive apart."""
+    """Header, mask and payload may arrive separately."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -71,8 +71,8 @@ def test_a_frame_that_comes_in_single_bytes_is_read(play: Play) -> None:
     play(story)
 
 
-def test_a_binary_message_is_told_from_a_text(play: Play) -> None:
-    """Whole or in pieces."""
+def test_a_binary_message_is_distinguished_from_text(play: Play) -> None:
+    """Both unfragmented and fragmented."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -105,7 +105,7 @@ def test_a_binary_message_is_told_from_a_text(play: Play) -> None:
     ],
 )
 def test_a_frame_that_breaks_the_protocol_ends_the_connection(play: Play, wrong: bytes) -> None:
-    """With 1002, as the standard has it; nobody else notices."""
+    """The close code is 1002, as the standard requires. Other clients are unaffected."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -125,10 +125,10 @@ def test_a_frame_that_breaks_the_protocol_ends_the_connection(play: Play, wrong:
         ),
     ],
 )
-def test_what_aiohttp_lets_pass_ends_the_connection(
+def test_picows_rejects_violations_that_aiohttp_tolerates(
     play: Play, sockets: SocketLibrary, wrong: bytes
 ) -> None:
-    """It harms nobody but its sender, so the second library may stay as it is."""
+    """These harm only their sender, so aiohttp's leniency is acceptable."""
     if sockets is SocketLibrary.AIOHTTP:
         pytest.skip("aiohttp takes frames without a mask, and codes that never stand in a frame")
 
@@ -140,8 +140,8 @@ def test_what_aiohttp_lets_pass_ends_the_connection(
 
 
 @pytest.mark.parametrize("size", [CLIENT_FRAME_BYTES_MAX + 1, 1 << 40])
-def test_a_frame_that_announces_too_much_is_refused_before_it_comes(play: Play, size: int) -> None:
-    """Its header is enough; whoever sends on can read why."""
+def test_an_oversized_frame_is_refused_by_its_header(play: Play, size: int) -> None:
+    """A client that keeps sending can still read the close frame."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -151,8 +151,8 @@ def test_a_frame_that_announces_too_much_is_refused_before_it_comes(play: Play, 
     play(story)
 
 
-def test_what_follows_a_broken_frame_is_not_gathered(play: Play) -> None:
-    """A client may send for as long as it takes to close; nothing of it is kept."""
+def test_input_after_an_invalid_frame_is_discarded(play: Play) -> None:
+    """A client may keep sending until the connection closes."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -172,7 +172,7 @@ def test_what_follows_a_broken_frame_is_not_gathered(play: Play) -> None:
 
 @pytest.mark.parametrize("payload", [b"", b"hello", b"\x00\xff\xfe", b"x" * 125])
 def test_a_ping_is_answered_with_its_payload(play: Play, payload: bytes) -> None:
-    """Whatever it is, up to the limit of the standard."""
+    """Any payload is echoed, up to the standard's limit."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -184,8 +184,8 @@ def test_a_ping_is_answered_with_its_payload(play: Play, payload: bytes) -> None
     play(story)
 
 
-def test_a_pong_that_nobody_asked_for_is_passed_over(play: Play) -> None:
-    """It may serve as a sign of life in one direction."""
+def test_an_unsolicited_pong_is_ignored(play: Play) -> None:
+    """It may serve as a one-way heartbeat."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -197,7 +197,7 @@ def test_a_pong_that_nobody_asked_for_is_passed_over(play: Play) -> None:
 
 
 def test_a_client_that_answers_pings_stays_and_a_silent_one_goes(play: Play) -> None:
-    """A wire that was cut says nothing itself."""
+    """A broken link is detectable only by its silence."""
 
     async def story() -> None:
         async with Gateway(lease_ms=150) as gateway:
@@ -217,8 +217,8 @@ def test_a_client_that_answers_pings_stays_and_a_silent_one_goes(play: Play) -> 
 
 
 @pytest.mark.parametrize("count", [2, 5, 21])
-def test_a_text_in_pieces_is_one_text(play: Play, count: int) -> None:
-    """Also where a piece is empty, and where pings stand between them."""
+def test_a_fragmented_text_is_reassembled(play: Play, count: int) -> None:
+    """Fragments may be empty, and interleaved with pings."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -240,8 +240,8 @@ def test_a_text_in_pieces_is_one_text(play: Play, count: int) -> None:
 # ----------------------------------------------------------------------------------------- UTF-8
 
 
-def test_a_character_may_be_cut_by_pieces(play: Play) -> None:
-    """What must be valid is the whole text."""
+def test_a_character_may_span_fragments(play: Play) -> None:
+    """Only the whole text must be valid UTF-8."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -267,8 +267,7 @@ def test_a_character_may_be_cut_by_pieces(play: Play) -> None:
     ],
 )
 @pytest.mark.parametrize("pieces", [1, 2])
-def test_a_text_that_is_no_utf_8_ends_the_connection(play: Play, words: bytes, pieces: int) -> None:
-    """With 1007."""
+def test_invalid_utf_8_closes_with_1007(play: Play, words: bytes, pieces: int) -> None:
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -295,7 +294,7 @@ def test_a_text_that_is_no_utf_8_ends_the_connection(play: Play, words: bytes, p
     ],
 )
 def test_a_client_that_closes_gets_its_answer(play: Play, payload: bytes) -> None:
-    """The same code, or 1000, and then the end of the stream; what it says after does not count."""
+    """The reply has the same code or 1000, and ends the stream. Later frames are ignored."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -303,7 +302,7 @@ def test_a_client_that_closes_gets_its_answer(play: Play, payload: bytes) -> Non
             raw.send(frame(FINAL | CLOSE, payload) + text(QUESTION.decode()))
             answer = await raw.frame()
             assert answer.first == FINAL | CLOSE
-            # aiohttp says that all is well, whatever the client closed with.
+            # aiohttp replies with 1000 to any close code.
             said = int.from_bytes(payload[:2], "big") if payload else None
             assert answer.code in (said, 1000)
             await gateway.machine.until(ClientDisconnected)
@@ -323,10 +322,8 @@ def test_a_client_that_closes_gets_its_answer(play: Play, payload: bytes) -> Non
         pytest.param(b"\x03\xe8\xff", 1007, id="a reason that is no UTF-8"),
     ],
 )
-def test_a_closing_frame_that_is_none_is_answered_with_what_is_wrong(
-    play: Play, payload: bytes, code: int
-) -> None:
-    """The connection is lost in either case, and not in order."""
+def test_an_invalid_close_frame_gets_an_error_code(play: Play, payload: bytes, code: int) -> None:
+    """The disconnect does not count as orderly."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -338,8 +335,8 @@ def test_a_closing_frame_that_is_none_is_answered_with_what_is_wrong(
     play(story)
 
 
-def test_a_client_that_is_closed_and_answers_is_let_go(play: Play) -> None:
-    """What we close with arrives, and the stream ends when the client has answered."""
+def test_the_closing_handshake_completes_when_the_client_answers(play: Play) -> None:
+    """The client receives the close code, and the stream ends after its reply."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -352,7 +349,7 @@ def test_a_client_that_is_closed_and_answers_is_let_go(play: Play) -> None:
 
 
 def test_a_client_that_is_closed_and_does_not_answer_is_cut_off(play: Play) -> None:
-    """It has `close_ms`."""
+    """The timeout is `close_ms`."""
 
     async def story() -> None:
         async with Gateway(limits=EdgeLimits(close_ms=100)) as gateway:
@@ -366,8 +363,7 @@ def test_a_client_that_is_closed_and_does_not_answer_is_cut_off(play: Play) -> N
     play(story)
 
 
-def test_a_client_that_closes_its_direction_only_is_gone(play: Play) -> None:
-    """A half-closed socket serves nobody."""
+def test_a_half_closed_connection_is_disconnected(play: Play) -> None:
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -380,7 +376,7 @@ def test_a_client_that_closes_its_direction_only_is_gone(play: Play) -> None:
 
 
 def test_a_client_that_vanishes_is_reported_once(play: Play) -> None:
-    """A reset is no orderly end."""
+    """A reset is not an orderly disconnect."""
 
     async def story() -> None:
         async with Gateway() as gateway, witness(gateway):
@@ -396,8 +392,8 @@ def test_a_client_that_vanishes_is_reported_once(play: Play) -> None:
 # ------------------------------------------------------------------------------- slow and greedy
 
 
-def test_a_client_that_reads_nothing_holds_little_and_is_let_go(play: Play) -> None:
-    """However much there is to tell, what waits for it is bounded; others get everything."""
+def test_a_client_that_reads_nothing_has_a_bounded_backlog_and_is_closed(play: Play) -> None:
+    """The bound holds however much is sent. Other clients are unaffected."""
 
     async def story() -> None:
         limits = EdgeLimits(unsent_bytes_max=200_000, close_ms=100)
@@ -417,8 +413,8 @@ def test_a_client_that_reads_nothing_holds_little_and_is_let_go(play: Play) -> N
     play(story)
 
 
-def test_a_client_that_pings_and_reads_nothing_makes_nothing_wait(play: Play) -> None:
-    """Its answers would pile up otherwise: a way to fill our memory for free."""
+def test_pongs_do_not_pile_up_for_a_client_that_reads_nothing(play: Play) -> None:
+    """Otherwise a client could fill the gateway's memory at no cost."""
 
     async def story() -> None:
         async with Gateway() as gateway, witness(gateway):
@@ -434,7 +430,7 @@ def test_a_client_that_pings_and_reads_nothing_makes_nothing_wait(play: Play) ->
                 raw.send(100 * frame(FINAL | PING, b"x" * 125))
                 await asyncio.sleep(0.001)
                 worst = max(worst, conn.unsent_bytes)
-            # Of five millions; aiohttp waits for its reader only beyond a quarter of one.
+            # 5 MB of pings were sent. aiohttp applies backpressure only beyond about 250 kB.
             assert worst < 300_000
             raw.vanish()
 

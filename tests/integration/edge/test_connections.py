@@ -1,4 +1,4 @@
-"""Clients that come in as they should, and what becomes of their connections."""
+"""The life cycle of the connections of well-behaved clients."""
 
 import asyncio
 import gc
@@ -20,8 +20,8 @@ from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway, Play, wi
 pytestmark = pytest.mark.sockets
 
 
-def test_a_client_that_says_who_it_is_gets_served(play: Play) -> None:
-    """The machine hears who it is, then its hello without the token."""
+def test_an_authenticated_client_is_served(play: Play) -> None:
+    """The machine receives the identity, then the hello without the token."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -37,7 +37,7 @@ def test_a_client_that_says_who_it_is_gets_served(play: Play) -> None:
 
 
 def test_a_token_may_come_in_the_header(play: Play) -> None:
-    """As server programs do it; one in the hello wins."""
+    """Server programs use the header. A token in the hello takes precedence."""
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:
@@ -51,8 +51,8 @@ def test_a_token_may_come_in_the_header(play: Play) -> None:
     play(story)
 
 
-def test_what_the_machine_says_in_one_turn_arrives_in_its_order(play: Play) -> None:
-    """Each client hears what is for it, and only that."""
+def test_the_deliveries_of_one_event_arrive_in_order(play: Play) -> None:
+    """Each client receives exactly its own messages."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -88,8 +88,8 @@ def test_a_frame_of_any_length_arrives_whole(play: Play, size: int) -> None:
     play(story)
 
 
-def test_what_is_for_other_nodes_goes_to_the_links(play: Play) -> None:
-    """The driver does not look into it."""
+def test_peer_messages_go_to_the_links(play: Play) -> None:
+    """The driver does not inspect them."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -99,8 +99,8 @@ def test_what_is_for_other_nodes_goes_to_the_links(play: Play) -> None:
     play(story)
 
 
-def test_a_client_that_says_bye_leaves_in_order(play: Play) -> None:
-    """Its end is reported at once, as an orderly one, and the socket closed as usual."""
+def test_bye_is_an_orderly_disconnect(play: Play) -> None:
+    """The disconnect is reported at once, and the socket closes normally."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -116,8 +116,8 @@ def test_a_client_that_says_bye_leaves_in_order(play: Play) -> None:
 
 
 @pytest.mark.parametrize("how", ["closes", "vanishes"])
-def test_a_client_that_goes_without_a_word_is_lost(play: Play, how: str) -> None:
-    """The machine hears of it once, and not as an orderly end: it may come back."""
+def test_a_disconnect_without_bye_is_not_orderly(play: Play, how: str) -> None:
+    """It is reported to the machine once. The client may come back."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -136,7 +136,7 @@ def test_a_client_that_goes_without_a_word_is_lost(play: Play, how: str) -> None
 
 
 def test_the_machine_may_close_a_connection(play: Play) -> None:
-    """With its code and reason, after what it said before; the client's end is then a fact."""
+    """The code and reason follow the earlier messages. The disconnect is then reported."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -155,7 +155,7 @@ def test_the_machine_may_close_a_connection(play: Play) -> None:
 
 
 def test_a_reason_that_is_too_long_for_a_closing_frame_is_cut(play: Play) -> None:
-    """A closing frame has 123 bytes for it, and no half characters."""
+    """The reason is truncated to 123 bytes, at a character boundary."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -167,7 +167,7 @@ def test_a_reason_that_is_too_long_for_a_closing_frame_is_cut(play: Play) -> Non
 
 
 def test_a_client_that_does_not_read_is_closed_and_the_others_get_all(play: Play) -> None:
-    """It is told 4513 behind what it was sent; nobody waits for it.
+    """The slow client gets close 4513 after its backlog, and delays no other client.
 
     slow   . . . . . (does not read) . . . . . reads ... 4513
     quick  1 2 3 4 ...                           n
@@ -192,8 +192,8 @@ def test_a_client_that_does_not_read_is_closed_and_the_others_get_all(play: Play
     play(story)
 
 
-def test_one_turn_may_say_more_than_a_slow_client_may_be_behind(play: Play) -> None:
-    """The snapshot of a large room does not make a client slow that has read all before."""
+def test_one_batch_may_exceed_the_backlog_limit(play: Play) -> None:
+    """A large snapshot does not mark an up-to-date client as slow."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -207,7 +207,7 @@ def test_one_turn_may_say_more_than_a_slow_client_may_be_behind(play: Play) -> N
 
 
 def test_a_client_that_reads_nothing_at_all_does_not_hold_its_socket(play: Play) -> None:
-    """If it does not answer the closing frame in time, it is cut off."""
+    """The connection is aborted if the close frame is not answered in time."""
 
     async def story() -> None:
         async with Gateway(limits=EdgeLimits(close_ms=100)) as gateway:
@@ -221,7 +221,7 @@ def test_a_client_that_reads_nothing_at_all_does_not_hold_its_socket(play: Play)
 
 
 def test_a_silent_socket_is_pinged_and_dropped(play: Play) -> None:
-    """A peer that is gone without a word is noticed without its help; a living one just answers."""
+    """Pings detect a dead peer. A live one answers and stays."""
 
     async def story() -> None:
         async with Gateway(lease_ms=150) as gateway:
@@ -235,8 +235,8 @@ def test_a_silent_socket_is_pinged_and_dropped(play: Play) -> None:
     play(story)
 
 
-def test_stopping_sends_everybody_elsewhere(play: Play) -> None:
-    """Each is told so, then closed with 1012, and the port is free again."""
+def test_stopping_sends_all_clients_elsewhere(play: Play) -> None:
+    """Clients get `goaway` and close 1012, and the port is released."""
 
     async def story() -> None:
         gateway = Gateway()
@@ -255,7 +255,7 @@ def test_stopping_sends_everybody_elsewhere(play: Play) -> None:
 
 
 def test_a_gateway_that_is_drained_refuses_before_the_upgrade(play: Play) -> None:
-    """Until that is called off."""
+    """It accepts connections again once the drain is cancelled."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -270,7 +270,7 @@ def test_a_gateway_that_is_drained_refuses_before_the_upgrade(play: Play) -> Non
 
 
 def test_a_machine_that_breaks_takes_nobody_in(play: Play) -> None:
-    """Its driver says so once; new connections are sent to another gateway."""
+    """The driver reports the failure once, and new connections get 503."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -302,8 +302,8 @@ def test_a_full_frame_is_served_and_others_do_not_notice(play: Play) -> None:
     play(story)
 
 
-def test_connections_have_a_limit_in_all(play: Play) -> None:
-    """Beyond it, an upgrade is refused with the time to come back."""
+def test_the_total_number_of_connections_is_limited(play: Play) -> None:
+    """Beyond the limit, an upgrade gets 503."""
 
     async def story() -> None:
         async with Gateway(limits=EdgeLimits(connections_max=1)) as gateway:
@@ -317,7 +317,7 @@ def test_connections_have_a_limit_in_all(play: Play) -> None:
 
 
 def test_a_connection_that_is_over_leaves_nothing_in_memory(play: Play) -> None:
-    """Without the collector, which looks away from what has been there for long."""
+    """Reference counting must suffice, since the garbage collector skips long-lived objects."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -331,7 +331,7 @@ def test_a_connection_that_is_over_leaves_nothing_in_memory(play: Play) -> None:
                 async with asyncio.timeout(STEP_SECONDS):
                     while gateway.machine.told(ClientDisconnected) == []:  # noqa: ASYNC110
                         await asyncio.sleep(0.01)
-                    while ours in _connections():  # noqa: ASYNC110  # the loop still has calls with it
+                    while ours in _connections():  # noqa: ASYNC110  # pending callbacks refer to it
                         await asyncio.sleep(0.01)
             finally:
                 gc.enable()

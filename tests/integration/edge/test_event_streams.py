@@ -29,7 +29,7 @@ class Stream:
         self.response = response
 
     async def block(self) -> str:
-        """The next block of lines, without the empty line behind it."""
+        """Read the next block of lines, without the blank line that ends it."""
         lines: list[str] = []
         async with asyncio.timeout(STEP_SECONDS):
             while True:
@@ -39,14 +39,14 @@ class Stream:
                 lines.append(line)
 
     async def event(self) -> tuple[str, object]:
-        """The next event: its name and its data."""
+        """Read the next event, and return its name and data."""
         fields = dict(line.split(": ", 1) for line in (await self.block()).split("\n"))
         return fields["event"], msgspec.json.decode(fields["data"])
 
 
 @asynccontextmanager
 async def stream(gateway: Gateway, path: str, **headers: str) -> AsyncIterator[Stream]:
-    """A stream that was opened."""
+    """Open a stream."""
     names = {name.replace("_", "-"): value for name, value in headers.items()}
     async with gateway.http.get(gateway.url + path, headers=names) as response:
         assert response.status == 200
@@ -57,12 +57,12 @@ async def stream(gateway: Gateway, path: str, **headers: str) -> AsyncIterator[S
 
 
 async def watcher(gateway: Gateway) -> ConnectionId:
-    """The connection that the machine has been told of last."""
+    """Wait for the stream's connection to reach the machine, and return its id."""
     return (await gateway.machine.until(ClientConnected)).connection
 
 
-def test_what_is_watched_comes_as_events_and_the_id_behind_them(play: Play) -> None:
-    """Each message as one event; the machine hears of a watcher, and of what it wants."""
+def test_messages_arrive_as_events_followed_by_the_cursor(play: Play) -> None:
+    """Each message is one event. The machine gets a watch-only connection and its subscription."""
 
     async def story() -> None:
         async with (
@@ -97,8 +97,8 @@ def test_what_is_watched_comes_as_events_and_the_id_behind_them(play: Play) -> N
         pytest.param("&cursor=gQB", "gQA", "gQA", id="the header is the newer one"),
     ],
 )
-def test_a_reader_goes_on_where_it_was(play: Play, query: str, header: str, cursor: str) -> None:
-    """At any gateway: the cursor is all that it needs."""
+def test_a_reader_resumes_from_its_cursor(play: Play, query: str, header: str, cursor: str) -> None:
+    """The cursor is enough to resume at any gateway."""
 
     async def story() -> None:
         headers = {"Last_Event_ID": header} if header else {}
@@ -121,17 +121,15 @@ def test_a_reader_goes_on_where_it_was(play: Play, query: str, header: str, curs
         pytest.param("?topics=a&cursor=x&cursor=y", "bad_frame", id="a parameter twice"),
         pytest.param("?users=" + "x" * 129, "too_long", id="an over-long name"),
         pytest.param(
-            # Short names: all of them have to fit into one line of a request.
+            # Short names, so that all fit into the request line.
             "?users=" + ",".join(np.base_repr(n, 36) for n in range(1 + MOST)),
             "too_many",
             id="too many",
         ),
     ],
 )
-def test_a_stream_that_cannot_be_is_refused_with_a_sentence(
-    play: Play, query: str, code: str
-) -> None:
-    """Before it is one: a reader that gets no 200 does not come again by itself."""
+def test_an_invalid_stream_request_gets_an_error(play: Play, query: str, code: str) -> None:
+    """The status is 400, so the reader does not reconnect."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -143,14 +141,14 @@ def test_a_stream_that_cannot_be_is_refused_with_a_sentence(
     play(story)
 
 
-def test_a_stream_wants_a_token_where_there_is_a_key(play: Play) -> None:
-    """And ends with it: the machine knows when."""
+def test_a_stream_requires_a_token_if_there_is_a_key(play: Play) -> None:
+    """The machine receives the token's expiry, so that it can end the stream."""
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:
             status, body, _ = await gateway.get("/v1/events?topics=lobby")
             assert (status, body["code"]) == (401, "unauthorized")
-            assert "token=TOKEN in the address" in body["message"]
+            assert "token=TOKEN in the URL" in body["message"]
             token = f"Bearer {mint('app', key=KEY, namespace='shop')}"
             async with stream(gateway, "/v1/events?topics=lobby", Authorization=token):
                 identity = (await gateway.machine.until(ClientConnected)).identity
@@ -161,7 +159,7 @@ def test_a_stream_wants_a_token_where_there_is_a_key(play: Play) -> None:
 
 
 def test_a_full_gateway_opens_no_stream(play: Play) -> None:
-    """It counts as a connection."""
+    """A stream counts as a connection."""
 
     async def story() -> None:
         async with (
@@ -174,8 +172,8 @@ def test_a_full_gateway_opens_no_stream(play: Play) -> None:
     play(story)
 
 
-def test_a_reader_of_events_is_put_off_by_a_stream(play: Play) -> None:
-    """After any other status than 200 an `EventSource` never comes again."""
+def test_a_refused_event_source_gets_a_stream_with_a_retry_delay(play: Play) -> None:
+    """An `EventSource` never reconnects after a status other than 200."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -192,8 +190,8 @@ def test_a_reader_of_events_is_put_off_by_a_stream(play: Play) -> None:
     play(story)
 
 
-def test_a_page_gives_its_token_in_the_address(play: Play) -> None:
-    """A short-lived one, for streams alone, and never written to a log by us."""
+def test_a_stream_accepts_a_token_in_the_url(play: Play) -> None:
+    """The token must be short-lived, and other routes do not accept it there."""
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:
@@ -208,8 +206,8 @@ def test_a_page_gives_its_token_in_the_address(play: Play) -> None:
     play(story)
 
 
-def test_a_stream_that_the_gateway_ends_says_why(play: Play) -> None:
-    """With the code of the WebSocket; then it is over in good order."""
+def test_a_stream_that_the_gateway_ends_gets_a_close_event(play: Play) -> None:
+    """The event has the WebSocket close code, and the stream then ends cleanly."""
 
     async def story() -> None:
         async with Gateway() as gateway, stream(gateway, "/v1/events?topics=lobby") as events:
@@ -222,7 +220,7 @@ def test_a_stream_that_the_gateway_ends_says_why(play: Play) -> None:
 
 
 def test_a_gateway_that_stops_sends_its_readers_elsewhere(play: Play) -> None:
-    """The stream says so, and ends; nothing holds up the gateway."""
+    """The stream gets `goaway` and ends, without delaying the stop."""
 
     async def story() -> None:
         async with Gateway() as gateway, stream(gateway, "/v1/events?topics=lobby") as events:
@@ -236,8 +234,7 @@ def test_a_gateway_that_stops_sends_its_readers_elsewhere(play: Play) -> None:
     play(story)
 
 
-def test_the_machine_hears_that_a_reader_is_gone(play: Play) -> None:
-    """It watches no more."""
+def test_the_disconnect_of_a_reader_reaches_the_machine(play: Play) -> None:
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -249,7 +246,7 @@ def test_the_machine_hears_that_a_reader_is_gone(play: Play) -> None:
 
 
 def test_the_kernel_waits_for_a_silent_client_as_long_as_its_lease(play: Play) -> None:
-    """Otherwise it would end the connection, and others hear of a leave too early."""
+    """Otherwise the kernel would end the connection, and the leave would come too early."""
 
     async def story() -> None:
         async with (
@@ -264,8 +261,8 @@ def test_the_kernel_waits_for_a_silent_client_as_long_as_its_lease(play: Play) -
     play(story)
 
 
-def test_a_line_that_carries_nothing_carries_a_comment(play: Play) -> None:
-    """So proxies keep it, and a reader sees that it lives."""
+def test_an_idle_stream_gets_heartbeat_comments(play: Play) -> None:
+    """They keep proxies from closing the stream, and show the reader that it is alive."""
 
     async def story() -> None:
         async with (
@@ -277,8 +274,8 @@ def test_a_line_that_carries_nothing_carries_a_comment(play: Play) -> None:
     play(story)
 
 
-def test_a_reader_that_does_not_read_is_cut_off_and_nobody_waits_for_it(play: Play) -> None:
-    """As a socket that is too slow: what waits for it is bounded."""
+def test_a_stalled_reader_is_disconnected_without_blocking_the_gateway(play: Play) -> None:
+    """Its backlog is bounded, as on a WebSocket."""
 
     async def story() -> None:
         limits = EdgeLimits(unsent_bytes_max=64 * 1024, close_ms=100)
@@ -301,7 +298,7 @@ def test_a_reader_that_does_not_read_is_cut_off_and_nobody_waits_for_it(play: Pl
 
 
 def test_an_old_reader_gets_its_events_without_chunks(play: Play) -> None:
-    """HTTP/1.0 knows none: what comes is the stream as it is."""
+    """HTTP/1.0 has no chunked encoding."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -318,8 +315,8 @@ def test_an_old_reader_gets_its_events_without_chunks(play: Play) -> None:
     play(story)
 
 
-def test_a_stream_has_no_head_alone(play: Play) -> None:
-    """An answer to HEAD has no body, and this one would never end."""
+def test_head_is_not_allowed_for_streams(play: Play) -> None:
+    """The response would have no body and never end."""
 
     async def story() -> None:
         async with (

@@ -1,4 +1,4 @@
-"""What RFC 9110 asks of a server, and names that need escapes in an address."""
+"""Requirements of RFC 9110, and names that must be escaped in a URL."""
 
 import asyncio
 from urllib.parse import quote
@@ -18,8 +18,8 @@ PAGE = "https://app.example"
 NAMES = ["{4F1C}", "}{", "a/b", "50%", "%7Bx%7D", "a?b#c", "Smith, John", "Zoë", "+1 555"]
 
 
-def test_whatever_a_user_is_called_can_be_named_in_an_address(play: Play) -> None:
-    """In each route that has a name in it."""
+def test_any_name_can_be_used_in_a_url(play: Play) -> None:
+    """Covers each route that contains a name."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -48,8 +48,8 @@ def test_whatever_a_user_is_called_can_be_named_in_an_address(play: Play) -> Non
     play(story)
 
 
-def test_a_request_for_a_socket_without_an_upgrade_learns_how_to_ask(play: Play) -> None:
-    """RFC 9110, section 7.8: the header `Upgrade` is named by `Connection`."""
+def test_a_426_has_the_upgrade_headers(play: Play) -> None:
+    """RFC 9110, section 7.8: `Connection` must name the `Upgrade` header."""
 
     async def story() -> None:
         async with Gateway(limits=EdgeLimits(refusal_ms=1)) as gateway:
@@ -64,7 +64,7 @@ def test_a_request_for_a_socket_without_an_upgrade_learns_how_to_ask(play: Play)
 
 
 def test_each_401_names_the_scheme_that_it_asks_for(play: Play) -> None:
-    """RFC 9110, section 15.5.2; also where stock clients say something."""
+    """RFC 9110, section 15.5.2. This includes the broadcast route of stock clients."""
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:
@@ -81,7 +81,7 @@ def test_each_401_names_the_scheme_that_it_asks_for(play: Play) -> None:
 
 
 def test_the_longest_token_fits_into_a_header(play: Play) -> None:
-    """8,192 characters are as many as a frame may have."""
+    """A token may have 8,192 characters, as in a frame."""
     padding = 0
     while len(token := mint("x", key=KEY, issuer="i" * padding)) < 8_190:
         padding += max(1, (8_190 - len(token)) * 3 // 4 - 2)
@@ -95,7 +95,7 @@ def test_the_longest_token_fits_into_a_header(play: Play) -> None:
 
 
 def test_tags_may_come_in_several_lines(play: Play) -> None:
-    """RFC 9110, section 5.3: they are one list."""
+    """RFC 9110, section 5.3: repeated header lines form one list."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -113,7 +113,7 @@ def test_tags_may_come_in_several_lines(play: Play) -> None:
     "path", ["/socket/websocket", "/realtime/v1/websocket", "/socket/longpoll?vsn=2.0.0"]
 )
 def test_a_stock_client_of_a_foreign_page_waits_for_its_refusal(play: Play, path: str) -> None:
-    """It asks again at once and for ever, so it is slowed down."""
+    """Stock clients retry at once and forever, so the refusal is delayed."""
 
     async def story() -> None:
         async with Gateway(limits=EdgeLimits(refusal_ms=300)) as gateway:
@@ -128,7 +128,7 @@ def test_a_stock_client_of_a_foreign_page_waits_for_its_refusal(play: Play, path
 
 
 def test_a_page_of_an_allowed_origin_reads_over_http(play: Play) -> None:
-    """Also refusals and streams, after asking first; it can do nothing to others."""
+    """After a preflight it can also read errors and streams, but cannot send commands."""
     page = {"Origin": PAGE}
     asks = {**page, "Access-Control-Request-Headers": "authorization,if-none-match"}
 

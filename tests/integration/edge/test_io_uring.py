@@ -1,4 +1,4 @@
-"""A fan-out that goes to the kernel in one call, at a real gateway."""
+"""Fan-out through io_uring at a real gateway."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ from tests.integration.small_cluster import SmallCluster
 pytestmark = [pytest.mark.sockets]
 
 _READERS = 40
-#: How many changes come while the socket of the slow one is full.
+#: The number of changes made while the slow reader's socket is full.
 _BEHIND = 20
 _LIMITS = EdgeLimits(lag_bytes_max=1 << 30, unsent_bytes_max=1 << 30)
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
-def test_all_hear_all_changes_in_order_and_one_who_does_not_read_holds_up_nobody(
+def test_all_readers_get_all_changes_in_order_despite_a_stalled_reader(
     loop: str,
 ) -> None:
-    """What the socket of a slow reader did not take of a frame comes first when it reads again."""
+    """When the slow reader resumes, the rest of a partly sent frame arrives first."""
 
     async def story() -> None:
         async with AsyncExitStack() as stack:

@@ -1,4 +1,4 @@
-"""Phoenix clients without a WebSocket: what their requests lead to, and when a session ends."""
+"""Phoenix's long-poll transport: its requests, and when a session ends."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ PAGE = "https://app.example"
 
 
 class Poller:
-    """A client by hand."""
+    """A minimal long-poll client."""
 
     def __init__(self, gateway: Gateway, query: str = "token=dev:alice&vsn=2.0.0") -> None:
         self._gateway = gateway
         self._url = f"{gateway.url}/socket/longpoll?{query}"
         self.token = "null"
-        #: Frames that came and were not looked at.
+        #: Frames received but not yet returned by `hear`.
         self._frames: list[Any] = []
 
     async def poll(self, **headers: str) -> dict[str, Any]:
-        """The answer to a GET."""
+        """Send a GET and return its body."""
         url = f"{self._url}&token={self.token}"
         named = {name.replace("_", "-"): value for name, value in headers.items()}
         async with self._gateway.http.get(url, headers=named) as response:
@@ -40,7 +40,7 @@ class Poller:
             return answer
 
     async def post(self, *lines: str, kind: str = "application/x-ndjson") -> int:
-        """The status of the answer to a body of frames."""
+        """Post frames, and return the status in the response body."""
         url = f"{self._url}&token={self.token}"
         headers = {"Content-Type": kind}
         body = "\n".join(lines).encode()
@@ -49,11 +49,11 @@ class Poller:
             return int((await response.json())["status"])
 
     async def say(self, *frame: object) -> None:
-        """One frame."""
+        """Send one frame."""
         assert await self.post(json.dumps(list(frame))) == 200
 
     async def hear(self) -> Any:
-        """The next frame."""
+        """Return the next frame."""
         async with asyncio.timeout(STEP_SECONDS):
             while not self._frames:
                 answer = await self.poll()
@@ -62,7 +62,7 @@ class Poller:
         return self._frames.pop(0)
 
     async def begin(self) -> Poller:
-        """The same, with a session."""
+        """Start a session and return this client."""
         answer = await self.poll()
         assert (answer["status"], answer["messages"]) == (410, [])
         self.token = answer["token"]
@@ -70,7 +70,7 @@ class Poller:
 
 
 async def joined(gateway: Gateway, **more: Any) -> Poller:
-    """A client that is in the lobby."""
+    """Return a client that has joined the lobby."""
     poller = await Poller(gateway, **more).begin()
     await poller.say("3", "3", LOBBY, "phx_join", {"meta": {"a": 1}})
     assert await poller.hear() == ["3", "3", LOBBY, "phx_reply", OK]
@@ -78,7 +78,7 @@ async def joined(gateway: Gateway, **more: Any) -> Poller:
 
 
 def test_frames_come_in_as_bodies_and_go_out_in_answers(play: Play) -> None:
-    """The same dialog as over a socket; what comes while a poll waits comes with it."""
+    """The dialog is the same as over a socket. A pending poll returns new frames."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -94,8 +94,8 @@ def test_frames_come_in_as_bodies_and_go_out_in_answers(play: Play) -> None:
     play(story)
 
 
-def test_a_poll_in_vain_says_so_and_is_a_sign_of_life(play: Play) -> None:
-    """This client sends no heartbeats."""
+def test_an_empty_poll_returns_204_and_counts_as_a_heartbeat(play: Play) -> None:
+    """Long-poll clients send no other heartbeats."""
 
     async def story() -> None:
         async with Gateway(limits=EdgeLimits(poll_ms=50)) as gateway:
@@ -110,7 +110,7 @@ def test_a_poll_in_vain_says_so_and_is_a_sign_of_life(play: Play) -> None:
 
 
 def test_a_body_has_several_frames_and_binary_ones_in_base64(play: Play) -> None:
-    """A line that is neither is a bad frame, and harms no other line."""
+    """A line that is neither JSON nor base64 is a bad frame, and affects no other line."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -127,8 +127,8 @@ def test_a_body_has_several_frames_and_binary_ones_in_base64(play: Play) -> None
     play(story)
 
 
-def test_a_body_may_have_all_that_a_client_has_to_say(play: Play) -> None:
-    """Clients of version 1.7 before 1.7.22 do not split it."""
+def test_a_body_may_contain_many_frames(play: Play) -> None:
+    """Clients of version 1.7 before 1.7.22 do not split their batches."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -141,13 +141,13 @@ def test_a_body_may_have_all_that_a_client_has_to_say(play: Play) -> None:
     play(story)
 
 
-def test_a_client_that_asks_no_more_is_lost_and_others_do_not_notice(play: Play) -> None:
-    """It says no goodbye, so it has its grace; and what it still says finds no session."""
+def test_a_client_that_stops_polling_loses_its_session(play: Play) -> None:
+    """The disconnect is not orderly, so a grace period applies. Later requests find no session."""
 
     async def story() -> None:
         async with Gateway() as gateway, witness(gateway):
             poller = await joined(gateway)
-            # Only now: on a busy machine, more than this may go by between two requests.
+            # Shorten the limits only after the join, which may be slow on a busy machine.
             gateway.driver.limits = EdgeLimits(poll_ms=50, poll_gone_ms=200)
             await poller.poll()
             gone = await gateway.machine.until(ClientDisconnected)
@@ -160,7 +160,7 @@ def test_a_client_that_asks_no_more_is_lost_and_others_do_not_notice(play: Play)
 
 
 def test_a_session_ends_with_the_connection_of_its_poll(play: Play) -> None:
-    """So a client that disconnects, which it does without a word, has only its grace."""
+    """A client disconnects without a message, and should stay only for its grace period."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -175,8 +175,8 @@ def test_a_session_ends_with_the_connection_of_its_poll(play: Play) -> None:
     play(story)
 
 
-def test_a_client_whose_poll_failed_gives_up_its_session_for_the_next(play: Play) -> None:
-    """The failed poll never came here. Another tab polls on, and keeps its session."""
+def test_a_new_session_replaces_the_one_with_a_failed_poll(play: Play) -> None:
+    """The failed poll never arrived. Another tab keeps polling, and keeps its session."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -198,7 +198,7 @@ def test_a_client_whose_poll_failed_gives_up_its_session_for_the_next(play: Play
 
 
 def test_a_tab_that_polls_while_another_one_comes_keeps_its_session(play: Play) -> None:
-    """It was between two polls when the other one asked for a session."""
+    """The tab was between two polls when the other tab requested a session."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -215,7 +215,7 @@ def test_a_tab_that_polls_while_another_one_comes_keeps_its_session(play: Play) 
 
 
 def test_a_session_that_the_gateway_ends_sends_its_client_away(play: Play) -> None:
-    """It connects anew; a poll that waits does not wait any longer."""
+    """A pending poll returns 500 at once, which makes the client reconnect."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -232,7 +232,7 @@ def test_a_session_that_the_gateway_ends_sends_its_client_away(play: Play) -> No
 
 
 def test_of_two_polls_the_later_one_is_answered(play: Play) -> None:
-    """The client has given up the other, and would not read what it says."""
+    """The client has abandoned the earlier poll, and would not read its response."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -248,8 +248,8 @@ def test_of_two_polls_the_later_one_is_answered(play: Play) -> None:
     play(story)
 
 
-def test_who_may_not_come_in_gets_no_session(play: Play) -> None:
-    """Late, since the client asks again at once; a page of another origin is not even asked."""
+def test_a_refused_client_gets_no_session(play: Play) -> None:
+    """The refusal is delayed, since clients retry at once. The origin is checked first."""
 
     async def story() -> None:
         limits = EdgeLimits(refusal_ms=100)
@@ -271,7 +271,7 @@ def test_who_may_not_come_in_gets_no_session(play: Play) -> None:
 
 
 def test_a_session_that_joins_nothing_ends(play: Play) -> None:
-    """Polls alone are nothing that a room is for."""
+    """Polls do not reset the idle timeout."""
 
     async def story() -> None:
         limits = EdgeLimits(poll_ms=2_000, idle_ms=100)
@@ -284,13 +284,13 @@ def test_a_session_that_joins_nothing_ends(play: Play) -> None:
 
 
 def test_frames_of_version_1_are_objects(play: Play) -> None:
-    """And older clients send one in a body."""
+    """Older clients also send one frame per body."""
 
     async def story() -> None:
         async with Gateway() as gateway:
             poller = await Poller(gateway, "token=dev:alice").begin()
             join = {"topic": LOBBY, "event": "phx_join", "payload": {}, "ref": "1"}
-            # In several lines: only a body of the type for it has a frame in each.
+            # One frame over several lines: only NDJSON bodies are split into lines.
             assert await poller.post(json.dumps(join, indent=2), kind="application/json") == 200
             assert (await poller.hear())["payload"] == OK
             message = gateway.machine.told(ClientSent)[0].message

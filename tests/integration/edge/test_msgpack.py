@@ -22,7 +22,7 @@ async def say(client: Client, message: ClientMessage) -> None:
 
 
 async def hear(client: Client) -> dict[str, object]:
-    """The next frame, which must be binary."""
+    """Return the next frame, which must be binary."""
     async with asyncio.timeout(STEP_SECONDS):
         frame = await client.socket.receive()
     assert frame.type is aiohttp.WSMsgType.BINARY, frame
@@ -30,7 +30,7 @@ async def hear(client: Client) -> dict[str, object]:
 
 
 async def greeted(gateway: Gateway) -> tuple[Client, ConnectionId]:
-    """A client that was welcomed, in MessagePack."""
+    """Connect a MessagePack client and wait for its welcome."""
     client = await gateway.connect(protocols=(native_msgpack.SUBPROTOCOL,))
     await say(client, Hello(token="dev:alice"))
     assert (await hear(client))["type"] == "welcome"
@@ -61,8 +61,8 @@ def test_one_message_reaches_each_client_in_its_encoding(play: Play) -> None:
         ("presence.v9.json", native_msgpack.SUBPROTOCOL),
     ],
 )
-def test_the_first_protocol_that_is_known_is_spoken(play: Play, offered: tuple[str, ...]) -> None:
-    """The client's order decides; what is not known is passed over."""
+def test_the_first_supported_subprotocol_is_selected(play: Play, offered: tuple[str, ...]) -> None:
+    """The client's order decides, and unknown subprotocols are skipped."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -74,7 +74,7 @@ def test_the_first_protocol_that_is_known_is_spoken(play: Play, offered: tuple[s
 
 
 def test_text_on_a_binary_connection_is_one_bad_frame(play: Play) -> None:
-    """It is told so, in its own encoding, and stays connected."""
+    """The client gets the error in its own encoding, and stays connected."""
 
     async def story() -> None:
         async with Gateway() as gateway:

@@ -1,4 +1,4 @@
-"""The OpenAPI document against the server: every route, every answer, every schema."""
+"""Checks every route, response and schema of the OpenAPI document against the server."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ NONE = mint("alice", key=KEY)
 WRONG = "no token of ours"
 BIG = b" " * (CLIENT_FRAME_BYTES_MAX + 1)
 
-#: More requests than anybody may make at once.
+#: More requests than any rate limit allows in a burst.
 MANY = 40 + 2 * BROADCASTS_PER_SECOND_MAX
 POLL = "/socket/longpoll"
 BROADCAST = "/realtime/v1/api/broadcast/{topic}/events/{event}"
@@ -38,7 +38,7 @@ SAID_AT_LENGTH = {
 }
 SAID = {"messages": [{"topic": "lobby", "event": "wave", "payload": {}}]}
 
-#: {(method, path): an address that is fine, and a body that is}
+#: A valid URL and body for each (method, path).
 FINE: dict[tuple[str, str], tuple[str, object]] = {
     ("get", "/v1/topics/{topic}"): ("/v1/topics/lobby", None),
     ("get", "/v1/users"): ("/v1/users?ids=alice", None),
@@ -77,7 +77,7 @@ FINE: dict[tuple[str, str], tuple[str, object]] = {
     ("get", "/"): ("/", None),
     ("get", "/static/{name}"): ("/static/style.css", None),
 }
-#: {(method, path): an address that is not}; elsewhere a parameter that is not known will do.
+#: An invalid URL for each (method, path). For other routes an unknown parameter is enough.
 BAD = {
     ("get", "/v1/users"): "/v1/users",
     ("get", "/v1/events"): "/v1/events",
@@ -94,14 +94,14 @@ UPGRADE = {
 }
 SOCKETS = ("/ws", "/socket/websocket", "/realtime/v1/websocket")
 FOREIGN = {"Origin": "https://evil.example"}
-#: Where an answer may be too old.
+#: The routes that can report stale data.
 STALE = ("/v1/topics/{topic}", "/v1/users")
 
 Ask = Callable[..., Awaitable[tuple[int, str, bytes]]]
 
 
 def asker(gateway: Gateway) -> Ask:
-    """Asks, and gives status, media type and body."""
+    """Return a function that sends a request and returns the status, media type and body."""
 
     async def ask(
         method: str, url: str, body: object = None, *, token: str | None = ALL, **headers: str
@@ -122,12 +122,12 @@ def asker(gateway: Gateway) -> Ask:
 
 
 def resolver() -> dict[str, Any]:
-    """The components, as whatever validates a body wants them beside its schema."""
+    """Return the components that a validator needs to resolve references."""
     return {"components": DOCUMENT["components"]}
 
 
 def check(method: str, path: str, status: int, kind: str, body: bytes) -> None:
-    """The answer is one that the document has, and fits its schema; no field is left out of it."""
+    """Check that a response is documented, fits its schema, and has no undocumented field."""
     responses = DOCUMENT["paths"][path][method]["responses"]
     assert str(status) in responses, f"{method} {path} answers {status}: {body[:200]!r}"
     content = responses[str(status)].get("content")
@@ -145,7 +145,7 @@ def check(method: str, path: str, status: int, kind: str, body: bytes) -> None:
 
 
 def test_the_document_is_sound() -> None:
-    """Schemas are schemas, references lead somewhere, names are unique, parameters are declared."""
+    """Schemas are valid, references resolve, ids are unique, and parameters are declared."""
     schemas = DOCUMENT["components"]["schemas"]
     for schema in schemas.values():
         jsonschema.Draft202012Validator.check_schema(schema)
@@ -161,7 +161,7 @@ def test_the_document_is_sound() -> None:
 
 
 def test_every_route_of_the_server_is_in_the_document_and_no_other(play: Play) -> None:
-    """HEAD comes with GET."""
+    """HEAD is implied by GET."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -178,8 +178,8 @@ def test_every_route_of_the_server_is_in_the_document_and_no_other(play: Play) -
     play(story)
 
 
-def test_the_document_is_served_to_anybody(play: Play) -> None:
-    """It holds no secret, and whoever has no token yet may read how to use one."""
+def test_the_document_needs_no_token(play: Play) -> None:
+    """It contains no secret, and explains how to use a token."""
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:
@@ -190,7 +190,7 @@ def test_the_document_is_served_to_anybody(play: Play) -> None:
 
 
 def _asked(method: str, path: str, status: int) -> tuple[str, object, str, dict[str, str]]:
-    """Address, body, token and headers that lead to this answer."""
+    """Return the URL, body, token and headers that cause this status."""
     url, body = FINE[method, path]
     more = url + ("&" if "?" in url else "?")
     is_socket = path in SOCKETS
@@ -229,7 +229,7 @@ def _asked(method: str, path: str, status: int) -> tuple[str, object, str, dict[
 
 
 async def _provoke(gateway: Gateway, method: str, path: str, status: int) -> tuple[int, str, bytes]:
-    """The request that has this answer, if everything is as the document says."""
+    """Send the request that should cause this status, and return the response."""
     ask, machine = asker(gateway), gateway.machine
     url, body, token, headers = _asked(method, path, status)
     machine.refusal = Err(code=ErrorCode.KICKED, message="kicked") if status == 409 else None
@@ -255,10 +255,9 @@ async def _provoke(gateway: Gateway, method: str, path: str, status: int) -> tup
     ],
 )
 @pytest.mark.usefixtures("no_refill")
-def test_each_documented_answer_can_be_had_and_fits_its_schema(
+def test_each_documented_response_occurs_and_fits_its_schema(
     play: Play, method: str, path: str, status: int
 ) -> None:
-    """One request for each line of the document."""
 
     async def story() -> None:
         limits = EdgeLimits(refusal_ms=1)
@@ -271,7 +270,7 @@ def test_each_documented_answer_can_be_had_and_fits_its_schema(
 
 
 def test_answers_of_a_whole_cluster_fit_their_schemas_too(play: Play) -> None:
-    """With people in them, in difference and in pages, and with what a real machine counts."""
+    """Covers real entries, diffs, pages, and the statistics of a real machine."""
 
     async def story() -> None:
         async with SmallCluster() as cluster, aiohttp.ClientSession() as session:
@@ -307,8 +306,8 @@ def test_answers_of_a_whole_cluster_fit_their_schemas_too(play: Play) -> None:
 
 
 @pytest.mark.parametrize("one", [pytest.param(one, id=str(one.path)) for one in operations()])
-def test_what_is_refused_at_the_door_is_documented_everywhere(play: Play, one: Operation) -> None:
-    """By an open gateway, under a name of another machine; and an address that cannot be read."""
+def test_middleware_errors_are_documented_for_every_route(play: Play, one: Operation) -> None:
+    """These are a foreign host name at an open gateway, and a URL that is not UTF-8."""
 
     async def story() -> None:
         async with Gateway() as gateway:

@@ -1,4 +1,4 @@
-"""What a browser gets from a gateway: the page for people, and the client for pages of others."""
+"""Serving and packaging of the JavaScript client."""
 
 from __future__ import annotations
 

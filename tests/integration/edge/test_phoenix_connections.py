@@ -1,4 +1,4 @@
-"""Phoenix clients at the door: versions, tokens, late refusals, closes, and what harms nobody."""
+"""Phoenix connections: versions, tokens, delayed refusals, closes, and faulty clients."""
 
 from __future__ import annotations
 
@@ -32,38 +32,38 @@ from tests.phoenix_wire import LOBBY, entry, snap
 pytestmark = pytest.mark.sockets
 
 OK = {"status": "ok", "response": {}}
-#: Refusals come soon enough for a test.
+#: A refusal delay short enough for tests.
 QUICK = EdgeLimits(refusal_ms=50)
 
 
 class Phone:
-    """A Phoenix client by hand."""
+    """A minimal Phoenix client."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         self.socket = socket
 
     async def say(self, *frame: object) -> None:
-        """One frame of version 2."""
+        """Send one version 2 frame."""
         await self.socket.send_str(json.dumps(frame))
 
     async def hear(self) -> Any:
-        """The next frame."""
+        """Return the next frame."""
         heard = await self.socket.receive(STEP_SECONDS)
         assert heard.type is aiohttp.WSMsgType.TEXT, heard
         return json.loads(heard.data)
 
     async def ask(self, *frame: object) -> Any:
-        """One frame, and the next one that comes."""
+        """Send a frame, and return the next frame received."""
         await self.say(*frame)
         return await self.hear()
 
     async def beats(self) -> bool:
-        """Whether the next that it hears is the answer to a heartbeat."""
+        """Send a heartbeat, and return whether the next frame is its reply."""
         answer = await self.ask(None, "77", "phoenix", "heartbeat", {})
         return bool(answer == [None, "77", "phoenix", "phx_reply", OK])
 
     async def end(self) -> int | None:
-        """The code that the gateway closes with, whatever comes before."""
+        """Skip frames until the gateway closes, and return the close code."""
         while True:
             heard = await self.socket.receive(STEP_SECONDS)
             if heard.type is not aiohttp.WSMsgType.TEXT:
@@ -71,27 +71,27 @@ class Phone:
 
 
 async def ring(gateway: Gateway, query: str = "token=dev:alice&vsn=2.0.0", **more: Any) -> Phone:
-    """A client whose socket is open."""
+    """Connect a client."""
     url = f"{gateway.url}/socket/websocket?{query}"
     return Phone(await gateway.http.ws_connect(url, max_msg_size=0, **more))
 
 
 async def joined(gateway: Gateway, **more: Any) -> tuple[Phone, ConnectionId]:
-    """A client that is in the lobby."""
+    """Connect a client and join the lobby."""
     phone = await ring(gateway, **more)
     assert (await phone.ask("3", "3", LOBBY, "phx_join", {"meta": {"a": 1}}))[4] == OK
     return phone, gateway.machine.told(GuestConnected)[-1].connection
 
 
 async def refusal(gateway: Gateway, query: str, **more: Any) -> int:
-    """The status with which an upgrade is refused."""
+    """Return the status with which an upgrade is refused."""
     with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
         await ring(gateway, query, **more)
     return refused.value.status
 
 
 def test_a_client_is_introduced_with_its_first_join(play: Play) -> None:
-    """The machine hears who it is and what it says of itself, then what it wants."""
+    """The machine receives the client's identity and parameters, then its requests."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -115,7 +115,7 @@ def test_a_client_is_introduced_with_its_first_join(play: Play) -> None:
 
 
 def test_a_state_reaches_each_version_in_its_own_framing(play: Play) -> None:
-    """One room, one message of the machine."""
+    """Both frames come from one message of the machine."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -140,7 +140,7 @@ def test_a_state_reaches_each_version_in_its_own_framing(play: Play) -> None:
 
 
 def test_a_token_may_come_in_the_subprotocol(play: Play) -> None:
-    """And is never said back: the answer is `phoenix`."""
+    """The token is never echoed: the selected subprotocol is `phoenix`."""
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:
@@ -167,15 +167,15 @@ def test_a_token_may_come_in_the_subprotocol(play: Play) -> None:
         f"token=dev:alice&device={'x' * 50}&vsn=2.0.0",
     ],
 )
-def test_a_client_that_cannot_be_taken_is_refused_late(query: str, play: Play) -> None:
-    """With 403 after a while: it tries again at once, and for ever. Nobody else waits."""
+def test_an_invalid_upgrade_gets_a_delayed_403(query: str, play: Play) -> None:
+    """Stock clients retry at once and forever. The delay affects no other client."""
 
     async def story() -> None:
         async with Gateway(limits=QUICK) as gateway, witness(gateway):
             loop = asyncio.get_running_loop()
             start = loop.time()
             assert await refusal(gateway, query) == 403
-            # Less a little: the clocks of loops are coarse.
+            # Slightly less than the delay, because event loop clocks are coarse.
             assert loop.time() - start > 0.04
             assert gateway.machine.told(GuestConnected) == []
 
@@ -183,7 +183,7 @@ def test_a_client_that_cannot_be_taken_is_refused_late(query: str, play: Play) -
 
 
 def test_refusals_that_wait_have_a_limit(play: Play) -> None:
-    """Beyond it they are quick, so that they cannot be used to fill the gateway."""
+    """Beyond the limit refusals are immediate, so that they cannot fill the gateway."""
 
     async def story() -> None:
         async with Gateway(limits=EdgeLimits(refusal_ms=1_000, refusals_max=1)) as gateway:
@@ -197,7 +197,7 @@ def test_refusals_that_wait_have_a_limit(play: Play) -> None:
 
 
 def test_a_foreign_page_may_not_connect(play: Play) -> None:
-    """The origin is looked at before anything else, and that refusal is quick."""
+    """The origin is checked before the version and the token."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -209,7 +209,7 @@ def test_a_foreign_page_may_not_connect(play: Play) -> None:
 
 
 def test_bad_frames_are_counted_and_end_the_connection(play: Play) -> None:
-    """With 4400, after a few; nobody else is touched."""
+    """The close code is 4400. Other clients are unaffected."""
 
     async def story() -> None:
         async with Gateway() as gateway, witness(gateway):
@@ -229,7 +229,7 @@ def test_bad_frames_are_counted_and_end_the_connection(play: Play) -> None:
 def test_a_frame_above_the_limit_is_refused_and_one_far_above_it_ends_the_connection(
     play: Play,
 ) -> None:
-    """So a broadcast that is too long costs its sender that broadcast."""
+    """An oversized broadcast then fails without costing its sender the connection."""
 
     async def story() -> None:
         async with Gateway() as gateway, witness(gateway):
@@ -245,7 +245,7 @@ def test_a_frame_above_the_limit_is_refused_and_one_far_above_it_ends_the_connec
 
 
 def test_a_binary_push_gets_an_answer(play: Play) -> None:
-    """It is no bad frame, only of no use here."""
+    """It is unsupported, but does not count as a bad frame."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -259,8 +259,8 @@ def test_a_binary_push_gets_an_answer(play: Play) -> None:
     play(story)
 
 
-def test_a_client_that_joins_nothing_and_says_nothing_is_closed(play: Play) -> None:
-    """With 4508; a heartbeat puts it off."""
+def test_an_idle_client_without_a_channel_is_closed(play: Play) -> None:
+    """The close code is 4508. A heartbeat restarts the timeout."""
 
     async def story() -> None:
         async with Gateway(limits=EdgeLimits(idle_ms=150)) as gateway:
@@ -284,7 +284,7 @@ def test_a_client_that_joins_nothing_and_says_nothing_is_closed(play: Play) -> N
 def test_only_a_goodbye_needs_no_grace(
     code: int | None, reason: bytes, play: Play, *, orderly: bool
 ) -> None:
-    """The machine hears whether the client meant to go; `disconnect()` closes without a code."""
+    """An orderly close skips the grace period. `disconnect()` closes without a code."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -301,7 +301,7 @@ def test_only_a_goodbye_needs_no_grace(
 
 
 def test_a_connection_that_breaks_has_its_grace(play: Play) -> None:
-    """Nothing was said, so it may come back."""
+    """The client sent no close frame, so it may come back."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -318,8 +318,8 @@ def test_a_connection_that_breaks_has_its_grace(play: Play) -> None:
     play(story)
 
 
-def test_a_leave_tells_the_machine_at_once(play: Play) -> None:
-    """And the channel is closed for good."""
+def test_a_leave_reaches_the_machine_at_once(play: Play) -> None:
+    """The channel is closed for good."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -341,7 +341,7 @@ def test_a_leave_tells_the_machine_at_once(play: Play) -> None:
 
 
 def test_no_connection_is_ever_closed_with_1000(play: Play) -> None:
-    """Older clients would stay away for ever: a drain and a stop say 1012."""
+    """Older clients never reconnect after 1000, so a drain and a stop use 1012."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -361,8 +361,8 @@ def test_no_connection_is_ever_closed_with_1000(play: Play) -> None:
     play(story)
 
 
-def test_pythons_clients_get_frames_that_they_take(play: Play) -> None:
-    """By the name that their library gives itself; anybody else gets a large room at once."""
+def test_python_clients_get_a_large_room_in_smaller_frames(play: Play) -> None:
+    """They are recognised by User-Agent. Other clients get the room in one frame."""
 
     async def story() -> None:
         async with Gateway() as gateway:

@@ -1,4 +1,4 @@
-"""Names and texts as people have them, said and read through every interface of a gateway.
+"""Real-world names and texts, written and read through every interface of a gateway.
 
 All writers are devices of one user in one room, and each reader must see them all.
 """
@@ -33,7 +33,7 @@ STEP_SECONDS = 20
 
 
 def token_of(user, **claims):
-    """As a backend makes it, which takes names as they are."""
+    """Mint a token as a backend would, without normalising the name."""
     now = int(time.time())
     return jwt.encode(
         {"sub": user, "iat": now, "exp": now + 600, "aud": "presence", **claims}, KEY, "HS256"
@@ -45,7 +45,7 @@ def escaped(text):
 
 
 class Service:
-    """Two gateways, and every way to talk to them."""
+    """Two gateways, and clients for each of their interfaces."""
 
     def __init__(self, cluster, http, stack, receiver):
         self.receiver = receiver
@@ -56,7 +56,7 @@ class Service:
     async def ask(self, method, path, *, user="shop", **more):
         scopes = "presence:read presence:intent presence:publish presence:kick"
         token = token_of(user, **({"scope": scopes} if user == "shop" else {}))
-        # As it is: a library that cleans addresses up would hide what a gateway makes of them.
+        # Send the URL unchanged. Normalising it here would hide how the gateway handles it.
         url = yarl.URL(self.urls[0].replace("ws://", "http://") + path, encoded=True)
         headers = {"Authorization": f"Bearer {token}"}
         async with self.http.request(method, url, headers=headers, **more) as answer:
@@ -75,7 +75,7 @@ class Service:
 
 @asynccontextmanager
 async def service():
-    """It ends with all connections to it."""
+    """Start the service, and close it with all its connections on exit."""
     async with (
         WebhookReceiver(KEY) as receiver,
         SmallCluster(token_key=KEY, webhook=(receiver.url, KEY)) as cluster,
@@ -86,7 +86,7 @@ async def service():
 
 
 async def heard(socket, *events):
-    """The payload of the next frame of these events, in either version of Phoenix's frames."""
+    """Return the payload of the next frame with one of these events, in either Phoenix version."""
     while True:
         frame = json.loads(await socket.receive_str(timeout=STEP_SECONDS))
         name, payload = (frame["event"], frame["payload"]) if isinstance(frame, dict) else frame[3:]
@@ -95,7 +95,7 @@ async def heard(socket, *events):
 
 
 async def first_event(service, query, kind):
-    """The first frame of this kind in a stream of events."""
+    """Return the first frame of this type in an event stream."""
     url = yarl.URL(f"{service.urls[1].replace('ws://', 'http://')}/v1/events?{query}", encoded=True)
     headers = {"Authorization": f"Bearer {token_of('reader')}"}
     async with service.http.get(url, headers=headers) as answer, asyncio.timeout(STEP_SECONDS):
@@ -218,7 +218,7 @@ READERS = (
 )
 
 
-# --- what a user shows everywhere -----------------------------------------------------------------
+# --- intents and user statuses --------------------------------------------------------------------
 
 
 async def choice_by_client(service, user, **choice):
@@ -263,7 +263,7 @@ STATUS_READERS = (status_in_client, status_in_rest, status_in_event_stream)
 
 
 async def not_told_of(service, users):
-    """Those of these users whom no webhook has named when time is up."""
+    """Return the users that no webhook has reported by the timeout."""
     for _attempt in range(10 * STEP_SECONDS):
         users = users - {user for user, _status in service.receiver.taken()}
         if not users:
@@ -273,9 +273,9 @@ async def not_told_of(service, users):
 
 
 async def settled(read, wanted):
-    """What `read` answers as soon as it is `wanted`, or when time is up.
+    """Call `read` until it returns `wanted` or time is up, and return its last result.
 
-    A gateway answers a writer before the other gateway has the change.
+    A gateway acknowledges a write before the other gateway has the change.
     """
     for _attempt in range(20 * STEP_SECONDS):
         if (answer := await read()) == wanted:
@@ -285,7 +285,7 @@ async def settled(read, wanted):
 
 
 async def attempt(wrong, what, work):
-    """What it gives; a failure is noted, so that one run tells all of them."""
+    """Await `work`, and record a failure in `wrong` so that one run reports all failures."""
     try:
         return await work
     except (AssertionError, KeyError, ValueError, PresenceError, aiohttp.ClientError) as error:
@@ -293,7 +293,7 @@ async def attempt(wrong, what, work):
         return None
 
 
-def test_names_and_texts_come_back_as_they_were_said():
+def test_names_and_texts_survive_a_round_trip():
     async def story():
         wrong = {}
         async with service() as here:
@@ -316,7 +316,7 @@ def test_names_and_texts_come_back_as_they_were_said():
                     if seen != all_devices:
                         wrong.setdefault((what, read.__name__), seen)
                 for turn, choose in enumerate(CHOOSERS):
-                    # Otherwise readers would still find the text of the chooser before.
+                    # Vary the text. Otherwise the previous writer's text would pass the check.
                     text, shown = text_at(index + turn)
                     await attempt(wrong, (what, choose.__name__), choose(here, given, text=text))
                     for read in STATUS_READERS:
@@ -334,7 +334,7 @@ def test_names_and_texts_come_back_as_they_were_said():
     asyncio.run(story())
 
 
-def test_what_cannot_be_taken_is_refused_with_its_cause():
+def test_invalid_input_is_refused_with_its_cause():
     async def story():
         wrong = {}
 

@@ -1,4 +1,4 @@
-"""What pollers, load balancers and browsers get on the same port."""
+"""The HTTP routes for queries, health checks and the web page."""
 
 import asyncio
 import re
@@ -27,7 +27,7 @@ BEARER = f"Bearer {mint('alice', key=KEY, namespace='shop')}"
 
 
 def driver(key: bytes | None) -> GatewayDriver:
-    """A driver that is never started."""
+    """Return a driver that is never started."""
     return GatewayDriver(
         ScriptedMachine(),
         verifier=TokenVerifier(key),
@@ -37,7 +37,7 @@ def driver(key: bytes | None) -> GatewayDriver:
 
 
 def test_a_room_can_be_polled(play: Play) -> None:
-    """Its prefix may be left out, and its name may hold anything that a name may."""
+    """The `room:` prefix is optional, and any valid name works."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -64,7 +64,7 @@ def test_a_room_can_be_polled(play: Play) -> None:
 
 
 def test_users_can_be_polled_many_at_once(play: Play) -> None:
-    """In the order asked for, each once."""
+    """Users are returned in request order, without duplicates."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -81,8 +81,8 @@ def test_users_can_be_polled_many_at_once(play: Play) -> None:
     play(story)
 
 
-def test_a_comma_in_a_name_is_no_comma_between_names(play: Play) -> None:
-    """An address says which is which, until it is decoded."""
+def test_an_escaped_comma_is_part_of_a_name(play: Play) -> None:
+    """The list must be split before it is percent-decoded."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -113,12 +113,12 @@ def test_a_comma_in_a_name_is_no_comma_between_names(play: Play) -> None:
         pytest.param("/v1/topics/a?limit=0", 400, "bad_frame", id="no entries"),
         pytest.param("/v1/topics/a?limit=1001", 400, "bad_frame", id="too many entries"),
         pytest.param("/v1/topics/a?limit=%C2%B2", 400, "bad_frame", id="a limit that is no number"),
-        pytest.param("/v1/topics/a?wait=1s", 400, "bad_frame", id="a wait for nobody knows what"),
+        pytest.param("/v1/topics/a?wait=1s", 400, "bad_frame", id="a wait without a cursor"),
         pytest.param("/v1/topics/a?cursor=x&wait=soon", 400, "bad_frame", id="no duration"),
         pytest.param("/v1/topics/a?cursor=x&wait=56s", 400, "bad_frame", id="too long a wait"),
-        pytest.param("/v1/topics/a?cursor=x&page=y", 400, "bad_frame", id="two ways to go on"),
+        pytest.param("/v1/topics/a?cursor=x&page=y", 400, "bad_frame", id="cursor and page"),
         pytest.param("/v1/topics/a?page=2", 400, "bad_frame", id="the number of a page"),
-        pytest.param("/v1/topics/a?max_staleness=-1s", 400, "bad_frame", id="an age below nothing"),
+        pytest.param("/v1/topics/a?max_staleness=-1s", 400, "bad_frame", id="a negative age"),
         pytest.param("/v1/users?ids=%ff", 400, "bad_request", id="a user that is no UTF-8"),
         pytest.param("/v1/topics/%c3", 400, "bad_request", id="a room that is no UTF-8"),
         pytest.param("/v1/nothing", 404, "not_found", id="no such address"),
@@ -126,10 +126,10 @@ def test_a_comma_in_a_name_is_no_comma_between_names(play: Play) -> None:
         pytest.param("/static/%2e%2e%2fserver.py", 404, "not_found", id="the same in disguise"),
     ],
 )
-def test_a_bad_request_is_answered_with_a_code_and_a_sentence(
+def test_a_bad_request_gets_a_code_and_a_message(
     play: Play, path: str, status: int, code: str
 ) -> None:
-    """The same codes as on the WebSocket."""
+    """The codes are the same as on the WebSocket."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -145,14 +145,14 @@ def test_a_bad_request_is_answered_with_a_code_and_a_sentence(
     ("method", "path", "status", "words"),
     [
         pytest.param("GET", "/v1/topics/a/b", 404, "a / in a name is written as %2F", id="a slash"),
-        pytest.param("GET", "/v1/user?ids=a", 404, "/v1/openapi.json", id="a slip of the pen"),
-        pytest.param("POST", "/v1/topics/a", 405, "takes GET, HEAD, OPTIONS", id="a method"),
+        pytest.param("GET", "/v1/user?ids=a", 404, "/v1/openapi.json", id="a typo"),
+        pytest.param("POST", "/v1/topics/a", 405, "accepts GET, HEAD, OPTIONS", id="a method"),
     ],
 )
-def test_what_is_not_there_is_answered_with_what_is(
+def test_a_wrong_path_or_method_gets_a_hint(
     play: Play, method: str, path: str, status: int, words: str
 ) -> None:
-    """In the form of all refusals."""
+    """The error has the usual JSON form."""
 
     async def story() -> None:
         async with (
@@ -165,7 +165,7 @@ def test_what_is_not_there_is_answered_with_what_is(
     play(story)
 
 
-def test_one_poll_may_ask_for_so_many_and_no_more(play: Play) -> None:
+def test_the_number_of_users_per_query_is_limited(play: Play) -> None:
     """Beyond the limit nothing is looked up."""
 
     async def story() -> None:
@@ -180,7 +180,7 @@ def test_one_poll_may_ask_for_so_many_and_no_more(play: Play) -> None:
 
 @pytest.mark.parametrize("path", ["/v1/topics/lobby", "/v1/users?ids=bob", "/v1/stats"])
 def test_a_gateway_with_a_key_answers_to_tokens_only(play: Play, path: str) -> None:
-    """And asks within the token's namespace."""
+    """The query runs in the token's namespace."""
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:
@@ -197,8 +197,8 @@ def test_a_gateway_with_a_key_answers_to_tokens_only(play: Play, path: str) -> N
 @pytest.mark.parametrize(
     "path", ["/v1/topics/lobby", "/v1/users?ids=bob", "/v1/events?topics=lobby", "/v1/stats"]
 )
-def test_where_reading_wants_a_scope_people_do_not_read_over_http(play: Play, path: str) -> None:
-    """Nor do app servers that have only other scopes; and nothing is looked up for them."""
+def test_users_cannot_read_over_http_if_reads_require_a_scope(play: Play, path: str) -> None:
+    """Neither can app servers with only other scopes. Nothing reaches the machine."""
 
     async def story() -> None:
         async with Gateway(key=KEY, reads_need_scope=True) as gateway:
@@ -218,7 +218,7 @@ def test_where_reading_wants_a_scope_people_do_not_read_over_http(play: Play, pa
 
 
 def test_an_open_gateway_checks_a_token_that_is_there(play: Play) -> None:
-    """A wrong one is a mistake, even where none is needed."""
+    """An invalid token is an error even where none is required."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -228,8 +228,8 @@ def test_an_open_gateway_checks_a_token_that_is_there(play: Play) -> None:
     play(story)
 
 
-def test_a_poll_that_gets_no_answer_in_time_says_when_to_come_back(play: Play) -> None:
-    """Whether the room is empty cannot be said, so it is not said."""
+def test_a_query_that_times_out_gets_503_with_retry_after(play: Play) -> None:
+    """An unknown room must not be reported as empty."""
 
     async def story() -> None:
         async with Gateway(limits=EdgeLimits(query_ms=30)) as gateway:
@@ -243,7 +243,7 @@ def test_a_poll_that_gets_no_answer_in_time_says_when_to_come_back(play: Play) -
 
 
 def test_polls_that_wait_have_a_limit(play: Play) -> None:
-    """Beyond it they are refused at once."""
+    """Beyond the limit they are refused at once."""
 
     async def story() -> None:
         async with Gateway(limits=EdgeLimits(queries_max=0)) as gateway:
@@ -254,8 +254,8 @@ def test_polls_that_wait_have_a_limit(play: Play) -> None:
     play(story)
 
 
-def test_what_a_poll_asks_for_reaches_the_machine(play: Play) -> None:
-    """Each parameter, in units of its own."""
+def test_query_parameters_reach_the_machine(play: Play) -> None:
+    """Durations are converted to milliseconds."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -275,8 +275,8 @@ def test_what_a_poll_asks_for_reaches_the_machine(play: Play) -> None:
     play(story)
 
 
-def test_whoever_has_the_answer_already_is_told_so_in_one_line(play: Play) -> None:
-    """Its tag stands for what is seen, so it is the same at another gateway."""
+def test_a_matching_etag_gets_304(play: Play) -> None:
+    """The tag depends only on the view, so it is the same at another gateway."""
 
     async def story() -> None:
         async with Gateway() as gateway, Gateway() as other:
@@ -295,7 +295,7 @@ def test_whoever_has_the_answer_already_is_told_so_in_one_line(play: Play) -> No
 
 
 def test_a_difference_has_no_tag(play: Play) -> None:
-    """It is one of many, and depends on the cursor."""
+    """A diff depends on the cursor."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -306,8 +306,8 @@ def test_a_difference_has_no_tag(play: Play) -> None:
     play(story)
 
 
-def test_an_answer_that_is_too_old_is_none(play: Play) -> None:
-    """It says how much is known, as of when, and when to come back."""
+def test_stale_data_gets_503(play: Play) -> None:
+    """The error reports the quality, `as_of`, and when to retry."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -321,8 +321,8 @@ def test_an_answer_that_is_too_old_is_none(play: Play) -> None:
     play(story)
 
 
-def test_an_age_that_cannot_be_kept_is_refused_with_one_that_can(play: Play) -> None:
-    """Until a silence is noticed, an answer would claim to be newer than it is."""
+def test_a_max_staleness_below_the_minimum_is_refused(play: Play) -> None:
+    """Until a silent peer is detected, a response would claim to be fresher than it is."""
 
     async def story() -> None:
         async with SmallCluster(workers=1, gateways=1) as cluster, ClientSession() as http:
@@ -337,8 +337,8 @@ def test_an_age_that_cannot_be_kept_is_refused_with_one_that_can(play: Play) -> 
     play(story)
 
 
-def test_polls_that_wait_for_news_are_counted_apart(play: Play) -> None:
-    """They take no place of those that want an answer now, and wait longer than these."""
+def test_long_polls_are_counted_separately(play: Play) -> None:
+    """They use no slots of ordinary queries, and have a longer timeout."""
 
     async def story() -> None:
         limits = EdgeLimits(queries_max=1, long_polls_max=1, query_ms=30)
@@ -358,8 +358,8 @@ def test_polls_that_wait_for_news_are_counted_apart(play: Play) -> None:
     play(story)
 
 
-def test_polls_whose_clients_have_gone_take_no_places(play: Play) -> None:
-    """Neither here nor in the machine, which would look for news for them."""
+def test_an_abandoned_long_poll_frees_its_slot(play: Play) -> None:
+    """The machine drops it too, and stops watching for changes."""
 
     async def story() -> None:
         async with Gateway(limits=EdgeLimits(long_polls_max=3)) as gateway:
@@ -379,8 +379,8 @@ def test_polls_whose_clients_have_gone_take_no_places(play: Play) -> None:
     play(story)
 
 
-def test_what_is_asked_to_be_done_is_done_though_its_client_goes_at_once(play: Play) -> None:
-    """A page that is being closed waits for no answer."""
+def test_a_command_runs_even_if_its_client_disconnects_at_once(play: Play) -> None:
+    """A closing page does not wait for the response."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -398,7 +398,7 @@ def test_what_is_asked_to_be_done_is_done_though_its_client_goes_at_once(play: P
 
 
 def test_health_is_not_readiness(play: Play) -> None:
-    """A gateway that cannot serve yet is to be left alone, not restarted."""
+    """A gateway that is not ready yet must not be restarted."""
 
     async def story() -> None:
         async with Gateway(gateway_name="a/g0") as gateway:
@@ -419,8 +419,8 @@ def test_health_is_not_readiness(play: Play) -> None:
     play(story)
 
 
-def test_readiness_tells_strangers_a_word_and_no_counts(play: Play) -> None:
-    """A load balancer has no token; what the machine counts is for whoever may read."""
+def test_readiness_omits_the_machine_state_without_a_token(play: Play) -> None:
+    """A load balancer has no token. The machine's counters require read access."""
 
     async def story() -> None:
         async with Gateway(key=KEY, gateway_name="a/g0") as gateway:
@@ -440,7 +440,6 @@ async def _status(gateway: Gateway, path: str) -> tuple[int, object]:
 
 
 def test_the_stats_are_those_of_the_machine_and_the_edge(play: Play) -> None:
-    """For the page, and for whoever looks."""
 
     async def story() -> None:
         async with Gateway(gateway_name="a/g0") as gateway:
@@ -456,7 +455,7 @@ def test_the_stats_are_those_of_the_machine_and_the_edge(play: Play) -> None:
 
 
 def test_the_page_loads_nothing_from_elsewhere(play: Play) -> None:
-    """Its policy forbids it, and no file of it asks for it."""
+    """The content security policy forbids it, and no file refers to another origin."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -479,8 +478,8 @@ def test_the_page_loads_nothing_from_elsewhere(play: Play) -> None:
     play(story)
 
 
-def test_no_answer_says_what_it_was_made_with(play: Play) -> None:
-    """Not even a refusal."""
+def test_no_response_has_a_server_header(play: Play) -> None:
+    """This includes errors."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -492,7 +491,7 @@ def test_no_answer_says_what_it_was_made_with(play: Play) -> None:
 
 
 def test_only_get_is_allowed(play: Play) -> None:
-    """Nothing is written over HTTP."""
+    """A read-only route refuses POST."""
 
     async def story() -> None:
         async with Gateway() as gateway, gateway.http.post(f"{gateway.url}/v1/stats") as answer:
@@ -503,8 +502,8 @@ def test_only_get_is_allowed(play: Play) -> None:
     play(story)
 
 
-def test_a_port_that_is_taken_is_one_line_that_says_what_to_do(play: Play) -> None:
-    """And nothing is left behind: another port works."""
+def test_a_port_in_use_gives_a_one_line_error_with_a_remedy(play: Play) -> None:
+    """The failed server can still be stopped."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -520,8 +519,8 @@ def test_a_port_that_is_taken_is_one_line_that_says_what_to_do(play: Play) -> No
 
 
 @pytest.mark.parametrize("host", ["192.0.2.1", "no.such.host.invalid"])
-def test_an_address_of_another_machine_is_one_line(play: Play, host: str) -> None:
-    """It names the address."""
+def test_a_nonlocal_address_gives_a_usage_error(play: Play, host: str) -> None:
+    """The error names the address."""
 
     async def story() -> None:
         server = EdgeServer(driver(KEY), host=host, port=0)
@@ -532,8 +531,8 @@ def test_an_address_of_another_machine_is_one_line(play: Play, host: str) -> Non
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "192.0.2.1", "presence.example"])  # noqa: S104
-def test_without_a_key_nobody_comes_in_from_outside(host: str) -> None:
-    """The error names the knob, its value and the constraint."""
+def test_an_open_gateway_listens_on_loopback_only(host: str) -> None:
+    """The error names the setting, its value and the constraint."""
     with pytest.raises(ConfigError) as refused:
         EdgeServer(driver(None), host=host, port=0)
     assert (refused.value.knob, refused.value.value) == ("host", host)
@@ -542,7 +541,7 @@ def test_without_a_key_nobody_comes_in_from_outside(host: str) -> None:
 
 
 def test_a_server_listens_on_both_kinds_of_loopback(play: Play) -> None:
-    """IPv6 where the machine has it."""
+    """Skipped without IPv6."""
     if not socket.has_ipv6:
         pytest.skip("no IPv6 here")
 
@@ -559,7 +558,7 @@ def test_a_server_listens_on_both_kinds_of_loopback(play: Play) -> None:
 
 
 def test_a_thousand_users_with_names_like_uuids_fit_into_an_address(play: Play) -> None:
-    """As many as one may ask for."""
+    """That is the most that one query may name."""
 
     async def story() -> None:
         async with Gateway() as gateway:

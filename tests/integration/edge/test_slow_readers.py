@@ -16,12 +16,12 @@ from tests.integration.small_cluster import SmallCluster
 
 pytestmark = [pytest.mark.sockets]
 
-#: So small that a reader which stalls is behind after a few frames.
+#: Small enough that a stalled reader lags after a few frames.
 LIMITS = EdgeLimits(lag_bytes_max=8_000, lag_look_ms=20)
 
 
 def test_a_reader_that_stalls_gets_one_snapshot_in_place_of_its_backlog() -> None:
-    """What waits for it is bounded, and the other one hears every change meanwhile."""
+    """Its backlog is bounded, and the other reader receives every change meanwhile."""
 
     async def story() -> None:
         async with SmallCluster(gateways=1, limits=LIMITS, knobs=Knobs()) as cluster:

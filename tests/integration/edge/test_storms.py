@@ -1,4 +1,4 @@
-"""Too many at once: a burst comes in, the others are each told a moment of their own."""
+"""Connection storms: a burst is admitted, and each further client gets its own retry slot."""
 
 import asyncio
 from functools import partial
@@ -17,8 +17,8 @@ from tests.integration.edge.scripted import Gateway, Play
 pytestmark = pytest.mark.sockets
 
 
-def test_too_many_at_once_come_in_one_after_the_other(play: Play) -> None:
-    """Each is told when it is its turn, and is taken in then; the machine hears of no other."""
+def test_clients_beyond_the_burst_get_increasing_retry_delays(play: Play) -> None:
+    """A retry in its slot is admitted. Refused clients never reach the machine."""
 
     async def story() -> None:
         limits = EdgeLimits(admissions_per_s=2, admissions_burst=2)
@@ -43,8 +43,8 @@ def test_too_many_at_once_come_in_one_after_the_other(play: Play) -> None:
     play(story)
 
 
-def test_whoever_gets_no_socket_is_told_a_moment_of_his_own_too(play: Play) -> None:
-    """In whole seconds, as HTTP has it."""
+def test_a_refused_upgrade_gets_its_own_retry_slot(play: Play) -> None:
+    """Retry-After is in whole seconds."""
 
     async def story() -> None:
         limits = EdgeLimits(connections_max=1, admissions_per_s=1)
@@ -64,10 +64,8 @@ def test_whoever_gets_no_socket_is_told_a_moment_of_his_own_too(play: Play) -> N
 
 
 @pytest.mark.parametrize("path", ["socket", "realtime/v1"])
-def test_stock_clients_keep_their_place_and_their_sockets_open_one_after_the_other(
-    path: str, play: Play
-) -> None:
-    """They would understand no refusal; those who are connected go on meanwhile."""
+def test_upgrades_of_stock_clients_are_delayed_to_the_admission_rate(path: str, play: Play) -> None:
+    """Stock clients accept no retry delay. Open connections are served meanwhile."""
 
     async def story() -> None:
         limits = EdgeLimits(admissions_per_s=20, admissions_burst=3)
@@ -93,7 +91,7 @@ def test_stock_clients_keep_their_place_and_their_sockets_open_one_after_the_oth
 
 
 def test_a_stock_client_that_would_wait_for_too_long_is_refused(play: Play) -> None:
-    """After a while, and with a moment for those who read it."""
+    """The refusal is delayed, and has Retry-After for clients that read it."""
 
     async def story() -> None:
         limits = EdgeLimits(
@@ -114,7 +112,7 @@ def test_a_stock_client_that_would_wait_for_too_long_is_refused(play: Play) -> N
 
 
 def test_a_client_that_goes_while_it_waits_is_forgotten(play: Play) -> None:
-    """Its place is nobody's; the driver never hears of it."""
+    """Its slot stays unused, and the driver keeps no connection for it."""
 
     async def story() -> None:
         limits = EdgeLimits(admissions_per_s=1, admissions_burst=1)
@@ -133,8 +131,8 @@ def test_a_client_that_goes_while_it_waits_is_forgotten(play: Play) -> None:
     play(story)
 
 
-def test_whoever_polls_waits_for_its_session_too(play: Play) -> None:
-    """The first answer comes when it is its turn."""
+def test_long_poll_sessions_wait_for_admission(play: Play) -> None:
+    """The first response is delayed until the client's slot."""
 
     async def story() -> None:
         limits = EdgeLimits(admissions_per_s=10, admissions_burst=1)
@@ -149,13 +147,13 @@ def test_whoever_polls_waits_for_its_session_too(play: Play) -> None:
     play(story)
 
 
-def test_whoever_is_connected_is_served_between_those_who_come(
+def test_open_connections_are_served_during_a_storm(
     play: Play, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Fifty say hello in the same moment; before 2026-11-24 all were greeted first.
+    """A ping is answered before fifty simultaneous hellos are all handled.
 
-    Time stands still for the fair_queue: after a long turn it lets more than one through, and on a
-    slow machine one turn may be long enough for fifty.
+    The fair queue's clock is frozen. Otherwise, on a slow machine, one long iteration could give it
+    enough time for all fifty.
     """
     monkeypatch.setattr(driver, "FairQueue", partial(FairQueue, clock=lambda: 0.0))
 
@@ -174,10 +172,9 @@ def test_whoever_is_connected_is_served_between_those_who_come(
     play(story)
 
 
-def test_those_who_go_do_not_hold_up_those_who_stay_and_come_back_behind_their_own_end(
+def test_queued_disconnects_reach_the_machine_before_a_reconnect(
     play: Play,
 ) -> None:
-    """The machine hears of each end before it hears of the next connection."""
 
     async def story() -> None:
         async with Gateway(limits=EdgeLimits(arrivals_per_turn=1)) as gateway:

@@ -1,4 +1,4 @@
-"""Supabase clients at the door: sockets, tokens, broadcasts over HTTP, pages of other origins."""
+"""Supabase connections: sockets, tokens, broadcasts over HTTP, and cross-origin pages."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ POST = "/realtime/v1/api/broadcast"
 
 
 async def ring(gateway: Gateway, token: str = ALICE, **more: Any) -> Any:
-    """A client whose socket is open."""
+    """Connect a client."""
     url = f"{gateway.url}/realtime/v1/websocket?apikey={token}&vsn=2.0.0"
     return await gateway.http.ws_connect(url, **more)
 
 
 async def joined(gateway: Gateway, token: str = ALICE, **params: Any) -> Any:
-    """A client that is in the lobby."""
+    """Connect a client and join the lobby."""
     socket = await ring(gateway, token)
     await socket.send_json(["1", "1", LOBBY, "phx_join", join_params(**params)])
     connection = (await gateway.machine.until(GuestConnected)).connection
@@ -51,7 +51,7 @@ async def joined(gateway: Gateway, token: str = ALICE, **params: Any) -> Any:
 
 
 def test_a_client_joins_with_the_key_in_its_address(play: Play) -> None:
-    """It is a guest, and its first words are that it listens."""
+    """The client is a guest, and its first message is `Listen`."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -63,8 +63,8 @@ def test_a_client_joins_with_the_key_in_its_address(play: Play) -> None:
     play(story)
 
 
-def test_a_token_in_the_join_says_who_it_is(play: Play) -> None:
-    """The key in the address may be one that all clients of an app have."""
+def test_a_token_in_the_join_sets_the_identity(play: Play) -> None:
+    """The key in the URL may be shared by all clients of an app."""
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:
@@ -77,7 +77,7 @@ def test_a_token_in_the_join_says_who_it_is(play: Play) -> None:
 
 
 def test_a_newer_token_reaches_the_machine(play: Play) -> None:
-    """The connection lasts as long as that; a forged one ends the channel alone."""
+    """The new token extends the connection. A forged one closes only the channel."""
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:
@@ -95,8 +95,8 @@ def test_a_newer_token_reaches_the_machine(play: Play) -> None:
     play(story)
 
 
-def test_who_signs_in_later_is_seen_under_its_own_name(play: Play) -> None:
-    """The key in the address is the app's; the channel goes on, and whoever it was has left."""
+def test_a_later_sign_in_changes_the_user(play: Play) -> None:
+    """The key in the URL is the app's. The channel stays open, and the old identity leaves."""
 
     async def story() -> None:
         async with SmallCluster() as cluster, aiohttp.ClientSession() as http:
@@ -139,7 +139,7 @@ def test_who_signs_in_later_is_seen_under_its_own_name(play: Play) -> None:
     ],
 )
 def test_an_apikey_may_open_no_more_than_the_socket(play: Play, apikey: str, reason: str) -> None:
-    """It stays in the client's address for ever; its joins bring a good token."""
+    """The client never updates the key in its URL, and sends a valid token with its joins."""
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:
@@ -157,7 +157,7 @@ def test_an_apikey_may_open_no_more_than_the_socket(play: Play, apikey: str, rea
 
 
 def test_a_client_that_never_brings_a_token_is_closed(play: Play) -> None:
-    """Its heartbeats are answered, and change nothing about that."""
+    """Its heartbeats are answered, but do not extend the timeout."""
 
     async def story() -> None:
         async with Gateway(key=KEY, limits=EdgeLimits(idle_ms=300)) as gateway:
@@ -173,8 +173,8 @@ def test_a_client_that_never_brings_a_token_is_closed(play: Play) -> None:
     play(story)
 
 
-def test_what_is_said_comes_as_text_or_as_bytes(play: Play) -> None:
-    """In the order in which it was said, and whatever else is told in the same turn."""
+def test_broadcasts_arrive_as_text_or_binary_frames(play: Play) -> None:
+    """Their order is kept within one batch."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -197,8 +197,8 @@ def test_what_is_said_comes_as_text_or_as_bytes(play: Play) -> None:
     play(story)
 
 
-def test_who_does_not_read_misses_what_is_said_and_is_not_closed(play: Play) -> None:
-    """Nobody else waits, and what waits for this one is bounded."""
+def test_a_slow_reader_misses_broadcasts_and_stays_connected(play: Play) -> None:
+    """Its backlog is bounded, and it delays no other client."""
 
     async def story() -> None:
         limits = EdgeLimits(lag_bytes_max=16 * 1024)
@@ -220,8 +220,8 @@ def test_who_does_not_read_misses_what_is_said_and_is_not_closed(play: Play) -> 
     play(story)
 
 
-def test_a_key_that_is_none_is_refused_late(play: Play) -> None:
-    """A stock client would try again at once, and for ever."""
+def test_an_invalid_key_gets_a_delayed_403(play: Play) -> None:
+    """A stock client would retry at once and forever."""
 
     async def story() -> None:
         async with Gateway(key=KEY, limits=EdgeLimits(refusal_ms=300)) as gateway:
@@ -237,7 +237,7 @@ def test_a_key_that_is_none_is_refused_late(play: Play) -> None:
 async def post(
     gateway: Gateway, path: str, body: object, token: str | None = ALICE, **headers: str
 ) -> tuple[int, Any]:
-    """The status and the headers of the answer to a broadcast over HTTP."""
+    """Post a broadcast, and return the status and headers."""
     data = body if isinstance(body, bytes) else json.dumps(body).encode()
     named = {"Content-Type": "application/json"}
     named |= {name.replace("_", "-"): value for name, value in headers.items()}
@@ -249,12 +249,12 @@ async def post(
 
 
 def message(topic: str = "lobby") -> dict[str, object]:
-    """One of the messages of a body."""
+    """Return one message for a request body."""
     return {"topic": topic, "event": "shout", "payload": {"n": 1}, "private": False}
 
 
-def test_who_has_no_socket_may_say_something_too(play: Play) -> None:
-    """Several at once, or one whose room and event stand in the address, as JSON or as bytes."""
+def test_broadcasts_can_be_sent_over_http(play: Play) -> None:
+    """Either several in one body, or one as JSON or bytes with its room and event in the URL."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -278,8 +278,8 @@ def test_who_has_no_socket_may_say_something_too(play: Play) -> None:
 
 
 @pytest.mark.usefixtures("no_refill")
-def test_a_broadcast_that_cannot_be_said_is_refused(play: Play) -> None:
-    """No token, no body, too much, too often: each has its status, and nobody hears anything."""
+def test_an_invalid_broadcast_is_refused(play: Play) -> None:
+    """A bad token, body, size or rate each has its own status, and nothing is delivered."""
 
     async def story() -> None:
         async with Gateway(key=KEY) as gateway:
@@ -304,7 +304,7 @@ def test_a_broadcast_that_cannot_be_said_is_refused(play: Play) -> None:
 
 
 def test_pages_of_allowed_origins_may_post_and_no_others(play: Play) -> None:
-    """A browser asks first; what it may not read it does not send."""
+    """A browser sends a preflight first, and does not post if that is refused."""
 
     async def story() -> None:
         async with Gateway(allowed_origins=[PAGE]) as gateway:

@@ -1,4 +1,4 @@
-"""How a request becomes a socket, by the letter of RFC 6455, and what else the port serves."""
+"""The opening handshake of RFC 6455, and sharing the port with HTTP."""
 
 import pytest
 
@@ -21,8 +21,8 @@ pytestmark = pytest.mark.sockets
 QUESTION = b'{"type":"ping","t":5}'
 
 
-def test_each_library_serves_what_it_is_chosen_for(play: Play, sockets: SocketLibrary) -> None:
-    """Otherwise this suite would run twice against the same one."""
+def test_the_configured_socket_library_is_used(play: Play, sockets: SocketLibrary) -> None:
+    """Otherwise this suite would run twice against the same library."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -35,8 +35,8 @@ def test_each_library_serves_what_it_is_chosen_for(play: Play, sockets: SocketLi
     play(story)
 
 
-def test_a_request_for_a_socket_is_answered_by_the_letter(play: Play) -> None:
-    """Status, accept key, the subprotocol that we speak among those offered, and no extension."""
+def test_the_upgrade_response_conforms_to_the_rfc(play: Play) -> None:
+    """Checks the status, the accept key, the selected subprotocol, and that no extension is on."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -61,7 +61,7 @@ def test_a_request_for_a_socket_is_answered_by_the_letter(play: Play) -> None:
 
 
 def test_firefox_gets_its_socket(play: Play) -> None:
-    """It asks to keep the connection as well; and what it says at once is heard."""
+    """Firefox adds `keep-alive` to the Connection header."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -88,7 +88,7 @@ def test_firefox_gets_its_socket(play: Play) -> None:
 def test_a_request_that_is_refused_gets_a_status(
     play: Play, change: dict[str, str | None], status: int
 ) -> None:
-    """It never becomes a socket."""
+    """No connection reaches the driver."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -101,7 +101,7 @@ def test_a_request_that_is_refused_gets_a_status(
 
 
 def test_a_client_without_a_token_is_refused_by_either_protocol(play: Play) -> None:
-    """Phoenix before there is a socket, since its token stands in the address; ours after hello."""
+    """Phoenix is refused at the upgrade, as its token is in the URL; native clients at hello."""
 
     async def story() -> None:
         limits = EdgeLimits(refusal_ms=10)
@@ -118,7 +118,7 @@ def test_a_client_without_a_token_is_refused_by_either_protocol(play: Play) -> N
 
 
 def test_a_request_that_comes_in_single_bytes_is_understood(play: Play) -> None:
-    """A network may cut anything anywhere."""
+    """TCP may split data at any byte."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -131,8 +131,8 @@ def test_a_request_that_comes_in_single_bytes_is_understood(play: Play) -> None:
     play(story)
 
 
-def test_what_comes_in_one_piece_with_the_request_is_not_lost(play: Play) -> None:
-    """Nor is more of it than the first buffer holds."""
+def test_frames_sent_with_the_request_are_not_lost(play: Play) -> None:
+    """This holds even if they exceed the initial read buffer."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -148,7 +148,7 @@ def test_what_comes_in_one_piece_with_the_request_is_not_lost(play: Play) -> Non
 
 
 def test_a_head_without_end_gets_no_socket(play: Play) -> None:
-    """It is answered or cut off, and never gathered without a limit."""
+    """The request is refused instead of being buffered without limit."""
 
     async def story() -> None:
         async with Gateway() as gateway:
@@ -161,7 +161,7 @@ def test_a_head_without_end_gets_no_socket(play: Play) -> None:
 
 
 def test_http_and_sockets_share_the_port(play: Play) -> None:
-    """Also one after the other on one connection, and with a body."""
+    """One connection can send HTTP requests, including a body, and then upgrade."""
 
     async def story() -> None:
         async with Gateway() as gateway:

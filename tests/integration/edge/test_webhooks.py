@@ -21,7 +21,7 @@ pytestmark = pytest.mark.sockets
 async def answers(
     url: str, *notices: Notify, keys: Sequence[bytes] = (KEY,)
 ) -> list[NoticeAnswered]:
-    """What the machine is told after these were sent."""
+    """Send these notifications, and return the resulting events for the machine."""
     queue: asyncio.Queue[NoticeAnswered] = asyncio.Queue()
     sender = WebhookSender(url, keys, answered=queue.put_nowait)
     for notify in notices:
@@ -32,10 +32,10 @@ async def answers(
     return found
 
 
-def test_a_receiver_verifies_what_it_gets_and_the_machine_hears_that_it_was_taken(
+def test_a_verified_notification_is_reported_as_accepted(
     play: Play,
 ) -> None:
-    """Nothing but what the documents say is needed for that."""
+    """The receiver needs only the documented format to verify it."""
 
     async def story() -> None:
         async with WebhookReceiver(KEY) as receiver:
@@ -48,8 +48,8 @@ def test_a_receiver_verifies_what_it_gets_and_the_machine_hears_that_it_was_take
 
 
 @pytest.mark.parametrize("status", [302, 400, 500, 503])
-def test_an_answer_that_is_no_success_is_a_failure(play: Play, status: int) -> None:
-    """A redirect, too: the body goes where it was sent and nowhere else."""
+def test_any_status_but_2xx_is_a_failure(play: Play, status: int) -> None:
+    """This includes redirects: the body goes to the configured URL only."""
 
     async def story() -> None:
         async with WebhookReceiver(KEY, statuses=[status]) as receiver:
@@ -60,8 +60,8 @@ def test_an_answer_that_is_no_success_is_a_failure(play: Play, status: int) -> N
     play(story)
 
 
-def test_a_notice_that_waits_for_its_turn_is_posted_once(play: Play) -> None:
-    """Though the machine, which has waited for long, says it again."""
+def test_a_queued_notification_is_posted_once(play: Play) -> None:
+    """The machine may send it again while it is still queued."""
 
     async def story() -> None:
         async with WebhookReceiver(KEY) as receiver:
@@ -96,10 +96,10 @@ def test_a_receiver_takes_what_any_of_the_keys_has_signed(
 @pytest.mark.parametrize(
     ("status", "headers", "is_gone"), [(410, {}, True), (503, {"Retry-After": "60"}, False)]
 )
-def test_a_receiver_that_wants_silence_is_asked_once(
+def test_410_and_retry_after_suspend_further_requests(
     play: Play, status: int, headers: dict[str, str], is_gone: bool
 ) -> None:
-    """Also if other notices wait already, or come later."""
+    """This applies to other notifications too."""
 
     async def story() -> None:
         async with WebhookReceiver(KEY, statuses=[status], headers=headers) as receiver:
@@ -116,8 +116,8 @@ def test_a_receiver_that_wants_silence_is_asked_once(
     play(story)
 
 
-def test_where_nobody_listens_the_machine_hears_why(play: Play) -> None:
-    """In one line, bounded."""
+def test_a_connection_error_is_reported_to_the_machine(play: Play) -> None:
+    """The reason has a bounded length."""
 
     async def story() -> None:
         async with WebhookReceiver(KEY) as receiver:
@@ -131,7 +131,7 @@ def test_where_nobody_listens_the_machine_hears_why(play: Play) -> None:
 
 
 def test_many_at_once_are_all_answered(play: Play) -> None:
-    """A bounded number on the way at a time."""
+    """Only a bounded number are in flight at a time."""
 
     async def story() -> None:
         async with WebhookReceiver(KEY) as receiver:

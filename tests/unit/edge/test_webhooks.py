@@ -1,4 +1,4 @@
-"""Webhooks: how a notice is spelt and signed."""
+"""The format and signature of webhook notifications."""
 
 from __future__ import annotations
 
@@ -41,8 +41,8 @@ NOTIFY = Notify(
 )
 
 
-def test_a_body_says_what_when_and_after_what() -> None:
-    """Its form is that of Standard Webhooks: type, timestamp, data."""
+def test_a_body_has_the_standard_webhooks_format() -> None:
+    """It consists of type, timestamp and data."""
     assert json.loads(body_of(NOTIFY)) == {
         "type": "presence.status",
         "timestamp": "2025-11-24T16:00:00.007Z",
@@ -57,7 +57,7 @@ def test_a_body_says_what_when_and_after_what() -> None:
     }
 
 
-# The vector of the specification's own library, with one key that changes and one without a prefix.
+# The key of the test vector in the specification's reference library.
 WHSEC = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 
 
@@ -74,10 +74,10 @@ def test_a_signature_is_of_the_id_the_time_and_the_body() -> None:
     [
         (b"whsec_" + base64.b64encode(KEY) + b"\n", [KEY]),
         (b"x" * 24, [b"x" * 24]),
-        # By `openssl rand -hex 32`, or 32 of any bytes: a line break may be one of them.
+        # From `openssl rand -hex 32`, or raw bytes, which may include a line break.
         (b"0123456789abcdef" * 4 + b"\n", [b"0123456789abcdef" * 4]),
         (b"x" * 20 + b"\n" + b"y" * 20, [b"x" * 20 + b"\n" + b"y" * 20]),
-        # While a key changes.
+        # During a key rotation.
         (b"whsec_" + base64.b64encode(KEY) + b"\r\n" + b"x" * 24 + b"\n\n", [KEY, b"x" * 24]),
     ],
 )
@@ -88,8 +88,8 @@ def test_a_key_file_holds_one_key_or_several(text: bytes, keys: list[bytes]) -> 
 @pytest.mark.parametrize(
     "text", [b"", b"secret", b"whsec_c2VjcmV0", b"whsec_no base64!", WHSEC.encode() + b"\nsecret"]
 )
-def test_a_key_that_can_be_guessed_is_none(text: bytes) -> None:
-    """The error does not show it."""
+def test_a_short_or_malformed_key_is_refused(text: bytes) -> None:
+    """The error does not reveal the key."""
     with pytest.raises(ConfigError) as refused:
         webhook_keys(text)
     assert refused.value.knob == "webhook_key"
@@ -120,7 +120,7 @@ def headers_of(keys: list[bytes], name: str, body: bytes) -> dict[str, str]:
         (" 1 ", 1_000),
         ("Thu, 01 Jan 1970 00:01:00 GMT", 50_000),
         ("Thu, 01 Jan 1970 00:00:01 GMT", 0),
-        # No span, but a date in seconds.
+        # A Unix timestamp, not a duration.
         ("1798054453", 0),
         # A day at most.
         ("999999999", 86_400_000),
@@ -130,7 +130,7 @@ def headers_of(keys: list[bytes], name: str, body: bytes) -> dict[str, str]:
         ("soon", 0),
     ],
 )
-def test_a_receiver_says_in_seconds_or_by_a_date_when_to_come_again(text, wait_ms) -> None:
+def test_retry_after_is_seconds_or_a_date(text, wait_ms) -> None:
     assert retry_after_ms(text, wall=10_000) == wait_ms
 
 

@@ -1,4 +1,4 @@
-"""Which pages, hosts and addresses may come in, before any token is read."""
+"""The checks of origins, hosts and addresses that precede the token."""
 
 import pytest
 
@@ -19,8 +19,8 @@ ALLOWED = frozenset({"https://good.example"})
     "origin",
     [None, "https://good.example", "http://presence.example:4000", "https://presence.example:4000"],
 )
-def test_a_program_a_listed_page_and_our_own_page_come_in(origin: str | None) -> None:
-    """No origin is no browser; behind a proxy our own page may be https."""
+def test_a_missing_listed_or_own_origin_is_allowed(origin: str | None) -> None:
+    """Only browsers send an origin. Behind a proxy, the server's own page may use https."""
     assert origin_allowed(origin, host=HOST, allowed=ALLOWED)
 
 
@@ -43,34 +43,34 @@ def test_a_program_a_listed_page_and_our_own_page_come_in(origin: str | None) ->
         "http://presence.example:4000.evil.example",
     ],
 )
-def test_every_other_page_stays_out(origin: str) -> None:
-    """The comparison is letter for letter."""
+def test_every_other_origin_is_refused(origin: str) -> None:
+    """The comparison is exact."""
     assert not origin_allowed(origin, host=HOST, allowed=ALLOWED)
 
 
 def test_without_a_host_only_the_list_counts() -> None:
-    """A request without a Host header is nobody's own page."""
+    """Without a Host header, no origin counts as the server's own."""
     assert not origin_allowed("http://None", host=None, allowed=ALLOWED)
     assert origin_allowed("https://good.example", host=None, allowed=ALLOWED)
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "127.8.9.10", "::1", "localhost"])
 def test_loopback_is_loopback(address: str) -> None:
-    """Reached from this machine only."""
+    """These are reachable from this machine only."""
     assert is_loopback(address)
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0", "::", "10.0.0.1", "example.org", "", "127.0.0.1.a"])  # noqa: S104
 def test_everything_else_is_not_loopback(address: str) -> None:
-    """When in doubt, reached from outside."""
+    """An unrecognised address counts as reachable from outside."""
     assert not is_loopback(address)
 
 
 @pytest.mark.parametrize(
     "header", ["localhost", "localhost:4000", "127.0.0.1:4000", "[::1]:4000", "app.localhost:1"]
 )
-def test_a_loopback_name_in_the_host_header_is_one(header: str) -> None:
-    """With or without a port."""
+def test_a_loopback_host_header_is_recognised(header: str) -> None:
+    """The port is optional."""
     assert is_loopback_host(header)
 
 
@@ -90,7 +90,7 @@ def test_a_loopback_name_in_the_host_header_is_one(header: str) -> None:
     ],
 )
 def test_a_rebound_name_in_the_host_header_is_seen(header: str | None) -> None:
-    """The name that a page was loaded by stays in the header, whatever its address became."""
+    """After DNS rebinding, the header still has the page's original host name."""
     assert not is_loopback_host(header)
 
 
@@ -116,19 +116,19 @@ def test_the_list_of_origins_is_what_browsers_send() -> None:
     ],
 )
 def test_an_origin_that_no_browser_sends_is_refused(origin: str) -> None:
-    """The error says what one looks like."""
+    """The error names the setting."""
     with pytest.raises(ConfigError, match="allowed_origins"):
         check_origins([origin])
 
 
 def test_a_bearer_token_is_found_in_its_header() -> None:
-    """The scheme is written in any case; other schemes carry no token."""
+    """The scheme is case-insensitive. Other schemes carry no token."""
     assert bearer("Bearer abc") == bearer("bearer  abc ") == "abc"
     assert bearer(None) is bearer("Basic abc") is bearer("Bearer ") is bearer("") is None
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "latin-1"])
 def test_a_name_in_a_header_is_read_as_it_was_meant(encoding: str) -> None:
-    """Most programs send UTF-8, and `fetch` Latin-1; aiohttp marks bytes that are no UTF-8."""
+    """Most programs send UTF-8, and `fetch` Latin-1. aiohttp escapes bytes that are not UTF-8."""
     sent = "Bearer dev:Zoë".encode(encoding)
     assert bearer(sent.decode(errors="surrogateescape")) == "dev:Zoë"

@@ -1,4 +1,4 @@
-"""Tokens: who gets in, and a corpus of forged ones that do not."""
+"""Verifying and minting tokens, with a corpus of forged ones."""
 
 import base64
 import hashlib
@@ -32,7 +32,7 @@ HD1ATGYDyUmU4Xq3WSDtjnEwWxU0LPxYWBDPYlHKqVNiJ1cSuS2jXq8CAwEAAQ==
 
 
 def encoded(part: object) -> str:
-    """One part of a token."""
+    """Encode one segment of a token."""
     text = part if isinstance(part, str) else json.dumps(part)
     return base64.urlsafe_b64encode(text.encode()).rstrip(b"=").decode()
 
@@ -40,43 +40,42 @@ def encoded(part: object) -> str:
 def forge(
     claims: object, *, header: object = None, key: bytes = KEY, digest: str = "sha256"
 ) -> str:
-    """A token by hand, so that it can be wrong in any way."""
+    """Build a token by hand, so that it can be invalid in any way."""
     signed = f"{encoded(header or {'alg': 'HS256', 'typ': 'JWT'})}.{encoded(claims)}"
     signature = hmac.new(key, signed.encode(), getattr(hashlib, digest)).digest()
     return f"{signed}.{base64.urlsafe_b64encode(signature).rstrip(b'=').decode()}"
 
 
 def without(claim: str) -> dict[str, object]:
-    """The claims but one."""
+    """Return the default claims without this one."""
     return {name: value for name, value in CLAIMS.items() if name != claim}
 
 
 def refusal(token: str, verifier: TokenVerifier | None = None) -> TokenRefused:
-    """What a token is refused with."""
+    """Return the error with which a token is refused."""
     with pytest.raises(TokenRefused) as refused:
         (verifier or TokenVerifier(KEY)).verify(token)
     return refused.value
 
 
-def test_a_token_says_who_its_bearer_is() -> None:
-    """User, namespace and end come from the claims."""
+def test_a_token_identifies_its_bearer() -> None:
+    """User, namespace and expiry come from the claims."""
     identity = TokenVerifier(KEY).verify(forge({**CLAIMS, "ns": "shop-1"}))
     assert identity == Identity("shop-1", "alice", WallMs(FUTURE * 1_000))  # type: ignore[arg-type]
 
 
 def test_a_token_without_a_namespace_is_of_the_default_one() -> None:
-    """Who has one tenant need not know of namespaces."""
+    """A single-tenant app can ignore namespaces."""
     assert TokenVerifier(KEY).verify(forge(CLAIMS)).namespace == "default"
 
 
 def test_a_user_has_one_spelling() -> None:
-    """A token cannot make two users of one name."""
+    """Names are normalised, so two Unicode forms of a name are one user."""
     token = forge({**CLAIMS, "sub": "Zoe\u0308"})
     assert TokenVerifier(KEY).verify(token).user == "Zo\u00eb"
 
 
-def test_a_minted_token_is_taken() -> None:
-    """The two ends of this module agree."""
+def test_a_minted_token_is_accepted() -> None:
     before = time.time()
     identity = TokenVerifier(KEY).verify(mint("alice", key=KEY, ttl_ms=60_000, namespace="shop"))
     assert (identity.namespace, identity.user) == ("shop", "alice")
@@ -85,7 +84,7 @@ def test_a_minted_token_is_taken() -> None:
 
 
 def test_headers_that_point_to_keys_are_not_looked_at() -> None:
-    """Neither fetched nor believed: only our own key counts."""
+    """Such keys are neither fetched nor trusted. Only the configured key counts."""
     header = {
         "alg": "HS256",
         "kid": "../../dev/null",
@@ -128,7 +127,7 @@ FORGED: dict[str, Callable[[], str]] = {
     "a token beyond all": lambda: forge({**CLAIMS, "x": "y" * 9_000}),
 }
 
-#: Signed with our key, and wrong all the same: what the refusal names.
+#: Invalid claims for correctly signed tokens, each with a fragment of the expected error.
 WRONG: dict[str, tuple[object, str]] = {
     "no sub": (without("sub"), "sub"),
     "no iat": (without("iat"), "iat"),
@@ -136,8 +135,8 @@ WRONG: dict[str, tuple[object, str]] = {
     "no aud": (without("aud"), "aud"),
     "another aud": ({**CLAIMS, "aud": "payments"}, 'aud must be "presence"'),
     "other auds": ({**CLAIMS, "aud": ["payments", "presences"]}, "a list with it"),
-    "not yet valid": ({**CLAIMS, "nbf": FUTURE}, "nbf lies ahead"),
-    "issued in the future": ({**CLAIMS, "iat": FUTURE}, "iat or nbf lies ahead"),
+    "not yet valid": ({**CLAIMS, "nbf": FUTURE}, "nbf is in the future"),
+    "issued in the future": ({**CLAIMS, "iat": FUTURE}, "iat or nbf is in the future"),
     "milliseconds": ({**CLAIMS, "exp": FUTURE * 1_000}, "not milliseconds"),
     "a sub that is a number": ({**CLAIMS, "sub": 7}, "$.sub"),
     "a sub that is empty": ({**CLAIMS, "sub": ""}, "sub is empty"),
@@ -164,7 +163,7 @@ WRONG: dict[str, tuple[object, str]] = {
 
 @pytest.mark.parametrize("name", FORGED)
 def test_a_forged_token_is_refused_and_does_not_learn_why(name: str) -> None:
-    """All of them get the same words."""
+    """All forgeries get the same message."""
     refused = refusal(FORGED[name]())
     assert refused.code is ErrorCode.UNAUTHORIZED
     assert str(refused) == "the token is not valid for this gateway"
@@ -172,7 +171,7 @@ def test_a_forged_token_is_refused_and_does_not_learn_why(name: str) -> None:
 
 @pytest.mark.parametrize("name", WRONG)
 def test_a_token_that_we_signed_is_refused_with_the_claim_that_is_wrong(name: str) -> None:
-    """Only its maker sees this; with another key the words are those of every forgery."""
+    """The detail requires the right key. With another key, the message is the generic one."""
     claims, words = WRONG[name]
     refused = refusal(forge(claims))
     assert refused.code is ErrorCode.UNAUTHORIZED
@@ -187,37 +186,37 @@ def test_a_token_may_be_for_several_services() -> None:
     assert TokenVerifier(KEY).verify(token).user == "alice"
 
 
-def test_a_key_file_works_as_it_lies_on_disk() -> None:
-    """Some programs sign with its new line and some without, and so may the gateway read it."""
+def test_a_trailing_newline_in_the_key_is_optional() -> None:
+    """The issuer and the gateway may each read the key file with or without it."""
     for ours in (KEY, KEY + b"\n"):
         for theirs in (KEY, KEY + b"\n"):
             assert TokenVerifier(ours).verify(forge(CLAIMS, key=theirs)).user == "alice"
         refusal(forge(CLAIMS, key=KEY + b"\n\n"), TokenVerifier(ours))
 
 
-def test_a_key_of_random_bytes_may_end_like_a_line() -> None:
-    """One of 256 keys from `secrets.token_bytes(32)` does."""
+def test_a_random_key_may_end_with_a_newline() -> None:
+    """One in 256 keys from `secrets.token_bytes(32)` does."""
     key = KEY[:31] + b"\n"
     assert TokenVerifier(key).verify(forge(CLAIMS, key=key)).user == "alice"
 
 
 @pytest.mark.parametrize("claim", ["iat", "nbf"])
-def test_a_token_is_taken_from_somebody_whose_clock_is_ahead(claim: str) -> None:
-    """By a few seconds: its bearer comes at once, and would be refused for good."""
+def test_the_clock_of_the_issuer_may_be_a_few_seconds_ahead(claim: str) -> None:
+    """Otherwise a client that uses a new token at once would be refused permanently."""
     now = int(time.time())
     assert TokenVerifier(KEY).verify(forge({**CLAIMS, claim: now + 5})).user == "alice"
     assert refusal(forge({**CLAIMS, claim: now + 60})).code is ErrorCode.UNAUTHORIZED
 
 
-def test_a_token_that_has_run_out_says_so_to_its_owner() -> None:
-    """Its bearer can get a new one; a forged one learns nothing by being old."""
+def test_expiry_is_reported_only_for_a_valid_signature() -> None:
+    """The bearer can then get a new token, and a forger learns nothing."""
     assert refusal(forge({**CLAIMS, "exp": PAST})).code is ErrorCode.TOKEN_EXPIRED
     forged = refusal(forge({**CLAIMS, "exp": PAST}, key=b"x" * 32))
     assert forged.code is ErrorCode.UNAUTHORIZED
 
 
 def test_an_issuer_is_demanded_where_one_is_configured() -> None:
-    """Otherwise it does not matter."""
+    """Otherwise `iss` is ignored."""
     ours = TokenVerifier(KEY, issuer="shop")
     assert ours.verify(forge({**CLAIMS, "iss": "shop"})).user == "alice"
     assert ours.verify(mint("alice", key=KEY, issuer="shop")).user == "alice"
@@ -226,8 +225,8 @@ def test_an_issuer_is_demanded_where_one_is_configured() -> None:
     assert TokenVerifier(KEY).verify(forge({**CLAIMS, "iss": "other"})).user == "alice"
 
 
-def test_the_token_of_an_app_server_says_what_it_may_do() -> None:
-    """By its claim `scope`; words that are another server's business give no right."""
+def test_scopes_come_from_the_scope_claim() -> None:
+    """Scopes of other services grant nothing."""
     claims = {**CLAIMS, "scope": "mail:send presence:publish presence:kick kick"}
     identity = TokenVerifier(KEY).verify(forge(claims))
     assert identity.scopes == (Scope.KICK, Scope.PUBLISH)
@@ -236,14 +235,14 @@ def test_the_token_of_an_app_server_says_what_it_may_do() -> None:
 
 
 @pytest.mark.parametrize("scope", ["", " ", "kick", "presence:*", "presence:kick\tpresence:read"])
-def test_without_a_scope_of_ours_a_token_lets_nobody_act(scope: str) -> None:
-    """It still says who its bearer is."""
+def test_unknown_scopes_grant_nothing(scope: str) -> None:
+    """The token still identifies its bearer."""
     assert TokenVerifier(KEY).verify(forge({**CLAIMS, "scope": scope})).scopes == ()
     assert TokenVerifier(KEY).verify(mint("alice", key=KEY)).scopes == ()
 
 
 def test_at_an_open_gateway_an_app_server_may_do_everything() -> None:
-    """By another word than people, so that no person acts by mistake."""
+    """Its prefix differs from that of users, so that a user gets no scopes by mistake."""
     verifier = TokenVerifier(None)
     assert mint("shop", key=None, scopes=[Scope.KICK]) == "dev-server:shop"
     assert verifier.verify("dev-server:shop").scopes == tuple(Scope)
@@ -251,8 +250,8 @@ def test_at_an_open_gateway_an_app_server_may_do_everything() -> None:
     assert refusal("dev-server:", verifier).code is ErrorCode.UNAUTHORIZED
 
 
-def test_a_short_key_is_no_key() -> None:
-    """Shorter than the hash it can be guessed; the error does not show it."""
+def test_a_short_key_is_refused() -> None:
+    """A key shorter than the hash could be guessed. The error does not reveal the key."""
     short = b"secret" * 5
     for use in (lambda: TokenVerifier(short), lambda: mint("alice", key=short)):
         with pytest.raises(ConfigError) as refused:
@@ -262,8 +261,8 @@ def test_a_short_key_is_no_key() -> None:
         assert "secret" not in str(refused.value)
 
 
-def test_an_open_gateway_believes_a_name() -> None:
-    """`dev:alice` is alice, without an end."""
+def test_an_open_gateway_accepts_any_name() -> None:
+    """`dev:alice` identifies alice, and never expires."""
     verifier = TokenVerifier(None)
     assert verifier.is_open
     assert not TokenVerifier(KEY).is_open
@@ -272,8 +271,8 @@ def test_an_open_gateway_believes_a_name() -> None:
 
 
 @pytest.mark.parametrize("token", ["", "alice", "DEV:alice", " dev:alice", forge(CLAIMS)])
-def test_an_open_gateway_says_what_it_takes(token: str) -> None:
-    """A signed token there is a mistake of configuration, and hears so."""
+def test_an_open_gateway_explains_its_token_format(token: str) -> None:
+    """A signed token there is a configuration mistake."""
     refused = refusal(token, TokenVerifier(None))
     assert refused.code is ErrorCode.UNAUTHORIZED
     assert "dev:NAME" in str(refused)
@@ -281,12 +280,11 @@ def test_an_open_gateway_says_what_it_takes(token: str) -> None:
 
 @pytest.mark.parametrize("name", ["", "a\nb", "x" * 129])
 def test_an_open_gateway_keeps_the_rules_for_names(name: str) -> None:
-    """Open is not sloppy."""
     assert refusal(f"dev:{name}", TokenVerifier(None)).code is ErrorCode.UNAUTHORIZED
 
 
 def test_a_token_that_could_never_be_valid_is_not_minted() -> None:
-    """The mistake shows where it is made."""
+    """The error is raised where the mistake is made."""
     with pytest.raises(UsageError, match="empty"):
         mint("", key=KEY)
     with pytest.raises(UsageError, match="namespace"):
@@ -299,7 +297,7 @@ def test_a_token_that_could_never_be_valid_is_not_minted() -> None:
 
 @given(st.text() | st.tuples(st.text(), st.text(), st.text()).map(".".join))
 def test_any_text_is_refused_in_the_same_way(token: str) -> None:
-    """No token ends the gateway."""
+    """No token causes an unexpected exception."""
     assert refusal(token).code is ErrorCode.UNAUTHORIZED
 
 

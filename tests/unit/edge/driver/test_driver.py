@@ -1,4 +1,4 @@
-"""What the driver does with a connection that is not one: gathered, flushed, closed, in order."""
+"""The order in which the driver writes to, flushes and closes fake connections."""
 
 import asyncio
 from collections.abc import Callable
@@ -28,34 +28,32 @@ from presence_actors.wire.turns import Introduction, Turn
 
 
 class Ready:
-    """All that a machine must say of itself."""
+    """A minimal inspection."""
 
     ready = True
 
 
 class Machine:
-    """Gives the effects that it was handed."""
+    """Records its events, and returns preset effects."""
 
     def __init__(self) -> None:
         self.effects: list[GatewayEffect] = []
         self.events: list[GatewayEvent] = []
 
     def handle(self, event: GatewayEvent, _now: Now) -> list[GatewayEffect]:
-        """The effects at a drain; nothing otherwise."""
+        """Record the event. Return the preset effects for a drain, and none otherwise."""
         self.events.append(event)
         return self.effects if isinstance(event, DrainRequested) else []
 
     def deadline(self) -> Instant | None:
-        """Never."""
         return None
 
     def inspect(self) -> Ready:
-        """Ready."""
         return Ready()
 
 
 class PaperConn(WholeConn):
-    """Writes down what it is asked to do."""
+    """A fake connection that logs its calls."""
 
     def __init__(self, log: list[str], name: str) -> None:
         self._log = log
@@ -64,24 +62,19 @@ class PaperConn(WholeConn):
 
     @property
     def is_backed_up(self) -> bool:
-        """As the transport would have it."""
         return self.unsent_bytes > 0
 
     def write(self, data: bytes, *, binary: bool = False) -> None:
-        """As asked."""
         said = repr(data) if binary else data.decode()
         self._log.append(f"{self._name} write {said}")
 
     def flush(self) -> None:
-        """As asked."""
         self._log.append(f"{self._name} flush")
 
     def close(self, code: int, reason: str) -> None:
-        """As asked."""
         self._log.append(f"{self._name} close {code} {reason}")
 
     def abort(self) -> None:
-        """As asked."""
         self._log.append(f"{self._name} abort")
 
 
@@ -92,13 +85,12 @@ class CountingAdapter(NativeAdapter):
         self.encoded = 0
 
     def encode(self, message: ServerMessage) -> bytes:
-        """As the native one."""
         self.encoded += 1
         return super().encode(message)
 
 
 def driver_of(machine: Machine, log: list[str], **limits: int) -> GatewayDriver:
-    """Of a gateway that is open to everybody and knows no other node."""
+    """Return the driver of an open gateway without peers."""
     return GatewayDriver(
         machine,
         verifier=TokenVerifier(None),
@@ -109,14 +101,14 @@ def driver_of(machine: Machine, log: list[str], **limits: int) -> GatewayDriver:
 
 
 def greeted(driver: GatewayDriver, conn: PaperConn, adapter: NativeAdapter) -> ConnectionId:
-    """A connection that said hello."""
+    """Open a connection and send hello."""
     connection = driver.opened(conn, adapter=adapter, address="127.0.0.1")
     driver.received(connection, '{"type":"hello","token":"dev:alice"}')
     return connection
 
 
 def play(story: Callable[[GatewayDriver, Machine, list[str]], list[str]], **limits: int) -> None:
-    """Run a story in one turn of a loop; what it returns is the log when the turns are over."""
+    """Run a scenario in one iteration of the event loop. It returns the expected final log."""
 
     async def run() -> None:
         machine, log = Machine(), list[str]()
@@ -131,7 +123,7 @@ def play(story: Callable[[GatewayDriver, Machine, list[str]], list[str]], **limi
 
 
 def test_a_message_is_encoded_once_whatever_the_number_of_clients() -> None:
-    """And each connection is flushed once, however much it was told."""
+    """Each connection is flushed once, however many frames it gets."""
 
     def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
         adapter = CountingAdapter()
@@ -154,7 +146,7 @@ def test_a_message_is_encoded_once_whatever_the_number_of_clients() -> None:
 
 
 def test_the_first_part_of_a_large_room_goes_before_the_next_is_encoded() -> None:
-    """Whoever opens a room of 100,000 sees somebody before all two hundred parts are ready."""
+    """In a room of 100,000, a client gets entries before all 200 parts are encoded."""
 
     def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
         alice = greeted(driver, PaperConn(log, "a"), NativeAdapter())
@@ -172,7 +164,7 @@ def test_the_first_part_of_a_large_room_goes_before_the_next_is_encoded() -> Non
 
 
 def test_each_protocol_has_its_own_encoding() -> None:
-    """Clients of two protocols hear the same message, each in its own words."""
+    """A message is encoded once per adapter."""
 
     def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
         one, other = CountingAdapter(), CountingAdapter()
@@ -189,7 +181,7 @@ def test_each_protocol_has_its_own_encoding() -> None:
 
 
 def test_nothing_is_written_to_a_connection_that_is_being_closed() -> None:
-    """What was said before goes out first."""
+    """Earlier frames are still sent."""
 
     def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
         connection = greeted(driver, PaperConn(log, "a"), NativeAdapter())
@@ -205,8 +197,8 @@ def test_nothing_is_written_to_a_connection_that_is_being_closed() -> None:
     play(story)
 
 
-def test_heartbeats_of_one_turn_are_one_event() -> None:
-    """However they are spelt, they count as frames; before hello such a frame is as any other."""
+def test_heartbeats_of_one_iteration_are_one_event() -> None:
+    """Every spelling counts as a frame. Before hello, a heartbeat is refused like other frames."""
 
     async def story() -> None:
         machine, log = Machine(), list[str]()
@@ -224,14 +216,14 @@ def test_heartbeats_of_one_turn_are_one_event() -> None:
             HeartbeatsReceived([bob, alice]),
         ]
         assert driver.counts["frames_in"] == 6
-        assert "c close 4401 say hello first" in log
+        assert "c close 4401 send hello first" in log
         driver.stop("end of the story")
 
     asyncio.run(story())
 
 
 def test_effects_for_a_connection_that_is_gone_are_dropped() -> None:
-    """It may have gone while the machine was deciding."""
+    """The connection may close before the machine learns of it."""
 
     def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
         gone = greeted(driver, PaperConn(log, "a"), NativeAdapter())
@@ -245,16 +237,16 @@ def test_effects_for_a_connection_that_is_gone_are_dropped() -> None:
     play(story)
 
 
-def test_a_client_is_judged_by_what_it_was_behind_before_this_turn() -> None:
-    """The first frame of a turn finds it too slow; it hears nothing of that turn."""
+def test_slowness_depends_on_the_backlog_before_the_batch() -> None:
+    """The check runs at the first frame, so a slow client gets no part of the batch."""
 
     def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
         slow, quick = PaperConn(log, "slow"), PaperConn(log, "quick")
         slow.unsent_bytes, quick.unsent_bytes = 101, 100
         connections = [greeted(driver, conn, NativeAdapter()) for conn in (slow, quick)]
         for connection in connections:
-            driver._clients[connection].excused = 0
-        # Its machine was told, and tells it nothing that it need not.
+            driver._clients[connection].backlog_min = 0
+        # The client is already reported as lagging, so it gets only essential frames.
         driver._clients[connections[0]].lagging = True
         machine.effects = [Deliver(connections, Ok(id=1)), Deliver(connections, Ok(id=2))]
         driver.drain("now")
@@ -269,26 +261,26 @@ def test_a_client_is_judged_by_what_it_was_behind_before_this_turn() -> None:
 
 
 class PaperDialog:
-    """A client of another protocol, which is introduced by its first frame and hears as it is."""
+    """A fake dialog that introduces its client on the first frame."""
 
     def receive(self, _data: str | bytes) -> Turn:
-        """Who it is."""
+        """Return an introduction."""
         return Turn(introduction=Introduction(family="f", device="web", topic="room:r", meta={}))
 
     def hear(self, message: ServerMessage) -> Turn:
-        """One frame for one message."""
+        """Return one frame per message."""
         return Turn(frames=[NativeAdapter().encode(message)])
 
     def hear_said(self, _said: Said) -> Turn:
-        """Nothing."""
+        """Ignore the broadcast."""
         return Turn()
 
     def closed(self) -> None:
-        """Nothing is kept."""
+        """Do nothing."""
 
 
 def test_a_stock_client_that_is_behind_is_paced_and_not_closed() -> None:
-    """As a native one: the machine is told that it is behind, and when it has read all."""
+    """As for a native client, the machine is notified when it lags and when it catches up."""
 
     async def run() -> None:
         machine, log = Machine(), list[str]()
@@ -301,11 +293,11 @@ def test_a_stock_client_that_is_behind_is_paced_and_not_closed() -> None:
         driver.received(connection, "hello")
         machine.effects = [Deliver([connection], Ok(id=1))]
         conn.unsent_bytes = 101
-        driver._clients[connection].excused = 0
+        driver._clients[connection].backlog_min = 0
         driver.drain("now")
         assert ClientLagging(connection) in machine.events
         conn.unsent_bytes = 0
-        driver._slow_readers._look(after_ms=1)
+        driver._slow_readers._check_caught_up(after_ms=1)
         assert machine.events[-1] == ClientCaughtUp(connection)
         await asyncio.sleep(0)
         assert log == ['a write {"type":"ok","id":1}', "a flush"]
@@ -315,7 +307,7 @@ def test_a_stock_client_that_is_behind_is_paced_and_not_closed() -> None:
 
 
 def test_silent_connections_of_one_address_have_a_limit() -> None:
-    """Others still come in; and who does not say it is no one address."""
+    """Other addresses are still accepted, and an unknown address is exempt."""
 
     def story(driver: GatewayDriver, _machine: Machine, log: list[str]) -> list[str]:
         adapter = NativeAdapter()
@@ -331,7 +323,7 @@ def test_silent_connections_of_one_address_have_a_limit() -> None:
 
 
 def test_a_large_fan_out_is_written_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Between two slices the loop serves others: 1,500 writes of 10 us are more than one turn."""
+    """Other work runs between slices: 1,500 writes of 10 us exceed one iteration's budget."""
 
     async def run() -> None:
         machine, log = Machine(), list[str]()

@@ -1,4 +1,4 @@
-"""Whose turn it is: at once as long as nobody waits, and then so many in a turn of the loop."""
+"""The fair queue runs callbacks at once while empty, and otherwise a few per iteration."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -10,7 +10,7 @@ Story = Callable[[FairQueue, list[int]], Awaitable[None]]
 
 
 def play(story: Story) -> None:
-    """With two in a turn, while time stands still."""
+    """Run a scenario with two callbacks per iteration and a frozen clock."""
 
     async def run() -> None:
         await story(FairQueue(2, clock=lambda: 0.0), [])
@@ -19,13 +19,13 @@ def play(story: Story) -> None:
 
 
 def come(fair_queue: FairQueue, gone: list[int], *numbers: int) -> None:
-    """These come, in this order."""
+    """Add one callback for each number, in order."""
     for number in numbers:
         fair_queue.add(partial(gone.append, number))
 
 
-def test_few_go_through_at_once() -> None:
-    """In each turn anew: who comes alone never waits."""
+def test_a_single_callback_runs_at_once() -> None:
+    """The budget is renewed in each iteration."""
 
     async def story(fair_queue: FairQueue, gone: list[int]) -> None:
         for turn in range(5):
@@ -38,8 +38,8 @@ def test_few_go_through_at_once() -> None:
     play(story)
 
 
-def test_many_go_through_in_order_two_in_a_turn() -> None:
-    """Others of the loop come between, and nobody overtakes."""
+def test_queued_callbacks_run_in_order_two_per_iteration() -> None:
+    """Other work runs in between, and later callbacks cannot overtake."""
 
     async def story(fair_queue: FairQueue, gone: list[int]) -> None:
         come(fair_queue, gone, *range(7))
@@ -55,8 +55,8 @@ def test_many_go_through_in_order_two_in_a_turn() -> None:
     play(story)
 
 
-def test_what_comes_of_one_goes_behind_those_who_wait() -> None:
-    """Though it comes in their turn, in which there is still room."""
+def test_a_callback_added_by_a_callback_goes_to_the_back() -> None:
+    """This holds even if the iteration has budget left."""
 
     async def story(fair_queue: FairQueue, gone: list[int]) -> None:
         come(fair_queue, gone, 0, 1)
@@ -69,8 +69,8 @@ def test_what_comes_of_one_goes_behind_those_who_wait() -> None:
     play(story)
 
 
-def test_one_that_fails_does_not_stop_those_behind_it() -> None:
-    """Its failure is the loop's to tell."""
+def test_a_failing_callback_does_not_stop_the_queue() -> None:
+    """The event loop reports the exception."""
 
     async def story(fair_queue: FairQueue, gone: list[int]) -> None:
         told: list[object] = []
@@ -92,8 +92,8 @@ def test_one_that_fails_does_not_stop_those_behind_it() -> None:
     play(story)
 
 
-def test_where_others_need_long_turns_newcomers_get_a_quarter_of_the_time() -> None:
-    """One in each would be 250 in a second beside a busy room, whose turns take 4 ms."""
+def test_the_queue_gets_a_quarter_of_long_iterations() -> None:
+    """One callback per iteration would be only 250 per second if a busy room takes 4 ms in each."""
 
     async def run() -> None:
         time_us, gone = 0, list[int]()

@@ -1,4 +1,4 @@
-"""Many sends by one call of the kernel."""
+"""Batched sends through io_uring."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from presence_actors.edge.driver.io_uring import SENDS_MAX, SendRing, find_ring
 
 @pytest.fixture
 def ring() -> Iterator[SendRing]:
-    """One, if the kernel allows it."""
+    """Provide a ring, or skip the test if io_uring is unavailable."""
     found = find_ring()
     if found is None:
         pytest.skip("the kernel gives no io_uring here")
@@ -26,7 +26,7 @@ def ring() -> Iterator[SendRing]:
 
 @pytest.fixture
 def pairs() -> Iterator[list[tuple[socket.socket, socket.socket]]]:
-    """Connected sockets."""
+    """Provide connected socket pairs."""
     with contextlib.ExitStack() as stack:
         made = [socket.socketpair() for _ in range(SENDS_MAX)]
         for ends in made:
@@ -39,8 +39,8 @@ def pairs() -> Iterator[list[tuple[socket.socket, socket.socket]]]:
 Pairs = list[tuple[socket.socket, socket.socket]]
 
 
-def test_each_gets_its_own_piece(ring: SendRing, pairs: Pairs) -> None:
-    """More rounds than the ring has places, so that it goes round."""
+def test_each_socket_gets_its_own_slice(ring: SendRing, pairs: Pairs) -> None:
+    """There are more sends than ring entries, so that the ring wraps around."""
     descriptors = [ours.fileno() for ours, _ in pairs]
     for number in range(5):
         ring.arena[:4] = f"a{number}bc".encode()
@@ -52,7 +52,7 @@ def test_each_gets_its_own_piece(ring: SendRing, pairs: Pairs) -> None:
 
 
 def test_a_full_socket_takes_a_part_and_then_nothing(ring: SendRing, pairs: Pairs) -> None:
-    """The others do not notice."""
+    """Other sockets are unaffected."""
     (full, _), (well, theirs) = pairs[:2]
     descriptors, size = [full.fileno(), well.fileno()], 100_000
     taken = size
@@ -65,8 +65,8 @@ def test_a_full_socket_takes_a_part_and_then_nothing(ring: SendRing, pairs: Pair
     assert ring.broken is None
 
 
-def test_an_end_that_is_gone_is_an_error_of_that_one(ring: SendRing, pairs: Pairs) -> None:
-    """And no signal, which would end the process."""
+def test_a_closed_peer_fails_only_its_own_send(ring: SendRing, pairs: Pairs) -> None:
+    """No SIGPIPE is raised, which would end the process."""
     pairs[0][1].close()
     descriptors = [pairs[0][0].fileno(), pairs[1][0].fileno()]
     assert ring.send(descriptors, [0, 0], [2, 2]) == [-errno.EPIPE, 2]
@@ -74,13 +74,13 @@ def test_an_end_that_is_gone_is_an_error_of_that_one(ring: SendRing, pairs: Pair
 
 
 class _Library:
-    """A kernel that refuses, or is interrupted first."""
+    """A libc stand-in with system calls that fail with preset error numbers."""
 
     def __init__(self, *numbers: int) -> None:
         self.numbers = list(numbers)
 
     def syscall(self, *words: object) -> int:
-        """One of the numbers after the other, and then what the real one does."""
+        """Fail with the next error number, or make the real call if none is left."""
         if not self.numbers:
             answer: int = ring_module.__dict__["_real"].syscall(*words)
             return answer
@@ -90,17 +90,17 @@ class _Library:
 
 @pytest.fixture
 def library(monkeypatch: pytest.MonkeyPatch) -> _Library:
-    """Its next calls fail as a test says."""
+    """Install a `_Library` in place of libc."""
     refusing = _Library()
     monkeypatch.setattr(ring_module, "_real", ring_module._library, raising=False)
     monkeypatch.setattr(ring_module, "_library", refusing)
     return refusing
 
 
-def test_a_kernel_that_takes_nothing_is_not_asked_again(
+def test_a_refused_call_marks_the_ring_as_broken(
     ring: SendRing, pairs: Pairs, library: _Library
 ) -> None:
-    """Nothing was sent, and that is what the caller hears."""
+    """The result reports that nothing was sent."""
     library.numbers = [errno.EINTR, errno.EBUSY]
     assert ring.send([pairs[0][0].fileno()], [0], [2]) == [0]
     assert ring.broken is not None
@@ -109,14 +109,14 @@ def test_a_kernel_that_takes_nothing_is_not_asked_again(
         pairs[0][1].recv(10)
 
 
-def test_where_io_uring_is_forbidden_there_is_none(library: _Library) -> None:
-    """As in a container with the usual rules."""
+def test_there_is_no_ring_if_io_uring_is_forbidden(library: _Library) -> None:
+    """This is the default in containers."""
     library.numbers = [errno.EPERM]
     assert find_ring() is None
 
 
-def test_an_older_kernel_is_asked_for_less(ring: SendRing, library: _Library) -> None:
-    """The flags are from Linux 6.1 on."""
+def test_setup_retries_without_flags_on_an_older_kernel(ring: SendRing, library: _Library) -> None:
+    """The flags require Linux 6.1."""
     library.numbers = [errno.EINVAL]
     with SendRing():
         assert library.numbers == []

@@ -1,4 +1,4 @@
-"""Who is behind with reading: by how much more waits than the least that did."""
+"""Lag, measured as the growth of a client's backlog above its minimum."""
 
 from __future__ import annotations
 
@@ -16,37 +16,37 @@ LIMITS = EdgeLimits(lag_bytes_max=100, unsent_bytes_max=1_000)
 
 
 class Reader:
-    """One client, and what the machine was told of it."""
+    """One client, and the events posted about it."""
 
     def __init__(self) -> None:
         self.told: list[ClientLagging | ClientCaughtUp] = []
-        self.laggards = SlowReaders(self.told.append)
+        self.slow_readers = SlowReaders(self.told.append)
         self.conn = PaperConn([], "a")
         self.client = Client(ConnectionId(1), self.conn, address="192.0.2.1")
-        self.client.known = True
+        self.client.registered = True
 
     def waits(self, *sizes: int) -> list[bool]:
-        """So much waits for it, one after the other; whether it must go."""
+        """Set each backlog size in turn, and return whether the client was too slow at each."""
         found: list[bool] = []
         for size in sizes:
             self.conn.unsent_bytes = size
-            found.append(self.laggards.is_too_slow(self.client, LIMITS))
+            found.append(self.slow_readers.is_too_slow(self.client, LIMITS))
         return found
 
 
 def play(story: Callable[[Reader], None]) -> None:
-    """In a loop: there is a timer for those who are behind."""
+    """Run a scenario in an event loop, which the catch-up timer needs."""
 
     async def run() -> None:
         reader = Reader()
         story(reader)
-        reader.laggards.stop()
+        reader.slow_readers.stop()
 
     asyncio.run(run())
 
 
 def test_a_large_snapshot_that_is_read_slowly_is_no_lag() -> None:
-    """As long as it is read at least as fast as news come."""
+    """This holds while the client reads at least as fast as changes arrive."""
 
     def story(reader: Reader) -> None:
         assert not any(reader.waits(5_000, 4_900, 4_980, 3_000, 3_099, 200, 280, 0))
@@ -55,8 +55,8 @@ def test_a_large_snapshot_that_is_read_slowly_is_no_lag() -> None:
     play(story)
 
 
-def test_whoever_reads_nothing_is_behind_after_so_many_bytes() -> None:
-    """However large what it was told first is; and it is told once."""
+def test_a_client_that_reads_nothing_lags_after_a_fixed_number_of_bytes() -> None:
+    """The size of the first batch does not matter, and the lag is reported once."""
 
     def story(reader: Reader) -> None:
         assert not any(reader.waits(5_000, 5_100))
@@ -67,8 +67,7 @@ def test_whoever_reads_nothing_is_behind_after_so_many_bytes() -> None:
     play(story)
 
 
-def test_what_has_been_read_of_a_snapshot_is_no_room_for_news() -> None:
-    """What waits counts from the least that did, and not from the most."""
+def test_lag_is_measured_from_the_smallest_backlog() -> None:
 
     def story(reader: Reader) -> None:
         reader.waits(5_000, 3_000, 3_100)
@@ -79,8 +78,8 @@ def test_what_has_been_read_of_a_snapshot_is_no_room_for_news() -> None:
     play(story)
 
 
-def test_even_the_answers_may_be_too_much() -> None:
-    """The machine was told, and says nothing else."""
+def test_replies_alone_can_exceed_the_backlog_limit() -> None:
+    """The machine sends only replies to a lagging client."""
 
     def story(reader: Reader) -> None:
         assert reader.waits(10, 500, 1_010, 1_011) == [False, False, False, True]
@@ -88,12 +87,12 @@ def test_even_the_answers_may_be_too_much() -> None:
     play(story)
 
 
-def test_what_is_shown_whole_is_excused() -> None:
-    """A second room's snapshot comes on top of the first one's."""
+def test_a_snapshot_does_not_count_as_lag() -> None:
+    """A second room's snapshot is added on top of the first."""
 
     def story(reader: Reader) -> None:
         reader.waits(900)
-        reader.laggards.excuse([reader.client, None], LIMITS)
+        reader.slow_readers.excuse([reader.client, None], LIMITS)
         assert not any(reader.waits(9_000, 9_100))
         assert reader.told == []
         reader.waits(9_101)
@@ -102,13 +101,13 @@ def test_what_is_shown_whole_is_excused() -> None:
     play(story)
 
 
-def test_whoever_asks_for_one_snapshot_after_the_other_and_reads_none_is_not_excused() -> None:
-    """Or a client could fill our memory by asking."""
+def test_repeated_unread_snapshots_count_as_lag() -> None:
+    """Otherwise a client could fill the gateway's memory by requesting them."""
 
     def story(reader: Reader) -> None:
         gone = [False]
         for size in range(500, 3_100, 500):
-            reader.laggards.excuse([reader.client], LIMITS)
+            reader.slow_readers.excuse([reader.client], LIMITS)
             gone = reader.waits(size)
         assert reader.told == [ClientLagging(reader.client.id)]
         assert gone == [True]
@@ -116,15 +115,15 @@ def test_whoever_asks_for_one_snapshot_after_the_other_and_reads_none_is_not_exc
     play(story)
 
 
-def test_it_has_caught_up_when_nothing_waits_any_more() -> None:
-    """And what comes then counts from the beginning."""
+def test_a_client_has_caught_up_when_its_backlog_is_empty() -> None:
+    """Lag is then measured from a new baseline."""
 
     def story(reader: Reader) -> None:
         reader.waits(10, 111, 1)
-        reader.laggards._look(after_ms=1)
+        reader.slow_readers._check_caught_up(after_ms=1)
         assert reader.told == [ClientLagging(reader.client.id)]
         reader.conn.unsent_bytes = 0
-        reader.laggards._look(after_ms=1)
+        reader.slow_readers._check_caught_up(after_ms=1)
         assert reader.told[1:] == [ClientCaughtUp(reader.client.id)]
         assert not any(reader.waits(800, 900))
         assert len(reader.told) == 2

@@ -1,4 +1,4 @@
-"""Those who have not said who they are, and the turn of each."""
+"""Limits, timeouts and frame queues of unauthenticated connections."""
 
 import asyncio
 from collections.abc import Callable
@@ -12,26 +12,26 @@ from tests.unit.edge.driver.test_driver import PaperConn
 
 
 class Hall:
-    """Some strangers, and what was heard of them."""
+    """Unauthenticated clients, with their handled frames and timeouts."""
 
     def __init__(self) -> None:
         self.heard: list[tuple[int, str | bytes]] = []
         self.missed: list[int] = []
         self.fair_queue = FairQueue(1)
-        self.strangers = UnauthenticatedClients(
+        self.clients = UnauthenticatedClients(
             self.fair_queue, lambda client, frame: self.heard.append((client.id, frame))
         )
 
     def enters(self, number: int, address: str = "192.0.2.1") -> Client:
-        """One more, which has hardly any time."""
+        """Add a client with a timeout of zero."""
         client = Client(ConnectionId(number), PaperConn([], "a"), address=address)
-        self.strangers.note(client)
-        self.strangers.expect(client, 0, lambda late: self.missed.append(late.id))
+        self.clients.note(client)
+        self.clients.expect(client, 0, lambda late: self.missed.append(late.id))
         return client
 
 
 def play(story: Callable[[Hall], None], *, after: Callable[[Hall], None]) -> None:
-    """A story in one turn, and what holds some turns later."""
+    """Run a scenario in one iteration of the event loop, and `after` a few iterations later."""
 
     async def run() -> None:
         hall = Hall()
@@ -43,15 +43,15 @@ def play(story: Callable[[Hall], None], *, after: Callable[[Hall], None]) -> Non
     asyncio.run(run())
 
 
-def test_each_is_heard_in_its_turn_with_all_that_it_has_said_until_then() -> None:
-    """What one says stays together and in order, and nobody overtakes."""
+def test_the_queued_frames_of_a_client_are_handled_together() -> None:
+    """Frames keep their order, and so do clients."""
 
     def story(hall: Hall) -> None:
         first, second, third = (hall.enters(number) for number in (1, 2, 3))
-        hall.strangers.received(first, "a")
-        hall.strangers.received(second, "b")
-        hall.strangers.received(third, "c")
-        hall.strangers.received(second, "d")
+        hall.clients.received(first, "a")
+        hall.clients.received(second, "b")
+        hall.clients.received(third, "c")
+        hall.clients.received(second, "d")
         assert hall.heard == [(1, "a")]
 
     def after(hall: Hall) -> None:
@@ -61,14 +61,14 @@ def test_each_is_heard_in_its_turn_with_all_that_it_has_said_until_then() -> Non
     play(story, after=after)
 
 
-def test_whoever_says_nothing_is_missed_and_whoever_waits_for_its_turn_is_not() -> None:
-    """That it has to wait is our doing."""
+def test_a_silent_client_times_out_and_a_queued_one_does_not() -> None:
+    """The gateway causes the wait in the queue."""
 
     def story(hall: Hall) -> None:
         silent, quick, waiting = (hall.enters(number) for number in (1, 2, 3))
-        hall.strangers.received(quick, "a")
-        hall.strangers.settle(quick)
-        waiting.unheard = ["b"]
+        hall.clients.received(quick, "a")
+        hall.clients.settle(quick)
+        waiting.queued_frames = ["b"]
         assert silent.deadline is not None
 
     def after(hall: Hall) -> None:
@@ -77,15 +77,15 @@ def test_whoever_says_nothing_is_missed_and_whoever_waits_for_its_turn_is_not() 
     play(story, after=after)
 
 
-def test_one_that_talks_while_it_waits_is_heard_before_it_has_said_too_much() -> None:
-    """So little is kept of it."""
+def test_a_full_frame_queue_is_handled_at_once() -> None:
+    """This bounds the memory per connection."""
 
     def story(hall: Hall) -> None:
-        hall.strangers.received(hall.enters(1), "a")
+        hall.clients.received(hall.enters(1), "a")
         talker = hall.enters(2)
         for _ in range(100):
-            hall.strangers.received(talker, "b")
-            assert len(talker.unheard or ()) < 20
+            hall.clients.received(talker, "b")
+            assert len(talker.queued_frames or ()) < 20
         assert len(hall.heard) > 80
 
     def after(hall: Hall) -> None:
@@ -95,20 +95,20 @@ def test_one_that_talks_while_it_waits_is_heard_before_it_has_said_too_much() ->
 
 
 def test_there_is_a_limit_for_an_address_and_for_all() -> None:
-    """Empty is no one address; whoever is settled counts no more, however often that is said."""
+    """An empty address is exempt from the limit per address, and `settle` is idempotent."""
 
     def story(hall: Hall) -> None:
         limits = EdgeLimits(unauthenticated_per_address_max=1, unauthenticated_max=3)
         first = hall.enters(1)
-        assert hall.strangers.refusal("192.0.2.1", limits) is not None
-        assert hall.strangers.refusal("192.0.2.2", limits) is None
+        assert hall.clients.refusal("192.0.2.1", limits) is not None
+        assert hall.clients.refusal("192.0.2.2", limits) is None
         hall.enters(2, "")
-        assert hall.strangers.refusal("", limits) is None
+        assert hall.clients.refusal("", limits) is None
         hall.enters(3, "")
-        assert hall.strangers.refusal("", limits) is not None
+        assert hall.clients.refusal("", limits) is not None
         for _ in range(2):
-            hall.strangers.settle(first)
-        assert len(hall.strangers) == 2
-        assert hall.strangers.refusal("192.0.2.1", limits) is None
+            hall.clients.settle(first)
+        assert len(hall.clients) == 2
+        assert hall.clients.refusal("192.0.2.1", limits) is None
 
     play(story, after=lambda _hall: None)

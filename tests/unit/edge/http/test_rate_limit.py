@@ -1,17 +1,17 @@
-"""Rates: bursts, the long run, and memory."""
+"""The rate limiter: bursts, the sustained rate, and memory."""
 
 from presence_actors.edge.http.rate_limit import RateLimiter
 
 
-def test_in_the_long_run_nobody_gets_more_than_the_rate() -> None:
-    """Whoever asks for ever, ten times as often."""
+def test_the_sustained_rate_is_limited() -> None:
+    """The client sends at ten times the rate."""
     rates = RateLimiter(per_second=2, burst=5)
     let_in = sum(rates.wait_s("alice", tick / 20) == 0 for tick in range(20 * 60))
     assert 120 <= let_in <= 125
 
 
-def test_whoever_waits_as_told_is_let_in() -> None:
-    """And not a moment earlier."""
+def test_a_request_is_allowed_after_the_returned_wait() -> None:
+    """It is refused before that."""
     rates = RateLimiter(per_second=4, burst=1)
     assert rates.wait_s("alice", 10.0) == 0
     wait = rates.wait_s("alice", 10.0)
@@ -20,16 +20,15 @@ def test_whoever_waits_as_told_is_let_in() -> None:
     assert rates.wait_s("alice", 10.0 + wait) == 0
 
 
-def test_one_does_not_pay_for_the_other() -> None:
-    """Each has a bucket of its own."""
+def test_each_name_has_its_own_bucket() -> None:
     rates = RateLimiter(per_second=1, burst=1)
     assert rates.wait_s("alice", 0.0) == 0
     assert rates.wait_s("alice", 0.0) > 0
     assert rates.wait_s("bob", 0.0) == 0
 
 
-def test_several_at_once_are_let_in_together_or_not_at_all() -> None:
-    """The whole burst, too, at any time of a clock."""
+def test_several_tokens_are_taken_together_or_not_at_all() -> None:
+    """The whole burst is available at any clock value, despite rounding."""
     for now in (0.0, 0.1, 123_456.7):
         rates = RateLimiter(per_second=100, burst=100)
         assert rates.wait_s("alice", now, count=101) > 0
@@ -40,8 +39,8 @@ def test_several_at_once_are_let_in_together_or_not_at_all() -> None:
         assert rates.wait_s("alice", now + 0.5) > 0
 
 
-def test_those_with_a_full_bucket_are_forgotten() -> None:
-    """Memory follows who has asked of late."""
+def test_full_buckets_are_discarded() -> None:
+    """Memory use depends only on the recently active names."""
     rates = RateLimiter(per_second=1, burst=1)
     for number in range(10_000):
         rates.wait_s(str(number), float(number))

@@ -1,4 +1,4 @@
-"""To whom a connection is handed, and that each gets what came in, whole and once."""
+"""Routing of connections: the target gets all received data, exactly once."""
 
 import asyncio
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from tests.unit.edge.sockets.test_request_head import HEAD
 
 
 class Wire(asyncio.Transport):
-    """A connection without a network."""
+    """A fake transport."""
 
     def __init__(self) -> None:
         super().__init__({"peername": ("192.0.2.7", 1234)})
@@ -22,31 +22,26 @@ class Wire(asyncio.Transport):
         self.aborted = asyncio.Event()
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        """Remember it."""
         self.protocols.append(protocol)
 
     def abort(self) -> None:
-        """Remember it."""
         self.aborted.set()
 
     def is_closing(self) -> bool:
-        """Whether that was asked for."""
         return self.aborted.is_set()
 
 
 class Http(asyncio.Protocol):
-    """Remembers what it is given."""
+    """A fake HTTP protocol that records its transport and data."""
 
     def __init__(self) -> None:
         self.transport: asyncio.BaseTransport | None = None
         self.heard: list[bytes] = []
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Remember it."""
         self.transport = transport
 
     def data_received(self, data: bytes) -> None:
-        """Remember it."""
         self.heard.append(data)
 
 
@@ -54,14 +49,14 @@ ADMITTED = Admitted(None, lambda _conn: ConnectionId(1), lambda _code, _reason: 
 
 
 class House:
-    """A door, and what goes through it."""
+    """A router, and a record of the connections that it has routed."""
 
     def __init__(self, *, judged: Admitted | Refused = ADMITTED, head_ms: int = 10_000) -> None:
         self.judged = judged
         self.asked: list[str | None] = []
         self.taken: list[tuple[asyncio.Transport, str, bytes, Admitted]] = []
         self.http: list[Http] = []
-        self.door = PortRouter(
+        self.router = PortRouter(
             {"/ws": self.judge},
             take_socket=lambda *taken: self.taken.append(taken),
             http=self.make_http,
@@ -71,18 +66,18 @@ class House:
         )
 
     def judge(self, request: UpgradeRequest) -> Admitted | Refused:
-        """As the test has it."""
+        """Record the client's address, and return the preset decision."""
         self.asked.append(request.remote)
         return self.judged
 
     def make_http(self) -> Http:
-        """One more."""
+        """Create and record an HTTP protocol."""
         self.http.append(Http())
         return self.http[-1]
 
     def arrive(self, *pieces: bytes) -> Wire:
-        """A connection on which this comes in."""
-        wire, arrival = Wire(), self.door()
+        """Open a connection, and feed it these chunks."""
+        wire, arrival = Wire(), self.router()
         arrival.connection_made(wire)
         for piece in pieces:
             memoryview(arrival.get_buffer(-1))[: len(piece)] = piece
@@ -91,7 +86,7 @@ class House:
 
 
 def play(story: Callable[[], None]) -> None:
-    """In a loop: the door has a timer for those who say nothing."""
+    """Run a scenario in an event loop, which the router's timeout needs."""
 
     async def run() -> None:
         story()
@@ -99,33 +94,33 @@ def play(story: Callable[[], None]) -> None:
     asyncio.run(run())
 
 
-def test_an_admitted_request_goes_to_the_sockets_with_what_came_behind_it() -> None:
-    """Once its head is whole, in however many pieces."""
+def test_an_admitted_upgrade_is_handed_over_with_its_trailing_data() -> None:
+    """The head may arrive in any number of chunks."""
 
     def story() -> None:
         house, data = House(), HEAD.encode() + b"\x81\x80"
         wire = house.arrive(data[:3], data[3:40], data[40:])
         assert house.taken == [(wire, "A" * 22 + "==", b"\x81\x80", ADMITTED)]
-        assert (house.asked, house.http, house.door.waiting) == (["192.0.2.7"], [], set())
+        assert (house.asked, house.http, house.router.waiting) == (["192.0.2.7"], [], set())
 
     play(story)
 
 
 def test_a_refused_request_goes_to_http_which_gives_the_answer() -> None:
-    """From its first byte, as if nobody had looked."""
+    """The request is replayed from its first byte."""
 
     def story() -> None:
         house, data = House(judged=Refused(403, "forbidden", "no")), HEAD.encode()
         wire = house.arrive(data[:7], data[7:])
         (http,) = house.http
         assert (http.transport, http.heard, wire.protocols) == (wire, [data], [http])
-        assert (house.taken, house.door.waiting) == ([], set())
+        assert (house.taken, house.router.waiting) == ([], set())
 
     play(story)
 
 
-def test_what_is_no_request_for_a_socket_goes_to_http_once_its_head_is_whole() -> None:
-    """Nobody is asked about it."""
+def test_other_requests_go_to_http_once_their_head_is_complete() -> None:
+    """No upgrade check runs."""
 
     def story() -> None:
         house, head = House(), b"POST /v1/x HTTP/1.1\r\nHost: here\r\n\r\n"
@@ -140,16 +135,16 @@ def test_what_is_no_request_for_a_socket_goes_to_http_once_its_head_is_whole() -
     play(story)
 
 
-def test_whoever_says_nothing_is_cut_off() -> None:
-    """After its time; and one that went by itself is forgotten."""
+def test_a_silent_connection_times_out() -> None:
+    """A connection that has already closed is not aborted."""
 
     async def story() -> None:
         house = House(head_ms=1)
         wire = house.arrive(b"GET /ws")
-        gone, arrival = Wire(), house.door()
+        gone, arrival = Wire(), house.router()
         arrival.connection_made(gone)
         arrival.connection_lost(None)
-        assert house.door.waiting == {wire}
+        assert house.router.waiting == {wire}
         await asyncio.wait_for(wire.aborted.wait(), 10)
         assert not gone.aborted.is_set()
 
@@ -157,8 +152,8 @@ def test_whoever_says_nothing_is_cut_off() -> None:
 
 
 @pytest.mark.parametrize("start", [b"P", b"GET / HTTP/1.1\r\nHost: ", b"\x16\x03\x01", b"{}"])
-def test_whoever_begins_and_says_no_more_is_cut_off(start: bytes) -> None:
-    """Whatever the beginning. Thousands that had said one letter used to keep their sockets."""
+def test_an_incomplete_head_times_out(start: bytes) -> None:
+    """Otherwise a client could keep a socket by sending one byte."""
 
     async def story() -> None:
         house = House(head_ms=1)
@@ -167,20 +162,20 @@ def test_whoever_begins_and_says_no_more_is_cut_off(start: bytes) -> None:
     asyncio.run(story())
 
 
-def test_a_door_that_closes_cuts_off_those_in_it() -> None:
-    """They were nobody's yet."""
+def test_closing_the_router_aborts_unrouted_connections() -> None:
+    """No other component would close them."""
 
     def story() -> None:
         house = House()
         wire = house.arrive(b"GET /ws")
-        house.door.close()
+        house.router.close()
         assert wire.aborted.is_set()
 
     play(story)
 
 
-def test_whoever_went_before_his_turn_is_handed_to_nobody() -> None:
-    """His connection has no socket any more, and the loop may have yet to say so."""
+def test_a_connection_closed_while_queued_is_not_routed() -> None:
+    """Its socket is gone, although `connection_lost` may not have run yet."""
 
     async def story() -> None:
         house, data = House(), HEAD.encode()

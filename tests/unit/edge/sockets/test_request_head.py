@@ -1,4 +1,4 @@
-"""Which requests are taken for one of a socket, and which are left to a full HTTP server."""
+"""Which requests are parsed as upgrades, and which are left to the HTTP server."""
 
 import pytest
 
@@ -24,12 +24,12 @@ HEAD = (
 
 
 def read(head: str) -> SocketRequest | None:
-    """What is read of it."""
+    """Parse a head as an upgrade request."""
     return read_upgrade(head.encode("latin-1"), paths=PATHS)
 
 
 def test_a_request_for_a_socket_is_read() -> None:
-    """Names of headers have no case; what comes behind the head is not looked at."""
+    """Header names are case-insensitive, and data after the head is ignored."""
     request = read(HEAD + "\x81\x80")
     assert request is not None
     assert request.path == "/ws"
@@ -49,7 +49,7 @@ def test_values_are_read_as_aiohttp_reads_them(name: bytes) -> None:
 
 
 def test_parameters_are_decoded() -> None:
-    """As a form would have them; empty ones are there, too."""
+    """They use form encoding, and empty values are kept."""
     request = read(HEAD.replace("/ws", "/socket/websocket?vsn=2.0.0&token=a%2Bb+c&empty="))
     assert request is not None
     assert request.path == "/socket/websocket"
@@ -82,15 +82,15 @@ def test_parameters_are_decoded() -> None:
         pytest.param("Host:", "no colon\r\nHost:", id="no header"),
     ],
 )
-def test_whatever_is_unusual_is_left_to_others(old: str, new: str) -> None:
-    """They refuse it if it is wrong, and serve it if it is not."""
+def test_an_unusual_request_is_left_to_the_http_server(old: str, new: str) -> None:
+    """That server refuses the request if it is invalid, and serves it otherwise."""
     assert old in HEAD
     assert read(HEAD) is not None
     assert read(HEAD.replace(old, new)) is None
 
 
-def test_it_is_known_early_what_can_become_no_socket() -> None:
-    """So that nothing is gathered for long that is not for us."""
+def test_other_requests_are_recognised_by_their_first_bytes() -> None:
+    """They need not be buffered for long."""
     data = HEAD.encode()
     assert all(may_be_upgrade(data[:size]) for size in range(len(data)))
     assert [is_whole(data[:-1]), is_whole(data)] == [False, True]
