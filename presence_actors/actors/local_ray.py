@@ -24,6 +24,7 @@ from typing import Final
 import msgspec
 import psutil
 
+from presence_actors.actors.secret_files import write_secret
 from presence_actors.errors import Unavailable
 
 TOKEN_FILE: Final = "ray_token"  # noqa: S105  # a file name
@@ -172,21 +173,6 @@ def processes_of(
         if _belongs_to(process, ray):
             found[process.pid] = process
     return [process for process in found.values() if not _is_zombie(process)]
-
-
-def write_secret(path: Path, content: bytes) -> None:
-    """Atomically write a file that only its owner can ever read.
-
-    An interruption or a full disk leaves the previous content in place.
-    """
-    descriptor, name = tempfile.mkstemp(dir=path.parent, prefix=f"{path.name}.")
-    written = Path(name)
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(content)
-        written.replace(path)
-    finally:
-        written.unlink(missing_ok=True)
 
 
 def _raise_descriptor_limit() -> None:

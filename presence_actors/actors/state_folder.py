@@ -10,7 +10,8 @@ from typing import Final
 import msgspec
 
 from presence_actors.actors.addresses import bracketed, local_host
-from presence_actors.actors.local_ray import LocalRay, write_secret
+from presence_actors.actors.local_ray import LocalRay
+from presence_actors.actors.secret_files import write_secret
 from presence_actors.config import ClusterConfig
 from presence_actors.core.instants import WallMs
 from presence_actors.errors import UsageError

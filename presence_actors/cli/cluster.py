@@ -1,35 +1,20 @@
 """`presence status | down | drain | webhooks`: commands that operate a running cluster."""
 
-import contextlib
-import signal
 import time
-from collections.abc import Callable, Iterator
-from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import typer
 
+from presence_actors.cli.cluster_access import Address, Zone, attach, state_dir_of
+from presence_actors.cli.output import AsJson, say, stages
 from presence_actors.cli.terminal import console, print_json
-from presence_actors.config import check_zone, parse_duration
+from presence_actors.config import parse_duration
 
-if TYPE_CHECKING:
-    from presence_actors.actors.cluster import Cluster
-
-ENDING_SIGNALS: Final = frozenset({signal.SIGINT, signal.SIGTERM})
-#: Interval between progress lines when standard error is not a terminal.
-_PROGRESS_SECONDS: Final = 10.0
 #: Delay before a second inspection; longer than it takes to resend a refused delta.
 _RECHECK_SECONDS: Final = 1.5
 
 _out = console()
 _err = console(stderr=True)
-
-Zone = Annotated[str, typer.Option(help="Zone name of the cluster.")]
-Address = Annotated[
-    str | None,
-    typer.Option(help="Address of a running Ray, HOST:PORT or auto. Default: a local Ray."),
-]
-AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 
 def register(app: typer.Typer) -> None:
@@ -38,17 +23,6 @@ def register(app: typer.Typer) -> None:
     app.command()(down)
     app.command()(drain)
     app.command()(webhooks)
-
-
-def state_dir_of(zone: str) -> Path:
-    """Return the state folder of a zone.
-
-    Raises:
-        ConfigError: The zone name is invalid.
-    """
-    from presence_actors.actors.state_folder import states_folder
-
-    return states_folder() / check_zone(zone)
 
 
 def status(*, zone: Zone = "a", address: Address = None, as_json: AsJson = False) -> None:
@@ -119,70 +93,6 @@ def down(*, zone: Zone = "a", address: Address = None) -> None:
     with stages("Stopping"):
         cluster.stop()
     say(f"cluster {zone} is down")
-
-
-@contextlib.contextmanager
-def stages(first: str) -> Iterator[Callable[[str], None]]:
-    """Yield a progress callback: a spinner on a terminal, otherwise a line during long waits."""
-    began = printed = time.monotonic()
-
-    def report(stage: str) -> None:
-        nonlocal printed
-        now = time.monotonic()
-        if now - printed >= _PROGRESS_SECONDS:
-            printed = now
-            _err.print(f"{stage} ({now - began:.0f} s)")
-
-    if not _err.is_terminal:
-        yield report
-        return
-    line = _err.status(first)
-    # The spinner's thread inherits this mask, leaving signals to the main thread to defer.
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, ENDING_SIGNALS)
-    try:
-        line.start()
-    finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
-    try:
-        yield lambda stage: line.update(f"{stage} ({time.monotonic() - began:.0f} s)")
-    finally:
-        line.stop()
-
-
-def say(line: str) -> None:
-    """Print a line on standard output."""
-    _out.print(line)
-
-
-def warn(line: str) -> None:
-    """Print a line on standard error."""
-    _err.print(line)
-
-
-def report_unreached(unreached: list[str]) -> None:
-    """Warn about actors that have not received a change yet."""
-    if unreached:
-        _err.print(f"{', '.join(unreached)} did not answer, and will be updated once reachable")
-
-
-def attach(zone: str, address: str | None) -> "Cluster":
-    """Connect to the running cluster of a zone."""
-    from presence_actors.actors.cluster import Cluster
-
-    return Cluster.attach(zone, state_dir=state_dir_of(zone), address=address)
-
-
-@contextlib.contextmanager
-def attached_to(zone: str) -> Iterator["Cluster"]:
-    """Connect to a zone's cluster temporarily: a process can use only one Ray at a time."""
-    from presence_actors.actors.cluster import Cluster
-
-    cluster = Cluster.find(zone, state_dir=state_dir_of(zone))
-    try:
-        cluster.connect()
-        yield cluster
-    finally:
-        cluster.disconnect()
 
 
 def webhooks(*, zone: Zone = "a", address: Address = None, as_json: AsJson = False) -> None:

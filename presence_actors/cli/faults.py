@@ -5,7 +5,8 @@ from typing import Annotated
 
 import typer
 
-from presence_actors.cli.cluster import Address, Zone, attach, report_unreached, say, state_dir_of
+from presence_actors.cli.cluster_access import Address, Zone, attach, state_dir_of
+from presence_actors.cli.output import report_unreached, say
 from presence_actors.config import parse_duration
 from presence_actors.errors import ConfigError, UsageError
 

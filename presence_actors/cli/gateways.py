@@ -127,7 +127,7 @@ def _state_folder(zone: str | None) -> StateFolder:
         UsageError: `zone` is given, but was not started on this machine.
     """
     from presence_actors.actors.state_folder import StateFolder, command_for
-    from presence_actors.cli.cluster import state_dir_of
+    from presence_actors.cli.cluster_access import state_dir_of
 
     folder = StateFolder(state_dir_of(zone or ClusterConfig().zone))
     if zone is not None and folder.read() is None:
@@ -140,7 +140,7 @@ def _state_folder(zone: str | None) -> StateFolder:
 def _query_urls(zone: str) -> list[str]:
     """Query the cluster for its gateway URLs: an external Ray may span several machines."""
     from presence_actors.actors.cluster import Cluster
-    from presence_actors.cli.cluster import state_dir_of
+    from presence_actors.cli.cluster_access import state_dir_of
 
     cluster = Cluster.attach(zone, state_dir=state_dir_of(zone))
     try:

@@ -11,17 +11,9 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from presence_actors.cli.cluster import (
-    ENDING_SIGNALS,
-    Address,
-    Zone,
-    attached_to,
-    say,
-    stages,
-    state_dir_of,
-    warn,
-)
+from presence_actors.cli.cluster_access import Address, Zone, attached_to, state_dir_of
 from presence_actors.cli.gateways import read_secret
+from presence_actors.cli.output import ENDING_SIGNALS, say, stages, warn
 from presence_actors.cli.times import parse_span
 from presence_actors.config import ClusterConfig, Knobs, SocketLibrary, load_knobs
 from presence_actors.errors import ConfigError, PresenceError

@@ -4,15 +4,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from presence_actors.cli.cluster import (
-    Address,
-    Zone,
-    attach,
-    attached_to,
-    report_unreached,
-    say,
-    state_dir_of,
-)
+from presence_actors.cli.cluster_access import Address, Zone, attach, attached_to, state_dir_of
+from presence_actors.cli.output import report_unreached, say
 from presence_actors.errors import PresenceError, UsageError
 
 if TYPE_CHECKING:
