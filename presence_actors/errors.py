@@ -29,11 +29,13 @@ class PresenceError(Exception):
 
     def __reduce__(self) -> tuple[object, ...]:
         """Pickle by attributes: the default fails for keyword-only constructors."""
-        return (_rebuild, (type(self), dict(self.__dict__)))
+        return (_rebuild, (type(self), self.args, dict(self.__dict__)))
 
 
-def _rebuild(kind: type[PresenceError], attributes: dict[str, object]) -> PresenceError:
-    error = kind.__new__(kind)
+def _rebuild(
+    kind: type[PresenceError], args: tuple[object, ...], attributes: dict[str, object]
+) -> PresenceError:
+    error = kind.__new__(kind, *args)
     error.__dict__.update(attributes)
     return error
 

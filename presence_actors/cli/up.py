@@ -95,9 +95,9 @@ def knobs_of(texts: list[str]) -> Knobs:
         if not equals:
             raise ConfigError("--knob", text, "must be name=value, such as client_lease=60s")
         variable = name.strip().replace("-", "_").upper()
-        # The environment variable may be spelled with or without the `_MS` suffix.
-        settings.pop(_KNOB_PREFIX + variable.removesuffix("_MS"), None)
-        settings.pop(_KNOB_PREFIX + variable.removesuffix("_MS") + "_MS", None)
+        # The same setting may be spelled with or without `_MS`.
+        short = (_KNOB_PREFIX + variable).replace("_MS", "")
+        settings = {key: kept for key, kept in settings.items() if key.replace("_MS", "") != short}
         settings[_KNOB_PREFIX + variable] = value
         given[_KNOB_PREFIX + variable] = name
     try:

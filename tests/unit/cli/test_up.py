@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from presence_actors.actors.cluster import Cluster
-from presence_actors.cli.up import run_in_foreground, up
+from presence_actors.cli.up import knobs_of, run_in_foreground, up
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import PresenceError
 
@@ -64,3 +64,8 @@ def test_all_keys_of_a_webhook_key_file_sign(
     monkeypatch.setattr(Cluster, "start", start)
     with pytest.raises(PresenceError, match="far enough"):
         up(webhook="http://127.0.0.1:1/", webhook_key_file=file)
+
+
+def test_an_option_overrides_the_environment_in_another_spelling(monkeypatch):
+    monkeypatch.setenv("PRESENCE_KNOB_UNREACHABLE_MS_MAX", "200s")
+    assert knobs_of(["unreachable_max=100s"]).unreachable_ms_max == 100_000

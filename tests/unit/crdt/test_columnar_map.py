@@ -163,7 +163,7 @@ def test_what_a_peer_has_seen_of_many_changes_is_left_out(limit: int | None) -> 
         assert packed.stamps.tolist() == expected
         assert packed.ids is not None
         assert packed.ids.tolist() == KEYS[seen:30][:limit]
-        assert (position, complete) == (30, True) if expected[-1:] != [29] else (29, False)
+        assert (position, complete) == ((30, True) if expected[-1:] != [29] else (29, False))
 
 
 def test_a_lower_row_in_place_of_a_dropped_one_keeps_its_known_key() -> None:

@@ -85,3 +85,7 @@ def test_the_hierarchy_is_as_documented() -> None:
     assert issubclass(VersionRefused, RemoteProtocolError)
     assert issubclass(RemoteProtocolError, ProtocolError)
     assert issubclass(LocalProtocolError, ProtocolError)
+
+
+def test_the_base_class_keeps_its_message_when_pickled():
+    assert str(pickle.loads(pickle.dumps(PresenceError("lost")))) == "lost"  # noqa: S301
