@@ -1,4 +1,21 @@
-"""The gateway: holds the sessions of clients and publishes changes to subscribers."""
+"""The gateway: holds the sessions of clients and publishes changes to subscribers.
+
+Start with `machine`, which dispatches each event to these parts:
+
+* Connections: `admission`, `connections`, `connection_state`, `heartbeats`, `drain`.
+* Requests from clients: `client_requests`, `subscription_requests`, `broadcasts`.
+* Requests over HTTP: `queries`, `commands`.
+* Sessions: `session_registry`, `session_table`, `session_states`, `sessions`, `derived_sessions`.
+* Intents: `intents`, `invisible_users`, `cluster_clock`.
+* Publishing: `subscriptions`, `topic_view`, `topic_subscribers`, `publish_schedule`,
+  `subscriber_frames`, `snapshots`, `slow_consumers`.
+* Resuming from a cursor: `resumed_subscribers`, `resumed_topics`, `stream_cursors`.
+* Replicas: `upstreams`, `upstream`, `shard_progress`, `pending_acks`, `restart_grace`.
+* The time and the effects of the current event: `event_context`.
+
+A change must keep the rules listed in `machine`, and must not do I/O or read a clock.
+`tests/unit/core/gateway` tests the parts, and `tests/simulation` tests the rules under faults.
+"""
 
 from presence_actors.core.gateway.machine import GatewayMachine
 

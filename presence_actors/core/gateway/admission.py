@@ -11,7 +11,7 @@ from presence_actors.core.events import (
 )
 from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.connections import Connections
-from presence_actors.core.gateway.drain import RETURN_STEP_MS, Drain, reconnect_groups
+from presence_actors.core.gateway.drain import RECONNECT_STEP_MS, Drain, reconnect_groups
 from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.heartbeats import Heartbeats
 from presence_actors.core.gateway.restart_grace import RestartGrace
@@ -84,11 +84,11 @@ class Admission:
         """Start or resume a session, and send the `welcome`."""
         status = EntryStatus.of(hello.status)
         if connection.session is not None:
-            self._context.refuse(connection_id, None, ErrorCode.BAD_FRAME, "hello was said already")
+            self._context.refuse(connection_id, None, ErrorCode.BAD_FRAME, "hello was already sent")
             return
         if status is None or not 0 <= hello.resume <= RESUME_MAX:
-            words = "status must be online, away or dnd, and resume a small count"
-            self._context.refuse(connection_id, None, ErrorCode.BAD_FRAME, words)
+            error = f"status must be online, away or dnd, and resume from 0 to {RESUME_MAX}"
+            self._context.refuse(connection_id, None, ErrorCode.BAD_FRAME, error)
             self._connections.close(connection_id, CloseCode.BAD, "bad hello")
             return
         identity = connection.identity
@@ -110,23 +110,23 @@ class Admission:
                 )
             self._registry.resume(session, hello, status, self._context.now)
         self._registry.connect(session, connection_id)
-        connection.session, connection.greeted = session.key, self._context.now
+        connection.session, connection.hello_at = session.key, self._context.now
         self._welcome(connection_id, session)
         self._connections.close_kicked(session.topic)
 
     def on_token_renewed(self, connection_id: ConnectionId, identity: Identity) -> None:
-        """Take a newer token on an open connection."""
+        """Accept a newer token on an open connection."""
         connection = self._connections.by_id.get(connection_id)
         if connection is None:
             return
-        # Guests may change their user, and have no words for a welcome.
-        if connection.greeted is None:
+        # Guests may change their user, and their protocols have no `welcome`.
+        if connection.hello_at is None:
             self._connections.note_token(connection_id, identity)
             return
-        known = connection.identity
-        if (identity.namespace, identity.user) != (known.namespace, known.user):
-            words = f"this token is not {known.user}'s: open another connection"
-            self._context.refuse(connection_id, None, ErrorCode.FORBIDDEN, words)
+        current = connection.identity
+        if (identity.namespace, identity.user) != (current.namespace, current.user):
+            error = f"this token is not {current.user}'s: open another connection"
+            self._context.refuse(connection_id, None, ErrorCode.FORBIDDEN, error)
             return
         self._heartbeats.renew(connection_id, connection)
         self._connections.note_token(connection_id, identity)
@@ -164,7 +164,7 @@ class Admission:
             if others:
                 # The other gateways can admit a few clients at once.
                 within_ms = min(within_ms, len(connections) * 1_000 // RETURNS_PER_SECOND)
-        jitter_ms = min(within_ms, RETURN_STEP_MS)
+        jitter_ms = min(within_ms, RECONNECT_STEP_MS)
         for retry_in_ms, group in reconnect_groups(connections, within_ms=within_ms):
             goaway = Goaway(
                 reason=reason, retry_in_ms=retry_in_ms, jitter_ms=jitter_ms, gateways=others

@@ -1,14 +1,15 @@
-"""What clients say to each other in rooms: heard by who listens now, kept nowhere.
+"""Delivers broadcasts to the current listeners of a room, and never stores them.
 
-The way of a broadcast: the gateway lets its own listeners hear it at once, gathers for `flush_ms`
-what goes to the same shard, and sends it to the replica that it is attached to. That one tells its
-other gateways that watch the room, and the other replicas of the shard, which tell theirs. So the
-interest and the links of presence carry it, and nothing of it becomes state: it has no number, no
-answer and no second chance. A shard without a replica, a cut, a full link or a listener that reads
-too slowly: those behind it do not hear it.
+The gateway delivers a broadcast to its own listeners at once. It batches the broadcasts of a shard
+for `flush_ms` and sends them to the attached replica. The replica forwards them to its other
+gateways that watch the room, and to its peers, which forward them to their gateways.
 
-A client is answered as soon as its broadcast was taken, and told that it listens once the replica
-knows that this gateway watches the room: from then on it hears what is said anywhere.
+Broadcasts use the interest and the links of presence, but have no sequence numbers,
+acknowledgements or retries. A listener misses a broadcast if it reads too slowly, or if it is
+behind a partition, a full link or a shard without a replica.
+
+A sender gets `ok` as soon as the gateway accepts the broadcast. A listener gets `ok` once the
+gateway watches the room at the replica, and from then on receives broadcasts from all gateways.
 """
 
 from __future__ import annotations
@@ -40,8 +41,8 @@ __all__ = ["Broadcaster"]
 _RETRY_MS = 1_000
 
 
-class _Voice:
-    """What one client may still say."""
+class _Quota:
+    """The broadcast rate limits of one client."""
 
     __slots__ = ("bytes", "count")
 
@@ -51,41 +52,45 @@ class _Voice:
 
 
 class Broadcaster:
-    """Who may say something, who hears it, and what goes to other gateways.
+    """Rate-limits broadcasts, delivers them to listeners, and batches them for other gateways.
 
     Args:
-        attachments: The way to other gateways.
-        watching: Has the listeners, and tells replicas which rooms are wanted.
-        pacing: Who is behind with reading hears nothing.
-        knobs: For how long is gathered, and waited.
+        upstreams: Carries broadcasts to other gateways.
+        subscriptions: Stores the listeners, and watches their rooms at the replicas.
+        slow_consumers: Identifies paused clients, which receive no broadcasts.
+        knobs: The batching delay, and how long a `listen` waits for its room.
     """
 
     def __init__(
-        self, attachments: Upstreams, watching: Subscriptions, pacing: SlowConsumers, knobs: Knobs
+        self,
+        upstreams: Upstreams,
+        subscriptions: Subscriptions,
+        slow_consumers: SlowConsumers,
+        knobs: Knobs,
     ) -> None:
-        self._upstreams = attachments
-        self._subscriptions = watching
-        self._slow_consumers = pacing
+        self._upstreams = upstreams
+        self._subscriptions = subscriptions
+        self._slow_consumers = slow_consumers
         self._knobs = knobs
-        self._voices: dict[ConnectionId, _Voice] = {}
-        self._way_out = TokenBucket(PASSED_ON_BYTES_PER_SECOND_MAX)
-        self._gathered: dict[ShardId, list[Said]] = {}
+        self._quotas: dict[ConnectionId, _Quota] = {}
+        self._outbound_quota = TokenBucket(PASSED_ON_BYTES_PER_SECOND_MAX)
+        self._batches: dict[ShardId, list[Said]] = {}
         self._due: Instant | None = None
-        #: {(connection, topic): (request, until)}: who waits to be told that it listens.
+        #: Unanswered `listen` requests, each with its id and deadline.
         self._waiting: dict[tuple[ConnectionId, Topic], tuple[int | str, Instant]] = {}
-        #: What became of broadcasts, by name.
+        #: The number of broadcasts by outcome.
         self.counts: Counter[str] = Counter()
 
-    # What clients ask.
+    # Requests from clients.
 
-    def take(
+    def on_frame(
         self,
         connection_id: ConnectionId,
         connection: Connection,
         message: Listen | Unlisten | Broadcast,
         now: Now,
     ) -> list[GatewayEffect]:
-        """What a client's message leads to."""
+        """Handle a `listen`, `unlisten` or `broadcast` frame."""
         topic = Topic(f"{connection.identity.namespace}/{message.topic}")
         match message:
             case Listen():
@@ -96,20 +101,20 @@ class Broadcaster:
                 self._unlisten(topic, connection_id, now)
                 return []
             case Broadcast():
-                return self._say(connection_id, topic, message, now)
+                return self._broadcast(connection_id, topic, message, now)
 
     def post(self, event: BroadcastPosted, now: Now) -> list[GatewayEffect]:
-        """Somebody without a connection says something; who has one hears it."""
+        """Deliver broadcasts that were posted over HTTP."""
         effects: list[GatewayEffect] = []
         for message in event.broadcasts:
-            said = _said(Topic(f"{event.namespace}/{message.topic}"), message)
+            broadcast = _to_broadcast(Topic(f"{event.namespace}/{message.topic}"), message)
             self.counts["said"] += 1
-            effects += self._spread(said, besides=None, now=now)
+            effects += self._fan_out(broadcast, exclude=None, now=now)
         return effects
 
     def forget(self, connection_id: ConnectionId, connection: Connection, now: Now) -> None:
-        """A connection is gone."""
-        self._voices.pop(connection_id, None)
+        """Remove a closed connection."""
+        self._quotas.pop(connection_id, None)
         for topic in connection.listening:
             self._waiting.pop((connection_id, topic), None)
             self._unlisten(topic, connection_id, now)
@@ -122,10 +127,10 @@ class Broadcaster:
         message: Listen,
         now: Now,
     ) -> list[GatewayEffect]:
-        fresh = topic not in connection.listening
-        if fresh and len(connection.listening) >= SUBSCRIPTIONS_PER_CONNECTION_MAX:
-            words = f"a connection may listen in {SUBSCRIPTIONS_PER_CONNECTION_MAX} rooms"
-            err = Err(code=ErrorCode.TOO_MANY, message=words, id=message.id)
+        is_new = topic not in connection.listening
+        if is_new and len(connection.listening) >= SUBSCRIPTIONS_PER_CONNECTION_MAX:
+            error = f"a connection may listen in {SUBSCRIPTIONS_PER_CONNECTION_MAX} rooms"
+            err = Err(code=ErrorCode.TOO_MANY, message=error, id=message.id)
             return [Deliver([connection_id], err)]
         connection.listening[topic] = None
         view = self._subscriptions.want(topic, now)
@@ -144,85 +149,87 @@ class Broadcaster:
             view.subscribers.listeners.pop(connection_id, None)
             self._subscriptions.settle(view, now)
 
-    def _say(
+    def _broadcast(
         self, connection_id: ConnectionId, topic: Topic, message: Broadcast, now: Now
     ) -> list[GatewayEffect]:
-        said = _said(topic, message)
-        voice = self._voices.get(connection_id)
-        if voice is None:
-            voice = self._voices[connection_id] = _Voice()
-        if not self._may(voice, said, now):
-            words = (
-                f"a client may say {BROADCASTS_PER_SECOND_MAX} things a second, of "
-                f"{BROADCAST_BYTES_PER_SECOND_MAX} bytes in all; nobody heard this"
+        broadcast = _to_broadcast(topic, message)
+        quota = self._quotas.get(connection_id)
+        if quota is None:
+            quota = self._quotas[connection_id] = _Quota()
+        if not self._allow(quota, broadcast, now):
+            error = (
+                f"a client may send {BROADCASTS_PER_SECOND_MAX} broadcasts a second, with "
+                f"{BROADCAST_BYTES_PER_SECOND_MAX} bytes in total; this one was dropped"
             )
             err = Err(
-                code=ErrorCode.RATE_LIMITED, message=words, id=message.id, retry_after_ms=_RETRY_MS
+                code=ErrorCode.RATE_LIMITED, message=error, id=message.id, retry_after_ms=_RETRY_MS
             )
             return [] if message.id is None else [Deliver([connection_id], err)]
-        effects = self._spread(said, besides=None if message.echo else connection_id, now=now)
+        effects = self._fan_out(broadcast, exclude=None if message.echo else connection_id, now=now)
         if message.id is not None:
             effects.append(Deliver([connection_id], Ok(id=message.id)))
         return effects
 
-    def _may(self, voice: _Voice, said: Said, now: Now) -> bool:
-        if voice.count.take(1, now.instant) and voice.bytes.take(size_of([said]), now.instant):
+    def _allow(self, quota: _Quota, broadcast: Said, now: Now) -> bool:
+        if quota.count.take(1, now.instant) and quota.bytes.take(size_of([broadcast]), now.instant):
             self.counts["said"] += 1
             return True
         self.counts["refused"] += 1
         return False
 
-    # Whom it reaches.
+    # Delivery.
 
-    def _spread(self, said: Said, *, besides: ConnectionId | None, now: Now) -> list[GatewayEffect]:
-        link = self._upstreams.of(said.topic)
-        if link.attached and self._way_out.take(size_of([said]), now.instant):
-            self._gathered.setdefault(link.shard, []).append(said)
+    def _fan_out(
+        self, broadcast: Said, *, exclude: ConnectionId | None, now: Now
+    ) -> list[GatewayEffect]:
+        upstream = self._upstreams.of(broadcast.topic)
+        if upstream.attached and self._outbound_quota.take(size_of([broadcast]), now.instant):
+            self._batches.setdefault(upstream.shard, []).append(broadcast)
             if self._due is None:
                 self._due = Instant(now.instant + self._knobs.flush_ms)
         else:
             self.counts["kept_here"] += 1
-        return self._pass_on([said], besides=besides)
+        return self._deliver([broadcast], exclude=exclude)
 
-    def hear(self, sender: NodeId, message: Broadcasts) -> list[GatewayEffect]:
-        """What was said elsewhere; from the replica we are attached to, and from no other."""
-        link = self._upstreams.at(message.shard)
-        if link is None or not link.attached or link.node != sender:
+    def receive(self, sender: NodeId, message: Broadcasts) -> list[GatewayEffect]:
+        """Deliver the broadcasts of other gateways, if they come from the attached replica."""
+        upstream = self._upstreams.at(message.shard)
+        if upstream is None or not upstream.attached or upstream.node != sender:
             return []
         self.counts["heard"] += len(message.said)
-        return self._pass_on(message.said, besides=None)
+        return self._deliver(message.said, exclude=None)
 
-    def _pass_on(
-        self, said: Iterable[Said], *, besides: ConnectionId | None
+    def _deliver(
+        self, batch: Iterable[Said], *, exclude: ConnectionId | None
     ) -> list[GatewayEffect]:
         effects: list[GatewayEffect] = []
-        for one in said:
-            view = self._subscriptions.get(one.topic)
-            hearers = [
+        for broadcast in batch:
+            view = self._subscriptions.get(broadcast.topic)
+            recipients = [
                 listener
                 for listener in (() if view is None else view.subscribers.listeners)
-                if listener != besides and not self._slow_consumers.is_paused(listener)
+                if listener != exclude and not self._slow_consumers.is_paused(listener)
             ]
-            if hearers:
-                effects.append(PassOn(hearers, one))
+            if recipients:
+                effects.append(PassOn(recipients, broadcast))
         return effects
 
-    # What falls due.
+    # Deadlines.
 
     @property
     def is_idle(self) -> bool:
-        """Whether nobody waits to be told that it listens, which may be so with any event."""
+        """Whether no `listen` waits for its answer, which any event could make due."""
         return not self._waiting
 
     def deadline(self) -> Instant | None:
-        """When what was gathered goes out, or somebody has waited for long enough."""
+        """Return when the next batch is due or the next `listen` stops waiting."""
         if not self._waiting:
             return self._due
-        untils = [until for _, until in self._waiting.values()]
-        return min((*untils, *(() if self._due is None else (self._due,))), default=None)
+        deadlines = [until for _, until in self._waiting.values()]
+        return min((*deadlines, *(() if self._due is None else (self._due,))), default=None)
 
     def take_answers(self, now: Now) -> list[GatewayEffect]:
-        """Those who wait hear that they listen, as soon as it is so, or can be said no later."""
+        """Answer each `listen` once its room has loaded or its deadline has passed."""
         answers: list[GatewayEffect] = []
         for (connection_id, topic), (request, until) in list(self._waiting.items()):
             view = self._subscriptions.get(topic)
@@ -232,17 +239,17 @@ class Broadcaster:
         return answers
 
     def take_due(self, now: Now) -> dict[NodeName, list[PeerMessage]]:
-        """What goes to replicas now, by worker."""
+        """Return the batches that are due, by worker."""
         if self._due is None or now.instant < self._due:
             return {}
-        gathered, self._gathered, self._due = self._gathered, {}, None
-        going: dict[NodeName, list[PeerMessage]] = {}
-        for shard, said in gathered.items():
-            link = self._upstreams.at(shard)
-            if link is not None and link.attached and link.worker is not None:
-                going.setdefault(link.worker, []).append(Broadcasts(shard, said))
-        return going
+        batches, self._batches, self._due = self._batches, {}, None
+        outgoing: dict[NodeName, list[PeerMessage]] = {}
+        for shard, batch in batches.items():
+            upstream = self._upstreams.at(shard)
+            if upstream is not None and upstream.attached and upstream.worker is not None:
+                outgoing.setdefault(upstream.worker, []).append(Broadcasts(shard, batch))
+        return outgoing
 
 
-def _said(topic: Topic, message: Broadcast) -> Said:
+def _to_broadcast(topic: Topic, message: Broadcast) -> Said:
     return Said(topic, message.event, message.payload, message.binary)

@@ -88,7 +88,7 @@ class ClientRequests:
             return
         self._heartbeats.renew(connection_id, connection)
         if connection.lease_ms is None:
-            # All that whoever only watches can have said.
+            # An event stream can only subscribe.
             if isinstance(message, Sub):
                 self._subscription_requests.on_sub(connection_id, connection, message)
             return
@@ -97,17 +97,17 @@ class ClientRequests:
             return
         session = self._connections.session_of(connection)
         if session is None:
-            self._context.refuse(connection_id, None, ErrorCode.BAD_FRAME, "say hello first")
+            self._context.refuse(connection_id, None, ErrorCode.BAD_FRAME, "send hello first")
             return
-        # Signs of life and whatever ends something are always heard; talk has limits of its own.
-        is_free = isinstance(message, Ping | Bye | Unset | Unsub | Talk)
-        if not is_free and not connection.allow_request(self._context.now.instant):
+        # Heartbeats and frames that end something are exempt. Broadcasts have their own limits.
+        is_exempt = isinstance(message, Ping | Bye | Unset | Unsub | Talk)
+        if not is_exempt and not connection.allow_request(self._context.now.instant):
             self._slow_down(connection_id, message)
             return
-        again = connection.is_restatement(
+        is_restatement = connection.is_restatement(
             message, self._context.now, drift_ms_max=self._knobs.drift_ms_max
         )
-        if isinstance(message, Set | Patch | Unset | Intent) and not again:
+        if isinstance(message, Set | Patch | Unset | Intent) and not is_restatement:
             self._registry.note_use(session, self._context.now, age_ms=message.age_ms)
         self._on_request(connection_id, connection, session, message)
 
@@ -134,19 +134,21 @@ class ClientRequests:
             case Intent():
                 self._on_intent(connection_id, connection, session, message)
             case Listen() | Unlisten() | Broadcast():
-                told = self._broadcaster.take(connection_id, connection, message, self._context.now)
-                self._context.effects.extend(told)
+                effects = self._broadcaster.on_frame(
+                    connection_id, connection, message, self._context.now
+                )
+                self._context.effects.extend(effects)
             case Bye():
                 self._connections.on_disconnected(connection_id, orderly=True)
             case Hello():
-                pass  # Heard before there was a session.
+                pass  # Handled by `on_frame`.
 
     def _on_set(self, connection_id: ConnectionId, session: Session, message: Set) -> None:
-        """All of it is granted, or nothing."""
+        """Apply a `set` completely or not at all."""
         status = session.status if message.status is None else EntryStatus.of(message.status)
         if status is None:
-            words = f"status {message.status!r} must be online, away or dnd"
-            self._context.refuse(connection_id, message.id, ErrorCode.BAD_FRAME, words)
+            error = f"status {message.status!r} must be online, away or dnd"
+            self._context.refuse(connection_id, message.id, ErrorCode.BAD_FRAME, error)
             return
         topic: Topic | None = None
         if message.topic is not None:
@@ -154,8 +156,8 @@ class ClientRequests:
             if topic is None:
                 return
             if not self._registry.has_space(session, topic, self._context.now):
-                words = f"a session may be in {ROOMS_PER_SESSION_MAX} rooms; leave one first"
-                self._context.refuse(connection_id, message.id, ErrorCode.TOO_MANY, words)
+                error = f"a session may be in {ROOMS_PER_SESSION_MAX} rooms; leave one first"
+                self._context.refuse(connection_id, message.id, ErrorCode.TOO_MANY, error)
                 return
         if status != session.status:
             session.status = status
@@ -163,34 +165,34 @@ class ClientRequests:
         since: WallMs | None = None
         enters = topic is not None and topic not in session.entries
         if topic is not None:
-            known = message.since if message.since is not None else self._context.now.wall
-            # The gateway before may have a clock that is ahead of ours.
+            claimed = message.since if message.since is not None else self._context.now.wall
+            # The previous gateway's clock may be ahead of ours.
             newest = self._context.now.wall + self._knobs.drift_ms_max
-            start = WallMs(min(max(known, session.since), newest))
+            start = WallMs(min(max(claimed, session.since), newest))
             since = self._registry.set_entry(
                 session, topic, start, message.meta or {}, self._context.now
             )
         self._context.accept(connection_id, message.id, since)
         if enters:
-            # It may have been kicked elsewhere by the name that it has in this room.
+            # A kick at another gateway may name the session by its ref in this room.
             self._connections.close_kicked(session.topic)
 
     def _on_patch(self, connection_id: ConnectionId, session: Session, message: Patch) -> None:
         topic = self._room(connection_id, session, message.topic, message.id)
         if topic is None:
             return
-        held = session.entries.get(topic)
-        if held is None:
-            words = f"not in {message.topic}: say set first"
-            self._context.refuse(connection_id, message.id, ErrorCode.NOT_JOINED, words)
+        entry = session.entries.get(topic)
+        if entry is None:
+            error = f"not in {message.topic}: send set first"
+            self._context.refuse(connection_id, message.id, ErrorCode.NOT_JOINED, error)
             return
-        meta = merge_patch(held.meta, message.meta)
+        meta = merge_patch(entry.meta, message.meta)
         size = meta_size(meta)
         if size > META_BYTES_MAX:
-            words = f"meta would have {size} bytes; at most {META_BYTES_MAX} are allowed"
-            self._context.refuse(connection_id, message.id, ErrorCode.TOO_LONG, words)
+            error = f"meta would have {size} bytes; at most {META_BYTES_MAX} are allowed"
+            self._context.refuse(connection_id, message.id, ErrorCode.TOO_LONG, error)
             return
-        since = self._registry.set_entry(session, topic, held.since, meta, self._context.now)
+        since = self._registry.set_entry(session, topic, entry.since, meta, self._context.now)
         self._context.accept(connection_id, message.id, since)
 
     def _on_unset(self, connection_id: ConnectionId, session: Session, message: Unset) -> None:
@@ -202,8 +204,8 @@ class ClientRequests:
             if left is not None:
                 self._registry.set_entry(session, topic, left.since, left.meta, self._context.now)
         if topic not in session.entries:
-            words = f"not in {message.topic}: say set first"
-            self._context.refuse(connection_id, message.id, ErrorCode.NOT_JOINED, words)
+            error = f"not in {message.topic}: send set first"
+            self._context.refuse(connection_id, message.id, ErrorCode.NOT_JOINED, error)
             return
         self._registry.end_entry(session, topic, LeaveReason.LEFT, self._context.now)
         self._context.accept(connection_id, message.id, None)
@@ -211,31 +213,31 @@ class ClientRequests:
     def _on_intent(
         self, connection_id: ConnectionId, connection: Connection, session: Session, message: Intent
     ) -> None:
-        """The user's choice goes to the durable map; `ok` comes when a replica has it."""
-        trouble = intent_error(message)
-        if trouble is not None:
-            self._context.refuse(connection_id, message.id, ErrorCode.BAD_FRAME, trouble)
+        """Write an intent to the durable map. The `ok` follows when a replica has stored it."""
+        error = intent_error(message)
+        if error is not None:
+            self._context.refuse(connection_id, message.id, ErrorCode.BAD_FRAME, error)
             return
         now = self._context.now
         made = connection.date_intent(message, now, self._stall_guard.unread_since(now.instant))
-        request = self._pending_acks.ask(connection_id, message.id)
+        request = self._pending_acks.add_request(connection_id, message.id)
         self._registry.set_intent(session.topic, session.user, message, made, request, now)
 
     def _room(
         self, connection_id: ConnectionId, session: Session, name: str, request: int | str | None
     ) -> Topic | None:
         if name.startswith("user:"):
-            words = f"{name} can be watched, not joined: the gateway alone writes it"
-            self._context.refuse(connection_id, request, ErrorCode.FORBIDDEN, words)
+            error = f"{name} can be watched, not joined: only the gateway writes it"
+            self._context.refuse(connection_id, request, ErrorCode.FORBIDDEN, error)
             return None
         return Topic(f"{session.namespace}/{name}")
 
     def _slow_down(self, connection_id: ConnectionId, message: ClientMessage | Talk) -> None:
-        words = f"a client may ask for {REQUESTS_PER_SECOND_MAX} things a second; slow down"
+        error = f"a client may send {REQUESTS_PER_SECOND_MAX} requests a second; slow down"
         request = getattr(message, "id", None)
         err = Err(
             code=ErrorCode.RATE_LIMITED,
-            message=words,
+            message=error,
             id=request,
             retry_after_ms=REQUESTS_REST_MS,
         )

@@ -1,16 +1,14 @@
-"""Acts that came over HTTP: from the request to the answer, which a replica has to stand behind.
+"""Executes the commands of the HTTP API, and answers once replicas have acknowledged them.
 
-An act first waits until the topics that it has to judge by are known here, but not for long, as a
-poll does. Then it is written, and answered when each replica that it concerns has acknowledged. If
-that takes longer than whoever asked is willing to wait, it may still happen: all acts can be said
-again with the same effect as once.
+Like a query, a command first waits up to `snapshot_wait_ms` for the topics that it depends on. It
+is then written, and answered when every affected replica has acknowledged it. A command may still
+take effect after its caller has timed out. All commands are idempotent, so the caller can retry.
 
-* A choice is written like one that the user made.
-* A kick is a dismissal (`core.shared.end_requests`): it finds the session wherever it is held.
-* A device that posts (`Publish`) has a session here that requests carry in place of a connection,
-  and that ends with its lease. Posted to another gateway it goes on there, as a client that resumes
-  elsewhere would, under a resume number from the wall clock; who held it gives it up without a
-  word. One that was kicked does not begin again under its name.
+* `Choose` writes an intent as if the user had sent it.
+* `Kick` writes an end request (`core.shared.end_requests`), which reaches the session's holder.
+* `Publish` starts or renews an HTTP session, which has no connection and ends with its lease. A
+  post to another gateway resumes the session there, with a resume number from the wall clock, and
+  the previous holder drops it silently. A kicked session cannot start again under the same id.
 """
 
 from __future__ import annotations
@@ -52,7 +50,7 @@ __all__ = ["Commands"]
 
 
 class _Waiting:
-    """An act whose topics are not known yet."""
+    """A command that waits for its topics to load."""
 
     __slots__ = ("event", "topics")
 
@@ -62,7 +60,7 @@ class _Waiting:
 
 
 class _Written:
-    """An act that replicas have yet to acknowledge, so many of them."""
+    """A command that waits for `missing` more acknowledgements."""
 
     __slots__ = ("at", "missing", "session")
 
@@ -73,7 +71,7 @@ class _Written:
 
 
 class Commands:
-    """The acts that wait. At most `COMMANDS_PENDING_MAX`."""
+    """Tracks up to `COMMANDS_PENDING_MAX` pending commands."""
 
     def __init__(
         self,
@@ -90,208 +88,214 @@ class Commands:
         self._pending_acks = pending_acks
         self._knobs = knobs
         self._waiting: dict[RequestId, _Waiting] = {}
-        self._ends: LeaseTable[RequestId] = LeaseTable()
+        self._deadlines: LeaseTable[RequestId] = LeaseTable()
         self._written: dict[RequestId, _Written] = {}
-        self._out: list[CommandResult] = []
+        self._results: list[CommandResult] = []
 
     def note_command(self, event: ActRequested, now: Now) -> None:
-        """Somebody wants something done."""
+        """Queue a command and request its topics, or refuse it if too many are pending."""
         if len(self._waiting) + len(self._written) >= COMMANDS_PENDING_MAX:
-            self._refuse(event, ErrorCode.UNAVAILABLE, f"{COMMANDS_PENDING_MAX} acts wait already")
+            self._refuse(
+                event, ErrorCode.UNAVAILABLE, f"{COMMANDS_PENDING_MAX} commands are already pending"
+            )
             return
-        topics = self._judged_by(event)
+        topics = self._required_topics(event)
         for topic in topics:
             self._subscriptions.want(topic, now).pins += 1
         self._waiting[event.request] = _Waiting(event, topics)
         until = Instant(now.instant + self._knobs.snapshot_wait_ms)
-        self._ends.renew(event.request, until)
+        self._deadlines.renew(event.request, until)
 
-    def note_taken(self, request: RequestId) -> None:
-        """A replica has a part of this act."""
+    def note_acknowledged(self, request: RequestId) -> None:
+        """Record one acknowledgement of a command, and answer after the last one."""
         written = self._written.get(request)
         if written is None:
             return
         written.missing -= 1
         if not written.missing:
             del self._written[request]
-            self._out.append(CommandResult(request, written.at))
+            self._results.append(CommandResult(request, written.at))
 
     @property
     def is_idle(self) -> bool:
-        """Whether no act waits for what any event may bring, nor for its answer to go out."""
-        return not (self._waiting or self._out)
+        """Whether no command waits for its topics and no result waits to be sent."""
+        return not (self._waiting or self._results)
 
     def deadline(self) -> Instant | None:
-        """When the first act waits no longer."""
-        return self._ends.deadline()
+        """Return when the next command stops waiting for its topics."""
+        return self._deadlines.deadline()
 
     def run_due(self, now: Now) -> list[CommandResult]:
-        """Acts whose topics are known by now, or that have waited for long enough, are carried out.
+        """Execute the commands that have their topics or have waited long enough.
 
-        Whoever acts is few beside whoever connects, so all that wait are looked at.
+        This scans all waiting commands, which are few compared to connections.
         """
-        due = dict.fromkeys(self._ends.take_expired(now.instant))
+        due = dict.fromkeys(self._deadlines.take_expired(now.instant))
         for request, waiting in list(self._waiting.items()):
             if request not in due and not self._is_ready(waiting):
                 continue
             del self._waiting[request]
-            self._ends.release(request)
-            self._carry_out(waiting.event, now)
+            self._deadlines.release(request)
+            self._execute(waiting.event, now)
             for topic in waiting.topics:
                 view = self._subscriptions.want(topic, now)
                 view.pins -= 1
                 self._subscriptions.settle(view, now)
-        out, self._out = self._out, []
-        return out
+        results, self._results = self._results, []
+        return results
 
     def _is_ready(self, waiting: _Waiting) -> bool:
         views = [self._subscriptions.get(topic) for topic in waiting.topics]
         return all(view is not None and self._subscriptions.is_synced(view) for view in views)
 
-    def _judged_by(self, event: ActRequested) -> list[Topic]:
-        """What must be known for the act to be judged."""
-        act = event.act
-        own = user_topic(event.namespace, act.user)
-        if isinstance(act, Kick | Choose):
+    def _required_topics(self, event: ActRequested) -> list[Topic]:
+        """Return the topics that must be loaded before the command runs."""
+        command = event.act
+        own = user_topic(event.namespace, command.user)
+        if isinstance(command, Kick | Choose):
             return [own]
-        held = self._registry.get((event.namespace, act.user, act.session))
-        if held is not None and held.state is not State.REPLACED:
+        session = self._registry.get((event.namespace, command.user, command.session))
+        if session is not None and session.state is not State.REPLACED:
             return []
-        return [own, *(act.topics(event.namespace) if isinstance(act, Publish) else ())]
+        return [own, *(command.topics(event.namespace) if isinstance(command, Publish) else ())]
 
-    # Carrying out.
+    # Execution.
 
-    def _carry_out(self, event: ActRequested, now: Now) -> None:
+    def _execute(self, event: ActRequested, now: Now) -> None:
         topic = user_topic(event.namespace, event.act.user)
         match event.act:
             case Kick(user=user, ref=ref, text=text):
-                until = max([now.wall, *self._beginnings(topic)])
+                until = max([now.wall, *self._start_times(topic)])
                 row = end_request_row(
                     topic, user, reason=LeaveReason.KICKED, until=until, ref=ref, text=text
                 )
-                self._dismiss(event, topic, row, until, now)
+                self._request_end(event, topic, row, until, now)
             case Choose(user=user, intent=intent):
-                request = self._pending_acks.ask_for(event.request)
+                request = self._pending_acks.add_command(event.request)
                 self._written[event.request] = _Written(now.wall, 1, None)
                 self._registry.set_intent(topic, user, intent, now.instant, request, now)
-            case Publish() as act:
-                self._publish(event, act, topic, now)
-            case Withdraw() as act:
-                self._withdraw(event, act, topic, now)
+            case Publish() as command:
+                self._publish(event, command, topic, now)
+            case Withdraw() as command:
+                self._withdraw(event, command, topic, now)
 
-    def _dismiss(
+    def _request_end(
         self, event: ActRequested, topic: Topic, row: Row, until: WallMs, now: Now
     ) -> None:
-        request = self._pending_acks.ask_for(event.request)
+        request = self._pending_acks.add_command(event.request)
         self._written[event.request] = _Written(until, 1, None)
         self._upstreams.of(topic).request_end(row, request, self._flush_due(now))
 
-    def _beginnings(self, topic: Topic) -> Iterable[WallMs]:
-        """When the sessions began that are seen here."""
+    def _start_times(self, topic: Topic) -> Iterable[WallMs]:
+        """Return the start times of the user's sessions that are live in the local view."""
         view = self._subscriptions.get(topic)
         rows = () if view is None else view.rows[PRESENCE].values()
         return [decode_entry(row.value).since for row in rows if row.live]
 
-    def _withdraw(self, event: ActRequested, act: Withdraw, topic: Topic, now: Now) -> None:
-        session = self._registry.get((event.namespace, act.user, act.session))
+    def _withdraw(self, event: ActRequested, command: Withdraw, topic: Topic, now: Now) -> None:
+        session = self._registry.get((event.namespace, command.user, command.session))
         if session is not None and session.state is not State.REPLACED:
             topics = list(session.entries)
             self._registry.end(session, LeaveReason.LEFT, now)
             self._confirm(event, session, topics, now)
             return
-        # Held elsewhere, perhaps since a moment ago: ask whoever holds it.
-        until = max([now.wall, *self._beginnings(topic)])
-        ended = end_request_row(
+        # Another gateway may hold the session, even if no row shows that yet.
+        until = max([now.wall, *self._start_times(topic)])
+        row = end_request_row(
             topic,
-            act.user,
+            command.user,
             reason=LeaveReason.LEFT,
             until=until,
-            ref=entry_ref((topic, act.user, act.session)),
+            ref=entry_ref((topic, command.user, command.session)),
         )
-        self._dismiss(event, topic, ended, until, now)
+        self._request_end(event, topic, row, until, now)
 
-    def _publish(self, event: ActRequested, act: Publish, topic: Topic, now: Now) -> None:
-        session = self._registry.get((event.namespace, act.user, act.session))
+    def _publish(self, event: ActRequested, command: Publish, topic: Topic, now: Now) -> None:
+        session = self._registry.get((event.namespace, command.user, command.session))
         before = self._registry.changes
         if session is not None and session.connection is not None:
-            words = "a connection carries this session; call the device otherwise"
-            self._refuse(event, ErrorCode.FORBIDDEN, words)
+            error = "this session has an open connection; use another name for the device"
+            self._refuse(event, ErrorCode.FORBIDDEN, error)
             return
         if session is None or session.state is State.REPLACED:
-            session = self._begin(event, act, topic, session, now)
+            session = self._begin(event, command, topic, session, now)
             if session is None:
                 return
-        status = EntryStatus.of(act.status) or EntryStatus.ONLINE
-        if (session.status, session.device) != (status, act.device):
-            session.status, session.device = status, act.device
+        status = EntryStatus.of(command.status) or EntryStatus.ONLINE
+        if (session.status, session.device) != (status, command.device):
+            session.status, session.device = status, command.device
             self._registry.rewrite(session, now)
-        rooms = act.topics(event.namespace)
+        rooms = command.topics(event.namespace)
         touched = list(session.entries) if self._registry.changes != before else []
         for room in [room for room in session.rooms() if room not in rooms]:
             self._registry.end_entry(session, room, LeaveReason.LEFT, now)
             touched.append(room)
         for room, meta in rooms.items():
-            held = session.entries.get(room)
-            if held is None or held.meta != meta or room in session.unconfirmed:
-                since = now.wall if held is None else held.since
-                known = since_in(self._subscriptions.get(room), session)
-                self._registry.set_entry(session, room, min(since, known or since), meta, now)
+            entry = session.entries.get(room)
+            if entry is None or entry.meta != meta or room in session.unconfirmed:
+                since = now.wall if entry is None else entry.since
+                stored_since = since_in(self._subscriptions.get(room), session)
+                self._registry.set_entry(
+                    session, room, min(since, stored_since or since), meta, now
+                )
                 touched.append(room)
-        self._registry.renew_http(session, act.lease_ms, now)
+        self._registry.renew_http(session, command.lease_ms, now)
         if any(written.session == session.key for written in self._written.values()):
-            # Said again before the first was acknowledged: it must not be believed earlier.
+            # A repeated post must not be answered before the first one is acknowledged.
             touched = list(session.entries)
         self._confirm(event, session, touched, now)
 
     def _begin(
         self,
         event: ActRequested,
-        act: Publish,
+        command: Publish,
         topic: Topic,
         session: Session | None,
         now: Now,
     ) -> Session | None:
-        """The session begins or goes on here; None if it was refused."""
+        """Start or resume an HTTP session. Return None if it is refused."""
         view = self._subscriptions.get(topic)
         if view is None or not self._subscriptions.is_synced(view):
-            words = "it is not known here yet who is there; say it again"
-            self._refuse(event, ErrorCode.UNAVAILABLE, words)
+            error = "this gateway has not loaded the user's sessions yet; try again"
+            self._refuse(event, ErrorCode.UNAVAILABLE, error)
             return None
-        row = row_in(view, act.user, act.session)
+        row = row_in(view, command.user, command.session)
         since = now.wall
         if row is not None and row.live:
             since = decode_entry(row.value).since
-        topics = [topic, *act.topics(event.namespace)]
-        dismissed = end_requests_in(view.rows[PRESENCE].values())
-        meant = matching_end_request(dismissed, topics, act.user, act.session, since=since)
-        # Its holder may not have heard yet that it was kicked, or may be gone.
-        if (meant is not None and meant.reason == LeaveReason.KICKED and since < now.wall) or (
+        topics = [topic, *command.topics(event.namespace)]
+        end_requests = end_requests_in(view.rows[PRESENCE].values())
+        matched = matching_end_request(
+            end_requests, topics, command.user, command.session, since=since
+        )
+        # Check the end request, too: the holder may be dead, or may not have received it yet.
+        if (matched is not None and matched.reason == LeaveReason.KICKED and since < now.wall) or (
             row is not None and not row.live and decode_end(row.value).reason == LeaveReason.KICKED
         ):
-            words = "this session was kicked; it does not begin again under its name"
-            self._refuse(event, ErrorCode.KICKED, words)
+            error = "this session was kicked; it cannot start again under the same name"
+            self._refuse(event, ErrorCode.KICKED, error)
             return None
         if session is None and self._registry.count_http(topic) >= HTTP_SESSIONS_PER_USER_MAX:
-            words = f"{HTTP_SESSIONS_PER_USER_MAX} devices of this user post here already"
-            self._refuse(event, ErrorCode.TOO_MANY, words)
+            error = f"this user already has {HTTP_SESSIONS_PER_USER_MAX} HTTP sessions here"
+            self._refuse(event, ErrorCode.TOO_MANY, error)
             return None
-        known = None if row is None else epoch_resume(row.epoch)
+        previous = None if row is None else epoch_resume(row.epoch)
         if session is not None:
-            known = max(session.resume, known or 0)
-        resume = guest_resume(now.wall, known=known)
-        status = EntryStatus.of(act.status) or EntryStatus.ONLINE
+            previous = max(session.resume, previous or 0)
+        resume = guest_resume(now.wall, previous=previous)
+        status = EntryStatus.of(command.status) or EntryStatus.ONLINE
         if session is not None:
-            hello = Hello(resume=resume, device=act.device)
+            hello = Hello(resume=resume, device=command.device)
             self._registry.resume(session, hello, status, now)
             return session
-        if meant is not None:
-            since = WallMs(max(now.wall, meant.until + 1))
+        if matched is not None:
+            since = WallMs(max(now.wall, matched.until + 1))
         return self._registry.admit_http(
-            Identity(event.namespace, act.user),
-            act.session,
+            Identity(event.namespace, command.user),
+            command.session,
             resume=resume,
             status=status,
-            device=act.device,
+            device=command.device,
             since=since,
             now=now,
         )
@@ -299,17 +303,17 @@ class Commands:
     def _confirm(
         self, event: ActRequested, session: Session, topics: Iterable[Topic], now: Now
     ) -> None:
-        """Answered when the replicas of these topics have what was written."""
-        links = {link.shard: link for link in map(self._upstreams.of, topics)}
-        if not links:
-            self._out.append(CommandResult(event.request, session.since))
+        """Answer the command once the replicas of these topics have acknowledged the writes."""
+        upstreams = {upstream.shard: upstream for upstream in map(self._upstreams.of, topics)}
+        if not upstreams:
+            self._results.append(CommandResult(event.request, session.since))
             return
-        self._written[event.request] = _Written(session.since, len(links), session.key)
-        for link in links.values():
-            link.confirm(self._pending_acks.ask_for(event.request), self._flush_due(now))
+        self._written[event.request] = _Written(session.since, len(upstreams), session.key)
+        for upstream in upstreams.values():
+            upstream.confirm(self._pending_acks.add_command(event.request), self._flush_due(now))
 
     def _refuse(self, event: ActRequested, code: ErrorCode, message: str) -> None:
-        self._out.append(CommandResult(event.request, refusal=Err(code=code, message=message)))
+        self._results.append(CommandResult(event.request, refusal=Err(code=code, message=message)))
 
     def _flush_due(self, now: Now) -> Instant:
         return Instant(now.instant + self._knobs.flush_ms)

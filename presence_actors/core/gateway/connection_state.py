@@ -20,22 +20,22 @@ __all__ = ["Connection", "Subscription"]
 
 
 class Subscription(NamedTuple):
-    """What a client wants of a topic that it watches."""
+    """The options of a client's subscription to one topic."""
 
-    #: No more than how many are there.
+    #: Whether the client wants only counts.
     counts: bool
-    #: Only these users.
+    #: The range of users, or None for all.
     keys: KeyRange | None
 
 
 class Connection:
-    """A client's connection that has been let in."""
+    """An authenticated client connection."""
 
     __slots__ = (
         "_intent_made",
         "_requests",
         "bad_frames",
-        "greeted",
+        "hello_at",
         "identity",
         "lease_ms",
         "listening",
@@ -48,39 +48,40 @@ class Connection:
         self, identity: Identity, *, lease_ms: int | None, supports_counts: bool = True
     ) -> None:
         self.identity = identity
-        #: Whether it understands how many are in a room, and not only who.
+        #: Whether the client's protocol has count frames.
         self.supports_counts = supports_counts
-        #: How long it is believed in while it is silent; None if it only watches, and cannot speak.
+        #: How long the client may be silent. None for an event stream, which cannot send frames.
         self.lease_ms = lease_ms
-        #: The session it carries, once it said hello.
+        #: The key of the session, once the client has sent `hello`.
         self.session: SessionKey | None = None
-        #: When it said so.
-        self.greeted: Now | None = None
-        #: Topics it watches, and what it wants of each.
+        #: When the `hello` arrived.
+        self.hello_at: Now | None = None
+        #: The subscribed topics.
         self.topics: dict[Topic, Subscription] = {}
-        #: Rooms in which it hears what others say.
+        #: The rooms in which the client listens to broadcasts.
         self.listening: dict[Topic, None] = {}
         self.bad_frames = 0
         self._intent_made: Instant | None = None
-        #: What it may still ask for; most never ask for much.
+        #: The request rate limit. Created on first use, since most clients send few requests.
         self._requests: TokenBucket | None = None
 
     def allow_request(self, now: Instant) -> bool:
-        """Whether one more request is not too many."""
+        """Count a request, and return whether it is within the rate limit."""
         if self._requests is None:
             self._requests = TokenBucket(REQUESTS_PER_SECOND_MAX, rest_ms=REQUESTS_REST_MS)
         return self._requests.take(1, now)
 
     def is_restatement(self, message: object, now: Now, *, drift_ms_max: int) -> bool:
-        """Whether it only repeats what did not begin just now, as on a new connection.
+        """Return whether a `set` only restates an existing entry, as after a reconnect.
 
-        What just began did so by our clock as it is now, or as it was at the hello if that was set
-        since. What is to begin later did so by the clock of another gateway.
+        The `since` of a new entry is close to our wall clock: either as it reads now, or as
+        projected from the `hello`, in case the clock was set since. A `since` in the future comes
+        from another gateway's clock, and also marks a restatement.
         """
-        if not isinstance(message, Set) or message.since is None or self.greeted is None:
+        if not isinstance(message, Set) or message.since is None or self.hello_at is None:
             return False
-        since, told = message.since, self.greeted.wall + (now.instant - self.greeted.instant)
-        return min(abs(now.wall - since), abs(told - since)) > drift_ms_max
+        since, projected = message.since, self.hello_at.wall + (now.instant - self.hello_at.instant)
+        return min(abs(now.wall - since), abs(projected - since)) > drift_ms_max
 
     def date_intent(self, intent: Intent, now: Now, unread_since: Instant) -> Instant:
         """Return when the user made an intent; later than the connection's previous intent.
@@ -88,7 +89,9 @@ class Connection:
         The frame arrived between `unread_since` and now, which differ only after a stall. The
         client's `made` picks a time within these bounds. Without it the earliest counts.
         """
-        arrived = unread_since if self.greeted is None else max(unread_since, self.greeted.instant)
+        arrived = (
+            unread_since if self.hello_at is None else max(unread_since, self.hello_at.instant)
+        )
         made = arrived - intent.age_ms
         if intent.made is not None:
             made = max(made, now.instant - max(intent.age_ms, now.wall - intent.made))
@@ -98,6 +101,6 @@ class Connection:
         return self._intent_made
 
     def named(self, message: Sub | Unsub) -> list[Topic]:
-        """The topics that a client names."""
+        """Return the topics in a `sub` or `unsub`, with their namespace."""
         names = [*message.topics, *(f"user:{user}" for user in message.users)]
         return [Topic(f"{self.identity.namespace}/{name}") for name in names]

@@ -61,7 +61,7 @@ class Connections:
         self.by_id[connection_id] = connection
         self._heartbeats.renew(connection_id, connection)
         if connection.lease_ms is None:
-            self._stream_cursors.note_watcher(connection_id)
+            self._stream_cursors.add_stream(connection_id)
         self.note_token(connection_id, connection.identity)
 
     def note_token(self, connection_id: ConnectionId, identity: Identity) -> None:
@@ -119,10 +119,10 @@ class Connections:
         """End the sessions of this user that have an end request, and close their connections."""
         view = self._subscriptions.get(topic)
         found = [] if view is None else self._registry.apply_end_requests(view, self._context.now)
-        for session, dismissal in found:
+        for session, end_request in found:
             if session.connection is not None:
-                words = dismissal.text or "this session was ended by an app server"
-                self._context.refuse(session.connection, None, ErrorCode.KICKED, words)
+                error = end_request.text or "this session was ended by an app server"
+                self._context.refuse(session.connection, None, ErrorCode.KICKED, error)
                 self.close(session.connection, CloseCode.KICKED, "kicked")
 
     def close_expired(self) -> None:
@@ -131,6 +131,6 @@ class Connections:
         for connection_id in self._heartbeats.leases.take_expired(now, at_most=DUE_AT_ONCE):
             self.close(connection_id, CloseCode.IDLE, "no heartbeat within the lease")
         for connection_id in self.tokens.take_expired(now, at_most=DUE_AT_ONCE):
-            words = "the token has expired: connect with a new one"
-            self._context.refuse(connection_id, None, ErrorCode.TOKEN_EXPIRED, words)
+            error = "the token has expired: connect with a new one"
+            self._context.refuse(connection_id, None, ErrorCode.TOKEN_EXPIRED, error)
             self.close(connection_id, CloseCode.UNAUTHORIZED, "token expired")

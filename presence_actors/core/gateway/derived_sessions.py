@@ -1,21 +1,21 @@
-"""Guests: clients that remember no session of ours, such as stock Phoenix clients.
+"""Derives session ids for guests: clients that store none, such as stock Phoenix clients.
 
-Such a client says the same of itself whenever it comes, so its session id is *derived*: from its
-*family* (a digest of what it says) and a slot. Several tabs of one user may be of one family; each
-takes a slot of its own. Since the id is the same at every gateway, a client that comes back
-anywhere carries its entries on, and nobody hears of the interruption.
+A guest describes itself in the same way on every connect. Its session id consists of its *family*
+(a digest of that description) and a slot. Several tabs of one user may share a family, and each
+takes its own slot. The id is the same at every gateway, so a guest that reconnects anywhere keeps
+its entries, and subscribers see no interruption.
 
-Three rules keep this sound without asking any other gateway:
+Three rules keep this correct without coordination between gateways:
 
-* Whoever comes takes a slot that is not taken *here*, with a resume number from the wall clock:
-  one that was in the room with an equal meta, as far as the room is known here, else the lowest. If
-  the slot's last holder is dead or silent, that is all there is to it.
-* If it is not (two tabs at two gateways), the other gateway is told that its row was beaten, and
-  *moves* its own client into a slot that nobody holds: no connection is closed, and what watchers
-  see is one device more, which is the truth.
-* Two that took a slot in the same quarter of a second have equal resume numbers. Then the gateway
-  whose name comes first moves its client, and the other one refutes. Otherwise both could refute
-  for ever, or both give the slot up.
+* A guest takes a slot that is free at *this* gateway, with a resume number from the wall clock. It
+  prefers a slot with an equal meta in the local view of the room, and falls back to the lowest. If
+  the slot's previous holder is dead or silent, nothing more happens.
+* If the slot is in use (two tabs at two gateways), the other gateway's row is superseded. That
+  gateway *moves* its guest to a free slot. No connection closes, and subscribers correctly see one
+  more device.
+* Two guests that take a slot in the same quarter of a second have equal resume numbers. The gateway
+  with the lower name then moves its guest, and the other gateway refutes. Otherwise both could
+  refute forever, or both could give up the slot.
 """
 
 from __future__ import annotations
@@ -47,20 +47,20 @@ __all__ = [
     "slots",
 ]
 
-#: Slots of a family in which a room is searched for somebody who comes back. Whoever was in a
-#: higher one may get another one of that user.
-SLOTS_LOOKED_AT: Final = 16
+#: The number of slots that are searched for a returning guest's entry in a room. A guest from a
+#: higher slot may get a different slot of the same user.
+SLOTS_SEARCHED: Final = 16
 
 _GUEST: Final = "guest"
 IsFree = Callable[[SessionId], bool]
 
-#: Start of the count, 1 January 2023, and its unit: 31 bits last until 2040.
+#: Resume numbers count quarter seconds since 1 January 2023, so 31 bits last until 2040.
 _RESUME_START_MS: Final = 1_672_531_200_000
 _RESUME_UNIT_MS: Final = 250
 
 
 def guest_session(family: str, slot: int) -> SessionId:
-    """The session id of a slot of a family.
+    """Return the session id for a slot of a family.
 
     >>> guest_session("6d0f", 2)
     'guest-6d0f-2'
@@ -69,29 +69,29 @@ def guest_session(family: str, slot: int) -> SessionId:
 
 
 def slots(family: str) -> Iterable[SessionId]:
-    """The session ids of a family, lowest slot first, without end."""
+    """Return the endless sequence of a family's session ids, lowest slot first."""
     return (guest_session(family, slot) for slot in count())
 
 
-def guest_resume(wall: WallMs, *, known: int | None) -> int:
-    """The resume number of an attempt now: greater than the one that is known.
+def guest_resume(wall: WallMs, *, previous: int | None) -> int:
+    """Return a resume number from the wall clock that is greater than `previous`.
 
-    >>> guest_resume(WallMs(1_672_531_201_000), known=None)
+    >>> guest_resume(WallMs(1_672_531_201_000), previous=None)
     4
-    >>> guest_resume(WallMs(1_672_531_201_000), known=4)
+    >>> guest_resume(WallMs(1_672_531_201_000), previous=4)
     5
     """
     counted = max(0, (wall - _RESUME_START_MS) // _RESUME_UNIT_MS)
-    return min(max(counted, 0 if known is None else known + 1), RESUME_MAX)
+    return min(max(counted, 0 if previous is None else previous + 1), RESUME_MAX)
 
 
 def adoptable(
     sessions: Iterable[Session], *, family: str, device: Device, topic: Topic, meta: Meta
 ) -> Session | None:
-    """Whose session somebody who comes back carries on, if there is one in its grace here.
+    """Return the session in its grace period that a returning guest should take over, if any.
 
-    One of the same family, best of all one that was in the room with an equal meta; else any guest
-    on the same kind of device that was in the room with an equal meta: to watchers they are one.
+    The best match has the same family, ideally with an equal meta in the room. Failing that, any
+    guest with the same kind of device and an equal meta matches: both look the same to subscribers.
     """
     best: Session | None = None
     best_rank = 0
@@ -102,8 +102,8 @@ def adoptable(
             or session.state is State.REPLACED
         ):
             continue
-        held = session.entries.get(topic)
-        alike = held is not None and held.meta == meta and session.device == device
+        entry = session.entries.get(topic)
+        alike = entry is not None and entry.meta == meta and session.device == device
         rank = 2 * (session.family == family) + alike
         if rank > best_rank:
             best, best_rank = session, rank
@@ -113,9 +113,9 @@ def adoptable(
 def free_slot(
     view: TopicView | None, *, user: UserId, family: str, meta: Meta, is_free: IsFree
 ) -> SessionId:
-    """The free slot of a family that was in a room, best with an equal meta; else the lowest."""
+    """Return a free slot with an entry in the room, ideally with an equal meta, else the lowest."""
     found: SessionId | None = None
-    for name in islice(slots(family), SLOTS_LOOKED_AT):
+    for name in islice(slots(family), SLOTS_SEARCHED):
         row = row_in(view, user, name)
         if row is None or not row.live or not is_free(name):
             continue
@@ -126,12 +126,12 @@ def free_slot(
 
 
 def row_in(view: TopicView | None, user: UserId, name: SessionId) -> Row | None:
-    """The row of a user's session in a topic, as far as it is known here."""
+    """Return a session's row in the local view of a topic, if any."""
     return None if view is None else view.rows[PRESENCE].get((view.topic, user, name))
 
 
 def left_in(view: TopicView | None, session: Session, node: NodeId) -> EntryValue | None:
-    """What the session shows in a topic, if it has left that at another gateway than this one."""
+    """Return the live entry that the session left behind at another gateway, if any."""
     row = row_in(view, session.user, session.session)
     if row is None or not row.live or row.holder == node:
         return None
@@ -139,7 +139,7 @@ def left_in(view: TopicView | None, session: Session, node: NodeId) -> EntryValu
 
 
 def since_in(view: TopicView | None, session: Session) -> WallMs | None:
-    """Since when the session has been in a topic, if it is known to be there already."""
+    """Return when the session joined a topic, if the view has a live entry for it."""
     row = row_in(view, session.user, session.session)
     if row is None or not row.live or epoch_resume(row.epoch) > session.resume:
         return None
@@ -153,15 +153,15 @@ def slot_to_move_to(
     *,
     is_free: Callable[[SessionId], bool],
 ) -> tuple[SessionId, int | None]:
-    """Where a guest goes on whose slot was taken elsewhere, and the resume number known there.
+    """Return a new slot for a displaced guest, and the last resume number of that slot.
 
-    Not where another tab was that somebody kicked: who takes that up would be taken for it.
+    Skips the slots of kicked tabs. Otherwise the kick would apply to this guest.
 
     Args:
-        session: The guest's.
-        rooms: Which it is in.
-        view: The topic of its user.
-        is_free: Whether nobody has the slot at this gateway.
+        session: The guest's session.
+        rooms: The rooms that the guest is in.
+        view: The view of the user's topic.
+        is_free: Returns whether a slot is unused at this gateway.
     """
     rows = [] if view is None else view.rows[PRESENCE].values()
     kicks = [kick for kick in end_requests_in(rows) if kick.ref is not None]

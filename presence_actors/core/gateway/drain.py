@@ -1,6 +1,6 @@
-"""Emptying a gateway: whom to send away, and when, so that they do not come back all at once.
+"""Schedules the disconnects of a drain, so that the clients do not all reconnect at once.
 
-A gateway that is being emptied, or is empty, takes nobody in until it is told to.
+A draining or drained gateway admits no client until the drain is cancelled.
 """
 
 from __future__ import annotations
@@ -12,43 +12,43 @@ from typing import Final
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
 
-__all__ = ["RETURN_STEP_MS", "Drain", "reconnect_groups"]
+__all__ = ["RECONNECT_STEP_MS", "Drain", "reconnect_groups"]
 
-#: Those whose time comes within one step go together: one frame, encoded once.
+#: Clients that are due within one step share one frame, which is encoded once.
 _STEP_MS: Final = 50
-#: The same for those who are told when to come back; within the step they spread by chance.
-RETURN_STEP_MS: Final = 50
+#: The same for reconnect delays. Random jitter spreads the clients within a step.
+RECONNECT_STEP_MS: Final = 50
 
 
 def reconnect_groups(
     connections: Sequence[ConnectionId], *, within_ms: int
 ) -> Iterator[tuple[int, list[ConnectionId]]]:
-    """Who may come back after how many ms: evenly within this time, one step after the other.
+    """Yield groups of clients with reconnect delays in ms, spread evenly over `within_ms`.
 
-    >>> list(reconnect_groups([ConnectionId(1), ConnectionId(2)], within_ms=RETURN_STEP_MS))
+    >>> list(reconnect_groups([ConnectionId(1), ConnectionId(2)], within_ms=RECONNECT_STEP_MS))
     [(0, [1, 2])]
-    >>> list(reconnect_groups([ConnectionId(1), ConnectionId(2)], within_ms=20 * RETURN_STEP_MS))
+    >>> list(reconnect_groups([ConnectionId(1), ConnectionId(2)], within_ms=20 * RECONNECT_STEP_MS))
     [(0, [1]), (500, [2])]
     """
-    steps = max(1, within_ms // RETURN_STEP_MS)
+    steps = max(1, within_ms // RECONNECT_STEP_MS)
     groups: dict[int, list[ConnectionId]] = {}
     for index, connection in enumerate(connections):
         groups.setdefault(index * steps // len(connections), []).append(connection)
     for step, group in groups.items():
-        yield step * RETURN_STEP_MS, group
+        yield step * RECONNECT_STEP_MS, group
 
 
 class Drain:
-    """Who is still to be sent away from a gateway, and why.
+    """Tracks the clients that a draining gateway has yet to send away.
 
-    >>> draining = Drain()
-    >>> draining.begin([ConnectionId(1), ConnectionId(2)], "deploy", spread_ms=100, now=Instant(0))
-    >>> draining.take_due(Instant(0)), draining.deadline(), draining.take_due(Instant(50))
+    >>> drain = Drain()
+    >>> drain.begin([ConnectionId(1), ConnectionId(2)], "deploy", spread_ms=100, now=Instant(0))
+    >>> drain.take_due(Instant(0)), drain.deadline(), drain.take_due(Instant(50))
     ([1], 50, [2])
     """
 
     def __init__(self) -> None:
-        #: Why; None if the gateway is not being emptied.
+        #: The reason for the drain, or None if there is no drain.
         self.reason: str | None = None
         self.spread_ms = 0
         self._waiting: deque[tuple[Instant, ConnectionId]] = deque()
@@ -56,7 +56,7 @@ class Drain:
     def begin(
         self, connections: Sequence[ConnectionId], reason: str, *, spread_ms: int, now: Instant
     ) -> None:
-        """Each of these gets its time, evenly over the spread."""
+        """Start a drain, and schedule the connections evenly over `spread_ms`."""
         self.reason, self.spread_ms = reason, spread_ms
         count = max(1, len(connections))
         self._waiting = deque(
@@ -65,16 +65,16 @@ class Drain:
         )
 
     def end(self) -> None:
-        """The gateway takes clients in again, and sends nobody away any more."""
+        """Cancel the drain: admit clients again, and keep the remaining ones."""
         self.reason = None
         self._waiting.clear()
 
     def deadline(self) -> Instant | None:
-        """When the next ones are to be sent away."""
+        """Return when the next clients are due."""
         return self._waiting[0][0] if self._waiting else None
 
     def take_due(self, now: Instant) -> list[ConnectionId]:
-        """Whose time has come, and those whose time comes within the same step."""
+        """Return the clients that are due, including those due within the same step."""
         due: list[ConnectionId] = []
         if not self._waiting or self._waiting[0][0] > now:
             return due

@@ -44,7 +44,7 @@ class Heartbeats:
         """Renew one lease, and send a `pong` unless the heartbeat is quiet."""
         self.renew(connection_id, connection)
         if connection.session is None:
-            self._context.refuse(connection_id, None, ErrorCode.BAD_FRAME, "say hello first")
+            self._context.refuse(connection_id, None, ErrorCode.BAD_FRAME, "send hello first")
             return
         self.count += 1
         if not ping.quiet:

@@ -1,7 +1,6 @@
-"""What users choose to show on all devices: from the client's frame to a durable record.
+"""Turns intents, the statuses that users choose for all their devices, into durable records.
 
-The answer to the client comes when a replica has the record, so that `ok` means it survives this
-gateway.
+The client gets `ok` once a replica has stored the record, so the intent survives this gateway.
 """
 
 from __future__ import annotations
@@ -20,22 +19,22 @@ from presence_actors.core.vocabulary import Intent
 
 __all__ = ["Intents", "intent_error", "intent_row"]
 
-_SPELT_NONE = "online"
+_NO_INTENT_ALIAS = "online"
 
 
 def intent_error(message: Intent) -> str | None:
-    """What is wrong with a choice, or None."""
-    words = [_SPELT_NONE, *(status.value for status in IntentStatus if status.value)]
-    if not message.status or message.status in words:
+    """Return an error message if the intent is invalid, else None."""
+    allowed = [_NO_INTENT_ALIAS, *(status.value for status in IntentStatus if status.value)]
+    if not message.status or message.status in allowed:
         return None
-    listed = ", ".join(words)
+    listed = ", ".join(allowed)
     return f"intent {message.status!r} must be one of {listed}, or empty for none"
 
 
 def intent_row(key: Key, message: Intent, made: int, *, restated: bool = False) -> Row:
     """Return an intent as an unstamped row, as if it were the user's first."""
     value = IntentValue(
-        status="" if message.status == _SPELT_NONE else message.status,
+        status="" if message.status == _NO_INTENT_ALIAS else message.status,
         text=message.text,
         emoji=message.emoji,
         until=None if message.until is None else WallMs(message.until),
@@ -72,7 +71,7 @@ class Intents:
         current = self._current(topic, user)
         wall = self._upstreams.clock.wall(now) - max(0, now.instant - made)
         if current is not None and made >= now.instant:
-            # An intent of this moment follows all that arrived before it, whatever the clocks say.
+            # A new intent follows all that arrived before it, regardless of clock skew.
             wall = max(wall, made_at(current) + 1)
         new = intent_row((topic, user, INTENT_KEY), intent, wall, restated=restated)
         row = ordered_after(new, current, drift_ms_max=self._knobs.drift_ms_max)
@@ -82,7 +81,7 @@ class Intents:
             )
 
     def _current(self, topic: Topic, user: UserId) -> Row | None:
-        """Return the intent that holds: the stored one, or one on its way to a replica."""
+        """Return the current intent: the stored one, or one in flight to a replica."""
         key, view = (topic, user, INTENT_KEY), self._subscriptions.get(topic)
         stored = None if view is None else view.rows[DURABLE].get(key)
         pending = self._upstreams.of(topic).unacknowledged(key)

@@ -1,8 +1,8 @@
-"""Users who chose to be invisible, as one gateway knows them.
+"""Tracks invisible users, and the expiry of intents.
 
-The replica of each shard tells every attached gateway of these choices, whatever the gateway
-watches. Only its holder ends an entry, and a holder that is dead or behind a cut does not hear of
-the choice. So rooms leave out the entries of hidden users, whoever holds them.
+Replicas send the intents of invisible users to every attached gateway, whatever it watches. Only
+the holder ends an entry, and a dead or partitioned holder never receives the intent. Each gateway
+therefore filters invisible users out of its rooms, whichever gateway holds their entries.
 """
 
 from __future__ import annotations
@@ -24,61 +24,60 @@ from presence_actors.core.values import (
 
 __all__ = ["IntentExpiry", "InvisibleUsers"]
 
-#: To find the entries of users, a gateway looks through all that it has. So there is a rest between
-#: two searches.
-_REST_MS: Final = 250
+#: The minimum time between two scans for the entries of users. Each scan visits all entries.
+_SCAN_INTERVAL_MS: Final = 250
 
 
 class InvisibleUsers:
-    """The hidden users of each namespace."""
+    """Tracks the invisible users of each namespace."""
 
-    __slots__ = ("_changed", "_choices", "_clock", "_ends", "_rests_until", "_users")
+    __slots__ = ("_changed", "_clock", "_expiries", "_intents", "_next_scan_at", "_users")
 
     def __init__(self) -> None:
-        #: {user's topic: the newest choice}, of users who are or were invisible.
-        self._choices: dict[str, Row] = {}
+        #: The newest intent of each user that is or was invisible, by the user's topic.
+        self._intents: dict[str, Row] = {}
         self._users: dict[str, dict[str, None]] = {}
-        #: Choices that end by themselves.
-        self._ends: LeaseTable[str] = LeaseTable()
+        #: When each intent expires, if it does.
+        self._expiries: LeaseTable[str] = LeaseTable()
         self._clock = WallClock()
-        #: {namespace: users who became hidden or visible since this was last asked for}.
+        #: Per namespace, the users that changed visibility since the last scan.
         self._changed: dict[str, dict[str, None]] = {}
-        self._rests_until = Instant(0)
+        self._next_scan_at = Instant(0)
 
     def of(self, namespace: str) -> Mapping[str, None]:
-        """The hidden users of a namespace; the mapping changes with them."""
+        """Return the invisible users of a namespace, as a mapping that stays up to date."""
         return self._users.setdefault(namespace, {})
 
     def merge(self, row: Row, now: Now) -> None:
-        """Takes in a durable record, if it is such a choice and newer than the known one."""
-        known = self._choices.get(row.key[0])
-        if row.holder == FOR_ALL and (known is None or known.order < row.order):
-            self._choices[row.key[0]] = row
-            self._judge(row, now)
+        """Store a durable record, if it affects visibility and is newer than the stored one."""
+        stored = self._intents.get(row.key[0])
+        if row.holder == FOR_ALL and (stored is None or stored.order < row.order):
+            self._intents[row.key[0]] = row
+            self._update_visibility(row, now)
 
     @property
     def intents(self) -> Iterable[Row]:
-        """The newest choices of users who are or were invisible."""
-        return self._choices.values()
+        """The newest intent of each user that is or was invisible."""
+        return self._intents.values()
 
     def deadline(self) -> Instant | None:
-        """When the first choice ends by itself, or the next search is due."""
-        ends = self._ends.deadline()
+        """Return when the next intent expires or the next scan is due."""
+        expiry = self._expiries.deadline()
         if not self._changed:
-            return ends
-        return self._rests_until if ends is None else min(ends, self._rests_until)
+            return expiry
+        return self._next_scan_at if expiry is None else min(expiry, self._next_scan_at)
 
     def take_changed(self, views: Mapping[Topic, TopicView], now: Now) -> Iterator[TopicView]:
-        """Topics that have to show or leave out users who became visible or hidden.
+        """Yield the topics that contain users that changed visibility.
 
-        First the users' own, as when they come and go.
+        The users' own topics come first, as they do when a user connects or disconnects.
         """
-        ended = self._ends.take_expired(now.instant)
-        for topic in self._choices if self._clock.was_set(now) else ended:
-            self._judge(self._choices[topic], now)
-        if not self._changed or now.instant < self._rests_until:
+        expired = self._expiries.take_expired(now.instant)
+        for topic in self._intents if self._clock.was_set(now) else expired:
+            self._update_visibility(self._intents[topic], now)
+        if not self._changed or now.instant < self._next_scan_at:
             return
-        self._rests_until = Instant(now.instant + _REST_MS)
+        self._next_scan_at = Instant(now.instant + _SCAN_INTERVAL_MS)
         changed, self._changed = self._changed, {}
         for namespace, users in changed.items():
             own = (user_topic(Namespace(namespace), UserId(user)) for user in users)
@@ -88,19 +87,19 @@ class InvisibleUsers:
                 if is_room and view.mark_users(users):
                     yield view
 
-    def _judge(self, row: Row, now: Now) -> None:
+    def _update_visibility(self, row: Row, now: Now) -> None:
         topic, user, _ = row.key
         namespace = topic.partition("/")[0]
         users = self._users.setdefault(namespace, {})
         intent = intent_of([row], now.wall)
         if intent.until is None:
-            self._ends.release(topic)
+            self._expiries.release(topic)
         else:
-            self._ends.renew(topic, Instant(now.instant + max(1, intent.until - now.wall)))
-        hides = intent.status == IntentStatus.INVISIBLE
-        if hides == (user in users):
+            self._expiries.renew(topic, Instant(now.instant + max(1, intent.until - now.wall)))
+        is_invisible = intent.status == IntentStatus.INVISIBLE
+        if is_invisible == (user in users):
             return
-        if hides:
+        if is_invisible:
             users[user] = None
         else:
             del users[user]
@@ -108,37 +107,37 @@ class InvisibleUsers:
 
 
 class IntentExpiry:
-    """When to look again at watched users whose choice ends by itself."""
+    """Schedules a tick for each watched user's topic when the user's intent expires."""
 
-    __slots__ = ("_clock", "_ends")
+    __slots__ = ("_clock", "_expiries")
 
     def __init__(self) -> None:
-        self._ends: LeaseTable[Topic] = LeaseTable()
+        self._expiries: LeaseTable[Topic] = LeaseTable()
         self._clock = WallClock()
 
     def note(self, view: TopicView, now: Now) -> None:
-        """If the choice that holds now ends by itself, the topic is due then.
+        """Schedule the topic for the expiry of its current intent, if there is one.
 
-        Note it at once: by the next tick the choice may be over, and its user would stay hidden.
-        Note it again when it was due: ends belong to the wall clock, which may have been set back.
+        Call this at once. Otherwise the intent may expire before the next tick, and the user would
+        stay invisible. Call it again when due, because the wall clock may have been set back.
         """
         until = intent_expiry(view.rows[DURABLE].values(), now.wall)
         if until is not None:
-            self._ends.renew(view.topic, Instant(now.instant + until - now.wall))
+            self._expiries.renew(view.topic, Instant(now.instant + until - now.wall))
 
     def release(self, topic: Topic) -> None:
-        """Nobody watches the topic any more."""
-        self._ends.release(topic)
+        """Stop tracking a topic."""
+        self._expiries.release(topic)
 
     def deadline(self) -> Instant | None:
-        """When the first topic is due."""
-        return self._ends.deadline()
+        """Return when the next topic is due."""
+        return self._expiries.deadline()
 
     def take(self, views: Mapping[Topic, TopicView], now: Now) -> list[TopicView]:
-        """Topics whose choice may just have ended, or holds again since the clock was set."""
-        ended = [views[topic] for topic in self._ends.take_expired(now.instant)]
+        """Return topics where an intent may have expired, or applies again after a clock step."""
+        expired = [views[topic] for topic in self._expiries.take_expired(now.instant)]
         if self._clock.was_set(now):
-            ended = [view for view in views.values() if has_expiry(view.rows[DURABLE].values())]
-        for view in ended:
+            expired = [view for view in views.values() if has_expiry(view.rows[DURABLE].values())]
+        for view in expired:
             self.note(view, now)
-        return ended
+        return expired

@@ -1,19 +1,19 @@
-"""One gateway: clients on one side, replicas on the other.
+"""The state machine of one gateway, between its clients and the replicas.
 
-The way of a heartbeat usually ends here: it renews one lease in a table. The way of a change: the
-client's frame changes its `Session`, the entry goes with others of the shard to the replica that
-the gateway is attached to, comes back as a changed row like anybody's, and on the next tick one
-frame per topic goes to all subscribers.
+A heartbeat usually ends here: it renews one lease. A change goes further. The client's frame
+updates its `Session`, and the entry goes in a batch to the attached replica of its shard. It comes
+back as a changed row, like a row of any other gateway. The next tick sends one frame per topic to
+all subscribers.
 
 Rules:
 
 * The gateway is the holder of its sessions: only it ends them, with a reason.
-* A lost connection is nobody's business for `grace_connection_ms`; `bye` is.
-* A row of ours that was beaten: by our own resume number, it is refuted; by a greater one, the
-  session lives elsewhere now, and it is given up without a word.
-* A replica that is silent for `peer_silence_ms` is left for another one, which gets everything the
-  gateway holds, and a cursor, so that only the difference comes back.
-* Nothing here waits for a shard: a topic that does not come is shown as `starting`.
+* A lost connection has no visible effect for `grace_connection_ms`. A `bye` takes effect at once.
+* If one of our rows is superseded under the same resume number, the gateway refutes that. A greater
+  resume number means that the session has moved, and the gateway drops it silently.
+* If a replica is silent for `peer_silence_ms`, the gateway fails over. It sends the next replica
+  all its entries and a cursor, so that only the difference comes back.
+* Nothing blocks on a shard. A topic that does not load is reported as `starting`.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ __all__ = ["GatewayMachine"]
 
 
 class GatewayMachine:
-    """Decides for one gateway; never acts."""
+    """Turns the events of one gateway into effects, without I/O."""
 
     def __init__(
         self,
@@ -168,38 +168,38 @@ class GatewayMachine:
             knobs=self._knobs,
         )
 
-    # The contract.
+    # The machine contract.
 
     def handle(self, event: GatewayEvent, now: Now) -> list[GatewayEffect]:
-        """Takes in one event; what is to be done about it."""
+        """Handle one event and return its effects."""
         self._context.now = now
         self._stall_guard.note(due=self._due, now=now.instant)
         if self._take_heartbeats(event):
-            # The most frequent events by far. They move leases further away and nothing else, so
-            # nothing falls due by them that did not fall due before.
+            # Heartbeats are by far the most frequent events. They only extend leases, so they
+            # cannot make anything due earlier.
             if now.instant < self._due:
                 return self._context.take_effects()
         elif isinstance(event, DeadlineReached):
             self._heartbeats.leases.prune(now.instant)
         else:
-            self._take_in(event)
-        # Most of what comes in makes nothing due; the answer to a beat never does.
+            self._dispatch(event)
+        # Most events make nothing due, and a `BeatAck` never does.
         settled = self._upstreams.is_settled
-        if settled and now.instant < self._due and self._only_answers(event):
+        if settled and now.instant < self._due and self._is_beat_ack(event):
             return self._context.take_effects()
         due = self._next_due()
-        # Some things are done as soon as they can be, and not at any time: whoever waits says so.
+        # Some work waits for a condition rather than a deadline, so it is tried after each event.
         waits = not (settled and self._broadcaster.is_idle and self._commands.is_idle)
         if waits or due <= now.instant:
             self._run_due()
             due = self._next_due()
         elif self._upstreams.deadline() <= now.instant:
-            self._run_links()
+            self._flush_upstreams()
         self._due = min(due, self._upstreams.deadline())
         return self._context.take_effects()
 
     def _take_heartbeats(self, event: GatewayEvent) -> bool:
-        """Whether it was nothing else."""
+        """Handle the event if it contains only heartbeats, and return whether it did."""
         if isinstance(event, HeartbeatsReceived):
             self._heartbeats.on_batch(event.connections)
             return True
@@ -210,12 +210,12 @@ class GatewayMachine:
             return True
         return False
 
-    def _only_answers(self, event: GatewayEvent) -> bool:
+    def _is_beat_ack(self, event: GatewayEvent) -> bool:
         if not isinstance(event, MessagesReceived):
             return False
         return len(event.messages) == 1 and isinstance(event.messages[0], BeatAck)
 
-    def _take_in(self, event: GatewayEvent) -> None:  # noqa: C901  # one arm per event
+    def _dispatch(self, event: GatewayEvent) -> None:  # noqa: C901  # one arm per event
         match event:
             case ClientSent(connection=connection, message=message):
                 self._requests.on_frame(connection, message)
@@ -235,7 +235,7 @@ class GatewayMachine:
             case ClientCaughtUp():
                 self._subscription_requests.on_caught_up(event.connection)
             case QueryReceived() | QueryDropped() | ActRequested() | BroadcastPosted():
-                self._on_posted(event)
+                self._on_http(event)
             case ClusterChanged():
                 self._admission.gateways = dict(sorted(event.gateways.items()))
                 self._upstreams.note_cluster(event, self._context.now)
@@ -252,11 +252,11 @@ class GatewayMachine:
                 pass
 
     def deadline(self) -> Instant | None:
-        """At or before the earliest of leases, beats, flushes and ticks."""
+        """Return an instant at or before the next lease expiry, beat, flush or tick."""
         return self._due
 
     def _next_due(self) -> Instant:
-        """The earliest of all but what links have to send."""
+        """Return the earliest deadline, except for the flushes and resends of upstreams."""
         earliest = self._upstreams.next_beat
         parts = (
             self._subscriptions,
@@ -273,12 +273,12 @@ class GatewayMachine:
         for leases in (self._heartbeats.leases, self._connections.tokens, self._registry):
             lease = leases.deadline()
             if lease is not None and lease < earliest:
-                # Nobody is judged before an amnesty ends.
+                # Nothing expires while the stall guard is active.
                 earliest = min(earliest, max(lease, self._stall_guard.until))
         return earliest
 
     def check(self) -> None:
-        """Raises `InvariantBroken` if the parts contradict each other."""
+        """Raise `InvariantBroken` if the parts contradict each other."""
         for connection_id, connection in self._connections.by_id.items():
             if connection.session is None:
                 continue
@@ -288,10 +288,10 @@ class GatewayMachine:
         self._registry.check()
         for session in self._registry:
             if session.connection is not None and session.connection not in self._heartbeats.leases:
-                raise InvariantBroken(f"{self._node}: a connection lives without a lease")
+                raise InvariantBroken(f"{self._node}: a connection is open without a lease")
 
     def inspect(self) -> GatewayView:
-        """A picture for people and metrics."""
+        """Return a summary of the state for operators and metrics."""
         return GatewayView(
             node=self._node,
             ready=self.ready,
@@ -313,10 +313,10 @@ class GatewayMachine:
 
     @property
     def ready(self) -> bool:
-        """Whether clients may be sent here: all shards may vouch, and it is not being emptied."""
+        """Whether the gateway can take clients: all shards are synced, and it is not draining."""
         return self._upstreams.is_ready and self._admission.drain.reason is None
 
-    # What replicas say.
+    # Messages from replicas.
 
     def _on_message(self, sender: NodeId, message: PeerMessage) -> None:
         now = self._context.now
@@ -324,61 +324,61 @@ class GatewayMachine:
             case BeatAck():
                 self._upstreams.note_beat_ack(message, now)
             case Attached():
-                self._upstreams.note_heard(sender, now)
+                self._upstreams.note_message(sender, now)
                 self._upstreams.note_attached(message, now)
             case Detached():
                 self._upstreams.note_detached(message, now)
             case Segment():
-                self._upstreams.note_heard(sender, now)
+                self._upstreams.note_message(sender, now)
                 self._on_segment(sender, message)
             case Broadcasts():
-                self._context.effects.extend(self._broadcaster.hear(sender, message))
+                self._context.effects.extend(self._broadcaster.receive(sender, message))
             case _:
                 pass  # Meant for a worker.
 
     def _on_segment(self, sender: NodeId, segment: Segment) -> None:
-        link = self._upstreams.at(segment.shard)
+        upstream = self._upstreams.at(segment.shard)
         expected = (self._node, sender, segment.number)
-        if link is None or (segment.receiver, link.node, link.number) != expected:
+        if upstream is None or (segment.receiver, upstream.node, upstream.number) != expected:
             return
-        changed, done = link.receive(segment, self._context.after(self._knobs.resend_ms))
-        self._note_taken(done)
+        changed, done = upstream.receive(segment, self._context.after(self._knobs.resend_ms))
+        self._on_acknowledged(done)
         if segment.body is not None:
-            link.want_acknowledgement(self._flush_due())
+            upstream.want_acknowledgement(self._flush_due())
         if changed is None:
             return
-        if changed.reach is not None and link.reach_received_at is None:
-            link.reach_received_at = self._context.now.instant
-        if link.take_news_of_vector():
-            for which, seen in enumerate(changed.vectors):
-                beyond = self._subscriptions.rows_beyond(link.shard, which, seen)
-                link.forward(which, beyond, self._flush_due())
-        for view in self._subscriptions.merge(link, changed, self._context.now):
+        if changed.reach is not None and upstream.reach_received_at is None:
+            upstream.reach_received_at = self._context.now.instant
+        if upstream.take_first_vectors():
+            for which, vector in enumerate(changed.vectors):
+                beyond = self._subscriptions.rows_beyond(upstream.shard, which, vector)
+                upstream.forward(which, beyond, self._flush_due())
+        for view in self._subscriptions.merge(upstream, changed, self._context.now):
             self._registry.note_intent(view, self._context.now)
             self._connections.close_kicked(view.topic)
         for row in changed.superseding:
-            link.note_superseded(row)
+            upstream.note_superseded(row)
             session = self._registry.note_superseded(row, self._context.now)
             if session is None or session.connection is None:
                 continue
             if session.family is not None:
                 self._connections.by_id[session.connection].session = session.key
             else:
-                words = "the session was resumed elsewhere"
-                self._connections.close(session.connection, CloseCode.REPLACED, words)
+                reason = "the session was resumed elsewhere"
+                self._connections.close(session.connection, CloseCode.REPLACED, reason)
 
-    def _note_taken(self, done: list[RequestId]) -> None:
-        """A replica has what was asked for under these numbers of ours."""
+    def _on_acknowledged(self, done: list[RequestId]) -> None:
+        """Answer the requests that a replica has acknowledged."""
         for request in done:
-            asked = self._pending_acks.take(request)
-            if isinstance(asked, tuple):
-                self._context.send(asked[0], Ok(id=asked[1]))
-            elif asked is not None:
-                self._commands.note_taken(asked)
+            waiter = self._pending_acks.take(request)
+            if isinstance(waiter, tuple):
+                self._context.send(waiter[0], Ok(id=waiter[1]))
+            elif waiter is not None:
+                self._commands.note_acknowledged(waiter)
 
     # HTTP.
 
-    def _on_posted(
+    def _on_http(
         self, event: QueryReceived | QueryDropped | ActRequested | BroadcastPosted
     ) -> None:
         match event:
@@ -391,57 +391,59 @@ class GatewayMachine:
             case BroadcastPosted():
                 self._context.effects.extend(self._broadcaster.post(event, self._context.now))
 
-    # What falls due.
+    # Deadlines.
 
     def _run_due(self) -> None:
         now = self._context.now
-        may_judge = not self._stall_guard.is_active(now.instant)
-        if may_judge:
+        may_expire = not self._stall_guard.is_active(now.instant)
+        if may_expire:
             self._connections.close_expired()
             self._registry.run_due(now)
         self._subscription_requests.run_due()
         self._admission.send_away_due()
-        self._context.effects.extend(self._upstreams.take_beats(now, may_leave=may_judge))
+        self._context.effects.extend(self._upstreams.take_beats(now, may_leave=may_expire))
         lost = self._upstreams.take_lost(now)
         if lost:
             self._attach(lost)
-        for link in self._upstreams.take_reach_changes(now):
-            self._subscriptions.doubt(link.shard, now)
+        for upstream in self._upstreams.take_reach_changes(now):
+            self._subscriptions.note_reach_changed(upstream.shard, now)
         for view in self._subscriptions.take_expired_intents(now):
             self._registry.note_intent(view, now)
-        told = self._subscriptions.run_due(now)
-        self._context.effects.extend(told)
-        for watcher in self._stream_cursors.take_due(told, now):
-            topics = self._connections.by_id[watcher].topics
+        frames = self._subscriptions.run_due(now)
+        self._context.effects.extend(frames)
+        for stream in self._stream_cursors.take_due(frames, now):
+            topics = self._connections.by_id[stream].topics
             cursor = cursor_of(
-                topics, watcher, subscriptions=self._subscriptions, upstreams=self._upstreams
+                topics, stream, subscriptions=self._subscriptions, upstreams=self._upstreams
             )
-            mark = mark_for(watcher, cursor)
+            mark = mark_for(stream, cursor)
             if mark is not None:
                 self._context.effects.append(mark)
         self._context.effects.extend(self._queries.run_due(now))
         self._context.effects.extend(self._commands.run_due(now))
         self._context.effects.extend(self._broadcaster.take_answers(now))
-        self._run_links()
+        self._flush_upstreams()
 
-    def _run_links(self) -> None:
-        """What goes to replicas; most often nothing else is due."""
+    def _flush_upstreams(self) -> None:
+        """Send the messages that are due for replicas. Usually nothing else is due."""
         now = self._context.now
-        going = self._upstreams.take_messages(now)
+        outgoing = self._upstreams.take_messages(now)
         for worker, broadcasts in self._broadcaster.take_due(now).items():
-            going.setdefault(worker, []).extend(broadcasts)
-        self._context.effects.extend(Send(worker, messages) for worker, messages in going.items())
+            outgoing.setdefault(worker, []).extend(broadcasts)
+        self._context.effects.extend(
+            Send(worker, messages) for worker, messages in outgoing.items()
+        )
 
-    def _attach(self, links: list[Upstream]) -> None:
-        """Announces to new replicas all that this gateway holds in their shards."""
-        rows = self._registry.rows_of(links)
+    def _attach(self, upstreams: list[Upstream]) -> None:
+        """Announce all of this gateway's entries in these shards to their new replicas."""
+        rows = self._registry.rows_of(upstreams)
         topics = self._subscriptions.topics_of(rows)
         repeat_at = self._context.after(self._knobs.resend_ms)
-        for link in links:
-            held, (loaded, unloaded) = rows[link.shard], topics[link.shard]
-            attach = link.attach(self._node, held, loaded, unloaded, repeat_at)
-            if link.worker is not None:
-                self._context.effects.append(Send(link.worker, [attach]))
+        for upstream in upstreams:
+            entries, (loaded, unloaded) = rows[upstream.shard], topics[upstream.shard]
+            attach = upstream.attach(self._node, entries, loaded, unloaded, repeat_at)
+            if upstream.worker is not None:
+                self._context.effects.append(Send(upstream.worker, [attach]))
 
     def _flush_due(self) -> Instant:
         return self._context.after(self._knobs.flush_ms)

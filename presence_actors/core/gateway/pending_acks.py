@@ -8,38 +8,37 @@ __all__ = ["PendingAcks"]
 
 
 class PendingAcks:
-    """Who waits for an answer. Bounded: an entry goes when it is answered or the client goes.
+    """Tracks waiting requests. Each is removed when it is answered or its client disconnects.
 
-    Acts of app servers wait here, too, under the numbers of their requests
-    (`core.gateway.commands`).
+    The commands of app servers (`core.gateway.commands`) also wait here, under their request ids.
     """
 
     def __init__(self) -> None:
-        self._asked: dict[RequestId, tuple[ConnectionId, int | str] | RequestId] = {}
+        self._waiters: dict[RequestId, tuple[ConnectionId, int | str] | RequestId] = {}
         self._last = 0
 
-    def ask_for(self, act: RequestId) -> RequestId:
-        """A number of ours for part of an act."""
+    def add_command(self, command: RequestId) -> RequestId:
+        """Return a new id for one acknowledgement that a command needs."""
         self._last += 1
-        self._asked[RequestId(self._last)] = act
+        self._waiters[RequestId(self._last)] = command
         return RequestId(self._last)
 
-    def ask(self, connection: ConnectionId, request: int | str | None) -> RequestId | None:
-        """A number of ours for the client's request; None if it wants no answer."""
+    def add_request(self, connection: ConnectionId, request: int | str | None) -> RequestId | None:
+        """Return a new id for a client's request, or None if the client wants no answer."""
         if request is None:
             return None
         self._last += 1
-        self._asked[RequestId(self._last)] = (connection, request)
+        self._waiters[RequestId(self._last)] = (connection, request)
         return RequestId(self._last)
 
     def take(self, request: RequestId) -> tuple[ConnectionId, int | str] | RequestId | None:
-        """Who asked, and under which id; or the act that this was part of."""
-        return self._asked.pop(request, None)
+        """Remove and return the waiter: a connection with its request id, or a command's id."""
+        return self._waiters.pop(request, None)
 
     def forget(self, connection: ConnectionId) -> None:
-        """The client is gone."""
-        self._asked = {
-            request: asked
-            for request, asked in self._asked.items()
-            if not isinstance(asked, tuple) or asked[0] != connection
+        """Remove the requests of a closed connection."""
+        self._waiters = {
+            request: waiter
+            for request, waiter in self._waiters.items()
+            if not isinstance(waiter, tuple) or waiter[0] != connection
         }

@@ -1,14 +1,15 @@
-"""When subscribers are told what is new in their topics.
+"""Schedules the ticks on which the changes of topics are published.
 
-What somebody changed gathers for `flush_ms`, then all topics with news get their tick together.
-After its tick a topic rests: what comes to it within `gateway_tick_ms` gathers until then, so that
-a quiet one is told of at once, and a busy one costs each subscriber no more than so many frames.
-All else waits for as long in any case, since what takes it back may be on its way: somebody's next
-device, or the word of a gateway whose people were taken for lost. A room into which many have just
-come rests for `CROWD_REST_MS`.
+Joins and updates are batched for `flush_ms`, and then all changed topics tick together. After its
+tick, a topic has a cooldown of `gateway_tick_ms`. A quiet topic is thus published promptly, and a
+busy one costs each subscriber a bounded number of frames.
 
-A gateway that comes late to its ticks has much to do, and gathers longer: many topics in one tick
-cost less than one by one.
+Other changes, such as leaves, always wait for a cooldown, because a change that undoes them may be
+in flight: the user's next device, or a message from a gateway that was presumed dead. After many
+joins or leaves at once, a room's cooldown is `CROWD_REST_MS`.
+
+A gateway that runs a tick late is busy, and batches for longer: topics cost less in one tick than
+one by one.
 """
 
 from __future__ import annotations
@@ -22,68 +23,68 @@ __all__ = ["PublishSchedule"]
 
 
 class PublishSchedule:
-    """The topics with something to tell, and when it is told."""
+    """Tracks the topics with unpublished changes, and when each is due."""
 
-    def __init__(self, *, gather_ms: int, rest_ms: int) -> None:
-        self._gather_ms = gather_ms
-        self._rest_ms = rest_ms
+    def __init__(self, *, batch_ms: int, cooldown_ms: int) -> None:
+        self._batch_ms = batch_ms
+        self._cooldown_ms = cooldown_ms
         self._due: dict[Topic, None] = {}
-        #: When the next ones are told; None if there are none.
+        #: The time of the next tick, or None if no topic waits for one.
         self.at: Instant | None = None
-        #: Whether the last tick came late, since there was much else to do.
+        #: Whether the last tick ran late.
         self._busy = False
-        #: Topics that wait for more, until when.
-        self._resting: LeaseTable[Topic] = LeaseTable()
+        #: When the cooldown of each topic ends.
+        self._cooldowns: LeaseTable[Topic] = LeaseTable()
 
     def __contains__(self, topic: Topic) -> bool:
         return topic in self._due
 
     def add(self, topic: Topic, now: Instant, *, soon: bool = False) -> None:
-        """There is something to tell; soon, if it is not likely to be taken back."""
-        until = self._resting.end_of(topic)
+        """Schedule a changed topic. Pass `soon` if the change is unlikely to be undone."""
+        until = self._cooldowns.end_of(topic)
         if not soon and (until is None or until <= now):
-            until = Instant(now + self._rest_ms)
-            self._resting.renew(topic, until)
+            until = Instant(now + self._cooldown_ms)
+            self._cooldowns.renew(topic, until)
         if topic not in self._due:
             self._due[topic] = None
-            gather_ms = self._rest_ms if self._busy else self._gather_ms
-            self._come_by(max(Instant(now + gather_ms), until or now))
+            batch_ms = self._cooldown_ms if self._busy else self._batch_ms
+            self._tick_by(max(Instant(now + batch_ms), until or now))
 
     def hurry(self, topic: Topic, now: Instant) -> None:
-        """There is something to tell, and it has waited long enough."""
+        """Make a topic due at once, regardless of its cooldown."""
         self._due[topic] = None
-        self._resting.release(topic)
+        self._cooldowns.release(topic)
         self.at = now
 
     def drop(self, topic: Topic) -> None:
-        """Nobody is to be told of it any more."""
+        """Remove a topic from the schedule."""
         self._due.pop(topic, None)
 
     def note_published(self, topic: Topic, entries: int, now: Instant) -> None:
-        """So many entries that joined or left were just told of."""
+        """Start the long cooldown if many joins and leaves were just published."""
         if entries >= CROWD_ENTRIES:
-            self._resting.renew(topic, Instant(now + CROWD_REST_MS))
+            self._cooldowns.renew(topic, Instant(now + CROWD_REST_MS))
 
     def take(self, now: Instant) -> list[Topic]:
-        """The topics whose time has come, in the order in which they had news."""
+        """Return the topics that are due, in the order in which they changed."""
         if self.at is None or now < self.at:
             return []
-        self._busy = now - self.at >= self._gather_ms
+        self._busy = now - self.at >= self._batch_ms
         self.at = None
         due, self._due = self._due, {}
-        self._resting.take_expired(now)
-        rested = Instant(now + self._rest_ms)
+        self._cooldowns.take_expired(now)
+        cooldown_end = Instant(now + self._cooldown_ms)
         taken = []
         for topic in due:
-            until = self._resting.end_of(topic)
+            until = self._cooldowns.end_of(topic)
             if until is None:
                 taken.append(topic)
-                self._resting.renew(topic, rested)
+                self._cooldowns.renew(topic, cooldown_end)
             else:
                 self._due[topic] = None
-                self._come_by(until)
+                self._tick_by(until)
         return taken
 
-    def _come_by(self, instant: Instant) -> None:
+    def _tick_by(self, instant: Instant) -> None:
         if self.at is None or instant < self.at:
             self.at = instant

@@ -1,7 +1,7 @@
-"""Those who poll: a query waits until its topics are known, but not for long.
+"""Answers HTTP queries, after waiting up to `snapshot_wait_ms` for their topics to load.
 
-Whoever comes with a cursor may wait for news instead: its query is looked at again on each tick of
-one of its topics, and costs nothing in between.
+A query with a cursor may also wait for changes (long polling). It is evaluated again on each tick
+of one of its topics, and costs nothing in between.
 """
 
 from __future__ import annotations
@@ -30,39 +30,39 @@ Part = TypeVar("Part", TopicAnswer, StatusFrame)
 
 
 class _Query:
-    __slots__ = ("asked", "known_by", "rooms", "until", "users")
+    __slots__ = ("event", "load_by", "rooms", "until", "users")
 
-    def __init__(self, asked: QueryReceived, *, known_by: Instant, until: Instant) -> None:
-        self.asked = asked
-        self.rooms = [Topic(f"{asked.namespace}/{name}") for name in asked.topics]
-        self.users = [user_topic(asked.namespace, user) for user in asked.users]
-        #: When it is answered with what is known by then; and until when it waits for news.
-        self.known_by = known_by
+    def __init__(self, event: QueryReceived, *, load_by: Instant, until: Instant) -> None:
+        self.event = event
+        self.rooms = [Topic(f"{event.namespace}/{name}") for name in event.topics]
+        self.users = [user_topic(event.namespace, user) for user in event.users]
+        #: The deadlines for loading the topics, and for waiting for changes.
+        self.load_by = load_by
         self.until = until
 
 
 class Queries:
-    """The queries that wait. Their number is bounded by the connections of the HTTP server."""
+    """Tracks waiting queries. The connections of the HTTP server bound their number."""
 
-    def __init__(self, watching: Subscriptions, attachments: Upstreams, knobs: Knobs) -> None:
-        self._subscriptions = watching
-        self._upstreams = attachments
+    def __init__(self, subscriptions: Subscriptions, upstreams: Upstreams, knobs: Knobs) -> None:
+        self._subscriptions = subscriptions
+        self._upstreams = upstreams
         self._knobs = knobs
-        #: How long a worker or a zone can be silent before answers say so.
-        self._shows_ms = knobs.unreachable_after_ms + knobs.gossip_idle_ms + knobs.flush_ms
+        #: How long a worker or a zone can be silent before answers report it.
+        self._detection_ms = knobs.unreachable_after_ms + knobs.gossip_idle_ms + knobs.flush_ms
         self._waiting: dict[RequestId, _Query] = {}
-        #: {topic: queries that it may answer}.
+        #: The waiting queries of each topic.
         self._by_topic: dict[Topic, dict[RequestId, None]] = {}
-        self._ends: LeaseTable[RequestId] = LeaseTable()
-        #: Queries that have not been looked at yet, and when the first of them came.
+        self._deadlines: LeaseTable[RequestId] = LeaseTable()
+        #: Queries that have not been evaluated yet, and when they became due.
         self._fresh: dict[RequestId, None] = {}
         self._fresh_at: Instant | None = None
 
     def note_query(self, event: QueryReceived, now: Now) -> None:
-        """Somebody asks; topics that are not known are asked for."""
+        """Queue a query, and request the topics that are not loaded."""
         query = _Query(
             event,
-            known_by=Instant(now.instant + self._knobs.snapshot_wait_ms),
+            load_by=Instant(now.instant + self._knobs.snapshot_wait_ms),
             until=Instant(now.instant + event.wait_ms),
         )
         for topic in (*query.rooms, *query.users):
@@ -80,18 +80,21 @@ class Queries:
             self._drop(query, now)
 
     def deadline(self) -> Instant | None:
-        """When the first query is to be looked at, or waits no longer."""
-        return self._ends.deadline() if self._fresh_at is None else self._fresh_at
+        """Return when the next query must be evaluated."""
+        return self._deadlines.deadline() if self._fresh_at is None else self._fresh_at
 
     def run_due(self, now: Now) -> list[Answer]:
-        """Answers to those whose topics are known and have news, or who have waited long enough."""
-        ticked, ended = self._subscriptions.take_ticked(), self._ends.take_expired(now.instant)
-        if not (self._fresh or self._by_topic or ended):
+        """Answer the queries that have loaded topics with changes, or have waited long enough."""
+        ticked, expired = (
+            self._subscriptions.take_ticked(),
+            self._deadlines.take_expired(now.instant),
+        )
+        if not (self._fresh or self._by_topic or expired):
             return []
         due, self._fresh, self._fresh_at = self._fresh, {}, None
         for topic in ticked:
             due.update(self._by_topic.get(topic, {}))
-        due.update(dict.fromkeys(ended))
+        due.update(dict.fromkeys(expired))
         answers: list[Answer] = []
         for request in due:
             query = self._waiting[request]
@@ -103,68 +106,78 @@ class Queries:
         return answers
 
     def _answer(self, query: _Query, now: Now) -> Answer | None:
-        """The answer; None, with a time to look again, as long as it waits."""
-        asked = query.asked
-        if asked.max_staleness_ms is not None and asked.max_staleness_ms < self._shows_ms:
-            return Answer(asked.request, [], [], refusal=self._too_new(asked.max_staleness_ms))
+        """Return the answer, or set a deadline and return None if the query must wait."""
+        event = query.event
+        if event.max_staleness_ms is not None and event.max_staleness_ms < self._detection_ms:
+            return Answer(
+                event.request, [], [], refusal=self._staleness_error(event.max_staleness_ms)
+            )
         rooms = [self._subscriptions.want(topic, now) for topic in query.rooms]
         users = [self._subscriptions.want(topic, now) for topic in query.users]
-        known = all(self._subscriptions.is_settled(view) for view in (*rooms, *users))
-        if not known and now.instant < query.known_by:
-            self._ends.renew(asked.request, query.known_by)
+        settled = all(self._subscriptions.is_settled(view) for view in (*rooms, *users))
+        if not settled and now.instant < query.load_by:
+            self._deadlines.renew(event.request, query.load_by)
             return None
-        topics = [self._answer_topic(view, asked, now) for view in rooms]
+        topics = [self._answer_topic(view, event, now) for view in rooms]
         statuses = [self._subscriptions.status(view, now) for view in users]
         cursor = f"~{mark_of(*statuses)}" if statuses else None
-        oldest = None if asked.max_staleness_ms is None else now.wall - asked.max_staleness_ms
-        statuses = [self._dated(status, view) for status, view in zip(statuses, users, strict=True)]
+        oldest = None if event.max_staleness_ms is None else now.wall - event.max_staleness_ms
+        statuses = [
+            self._with_silence(status, view) for status, view in zip(statuses, users, strict=True)
+        ]
         if oldest is not None:
-            aged = [self._aged(answer, view) for answer, view in zip(topics, rooms, strict=True)]
-            dated = [self._aged(status, view) for status, view in zip(statuses, users, strict=True)]
+            aged = [
+                self._with_last_contact(answer, view)
+                for answer, view in zip(topics, rooms, strict=True)
+            ]
+            dated = [
+                self._with_last_contact(status, view)
+                for status, view in zip(statuses, users, strict=True)
+            ]
             if _is_stale(aged, dated, WallMs(oldest)):
-                return Answer(asked.request, aged, dated, cursor, stale=True)
-        if now.instant < query.until and not _is_news(asked, topics, cursor):
-            self._ends.renew(asked.request, query.until)
+                return Answer(event.request, aged, dated, cursor, stale=True)
+        if now.instant < query.until and not _has_changes(event, topics, cursor):
+            self._deadlines.renew(event.request, query.until)
             return None
-        return Answer(asked.request, topics, statuses, cursor)
+        return Answer(event.request, topics, statuses, cursor)
 
-    def _too_new(self, asked_ms: int) -> Err:
+    def _staleness_error(self, requested_ms: int) -> Err:
         return Err(
             code=ErrorCode.BAD_FRAME,
-            message=f"max_staleness is {asked_ms} ms, but a server that falls silent is noticed "
-            f"after {self._shows_ms} ms; give at least that",
+            message=f"max_staleness is {requested_ms} ms, but a silent server is only detected "
+            f"after {self._detection_ms} ms; give at least that",
         )
 
-    def _aged(self, part: Part, view: TopicView) -> Part:
-        """The same; while no replica of it can be heard, as of when the last one was."""
-        link = self._upstreams.of(view.topic)
-        if link.lost_at is None:
+    def _with_last_contact(self, part: Part, view: TopicView) -> Part:
+        """Limit `as_of` to the last contact with a replica, while the shard has none."""
+        upstream = self._upstreams.of(view.topic)
+        if upstream.lost_at is None:
             return part
         return msgspec.structs.replace(
-            part, as_of=min(link.last_contact_wall, part.as_of or link.last_contact_wall)
+            part, as_of=min(upstream.last_contact_wall, part.as_of or upstream.last_contact_wall)
         )
 
-    def _dated(self, status: StatusFrame, view: TopicView) -> StatusFrame:
-        """Who is offline may have come where a worker cannot be heard: since then, at most.
+    def _with_silence(self, status: StatusFrame, view: TopicView) -> StatusFrame:
+        """Set `as_of` on an offline status, since the user may be online behind a silent worker.
 
-        Subscribers are told so only of whole zones, or each restart of a worker would tell them
-        again of all who are offline.
+        Subscribers get this only for silent zones. Otherwise every restart of a worker would resend
+        the status of every offline user.
         """
         since = self._upstreams.of(view.topic).silent_since
         if status.status != UserStatus.OFFLINE or since is None:
             return status
         return msgspec.structs.replace(status, as_of=min(since, status.as_of or since))
 
-    def _answer_topic(self, view: TopicView, asked: QueryReceived, now: Now) -> TopicAnswer:
-        """A room: what changed since the cursor, or else a page of it."""
-        link = self._upstreams.of(view.topic)
+    def _answer_topic(self, view: TopicView, event: QueryReceived, now: Now) -> TopicAnswer:
+        """Return a room's changes since the cursor, or else one page of the room."""
+        upstream = self._upstreams.of(view.topic)
         frame = self._subscriptions.view_frame(view)
-        hidden, ours = view.invisible_leaves(), self._subscriptions.published_vector(view)
-        mark = mark_of(frame, *hidden)
-        # Who was not shown all there is goes on from nothing, or would never hear of the rest.
-        is_known = self._subscriptions.is_synced(view)
-        seen = read_cursor(asked.cursor).get(link.shard)
-        resumed = self._subscriptions.resumption(view, seen, now, checked=False)
+        invisible, ours = view.invisible_leaves(), self._subscriptions.published_vector(view)
+        mark = mark_of(frame, *invisible)
+        # An unsynced view gets an empty cursor. Otherwise the client would never get the rest.
+        is_synced = self._subscriptions.is_synced(view)
+        theirs = read_cursor(event.cursor).get(upstream.shard)
+        resumed = self._subscriptions.resumption(view, theirs, now, checked=False)
         answer = TopicAnswer(
             topic=view.name,
             quality=frame.quality,
@@ -172,35 +185,37 @@ class Queries:
             as_of=frame.as_of,
             entries=[],
             unreachable=frame.unreachable,
-            cursor=write_cursor({link.shard: ours} if is_known else {}, mark=mark),
+            cursor=write_cursor({upstream.shard: ours} if is_synced else {}, mark=mark),
         )
-        since, left = resumed or (None, ours)
-        if since is not None and read_mark(asked.cursor) != mark:
-            since = msgspec.structs.replace(since, leaves=[*since.leaves, *hidden])
-        if since is not None and len(since.updates) + len(since.leaves) <= asked.limit:
+        diff, advanced = resumed or (None, ours)
+        if diff is not None and read_mark(event.cursor) != mark:
+            diff = msgspec.structs.replace(diff, leaves=[*diff.leaves, *invisible])
+        if diff is not None and len(diff.updates) + len(diff.leaves) <= event.limit:
             return msgspec.structs.replace(
                 answer,
-                entries=since.updates,
-                leaves=since.leaves,
+                entries=diff.updates,
+                leaves=diff.leaves,
                 resumed=True,
                 check=check_of(entry.ref for entry in view.published.entries.values()),
-                cursor=write_cursor({link.shard: ours.merge(left)} if is_known else {}, mark=mark),
+                cursor=write_cursor(
+                    {upstream.shard: ours.merge(advanced)} if is_synced else {}, mark=mark
+                ),
             )
-        # In the order of their refs: the next page may come from any gateway.
-        behind = (entry for entry in view.published.entries.values() if entry.ref > asked.after)
-        entries = heapq.nsmallest(asked.limit + 1, behind, key=lambda entry: entry.ref)
-        refs = {entry.ref for entry in entries[: asked.limit]}
+        # Sort by ref, because any gateway may serve the next page.
+        remaining = (entry for entry in view.published.entries.values() if entry.ref > event.after)
+        entries = heapq.nsmallest(event.limit + 1, remaining, key=lambda entry: entry.ref)
+        refs = {entry.ref for entry in entries[: event.limit]}
         return msgspec.structs.replace(
             answer,
-            entries=entries[: asked.limit],
+            entries=entries[: event.limit],
             unreachable=[ref for ref in frame.unreachable if ref in refs],
-            next=entries[asked.limit - 1].ref if len(entries) > asked.limit else None,
+            next=entries[event.limit - 1].ref if len(entries) > event.limit else None,
         )
 
     def _drop(self, query: _Query, now: Now) -> None:
-        request = query.asked.request
+        request = query.event.request
         del self._waiting[request]
-        self._ends.release(request)
+        self._deadlines.release(request)
         for topic in (*query.rooms, *query.users):
             others = self._by_topic.get(topic)
             if others is None or request not in others:
@@ -213,12 +228,12 @@ class Queries:
             self._subscriptions.settle(view, now)
 
 
-def _is_news(asked: QueryReceived, topics: list[TopicAnswer], cursor: str | None) -> bool:
-    """Whether somebody with this cursor learns anything.
+def _has_changes(event: QueryReceived, topics: list[TopicAnswer], cursor: str | None) -> bool:
+    """Return whether the answer has anything new for the query's cursor.
 
-    While a view is starting nothing can be resumed, and that it still is so is no news.
+    A view that is still starting cannot be resumed, which does not count as a change.
     """
-    mark = read_mark(asked.cursor)
+    mark = read_mark(event.cursor)
     if cursor is not None and read_mark(cursor) != mark:
         return True
     return any(
@@ -231,7 +246,7 @@ def _is_news(asked: QueryReceived, topics: list[TopicAnswer], cursor: str | None
 
 
 def _is_stale(topics: list[TopicAnswer], statuses: list[StatusFrame], oldest: WallMs) -> bool:
-    """Whether any part was known last before that time, or is not known at all."""
+    """Return whether any part of the answer is unknown or older than `oldest`."""
     if any(answer.quality == Quality.STARTING for answer in topics):
         return True
     if any(status.status == UserStatus.UNKNOWN for status in statuses):

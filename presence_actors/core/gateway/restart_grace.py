@@ -1,12 +1,11 @@
-"""Clients on their way back whom no replica remembers.
+"""Gives clients time to reconnect after a restart of the whole cluster.
 
-After the end of all processes those that start anew know no user, and clients come back one after
-the other. Until each client has had its time, a user without an entry may be about to return: then
-absence of data is no absence (`Upstream.is_synced`).
+Restarted replicas have no entries, and clients reconnect one by one. Until all have had time to
+reconnect, a missing entry does not prove that a user is offline (`Upstream.is_synced`).
 
-A gateway expects such clients if the driver that starts it says so, or once a client names a
-session that is older than the memory of the replicas. In a new cluster neither is so, and an empty
-room is empty at once.
+A gateway expects such clients if its driver reports a previous run, or once a client resumes a
+session that is older than the state of the replicas. Neither happens in a new cluster, so an empty
+room is reported as empty at once.
 """
 
 from __future__ import annotations
@@ -20,12 +19,12 @@ __all__ = ["RestartGrace"]
 
 
 class RestartGrace:
-    """What one gateway knows of clients that were here before its replicas.
+    """Tracks whether clients that predate the replicas may still reconnect.
 
     Args:
         now: When the gateway starts.
-        knobs: How long clients take to come back.
-        ended: When an earlier life of the cluster ended; None if there was none.
+        knobs: The settings that determine how long clients take to reconnect.
+        ended: When the previous run of the cluster ended, or None if there was none.
     """
 
     __slots__ = ("_drift_ms", "_oldest", "_since", "_until")
@@ -34,24 +33,24 @@ class RestartGrace:
         longest_ms = knobs.returns_ms(knobs.reconnect_ms_max)
         span_ms = longest_ms if ended is None else knobs.returns_ms(max(0, now.wall - ended))
         self._until = Instant(now.instant + span_ms)
-        #: Clients that are older than a memory that began before this have had their time.
+        #: If the replicas started before this time, older clients have had time to reconnect.
         self._since = WallMs(now.wall - longest_ms)
         self._drift_ms = knobs.drift_ms_max
-        #: The start of the oldest session that is known to have been here.
+        #: The start of the oldest session that is known to have existed.
         self._oldest = None if ended is None else WallMs(0)
 
     def note_session(self, session: SessionId | None) -> None:
-        """A client names a session that this gateway does not know."""
+        """Record that a client resumes a session that this gateway does not hold."""
         started = None if session is None else session_start(session)
         if started is not None and (self._oldest is None or started < self._oldest):
             self._oldest = started
 
     def are_expected(self, began: WallMs, now: Now) -> bool:
-        """Whether clients may be on their way that replicas cannot remember.
+        """Return whether clients that predate the replicas may still reconnect.
 
         Args:
-            began: When the memory of the replicas began.
-            now: The time.
+            began: How far back the state of the replicas reaches.
+            now: The current time.
         """
         if self._oldest is None or now.instant >= self._until:
             return False

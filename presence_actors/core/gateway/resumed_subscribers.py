@@ -85,66 +85,65 @@ class ResumedSubscribers:
     def add(
         self,
         connection: ConnectionId,
-        seen: VersionVector,
+        theirs: VersionVector,
         until: WallMs,
         leaves: Iterable[Leave] = (),
         *,
-        knows: VersionVector = _NOTHING,
+        covered: VersionVector = _NOTHING,
     ) -> None:
-        """A subscriber continues from a cursor, and is told these ends.
+        """Add a subscriber that resumes from the vector `theirs` and is sent `leaves`.
 
-        What it `knows` may be more than what counts as seen of it. It may be newer than any cursor,
-        since not every frame has one, and all of it may be news to us. But it is not newer than
-        `until`.
+        Its original cursor, `covered`, may be ahead of `theirs`. The subscriber may even have rows
+        beyond any cursor, since not every frame carries one, but none newer than `until`.
         """
         self._ended.update(dict.fromkeys(leave.ref for leave in leaves))
         before = self._ahead.get(connection)
-        knows = seen.merge(knows if before is None else before[2].merge(knows))
-        self._ahead[connection] = (until, seen, knows)
+        covered = theirs.merge(covered if before is None else before[2].merge(covered))
+        self._ahead[connection] = (until, theirs, covered)
 
     def by_cursor(
         self, connections: Iterable[ConnectionId]
     ) -> Iterator[tuple[list[ConnectionId], VersionVector | None]]:
-        """These subscribers, apart from each other where they had seen different things elsewhere.
+        """Group subscribers by the vector of what they received at other gateways.
 
-        Their cursors must not fall behind that, or what they saw could be told to them again.
+        Their cursors must not fall behind that vector. Otherwise they could receive rows twice.
         """
         if not self._ahead:
-            everybody = list(connections)
-            if everybody:
-                yield everybody, None
+            ungrouped = list(connections)
+            if ungrouped:
+                yield ungrouped, None
             return
         groups: dict[VersionVector | None, list[ConnectionId]] = {}
         for connection in connections:
             ahead = self._ahead.get(connection)
             groups.setdefault(None if ahead is None else ahead[1], []).append(connection)
-        for seen, group in groups.items():
-            yield group, seen
+        for theirs, group in groups.items():
+            yield group, theirs
 
-    def already_received(self, seen: VersionVector | None) -> set[str]:
-        """Entries of the last difference that whoever had seen this knows so, or newer."""
-        if seen is None:
+    def already_received(self, theirs: VersionVector | None) -> set[str]:
+        """Return the refs in the last diff that a subscriber with this vector already has."""
+        if theirs is None:
             return set()
         return {
             ref
             for ref, row in self._latest.items()
-            if seen.covers(row.origin, row.stamp) and not (row.live and ref in self._ended)
+            if theirs.covers(row.origin, row.stamp) and not (row.live and ref in self._ended)
         }
 
     def advance(
-        self, connections: list[ConnectionId], seen: VersionVector | None, ours: VersionVector
+        self, connections: list[ConnectionId], theirs: VersionVector | None, ours: VersionVector
     ) -> VersionVector | None:
-        """What these have seen, who are told the last difference and had seen this elsewhere."""
-        if seen is None:
+        """Update and return the vector of subscribers that are sent the last diff."""
+        if theirs is None:
             return None
-        fresh = (row for row in self._latest.values() if not seen.covers(row.origin, row.stamp))
+        fresh = (row for row in self._latest.values() if not theirs.covers(row.origin, row.stamp))
         oldest = min((superseded_since(row, self._outlasts_ms) for row in fresh), default=_LAST)
-        left = after_news(seen, ours, oldest)
-        if left != seen:
+        advanced = after_news(theirs, ours, oldest)
+        if advanced != theirs:
             for connection in connections:
                 until, _, covered = self._ahead[connection]
-                self._ahead[connection] = (until, left, covered)
-        return left
+                self._ahead[connection] = (until, advanced, covered)
+        return advanced
 
     def take_unknown_leaves(
         self,
@@ -152,47 +151,49 @@ class ResumedSubscribers:
         given_up: Collection[Origin] = (),
         before: WallMs = _NEVER,
     ) -> tuple[list[ConnectionId], Diff] | None:
-        """Ends of entries that we never showed, for subscribers that may have seen them elsewhere.
+        """Return the subscribers that are ahead, with the leaves of entries never published here.
 
-        Nobody is ahead any more once we have seen all that they can have seen. For what they saw of
-        replicas that are `given_up` those do not wait who came `before`.
+        A subscriber stops being ahead once `ours` covers all that it can have received. If it
+        resumed earlier than `before`, the rows of the replicas in `given_up` do not count.
         """
         if not self._ahead:
             return None
-        hearers, leaves = list(self._ahead), self._unknown_leaves
+        recipients, leaves = list(self._ahead), self._unknown_leaves
         self._unknown_leaves = []
         self._settle(ours, (), whole_until(ours))
         if given_up:
             self._settle(ours, given_up, min(whole_until(ours.without(given_up)), before))
-        if not (hearers and leaves):
+        if not (recipients and leaves):
             return None
         self._ended.update(dict.fromkeys(leave.ref for leave in leaves if self._ahead))
-        return hearers, Diff(topic=self._name, leaves=leaves)
+        return recipients, Diff(topic=self._name, leaves=leaves)
 
-    def _settle(self, ours: VersionVector, given_up: Collection[Origin], whole: WallMs) -> None:
-        """Those are no longer ahead whose own cursors we cover: others' may be of any nonsense."""
+    def _settle(
+        self, ours: VersionVector, given_up: Collection[Origin], complete_until: WallMs
+    ) -> None:
+        """Settle each subscriber by its own cursor, so that a bogus cursor delays no others."""
         covers: dict[VersionVector, bool] = {}
-        for who, (until, _, seen) in list(self._ahead.items()):
-            if until > whole:
+        for connection, (until, _, theirs) in list(self._ahead.items()):
+            if until > complete_until:
                 continue
-            covered = covers.get(seen)
+            covered = covers.get(theirs)
             if covered is None:
-                covered = ours.dominates(without_dead(seen, ours).without(given_up))
-                covers[seen] = covered
+                covered = ours.dominates(without_dead(theirs, ours).without(given_up))
+                covers[theirs] = covered
             if covered:
-                del self._ahead[who]
-                self._settled.append(who)
+                del self._ahead[connection]
+                self._settled.append(connection)
         self._ended = self._ended if self._ahead else {}
 
     def take_settled(self) -> list[ConnectionId]:
-        """Those who are no longer ahead, to be told what their picture must be equal to.
+        """Return the subscribers that this gateway has caught up with. They need a checksum.
 
-        Otherwise a client would keep an entry of which a replica that is gone was the only witness.
+        Otherwise a client would keep an entry that only a lost replica ever stored.
         """
         settled, self._settled = self._settled, []
         return settled
 
     @property
     def is_ahead(self) -> bool:
-        """Whether a subscriber may have seen more elsewhere than we have."""
+        """Whether any subscriber may have rows that this gateway lacks."""
         return bool(self._ahead)

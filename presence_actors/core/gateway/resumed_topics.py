@@ -1,4 +1,4 @@
-"""Topics with subscribers that resumed here and may have seen more than this gateway has."""
+"""Tracks the topics with resumed subscribers that may be ahead of this gateway."""
 
 from __future__ import annotations
 
@@ -14,28 +14,28 @@ __all__ = ["ResumedTopics"]
 
 
 class ResumedTopics:
-    """Asks the replicas how far they have come: where nothing changes, they do not say."""
+    """Polls replicas for their vectors, which they otherwise send only with changes."""
 
     __slots__ = ("_knobs", "_topics", "_upstreams", "due")
 
-    def __init__(self, attachments: Upstreams, knobs: Knobs) -> None:
-        self._upstreams = attachments
+    def __init__(self, upstreams: Upstreams, knobs: Knobs) -> None:
+        self._upstreams = upstreams
         self._knobs = knobs
         self._topics: dict[Topic, None] = {}
-        #: When to ask next.
+        #: The time of the next poll.
         self.due: Instant | None = None
 
     def note(self, topic: Topic, now: Now) -> None:
-        """A subscriber resumed."""
+        """Record that a subscriber of the topic has resumed."""
         self._topics[topic] = None
         self.due = self.due or self._next(now)
 
     def drop(self, topic: Topic) -> None:
-        """Nobody watches the topic any more."""
+        """Stop tracking a topic."""
         self._topics.pop(topic, None)
 
-    def take_news(self, views: Mapping[Topic, TopicView], shard: ShardId) -> Iterator[TopicView]:
-        """Topics of the shard of which we may have seen by now what those subscribers saw."""
+    def still_ahead(self, views: Mapping[Topic, TopicView], shard: ShardId) -> Iterator[TopicView]:
+        """Yield the shard's topics in which a subscriber still counts as ahead."""
         for topic in list(self._topics):
             view = views[topic]
             if not view.resumed.is_ahead:
@@ -43,8 +43,8 @@ class ResumedTopics:
             elif view.shard == shard:
                 yield view
 
-    def ask(self, views: Mapping[Topic, TopicView], now: Now) -> None:
-        """Asks, if it is time to."""
+    def poll(self, views: Mapping[Topic, TopicView], now: Now) -> None:
+        """Request the vectors of the replicas, if a poll is due."""
         if self.due is None or now.instant < self.due:
             return
         ahead = [topic for topic in self._topics if views[topic].resumed.is_ahead]

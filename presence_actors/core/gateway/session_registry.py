@@ -1,8 +1,8 @@
-"""What a gateway holds: its sessions, their entries, and the defence of these.
+"""Manages the sessions of a gateway, writes their entries, and resolves conflicts over them.
 
-The gateway is the holder of these entries: only it ends them, with a reason. When a replica says
-that a row of ours was beaten, it is refuted if the winner carries our own resume number; if a
-greater one, the session lives elsewhere, and the entry is given up without a word.
+The gateway is the holder of these entries: only it ends them, with a reason. A replica reports when
+one of them is superseded. If the winning row has our resume number, the gateway refutes it. A
+greater resume number means that the session has moved, and the gateway drops the entry silently.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from presence_actors.core.gateway.intents import Intents
 from presence_actors.core.gateway.session_states import Announcement, Deadline, State
 from presence_actors.core.gateway.session_table import SessionTable
 from presence_actors.core.gateway.sessions import (
-    NOWHERE,
+    NO_TOPICS,
     Session,
     SessionKey,
     session_start,
@@ -67,7 +67,7 @@ __all__ = ["SessionRegistry"]
 
 
 class SessionRegistry:
-    """All sessions of one gateway, connected or in their grace."""
+    """Manages all sessions of one gateway, including those in their grace period."""
 
     def __init__(
         self, node: NodeId, upstreams: Upstreams, subscriptions: Subscriptions, knobs: Knobs
@@ -78,7 +78,7 @@ class SessionRegistry:
         self._knobs = knobs
         self._intents = Intents(upstreams, subscriptions, knobs)
         self._table = SessionTable(node)
-        #: Entries written so far, for people and metrics.
+        #: Entries written so far, for metrics.
         self.changes = 0
 
     def __len__(self) -> int:
@@ -89,25 +89,25 @@ class SessionRegistry:
 
     @property
     def in_grace(self) -> int:
-        """How many sessions are in their grace."""
+        """The number of sessions in their grace period."""
         return self._table.in_grace
 
     def get(self, key: SessionKey) -> Session | None:
-        """A session, if it is here."""
+        """Return the session, if this gateway holds it."""
         return self._table.get(key)
 
-    # A session's life.
+    # Lifecycle.
 
     def admit(
         self, identity: Identity, hello: Hello, session_id: SessionId, status: EntryStatus, now: Now
     ) -> Session:
-        """A session begins here; its entries wait until its user's intent is known.
+        """Start a session, and withhold its entries until the user's intent has loaded.
 
-        Somebody invisible must not be seen for the time of a round trip. If it takes too long,
-        they go out as unsure, and the replica keeps to what was seen of the session before.
+        Otherwise an invisible user would be visible for a round trip. If loading takes too long,
+        the entries go out as unsure, and the replica keeps the session's previous visibility.
         """
         start = session_start(session_id)
-        # The clock of the gateway that named it may be ahead of ours.
+        # The clock of the gateway that minted the id may be ahead of ours.
         if start is None or start > now.wall + self._knobs.drift_ms_max:
             start = now.wall
         session = Session(
@@ -135,17 +135,17 @@ class SessionRegistry:
         return session
 
     def admit_guest(self, guest: GuestConnected, now: Now) -> Session:
-        """The session of a guest: one that it left in its grace here, else one in a free slot."""
+        """Resume a guest's session from its grace period, or start one in a free slot."""
         identity = guest.identity
         own = user_topic(identity.namespace, identity.user)
         room = Topic(f"{identity.namespace}/{guest.topic}")
         here = {session.session: session for session in self._table.of_user(own)}
-        left = adoptable(
+        existing = adoptable(
             here.values(), family=guest.family, device=guest.device, topic=room, meta=guest.meta
         )
-        if left is None:
-            # The rest of a replaced session takes no slot. Otherwise a client that returns from
-            # another gateway within the grace gets a second one, and is shown twice.
+        if existing is None:
+            # A replaced session does not occupy its slot. Otherwise a client that returns from
+            # another gateway within the grace period would get a second slot and appear twice.
             taken = {name for name, session in here.items() if session.state is not State.REPLACED}
             name = free_slot(
                 self._subscriptions.get(room),
@@ -154,19 +154,19 @@ class SessionRegistry:
                 meta=guest.meta,
                 is_free=lambda name: name not in taken,
             )
-            left = here.get(name)
+            existing = here.get(name)
         else:
-            name = left.session
+            name = existing.session
         row = row_in(self._subscriptions.get(own), identity.user, name)
-        known = None if row is None else epoch_resume(row.epoch)
-        if left is None:
-            resume = guest_resume(now.wall, known=known)
+        previous = None if row is None else epoch_resume(row.epoch)
+        if existing is None:
+            resume = guest_resume(now.wall, previous=previous)
             session = self._begin_guest(
                 identity, name, family=guest.family, device=guest.device, resume=resume, now=now
             )
         else:
-            resume = guest_resume(now.wall, known=max(left.resume, known or 0))
-            session = self._adopt(left, guest, resume, now)
+            resume = guest_resume(now.wall, previous=max(existing.resume, previous or 0))
+            session = self._adopt(existing, guest, resume, now)
         self.connect(session, guest.connection)
         return session
 
@@ -181,7 +181,7 @@ class SessionRegistry:
         since: WallMs,
         now: Now,
     ) -> Session:
-        """A session begins that requests carry; its lease is to be granted at once."""
+        """Start an HTTP session. The caller must call `renew_http` in the same event."""
         session = Session(
             identity,
             name,
@@ -194,25 +194,25 @@ class SessionRegistry:
         return self._begin(session, Hello(), now)
 
     def renew_http(self, session: Session, lease_ms: int, now: Now) -> None:
-        """A request carried the session on, from now on without a connection."""
+        """Grant or renew a session's HTTP lease, which makes it an HTTP session."""
         session.posted = now.wall
         self._table.enter(session, State.POSTING, self._in(lease_ms, now))
 
     def connect(self, session: Session, connection: ConnectionId) -> None:
-        """A connection carries the session on, whatever did before."""
+        """Bind a session to a connection, even if it was an HTTP session."""
         session.connection, session.posted = connection, None
         self._table.enter(session, State.CONNECTED)
 
     def count_http(self, topic: Topic) -> int:
-        """How many sessions of a user requests carry here."""
+        """Return the number of a user's HTTP sessions at this gateway."""
         return sum(session.is_http for session in self._table.of_user(topic))
 
-    def _adopt(self, lost: Session, guest: GuestConnected, resume: int, now: Now) -> Session:
-        lost.family = guest.family
-        lost.unconfirm_rooms()
-        self._table.schedule(lost, Deadline.CONFIRM_ROOMS, self._grace_end(now))
-        self.resume(lost, Hello(resume=resume, device=guest.device), lost.status, now)
-        return lost
+    def _adopt(self, session: Session, guest: GuestConnected, resume: int, now: Now) -> Session:
+        session.family = guest.family
+        session.unconfirm_rooms()
+        self._table.schedule(session, Deadline.CONFIRM_ROOMS, self._grace_end(now))
+        self.resume(session, Hello(resume=resume, device=guest.device), session.status, now)
+        return session
 
     def _begin_guest(
         self,
@@ -236,10 +236,10 @@ class SessionRegistry:
         return self._begin(session, Hello(), now)
 
     def _move(self, session: Session, connection: ConnectionId, now: Now) -> Session:
-        """A guest whose slot was taken elsewhere goes on in one that nobody holds."""
+        """Move a guest to a free slot, after another gateway has taken its slot."""
         rooms = {topic: session.entries[topic] for topic in session.rooms()}
         identity = Identity(session.namespace, session.user)
-        name, known = slot_to_move_to(
+        name, previous = slot_to_move_to(
             session,
             rooms,
             self._subscriptions.get(session.topic),
@@ -250,13 +250,13 @@ class SessionRegistry:
             name,
             family=session.family or "",
             device=session.device,
-            resume=guest_resume(now.wall, known=known),
+            resume=guest_resume(now.wall, previous=previous),
             now=now,
         )
         moved.since = session.since
         moved.status = session.status
-        for topic, held in rooms.items():
-            self.set_entry(moved, topic, held.since, held.meta, now)
+        for topic, entry in rooms.items():
+            self.set_entry(moved, topic, entry.since, entry.meta, now)
         if session.unconfirmed:
             moved.unconfirmed = session.unconfirmed
             due = self._table.due_at(session, Deadline.CONFIRM_ROOMS) or now.instant
@@ -266,7 +266,7 @@ class SessionRegistry:
         return moved
 
     def has_space(self, session: Session, topic: Topic, now: Now) -> bool:
-        """Whether it may be in this room, too; for want of space, unconfirmed rooms end early."""
+        """Return whether the session may join a room. At the limit, end unconfirmed rooms first."""
         if topic not in session.entries and len(session.entries) > ROOMS_PER_SESSION_MAX:
             self._end_unconfirmed(session, now)
         return topic in session.entries or len(session.entries) <= ROOMS_PER_SESSION_MAX
@@ -276,7 +276,7 @@ class SessionRegistry:
             self.end_entry(session, topic, LeaveReason.LEFT, now)
 
     def resume(self, session: Session, hello: Hello, status: EntryStatus, now: Now) -> None:
-        """A session comes back to us, perhaps from other gateways."""
+        """Resume a session, which may have been at other gateways in the meantime."""
         was_replaced = session.state is State.REPLACED
         self._table.enter(session, State.OPENING)
         if hello.resume > session.resume + 1:
@@ -294,7 +294,7 @@ class SessionRegistry:
         self.note_intent(self._subscriptions.want(session.topic, now), now)
 
     def note_use(self, session: Session, now: Now, *, age_ms: int) -> None:
-        """Somebody used the device so long ago."""
+        """Record that the device was used `age_ms` ago."""
         if not session.is_native:
             return
         idle_at = self._in(self._knobs.auto_away_ms - age_ms, now)
@@ -308,11 +308,11 @@ class SessionRegistry:
             None if intent is None else (intent, Instant(now.instant - intent.age_ms))
         )
         if not session.is_native:
-            return  # A guest cannot say that it is in use, so it is not taken for idle either.
-        left_ms = self._knobs.auto_away_ms - hello.idle_ms
-        session.idle = left_ms <= 0
-        if left_ms > 0:
-            self._table.schedule(session, Deadline.IDLE, self._in(left_ms, now))
+            return  # A guest cannot report activity, so it never counts as idle.
+        remaining_ms = self._knobs.auto_away_ms - hello.idle_ms
+        session.idle = remaining_ms <= 0
+        if remaining_ms > 0:
+            self._table.schedule(session, Deadline.IDLE, self._in(remaining_ms, now))
 
     def _set_idle(self, session: Session, *, idle: bool, now: Now) -> None:
         before = session.effective_status
@@ -321,14 +321,14 @@ class SessionRegistry:
             self.rewrite(session, now)
 
     def start_grace(self, session: Session, now: Now) -> None:
-        """Its connection is lost; it has the grace to come back."""
+        """Start the grace period of a session that has lost its connection."""
         if session.state is not State.REPLACED:
             self._table.enter(session, State.GRACE, self._grace_end(now))
 
     def end(self, session: Session, reason: LeaveReason, now: Now) -> None:
-        """It is over, and everybody may know why."""
+        """End a session and all its entries, with a reason that subscribers receive."""
         if not session.is_announced and session.resume:
-            # Others know it from another gateway, and would wait for it.
+            # Otherwise its entries from the previous gateway would stay until they time out.
             self._announce(session, now)
         for topic in list(session.entries):
             self.end_entry(session, topic, reason, now)
@@ -341,29 +341,29 @@ class SessionRegistry:
             view.pins -= 1
             self._subscriptions.settle(view, now)
 
-    # Its entries.
+    # Entries.
 
     def set_entry(
         self, session: Session, topic: Topic, since: WallMs, meta: Meta, now: Now
     ) -> WallMs:
-        """The session is in the topic with this meta; since when."""
+        """Create or update the session's entry in a topic, and return its `since`."""
         number = self._upstreams.of(topic).number
         if session.family is not None and topic not in session.entries:
-            known = since_in(self._subscriptions.get(topic), session)
-            since = since if known is None else known
-        held = session.set_entry(topic, attachment=number, since=since, meta=meta)
+            stored_since = since_in(self._subscriptions.get(topic), session)
+            since = since if stored_since is None else stored_since
+        entry = session.set_entry(topic, attachment=number, since=since, meta=meta)
         session.leaving = without(session.leaving, topic)
         self._write(session, topic, now)
-        return held.since
+        return entry.since
 
     def rewrite(self, session: Session, now: Now) -> None:
-        """Something changed that all entries of the session carry."""
+        """Write all entries of a session again, after a change to a field that they share."""
         for topic in session.entries:
             session.raise_epoch(topic, attachment=self._upstreams.of(topic).number)
             self._write(session, topic, now)
 
     def end_entry(self, session: Session, topic: Topic, reason: LeaveReason, now: Now) -> None:
-        """The session is in the topic no longer."""
+        """End the session's entry in a topic."""
         if session.is_written(topic):
             row = session.end_row(topic, self._node, reason)
             self._upstreams.of(topic).write(row, self._flush_due(now))
@@ -378,14 +378,16 @@ class SessionRegistry:
         session.announcement = Announcement.SURE if is_sure else Announcement.UNSURE
         session.intent = self._intents.status(session.topic, session.user, now)
         if session.family is not None:
-            for topic, held in session.entries.items():
-                known = since_in(self._subscriptions.get(topic), session)
-                held.since = held.since if known is None else min(held.since, known)
+            for topic, entry in session.entries.items():
+                stored_since = since_in(self._subscriptions.get(topic), session)
+                entry.since = (
+                    entry.since if stored_since is None else min(entry.since, stored_since)
+                )
             session.since = session.entries[session.topic].since
         self.rewrite(session, now)
-        leaving, session.leaving = session.leaving, NOWHERE
-        for topic, (held, reason) in leaving.items():
-            session.entries[topic] = held
+        leaving, session.leaving = session.leaving, NO_TOPICS
+        for topic, (entry, reason) in leaving.items():
+            session.entries[topic] = entry
             session.raise_epoch(topic, attachment=self._upstreams.of(topic).number)
             self.end_entry(session, topic, reason, now)
 
@@ -395,29 +397,34 @@ class SessionRegistry:
             row = session.row(topic, self._node)
             self._upstreams.of(topic).write(row, self._flush_due(now))
 
-    def rows_of(self, links: Collection[Upstream]) -> dict[ShardId, Iterator[Row]]:
-        """All that is held in these shards, under the numbers of the attempts to attach.
+    def rows_of(self, upstreams: Collection[Upstream]) -> dict[ShardId, Iterator[Row]]:
+        """Return the rows to announce for each shard, under its new attachment number.
 
-        In one go for all of them: what dies is a worker, with many shards. Rows are made when they
-        are asked for, of what is still held then.
+        One pass serves all shards, because a failed worker takes many shards with it. The iterators
+        are lazy, and skip entries that have ended in the meantime.
         """
-        held: dict[ShardId, list[tuple[Session, Topic]]] = {link.shard: [] for link in links}
+        entries: dict[ShardId, list[tuple[Session, Topic]]] = {
+            upstream.shard: [] for upstream in upstreams
+        }
         for session in self._table:
             if not session.is_announced:
                 continue
             for topic in session.entries:
                 shard = self._upstreams.of(topic).shard
-                if shard in held and session.is_written(topic):
-                    held[shard].append((session, topic))
-        return {link.shard: self._rows_for(link.number, held[link.shard]) for link in links}
+                if shard in entries and session.is_written(topic):
+                    entries[shard].append((session, topic))
+        return {
+            upstream.shard: self._rows_for(upstream.number, entries[upstream.shard])
+            for upstream in upstreams
+        }
 
-    def _rows_for(self, number: int, held: list[tuple[Session, Topic]]) -> Iterator[Row]:
-        for session, topic in held:
+    def _rows_for(self, number: int, entries: list[tuple[Session, Topic]]) -> Iterator[Row]:
+        for session, topic in entries:
             if topic in session.entries and session.is_written(topic):
                 session.raise_epoch(topic, attachment=number)
                 yield session.row(topic, self._node)
 
-    # What the user chose.
+    # Intents.
 
     def set_intent(
         self,
@@ -435,7 +442,7 @@ class SessionRegistry:
         self.apply_intent(topic, now)
 
     def note_intent(self, view: TopicView, now: Now) -> None:
-        """The durable records of a user's topic are known, or others."""
+        """Apply a user's intent after the durable records have loaded or changed."""
         if self._subscriptions.is_synced(view):
             for session in self._table.of_user(view.topic):
                 restated, session.restated = session.restated, None
@@ -444,73 +451,73 @@ class SessionRegistry:
             self.apply_intent(view.topic, now)
 
     def apply_intent(self, own: Topic, now: Now) -> None:
-        """The user's entries carry the choice; an invisible user is in no room until it ends."""
+        """Write the intent into the user's entries. An invisible user leaves all rooms."""
         sessions = self._table.of_user(own)
         if not sessions:
             return
-        choice = self._intents.status(own, sessions[0].user, now)
+        intent = self._intents.status(own, sessions[0].user, now)
         for session in sessions:
             if not session.is_announced:
                 self._announce(session, now)
-            if session.intent == choice and session.announcement is Announcement.SURE:
+            if session.intent == intent and session.announcement is Announcement.SURE:
                 continue
-            if choice == IntentStatus.INVISIBLE != session.intent:
+            if intent == IntentStatus.INVISIBLE != session.intent:
                 for topic in session.rooms():
                     row = session.hiding_row(topic, self._node)
                     self._upstreams.of(topic).write(row, self._flush_due(now))
-            session.intent, session.announcement = choice, Announcement.SURE
+            session.intent, session.announcement = intent, Announcement.SURE
             self.rewrite(session, now)
 
     def apply_end_requests(self, view: TopicView, now: Now) -> list[tuple[Session, EndRequest]]:
-        """Ends the user's sessions that somebody dismissed, wherever that was."""
-        dismissals = end_requests_in(view.rows[PRESENCE].values())
+        """End the user's sessions that match an end request, and return each with its request."""
+        end_requests = end_requests_in(view.rows[PRESENCE].values())
         found: list[tuple[Session, EndRequest]] = []
-        for session in self._table.of_user(view.topic) if dismissals else ():
-            meant = matching_end_request(
-                dismissals,
-                # Whoever named an entry may not have heard yet that it has ended.
+        for session in self._table.of_user(view.topic) if end_requests else ():
+            matched = matching_end_request(
+                end_requests,
+                # The request may name an entry that has ended in the meantime.
                 [*session.entries, *session.ended],
                 session.user,
                 session.session,
                 since=session.since,
             )
-            if meant is not None and not session.outlives(meant.reason, meant.until):
-                self.end(session, LeaveReason(meant.reason), now)
-                found.append((session, meant))
+            if matched is not None and not session.outlives(matched.reason, matched.until):
+                self.end(session, LeaveReason(matched.reason), now)
+                found.append((session, matched))
         return found
 
-    # Defence.
+    # Conflicts.
 
     def note_superseded(self, row: Row, now: Now) -> Session | None:
-        """A row of ours was beaten by this one; the session, if it lives elsewhere now.
+        """Handle a row that superseded one of ours. Return the session if it has moved away.
 
-        What it has not announced there yet is kept for the grace, so that nobody sees it leave
-        and come back. Of a guest that is connected here, the session in which it goes on.
+        Entries that the new gateway has not announced stay for the grace period, so subscribers see
+        no leave followed by a join. For a connected guest, return its session in the new slot.
         """
         topic, user, session_id = Topic(row.key[0]), UserId(row.key[1]), row.key[2]
         session = self._table.get((topic.partition("/")[0], user, session_id))
-        held = None if session is None else session.entries.get(topic)
-        if session is None or held is None or row.epoch < held.epoch:
+        entry = None if session is None else session.entries.get(topic)
+        if session is None or entry is None or row.epoch < entry.epoch:
             return None
-        ours, theirs = epoch_resume(held.epoch), epoch_resume(row.epoch)
+        ours, theirs = epoch_resume(entry.epoch), epoch_resume(row.epoch)
         if theirs < ours or (row.live and row.holder == self._node):
             return None
-        # Two gateways took the session in the same moment. By their names both decide the same;
-        # otherwise both may give it up, since each shard has a winner of its own.
+        # If two gateways took the session at the same moment, their names break the tie. Otherwise
+        # both might give it up, since each shard picks its own winner.
         is_shared = not session.is_native
         yields = row.live and is_shared and theirs == session.resume and row.holder > self._node
         if theirs == ours and not yields:
-            held.epoch = refuting_epoch(held.epoch, superseded_by=row.epoch)
+            entry.epoch = refuting_epoch(entry.epoch, superseded_by=row.epoch)
             self._write(session, topic, now)
             return None
-        # Otherwise the client did this elsewhere before it came back to us.
+        # If false, the client wrote the row at another gateway before it returned to this one.
         lives_elsewhere = theirs > session.resume or yields
         moved: Session | None = None
         if lives_elsewhere and session.family is not None and session.connection is not None:
             moved = self._move(session, session.connection, now)
         session.drop(topic)
         if theirs > ours and topic == session.topic and is_goodbye(row):
-            # Elsewhere, and before it had said there in which rooms it is.
+            # The client left at another gateway before it had restated its rooms there.
             self.end(session, LeaveReason.LEFT, now)
             return moved or session
         if not lives_elsewhere:
@@ -521,14 +528,14 @@ class SessionRegistry:
             self._table.enter(session, State.REPLACED, self._grace_end(now))
         return moved or session
 
-    # What falls due.
+    # Deadlines.
 
     def deadline(self) -> Instant | None:
-        """When a grace or a wait ends."""
+        """Return an instant at or before the next deadline of any session."""
         return self._table.deadline()
 
     def run_due(self, now: Now) -> None:
-        """Handle due deadlines. Of very many, some stay due for the next call."""
+        """Handle up to `DUE_AT_ONCE` due deadlines. The rest stay due for the next call."""
         for session, deadline in self._table.take_due(now.instant):
             match deadline:
                 case Deadline.GRACE | Deadline.HTTP_LEASE:

@@ -1,4 +1,4 @@
-"""Sessions of one gateway: devices that are, or were a moment ago, connected here."""
+"""The session of one device at a gateway, and the rows of its entries."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from presence_actors.core.values import (
 from presence_actors.core.vocabulary import Identity, Intent, Welcome
 
 __all__ = [
-    "NOWHERE",
+    "NO_TOPICS",
     "Session",
     "SessionEntry",
     "SessionKey",
@@ -53,12 +53,12 @@ _NO_STAMP = Stamp(0)
 _NO_ORIGIN = Origin("")
 _START_DIGITS = 12
 V = TypeVar("V")
-#: What most sessions have of what few have: one for all, so it cannot be changed.
-NOWHERE: Final[Mapping[Topic, Never]] = MappingProxyType({})
+#: A shared, immutable empty mapping for the fields that are empty in most sessions.
+NO_TOPICS: Final[Mapping[Topic, Never]] = MappingProxyType({})
 
 
 def session_start(session: str) -> WallMs | None:
-    """When a session began: its id starts with that, so it survives any gateway.
+    """Return the start time encoded in a session id, or None if the id has none.
 
     >>> session_start("000000000064-00ff")
     100
@@ -73,15 +73,15 @@ def session_start(session: str) -> WallMs | None:
 
 
 def mint_session(wall: WallMs, rng: Rng) -> SessionId:
-    """A session id: its start, so that this survives any gateway, and 96 random bits."""
+    """Return a new session id: the start time, which any gateway can read, and 96 random bits."""
     return SessionId(f"{wall:012x}-{rng.getrandbits(96):024x}")
 
 
-def without(known: Mapping[Topic, V], topic: Topic) -> Mapping[Topic, V]:
-    """The same, less this topic; nearly always it is not there, and nothing else either."""
-    if topic not in known:
-        return known
-    return {one: value for one, value in known.items() if one != topic} or NOWHERE
+def without(mapping: Mapping[Topic, V], topic: Topic) -> Mapping[Topic, V]:
+    """Return the mapping without `topic`. Usually it is empty, and no copy is made."""
+    if topic not in mapping:
+        return mapping
+    return {one: value for one, value in mapping.items() if one != topic} or NO_TOPICS
 
 
 class SessionEntry:
@@ -141,8 +141,7 @@ class Session:
         self.namespace: Namespace = identity.namespace
         self.user: UserId = identity.user
         self.session = session
-        #: Its name among all sessions, and the user's own topic: once each, since many tables have
-        #: them.
+        #: The unique key and the user's topic. Built once, since many tables refer to them.
         self.key: SessionKey = (identity.namespace, identity.user, session)
         self.topic = user_topic(identity.namespace, identity.user)
         self.resume = resume
@@ -152,28 +151,28 @@ class Session:
         self.state = State.OPENING
         self.connection: ConnectionId | None = None
         self.entries: dict[Topic, SessionEntry] = {}
-        #: The epochs of entries that it has ended, for when it comes back there; the newest ones.
-        self.ended: Mapping[Topic, int] = NOWHERE
-        #: Whether nothing was done on the device for `auto_away_ms`.
+        #: The epochs of the most recently ended entries, in case the session rejoins their topics.
+        self.ended: Mapping[Topic, int] = NO_TOPICS
+        #: Whether the device has been unused for `auto_away_ms`.
         self.idle = False
-        #: What the user chose to show on all devices.
+        #: The status that the user chose for all devices.
         self.intent = IntentStatus.NONE
         #: The intent in the client's hello and when it was made, until the user's topic has loaded.
         self.restated: tuple[Intent, Instant] | None = None
         self.announcement = Announcement.PENDING
-        #: What it left before it was announced, and why: a gateway before may hold it still.
-        self.leaving: Mapping[Topic, tuple[SessionEntry, LeaveReason]] = NOWHERE
-        #: Of a guest (core/gateway/derived_sessions.py): what its session id is derived from.
+        #: Entries that ended before the announcement. A previous gateway may still hold them.
+        self.leaving: Mapping[Topic, tuple[SessionEntry, LeaveReason]] = NO_TOPICS
+        #: For a guest, the digest in its session id; see `core.gateway.derived_sessions`.
         self.family = family
-        #: The time of the last HTTP request; None unless such requests carry the session.
+        #: The time of the last HTTP request, or None unless this is an HTTP session.
         self.posted = posted
-        #: Rooms that it was in before the client may have been at other gateways. It may have left
-        #: them there, so until it says them again they keep the epoch that they had.
-        self.unconfirmed: Mapping[Topic, None] = NOWHERE
+        #: Rooms that the client may have left at another gateway. Their entries keep the old resume
+        #: number until the client restates them.
+        self.unconfirmed: Mapping[Topic, None] = NO_TOPICS
 
     @property
     def is_http(self) -> bool:
-        """Whether HTTP requests carry the session, or did until it was replaced."""
+        """Whether this is an HTTP session, or was one until it was replaced."""
         return self.posted is not None
 
     @property
@@ -189,64 +188,64 @@ class Session:
     def set_entry(
         self, topic: Topic, *, attachment: int, since: WallMs, meta: Meta
     ) -> SessionEntry:
-        """Puts an entry into `topic`, or changes it."""
+        """Create or update the entry in a topic."""
         self.unconfirmed = without(self.unconfirmed, topic)
-        held = self.entries.get(topic)
+        entry = self.entries.get(topic)
         epoch = entry_epoch(resume=self.resume, attachment=attachment)
-        if held is None:
-            # Above what was ended, or the end, which may be on its way with it, would win.
+        if entry is None:
+            # Exceed the ended entry's epoch. Otherwise its tombstone, if still in flight, wins.
             ended, self.ended = self.ended.get(topic), without(self.ended, topic)
             if ended is not None and ended >= epoch:
                 epoch = refuting_epoch(epoch, superseded_by=ended)
-            held = SessionEntry(epoch=epoch, since=since, meta=meta)
-            self.entries[topic] = held
+            entry = SessionEntry(epoch=epoch, since=since, meta=meta)
+            self.entries[topic] = entry
         else:
-            held.epoch = max(held.epoch, epoch)
-            held.meta = meta
-        return held
+            entry.epoch = max(entry.epoch, epoch)
+            entry.meta = meta
+        return entry
 
     def raise_epoch(self, topic: Topic, *, attachment: int) -> None:
-        """The entry is announced anew: under this attachment, for the present resume."""
-        held = self.entries[topic]
+        """Raise an entry's epoch to this attachment and, if confirmed, to the current resume."""
+        entry = self.entries[topic]
         old = self.state is State.REPLACED or topic in self.unconfirmed
-        resume = epoch_resume(held.epoch) if old else self.resume
-        held.epoch = max(held.epoch, entry_epoch(resume=resume, attachment=attachment))
+        resume = epoch_resume(entry.epoch) if old else self.resume
+        entry.epoch = max(entry.epoch, entry_epoch(resume=resume, attachment=attachment))
 
     def outlives(self, reason: str, until: WallMs) -> bool:
-        """Whether it posted after it had said goodbye elsewhere: an end of that time is over."""
+        """Return whether the session has posted since a withdrawal at `until`, which voids it."""
         return self.posted is not None and reason == LeaveReason.LEFT and until < self.posted
 
     def unconfirm_rooms(self) -> None:
-        """The client may have left any room elsewhere: it has to say them again."""
+        """Require the client to restate its rooms, since it may have left them elsewhere."""
         self.unconfirmed = dict.fromkeys(self.rooms())
 
     def drop(self, topic: Topic) -> None:
-        """It is in the topic no longer."""
+        """Remove the entry in a topic, and remember its epoch."""
         self.ended = {**self.ended, topic: self.entries.pop(topic).epoch}
         if len(self.ended) > ROOMS_PER_SESSION_MAX:
             self.ended = without(self.ended, next(iter(self.ended)))
         self.unconfirmed = without(self.unconfirmed, topic)
 
     def is_written(self, topic: Topic) -> bool:
-        """Whether replicas are told of its entry in this topic."""
-        hides = self.intent == IntentStatus.INVISIBLE
-        return self.is_announced and (topic == self.topic or not hides)
+        """Return whether the entry in this topic goes to replicas."""
+        is_invisible = self.intent == IntentStatus.INVISIBLE
+        return self.is_announced and (topic == self.topic or not is_invisible)
 
     @property
     def effective_status(self) -> EntryStatus:
-        """What the device shows: its status, or away while it is idle."""
+        """The device's status, with `away` in place of `online` while it is idle."""
         idle = self.idle and self.status == EntryStatus.ONLINE
         return EntryStatus.AWAY if idle else self.status
 
     def row(self, topic: Topic, holder: NodeId) -> Row:
-        """The entry as an unstamped row."""
-        held = self.entries[topic]
-        value = EntryValue(held.since, self.device, held.meta)
+        """Return the entry as an unstamped row."""
+        entry = self.entries[topic]
+        value = EntryValue(entry.since, self.device, entry.meta)
         return Row(
             key=(topic, self.user, self.session),
             stamp=_NO_STAMP,
             origin=_NO_ORIGIN,
-            epoch=held.epoch,
+            epoch=entry.epoch,
             status=pack_status(
                 self.effective_status,
                 choice=self.intent,
@@ -257,7 +256,7 @@ class Session:
         )
 
     def end_row(self, topic: Topic, holder: NodeId, reason: LeaveReason) -> Row:
-        """The end of the entry as an unstamped row."""
+        """Return the entry's tombstone as an unstamped row."""
         return Row(
             key=(topic, self.user, self.session),
             stamp=_NO_STAMP,
@@ -269,13 +268,13 @@ class Session:
         )
 
     def hiding_row(self, topic: Topic, holder: NodeId) -> Row:
-        """The end of an entry that the session keeps until its user is visible again."""
-        row, held = self.end_row(topic, holder, LeaveReason.LEFT), self.entries[topic]
-        held.epoch = refuting_epoch(held.epoch, superseded_by=held.epoch)
+        """Return a tombstone for an entry that is kept until its user is visible again."""
+        row, entry = self.end_row(topic, holder, LeaveReason.LEFT), self.entries[topic]
+        entry.epoch = refuting_epoch(entry.epoch, superseded_by=entry.epoch)
         return row
 
     def rooms(self) -> Iterator[Topic]:
-        """The rooms it is in."""
+        """Return the rooms that the session is in."""
         own = self.topic
         return (topic for topic in self.entries if topic != own)
 
@@ -289,7 +288,7 @@ def welcome_of(
     wall: WallMs,
     token_ms: int | None,
 ) -> Welcome:
-    """What a client is told when its session stands."""
+    """Return the `welcome` frame for a session."""
     return Welcome(
         session=session.session,
         user=session.user,

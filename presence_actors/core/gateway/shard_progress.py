@@ -1,7 +1,7 @@
-"""What a gateway has seen of a shard: a join over all replicas that it was attached to.
+"""Tracks how much of a shard a gateway has received, over all replicas that it has attached to.
 
-One of them may be behind another. So what comes from it may lack what the join covers, and the
-gateway has to know of which topics that is so.
+The vectors are the join of those replicas' vectors. A topic loaded from a replica that is behind
+may lack rows that the join covers, so such topics are marked as partial.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ __all__ = ["ShardProgress"]
 
 
 class ShardProgress:
-    """Vectors of both maps, and where they promise too much."""
+    """The version vectors of both maps, and the topics for which they cover too much."""
 
     __slots__ = (
         "_behind",
@@ -32,29 +32,27 @@ class ShardProgress:
 
     def __init__(self) -> None:
         self.vectors: tuple[VersionVector, VersionVector] = (VersionVector(), VersionVector())
-        #: What had been seen of entries before that was told which came last.
+        #: The presence vector before the latest message.
         self.before = self.vectors[PRESENCE]
-        #: The attachment to the present replica.
+        #: The number of the current attachment.
         self._number = 0
-        #: Whether that one had not seen all of the above when it spoke last.
+        #: Whether the current replica was behind `vectors` in its latest message.
         self._behind = False
-        #: {topic that came whole from a replica that was behind: under which number}. What others
-        #: showed us to have seen, and it had not, we may lack there.
+        #: Topics loaded from a replica that was behind, each with the attachment number.
         self._partial: dict[Topic, int] = {}
-        #: Keys of the rows that came last, in one part or in several, and whether more follow.
+        #: The keys in all parts of the latest batch, and whether more parts follow.
         self.received_keys: set[Key] = set()
         self._more = False
-        #: {dead life of a worker that we have heard of, and the present replica has not: its last
-        #: word}.
+        #: Dead incarnations that the current replica's vector lacks, each with its last stamp.
         self._lapsed: dict[Origin, Stamp] = {}
 
     def begin(self, number: int) -> None:
-        """Another replica speaks from here on."""
+        """Start a new attachment."""
         self._number = number
         self._more = False
 
     def take(self, changed: Changed) -> None:
-        """The present replica told this. Its vectors hold for us once the last part has come."""
+        """Record a message from the replica. Its vectors count once the last part has arrived."""
         self.before = self.vectors[PRESENCE]
         if not self._more and self.received_keys:
             self.received_keys = set()
@@ -67,21 +65,21 @@ class ShardProgress:
         if changed.more:
             return
         if not self._behind and self._partial:
-            # It has told all that it has seen of what it was asked for.
+            # The replica has caught up, so the topics loaded from it are complete.
             self._partial = {t: at for t, at in self._partial.items() if at != self._number}
         if self._lapsed or len(ours[0]) < len(self.vectors[0]):
             self._note_lapsed(ours[0], presence)
         self.vectors = (ours[0].merge(presence), ours[1].merge(durable))
 
-    def _note_lapsed(self, kept: VersionVector, seen: VersionVector) -> None:
+    def _note_lapsed(self, kept: VersionVector, theirs: VersionVector) -> None:
         lapsed = [*self._lapsed.items(), *self.vectors[PRESENCE].without(kept.origins()).pairs()]
-        self._lapsed = {origin: stamp for origin, stamp in lapsed if origin not in seen}
+        self._lapsed = {origin: stamp for origin, stamp in lapsed if origin not in theirs}
 
     def take_forgotten(self, before: WallMs) -> list[Origin]:
-        """Dead lives that the replica does not know and that said nothing since `before`.
+        """Return dead incarnations that the replica lacks and that wrote nothing after `before`.
 
-        It has forgotten them with all that they wrote, or will do so once it hears of them. So it
-        will never say that an entry of theirs is gone.
+        The replica has dropped them with all their rows, or will once it learns of them. It will
+        therefore never report the removal of their entries.
         """
         if not self._lapsed:
             return []
@@ -90,9 +88,9 @@ class ShardProgress:
             del self._lapsed[origin]
         return found
 
-    def note_loaded(self, topic: Topic, *, known: bool) -> None:
-        """A topic came: of a `known` one the difference, but for those that may lack something."""
-        if known and topic not in self._partial:
+    def note_loaded(self, topic: Topic, *, incremental: bool) -> None:
+        """Record that a topic has loaded. An `incremental` load keeps a complete topic complete."""
+        if incremental and topic not in self._partial:
             return
         if self._behind:
             self._partial[topic] = self._number
@@ -100,5 +98,5 @@ class ShardProgress:
             self._partial.pop(topic, None)
 
     def is_partial(self, topic: Topic) -> bool:
-        """Whether a topic that was loaded may lack what the vectors cover: ask for all of it."""
+        """Return whether a topic may lack rows that the vectors cover, and needs a full reload."""
         return topic in self._partial

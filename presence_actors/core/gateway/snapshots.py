@@ -1,4 +1,4 @@
-"""A whole room, in parts that are no larger than what clients and sockets like."""
+"""Splits the snapshot of a room into frames that are small enough for clients and sockets."""
 
 from __future__ import annotations
 
@@ -15,33 +15,33 @@ from presence_actors.core.vocabulary import Entry, KeyRange, Snap
 
 __all__ = ["is_short", "ranges_max", "snapshot"]
 
-#: What is shown of a row, and how many bytes it has about.
+#: An entry with its approximate size in bytes.
 _Sized = tuple[Entry, int]
 
-#: Of an entry beside what it says of itself: names, times, brackets.
+#: The size of an encoded entry apart from its value: names, times and punctuation.
 _OVERHEAD_BYTES: Final = 150
 
 
 def snapshot(
     name: str,
-    shown: Mapping[Key, Entry],
+    published: Mapping[Key, Entry],
     rows: Mapping[Key, Row],
     *,
     cursor: str | None,
     keys: KeyRange | None,
 ) -> list[Snap]:
-    """What is shown of a room; of a range of users by their names.
+    """Return the parts of a room's snapshot. A range of users is sorted by name.
 
     Args:
-        name: Of the room.
-        shown: Its entries.
-        rows: Where they come from.
-        cursor: From where a client that has heard all of it goes on.
-        keys: Of which users it is told; None for all.
+        name: The name of the room.
+        published: The room's published entries.
+        rows: The rows of these entries.
+        cursor: The cursor from which a client resumes once it has all parts.
+        keys: The range of users, or None for all.
     """
     entries = [
         (entry, _OVERHEAD_BYTES + len(rows[key].value))
-        for key, entry in shown.items()
+        for key, entry in published.items()
         if keys is None or entry.key in keys
     ]
     if keys is not None:
@@ -64,7 +64,7 @@ def snapshot(
 
 
 def _halves(part: Sequence[_Sized]) -> Iterator[Sequence[_Sized]]:
-    """The same, halved until no part is too large, or it is a single entry."""
+    """Halve a part until each piece fits into a frame or is a single entry."""
     if len(part) <= 1 or sum(size for _, size in part) <= SERVER_FRAME_BYTES_MAX:
         yield part
         return
@@ -73,19 +73,23 @@ def _halves(part: Sequence[_Sized]) -> Iterator[Sequence[_Sized]]:
     yield from _halves(part[middle:])
 
 
-def is_short(changes: int, *, shown: int) -> bool:
-    """Whether so many changes are told in one frame, or rather the whole room in parts.
+def is_short(changes: int, *, room_size: int) -> bool:
+    """Return whether to send this many changes as one diff rather than as a snapshot.
 
-    >>> is_short(400, shown=10), is_short(600, shown=1_000), is_short(600, shown=100_000)
+    >>> (
+    ...     is_short(400, room_size=10),
+    ...     is_short(600, room_size=1_000),
+    ...     is_short(600, room_size=100_000),
+    ... )
     (True, False, True)
     """
-    return changes <= max(ENTRIES_PER_PART_MAX, shown // 2)
+    return changes <= max(ENTRIES_PER_PART_MAX, room_size // 2)
 
 
-def ranges_max(shown: int) -> int:
-    """For how many ranges of users a room of so many is looked through in one turn.
+def ranges_max(room_size: int) -> int:
+    """Return how many ranges of users one tick serves in a room of this size.
 
     >>> ranges_max(0), ranges_max(4_000), ranges_max(1_000_000)
     (50000, 12, 1)
     """
-    return max(1, ENTRIES_SORTED_MAX // max(1, shown))
+    return max(1, ENTRIES_SORTED_MAX // max(1, room_size))

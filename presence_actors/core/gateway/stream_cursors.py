@@ -1,7 +1,7 @@
-"""Marks: from where a client that only watches may go on.
+"""Computes marks: the cursors from which event streams resume.
 
-Such a client watches many topics over one stream, and remembers one word of it. So after the frames
-of a tick, and not between them, it is told a cursor for all its topics together.
+A stream carries many topics, but its client remembers only one event id. A mark therefore covers
+all of the stream's topics, and is sent after the frames of a tick, never between them.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from presence_actors.core.shared.cursors import write_cursor
 
 __all__ = ["StreamCursors", "cursor_of", "mark_for"]
 
-#: Least distance of two marks to one client: whoever resumes from an older one hears more twice.
+#: The minimum time between two marks on a stream. Resuming from an older mark repeats more changes.
 INTERVAL_MS = 1_000
 
 
@@ -30,63 +30,63 @@ def cursor_of(
     subscriptions: Subscriptions,
     upstreams: Upstreams,
 ) -> str:
-    """What a subscriber of these topics has been told, once this tick's frames have come.
+    """Return a cursor for all that a subscriber has been sent, including this tick's frames.
 
-    Of a shard of which it still waits for a topic, what it had been told when it came.
+    A shard with a topic that is still pending keeps the vector that the subscriber arrived with.
     """
-    known: dict[ShardId, VersionVector] = {}
+    sent: dict[ShardId, VersionVector] = {}
     beyond: dict[ShardId, VersionVector] = {}
-    brought: dict[ShardId, VersionVector] = {}
+    initial: dict[ShardId, VersionVector] = {}
     for topic in topics:
-        link, view = upstreams.of(topic), subscriptions.get(topic)
+        upstream, view = upstreams.of(topic), subscriptions.get(topic)
         if view is not None and view.user is not None:
-            continue  # What users show comes whole in any case.
+            continue  # A user's status is always sent in full.
         if view is None or connection not in view.subscribers.live:
-            waiting = None if view is None else view.subscribers.pending.get(connection)
-            cursor = None if waiting is None else waiting.cursor
-            if cursor is None or link.shard not in brought:
-                brought[link.shard] = cursor or VersionVector()
+            pending = None if view is None else view.subscribers.pending.get(connection)
+            cursor = None if pending is None else pending.cursor
+            if cursor is None or upstream.shard not in initial:
+                initial[upstream.shard] = cursor or VersionVector()
             continue
         ((_, elsewhere),) = view.resumed.by_cursor([connection])
-        seen, before = subscriptions.published_vector(view), known.get(link.shard)
-        known[link.shard] = seen if before is None or before is seen else before.meet(seen)
+        vector, before = subscriptions.published_vector(view), sent.get(upstream.shard)
+        sent[upstream.shard] = vector if before is None or before is vector else before.meet(vector)
         if elsewhere is not None:
-            beyond[link.shard] = beyond.get(link.shard, elsewhere).merge(elsewhere)
-    known.update({shard: known[shard].merge(seen) for shard, seen in beyond.items()})
-    told = {shard: seen for shard, seen in (known | brought).items() if seen}
-    return write_cursor(told)
+            beyond[upstream.shard] = beyond.get(upstream.shard, elsewhere).merge(elsewhere)
+    sent.update({shard: sent[shard].merge(vector) for shard, vector in beyond.items()})
+    vectors = {shard: vector for shard, vector in (sent | initial).items() if vector}
+    return write_cursor(vectors)
 
 
 def mark_for(connection: ConnectionId, cursor: str) -> Mark | None:
-    """The mark, if a client can bring it back."""
+    """Return the mark, or None if the cursor is too long for an event id."""
     return Mark(connection, cursor) if len(cursor) <= EVENT_ID_CHARACTERS_MAX else None
 
 
 class StreamCursors:
-    """Who only watches, and when each was told a mark."""
+    """Tracks when each event stream was last sent a mark."""
 
     def __init__(self) -> None:
-        self._told_at: dict[ConnectionId, Instant | None] = {}
+        self._sent_at: dict[ConnectionId, Instant | None] = {}
 
-    def note_watcher(self, connection: ConnectionId) -> None:
-        """A client that only watches has come."""
-        self._told_at[connection] = None
+    def add_stream(self, connection: ConnectionId) -> None:
+        """Add an event stream."""
+        self._sent_at[connection] = None
 
     def forget(self, connection: ConnectionId) -> None:
-        """A client is gone, whether it only watched or not."""
-        self._told_at.pop(connection, None)
+        """Remove a connection, if it is an event stream."""
+        self._sent_at.pop(connection, None)
 
-    def take_due(self, told: Iterable[Deliver], now: Now) -> list[ConnectionId]:
-        """Whom to tell a mark behind these frames; it counts as told."""
-        if not self._told_at:
+    def take_due(self, frames: Iterable[Deliver], now: Now) -> list[ConnectionId]:
+        """Return the streams that need a mark after these frames, and record it as sent."""
+        if not self._sent_at:
             return []
         due: dict[ConnectionId, None] = {}
-        for frame in told:
+        for frame in frames:
             for connection in frame.connections:
-                if connection not in self._told_at:
+                if connection not in self._sent_at:
                     continue
-                at = self._told_at[connection]
+                at = self._sent_at[connection]
                 if at is None or now.instant - at >= INTERVAL_MS:
                     due[connection] = None
-        self._told_at.update(dict.fromkeys(due, now.instant))
+        self._sent_at.update(dict.fromkeys(due, now.instant))
         return list(due)

@@ -1,8 +1,8 @@
-"""Parts of large rooms: what of a frame is about the users that a subscriber wants to see.
+"""Builds the frames for each group of subscribers, filtered by range of users and by cursor.
 
-Who looks at a long list sees a screen of it, and wants to hear of no more. A user's name does not
-change, so an entry is in a range for as long as it is there, and every frame can be cut by itself:
-what is cut out of two frames that add up adds up, too.
+A client that displays one screen of a large room subscribes to only that range. User names never
+change, so an entry stays in its range. Each frame can thus be filtered on its own, and the filtered
+frames add up to the filtered room.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ __all__ = [
 
 
 def filter_diff(diff: Diff, keys: KeyRange | None) -> Diff:
-    """The part of a difference; all of it without a range."""
+    """Return the part of a diff within a range, or all of it if there is no range."""
     if keys is None:
         return diff
     return msgspec.structs.replace(
@@ -48,39 +48,39 @@ def filter_diff(diff: Diff, keys: KeyRange | None) -> Diff:
 
 
 def filter_view(
-    frame: ViewFrame | None, keys: KeyRange | None, shown: Iterable[Entry]
+    frame: ViewFrame | None, keys: KeyRange | None, published: Iterable[Entry]
 ) -> ViewFrame | None:
-    """The part of a judgement: without entries in doubt that the subscriber does not see.
+    """Return a view frame without the unreachable entries outside a range.
 
-    One that has gone since is in doubt no more, which is news to whoever saw it.
+    The refs of entries that have left are kept, so that their removal counts as a change.
     """
     if frame is None or keys is None or not frame.unreachable:
         return frame
-    unseen = {entry.ref for entry in shown if entry.key not in keys}
-    unreachable = [ref for ref in frame.unreachable if ref not in unseen]
+    outside = {entry.ref for entry in published if entry.key not in keys}
+    unreachable = [ref for ref in frame.unreachable if ref not in outside]
     return msgspec.structs.replace(frame, unreachable=unreachable)
 
 
 def diffs_by_range(
-    view: TopicView, told: list[ConnectionId], diff: Diff
+    view: TopicView, recipients: list[ConnectionId], diff: Diff
 ) -> Iterator[tuple[list[ConnectionId], Diff]]:
-    """To each what of the difference it wants to see, if anything."""
-    for group, keys in view.subscribers.by_range(told):
+    """Yield each group of subscribers with its part of the diff, unless that is empty."""
+    for group, keys in view.subscribers.by_range(recipients):
         part = filter_diff(diff, keys)
         if part.joins or part.updates or part.leaves:
             yield group, part
 
 
 def diffs_by_cursor(
-    view: TopicView, told: list[ConnectionId], diff: Diff, ours: VersionVector
+    view: TopicView, recipients: list[ConnectionId], diff: Diff, ours: VersionVector
 ) -> Iterator[tuple[list[ConnectionId], VersionVector | None, Diff]]:
-    """To each the part that is news to it, and what it has seen then that we may not have."""
-    for everybody, part in diffs_by_range(view, told, diff):
-        for group, seen in view.resumed.by_cursor(everybody):
-            known = view.resumed.already_received(seen)
-            news = part if not known else _without(part, known)
-            if news.joins or news.updates or news.leaves:
-                yield group, view.resumed.advance(group, seen, ours), news
+    """Yield each group, its vector if it is ahead, and the part of the diff that it lacks."""
+    for in_range, part in diffs_by_range(view, recipients, diff):
+        for group, theirs in view.resumed.by_cursor(in_range):
+            received = view.resumed.already_received(theirs)
+            missing = part if not received else _without(part, received)
+            if missing.joins or missing.updates or missing.leaves:
+                yield group, view.resumed.advance(group, theirs, ours), missing
 
 
 def _without(diff: Diff, refs: Collection[str]) -> Diff:
@@ -94,13 +94,13 @@ def _without(diff: Diff, refs: Collection[str]) -> Diff:
 
 def view_frames(
     view: TopicView,
-    told: list[ConnectionId],
+    recipients: list[ConnectionId],
     frame: ViewFrame,
     *,
     before: ViewFrame | None = None,
 ) -> Iterator[Deliver]:
-    """To each the judgement, unless it is for what it sees the one of before."""
-    for group, keys in view.subscribers.by_range(told):
+    """Yield the view frame for each range in which it differs from `before`."""
+    for group, keys in view.subscribers.by_range(recipients):
         part = filter_view(frame, keys, view.published.entries.values())
         if part is not None and part != filter_view(before, keys, view.published.entries.values()):
             yield Deliver(group, part)
@@ -109,7 +109,7 @@ def view_frames(
 def view_frames_for_counts(
     view: TopicView, frame: ViewFrame, *, before: ViewFrame | None
 ) -> Iterator[Deliver]:
-    """To those who get counts the judgement without the entries, which they do not know."""
+    """Yield a changed view frame for counts-only subscribers, without the refs of entries."""
     brief = msgspec.structs.replace(frame, unreachable=[])
     if view.subscribers.counts_only and (
         before is None or brief != msgspec.structs.replace(before, unreachable=[])
@@ -120,14 +120,14 @@ def view_frames_for_counts(
 def first_counts(
     view: TopicView, fresh: dict[ConnectionId, PendingSubscriber]
 ) -> Iterator[Deliver]:
-    """The first frame of new subscribers that want counts; they are fresh no more."""
-    counting = [connection for connection, waiting in fresh.items() if waiting.counts]
+    """Yield the first frame for new counts-only subscribers, and remove them from `fresh`."""
+    counting = [connection for connection, pending in fresh.items() if pending.counts]
     if not counting:
         return
     count = view.count()
     yield Deliver(counting, count)
     if count != view.published.count:
-        # The next count is news to these, though others may have heard it last.
+        # These subscribers need the next count, even if it equals the last published one.
         view.published.count = None
     for connection in counting:
         del fresh[connection]
@@ -135,16 +135,16 @@ def first_counts(
 
 
 def frames_for_resumed(
-    view: TopicView, link: Upstream, now: Now, wait_ms: int
+    view: TopicView, upstream: Upstream, now: Now, wait_ms: int
 ) -> Iterator[Deliver]:
-    """To those who may have seen more elsewhere what they lack, and to those who no longer may.
+    """Yield missing leaves for subscribers that are ahead, and checksums for settled ones.
 
-    Who has been here for so long does not wait for replicas of which there was no sign since.
+    After `wait_ms`, a subscriber stops waiting for replicas that were silent for all that time.
     """
     if view.resumed.is_ahead:
         before = WallMs(now.wall - wait_ms)
         ahead = view.resumed.take_unknown_leaves(
-            link.progress.vectors[PRESENCE], link.given_up(before), before
+            upstream.progress.vectors[PRESENCE], upstream.given_up(before), before
         )
         if ahead is not None:
             yield from (Deliver(group, part) for group, part in diffs_by_range(view, *ahead))
@@ -152,19 +152,19 @@ def frames_for_resumed(
 
 
 def checksum_frames(view: TopicView) -> Iterator[Deliver]:
-    """To those who are no longer ahead what their pictures must be equal to."""
+    """Yield a checksum of the room for the subscribers that this gateway has caught up with."""
     for group, keys in view.subscribers.by_range(view.resumed.take_settled()):
-        shown = view.published.entries.values()
-        refs = (entry.ref for entry in shown if keys is None or entry.key in keys)
+        published = view.published.entries.values()
+        refs = (entry.ref for entry in published if keys is None or entry.key in keys)
         yield Deliver(group, Diff(topic=view.name, check=check_of(refs)))
 
 
 def is_warned(view: TopicView, connection: ConnectionId) -> bool:
-    """Whether the client was told last that the view is not complete."""
+    """Return whether the last view frame sent to the client reported an incomplete view."""
     if connection in view.subscribers.pending:
         return view.subscribers.pending[connection].warned
     if connection in view.subscribers.paused:
-        return connection in view.subscribers.warned  # It has not heard of what has changed since.
-    is_told = connection in view.subscribers.live or connection in view.subscribers.counts_only
-    told = view.published.view if is_told else None
-    return told is not None and told.quality != Quality.COMPLETE
+        return connection in view.subscribers.warned  # It has missed all later view frames.
+    is_active = connection in view.subscribers.live or connection in view.subscribers.counts_only
+    frame = view.published.view if is_active else None
+    return frame is not None and frame.quality != Quality.COMPLETE

@@ -48,25 +48,27 @@ class SubscriptionRequests:
         topics = connection.named(message)
         fresh = sum(topic not in connection.topics for topic in topics)
         if len(connection.topics) + fresh > SUBSCRIPTIONS_PER_CONNECTION_MAX:
-            words = f"a connection may watch {SUBSCRIPTIONS_PER_CONNECTION_MAX} topics and users"
-            self._context.refuse(connection_id, message.id, ErrorCode.TOO_MANY, words)
+            error = f"a connection may watch {SUBSCRIPTIONS_PER_CONNECTION_MAX} topics and users"
+            self._context.refuse(connection_id, message.id, ErrorCode.TOO_MANY, error)
             return
         cursors = read_cursor(message.cursor, message.keys)
-        wanted = Subscription(message.counts, message.keys)
+        subscription = Subscription(message.counts, message.keys)
         self._context.accept(connection_id, message.id, None)
         session = self._connections.session_of(connection)
-        # A client with a picture of a room has a cursor, unless it is a guest or only counts.
-        may_know = session is not None and (
-            session.family is not None or (wanted.counts and session.resume > 0)
+        # A client with local state for a room has a cursor, unless it is a guest or counts-only.
+        may_have_state = session is not None and (
+            session.family is not None or (subscription.counts and session.resume > 0)
         )
         for topic in topics:
-            is_new = message.cursor is None and topic not in connection.topics and not may_know
-            connection.topics[topic] = wanted
+            is_new = (
+                message.cursor is None and topic not in connection.topics and not may_have_state
+            )
+            connection.topics[topic] = subscription
             if self._slow_consumers.is_paused(connection_id):
                 self._subscriptions.pause(topic, connection_id, self._context.now)
                 continue
             cursor = cursors.get(self._upstreams.of(topic).shard)
-            self._subscribe(topic, connection_id, cursor, wanted, is_new=is_new)
+            self._subscribe(topic, connection_id, cursor, subscription, is_new=is_new)
 
     def on_unsub(self, connection_id: ConnectionId, connection: Connection, message: Unsub) -> None:
         """Unsubscribe a connection from topics."""
@@ -111,22 +113,22 @@ class SubscriptionRequests:
                 self._subscriptions.refresh_paused(topic, connection_id, now)
 
     def _take_step(self, connection_id: ConnectionId, step: LagStep, behind_ms: int) -> None:
-        """It is told which, and gets all that it watches anew, in that form."""
+        """Send the `lag` frame, and resubscribe the client to all its topics at the new step."""
         self._context.send(connection_id, Lag(step=step, behind_ms=behind_ms))
-        for topic, wanted in self._connections.by_id[connection_id].topics.items():
-            self._subscribe(topic, connection_id, None, wanted)
+        for topic, subscription in self._connections.by_id[connection_id].topics.items():
+            self._subscribe(topic, connection_id, None, subscription)
 
     def _subscribe(
         self,
         topic: Topic,
         connection_id: ConnectionId,
         cursor: VersionVector | None,
-        wanted: Subscription,
+        subscription: Subscription,
         *,
         is_new: bool = False,
     ) -> None:
-        """What is wanted, or only counts or whole states if more was not read in time."""
-        counts = wanted.counts or self._slow_consumers.is_counting(connection_id)
+        """Subscribe as requested, or with only counts or snapshots for a slow consumer."""
+        counts = subscription.counts or self._slow_consumers.is_counting(connection_id)
         self._subscriptions.subscribe(
             topic,
             connection_id,
@@ -134,6 +136,6 @@ class SubscriptionRequests:
             self._context.now,
             counts=counts,
             once=self._slow_consumers.is_sparse(connection_id),
-            keys=None if counts else wanted.keys,
+            keys=None if counts else subscription.keys,
             is_new=is_new,
         )

@@ -29,15 +29,15 @@ class PendingSubscriber:
         is_new: bool = False,
     ) -> None:
         self.cursor = cursor
-        #: Whether it cannot have seen the topic before, so that it misses nobody.
+        #: Whether the client cannot have earlier state of the topic, and so has no entries to lose.
         self.is_new = is_new
-        #: Whether it wants no more than counts.
+        #: Whether the client wants only counts.
         self.counts = counts
-        #: Whether it is told nothing after that, until it is shown the topic again.
+        #: Whether to pause the subscriber after its snapshot.
         self.once = once
-        #: When it is told that it has to wait; None once it was.
+        #: When to report that the topic is still loading. None once that is done.
         self.until: Instant | None = until
-        #: Whether it was told that the view is not complete, and must hear when it is.
+        #: Whether the client was sent an incomplete view, and needs a frame once it is complete.
         self.warned = False
 
 
@@ -78,10 +78,10 @@ class TopicSubscribers:
     def by_range(
         self, connections: Iterable[ConnectionId]
     ) -> list[tuple[list[ConnectionId], KeyRange | None]]:
-        """These subscribers, apart from each other where they want other parts of the room."""
+        """Group subscribers by their range of users."""
         if not self.ranges:
-            everybody = list(connections)
-            return [(everybody, None)] if everybody else []
+            ungrouped = list(connections)
+            return [(ungrouped, None)] if ungrouped else []
         groups: dict[KeyRange | None, list[ConnectionId]] = {}
         for connection in connections:
             groups.setdefault(self.ranges.get(connection), []).append(connection)
@@ -89,35 +89,35 @@ class TopicSubscribers:
 
 
 def take_pending(
-    all_waiting: dict[ConnectionId, PendingSubscriber], now: Instant | None
+    pending: dict[ConnectionId, PendingSubscriber], now: Instant | None
 ) -> dict[ConnectionId, PendingSubscriber]:
-    """Subscribers to be told something first: who has waited long enough by now, or else all."""
+    """Remove and return the subscribers that are due at `now`, or all if `now` is None."""
     taken = {
-        connection: waiting
-        for connection, waiting in all_waiting.items()
-        if now is None or (waiting.until is not None and waiting.until <= now)
+        connection: subscriber
+        for connection, subscriber in pending.items()
+        if now is None or (subscriber.until is not None and subscriber.until <= now)
     }
-    for connection, waiting in taken.items():
-        del all_waiting[connection]
-        waiting.until = None
+    for connection, subscriber in taken.items():
+        del pending[connection]
+        subscriber.until = None
     return taken
 
 
 def keep_pending(
-    all_waiting: dict[ConnectionId, PendingSubscriber],
+    pending: dict[ConnectionId, PendingSubscriber],
     warned: dict[ConnectionId, PendingSubscriber],
     *,
-    is_known: bool,
+    is_synced: bool,
 ) -> dict[ConnectionId, PendingSubscriber]:
-    """Let warned subscribers wait on without a second warning, and take the new ones out.
+    """Put warned subscribers back without a deadline. Remove and return new ones, if synced.
 
     Args:
-        all_waiting: The others that wait.
-        warned: Those that were told just now that the view is starting.
-        is_known: Whether anything is known of the topic.
+        pending: The other pending subscribers.
+        warned: The subscribers that were just sent a `starting` view frame.
+        is_synced: Whether the topic is loaded from a synced replica.
     """
-    for connection, waiting in warned.items():
-        waiting.warned = True
-        all_waiting[connection] = waiting
-    comers = [one for one, waiting in all_waiting.items() if waiting.is_new and is_known]
-    return {one: all_waiting.pop(one) for one in comers}
+    for connection, subscriber in warned.items():
+        subscriber.warned = True
+        pending[connection] = subscriber
+    new = [one for one, subscriber in pending.items() if subscriber.is_new and is_synced]
+    return {one: pending.pop(one) for one in new}

@@ -1,9 +1,9 @@
-"""A topic as one gateway sees it: the rows, what subscribers have been told, and what is due.
+"""Stores a gateway's copy of one topic: its rows, its published state, and the pending changes.
 
-Rows merge by the same order as in the map, so it does not matter which replica they came from or
-how often. On each tick the difference between the rows and what was told is the frame: net by
-construction, whatever happened in between. New subscribers get their snapshot on the tick, too,
-behind the diff for the old ones, so both continue from the same state.
+Rows merge in the same order as in the map, so it does not matter which replica sent them or how
+often. Each tick publishes the difference between the rows and the published state, which is the net
+change. New subscribers get their snapshot on the same tick, after the diff for existing ones, so
+all continue from the same state.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ from presence_actors.core.vocabulary import (
 
 __all__ = ["Published", "TopicView"]
 
-Doubt = Callable[[Row], WallMs | None]
+UnreachableSince = Callable[[Row], WallMs | None]
 _LAST: Final = Stamp(STAMP_MAX)
-#: Most topics have seen no more than this of what these vectors are for: one for all.
+#: A shared empty vector, which most topics never replace.
 _NOTHING: Final = VersionVector()
 Users = Mapping[str, None]
-_NOBODY: Final[Users] = MappingProxyType({})
+_NO_USERS: Final[Users] = MappingProxyType({})
 
 
 class Published:
@@ -75,11 +75,11 @@ class TopicView:
         "_invisible",
         "_outlasts_ms",
         "_removed",
-        "doubtful",
         "loaded",
         "name",
         "pins",
         "published",
+        "reach_changed",
         "resumed",
         "rows",
         "shard",
@@ -88,7 +88,7 @@ class TopicView:
     )
 
     def __init__(
-        self, topic: Topic, shard: ShardId, *, outlasts_ms: int = 0, invisible: Users = _NOBODY
+        self, topic: Topic, shard: ShardId, *, outlasts_ms: int = 0, invisible: Users = _NO_USERS
     ) -> None:
         self.topic = topic
         self.name = topic.partition("/")[2]
@@ -107,7 +107,7 @@ class TopicView:
         #: Set when a replica has sent the whole topic; cleared if it must be requested again.
         self.loaded = False
         #: Set when the reachability of the rows may have changed; cleared by the next tick.
-        self.doubtful = False
+        self.reach_changed = False
         #: The number of sessions, queries and commands that need the topic.
         self.pins = 0
         self.published = Published()
@@ -116,7 +116,7 @@ class TopicView:
 
     @property
     def user(self) -> UserId | None:
-        """Whom the topic is about, if it is a user's."""
+        """The user, if this is a user's topic."""
         kind, _, rest = self.name.partition(":")
         return UserId(rest) if kind == "user" else None
 
@@ -142,10 +142,10 @@ class TopicView:
         self.resumed.drop(connection)
 
     def merge(self, which: int, row: Row) -> bool:
-        """Takes a row in; whether it was news."""
+        """Merge a row, and return whether it was newer than the stored one."""
         rows = self.rows[which]
-        held = rows.get(row.key)
-        if held is not None and held.order >= row.order:
+        stored = rows.get(row.key)
+        if stored is not None and stored.order >= row.order:
             return False
         rows[row.key] = row
         self._dirty[row.key] = None
@@ -157,24 +157,24 @@ class TopicView:
         return True
 
     def forget(self, row: Row) -> bool:
-        """A row is gone without an end; whether we had that or an older one."""
-        held = self.rows[PRESENCE].get(row.key)
-        if held is None or held.order > row.order:
+        """Remove a row, or an older version, without a tombstone. Return whether one was stored."""
+        stored = self.rows[PRESENCE].get(row.key)
+        if stored is None or stored.order > row.order:
             return False
         self._forget(row.key)
         return True
 
     def forget_origins(self, origins: Collection[Origin]) -> bool:
-        """All rows that these stamped are gone without an end; whether there were any."""
+        """Remove all rows of these origins without tombstones. Return whether there were any."""
         keys = [key for key, row in self.rows[PRESENCE].items() if row.origin in origins]
         for key in keys:
             self._forget(key)
         return bool(keys)
 
-    def full_resync(self, came: set[Key], seen: VersionVector) -> None:
-        """Only these rows count, and those that whoever has seen this has not seen."""
+    def full_resync(self, received: set[Key], theirs: VersionVector) -> None:
+        """Remove the rows that the replica's vector covers but its full resync did not contain."""
         for key, row in list(self.rows[PRESENCE].items()):
-            if key not in came and seen.covers(row.origin, row.stamp):
+            if key not in received and theirs.covers(row.origin, row.stamp):
                 self._forget(key)
 
     def _forget(self, key: Key) -> None:
@@ -186,28 +186,28 @@ class TopicView:
         while len(self._removed) > TOMBSTONES_PER_TOPIC_VIEW_MAX:
             key = next(iter(self._removed))
             if key in self.published.entries:
-                return  # Its leave is not told yet.
+                return  # Its leave is not published yet.
             del self._removed[key]
             row = self.rows[PRESENCE].pop(key)
             self._dirty.pop(key, None)
             self._dropped = self._dropped.with_component(row.origin, row.stamp)
 
-    def put_off(self, fresh: dict[ConnectionId, PendingSubscriber]) -> bool:
-        """Has those wait on whose range of users is one too many for a turn; whether any do."""
+    def defer_excess_ranges(self, fresh: dict[ConnectionId, PendingSubscriber]) -> bool:
+        """Defer the subscribers beyond one tick's limit of ranges. Return whether there are any."""
         if not self.subscribers.ranges:
             return False
         wanted = dict.fromkeys(
             self.subscribers.ranges[one] for one in fresh if one in self.subscribers.ranges
         )
-        late = set(list(wanted)[ranges_max(len(self.published.entries)) :])
-        for one in [one for one in fresh if self.subscribers.ranges.get(one) in late]:
+        deferred = set(list(wanted)[ranges_max(len(self.published.entries)) :])
+        for one in [one for one in fresh if self.subscribers.ranges.get(one) in deferred]:
             self.subscribers.pending[one] = fresh.pop(one)
-        return bool(late)
+        return bool(deferred)
 
-    # What is told.
+    # Publishing.
 
     def take_diff(self) -> Diff | None:
-        """The net change since it was last asked for, and it counts as told."""
+        """Return the net change since the last call, and record it as published."""
         joins: list[Entry] = []
         updates: list[Entry] = []
         leaves: list[Leave] = []
@@ -235,27 +235,28 @@ class TopicView:
         return Diff(topic=self.name, joins=joins, updates=updates, leaves=leaves)
 
     def snapshot(self, cursor: str | None, keys: KeyRange | None = None) -> list[Snap]:
-        """What is shown, in parts; of a range of users by their names."""
+        """Return the published entries in parts. A range of users is sorted by name."""
         return snapshot(
             self.name, self.published.entries, self.rows[PRESENCE], cursor=cursor, keys=keys
         )
 
     def resumption(
-        self, seen: VersionVector, *, ours: VersionVector
+        self, theirs: VersionVector, *, ours: VersionVector
     ) -> tuple[Diff, VersionVector] | None:
-        """What somebody who has seen this lacks, and what it has seen then; see `after_news`.
+        """Return the diff for a client that resumes from `theirs`, and its vector afterwards.
 
-        None if only a snapshot can tell. `ours` is what we have seen of the shard.
+        Return None if the client needs a snapshot. `ours` is this gateway's vector of the shard.
+        See `after_news` for the returned vector.
         """
-        if not self.loaded or not seen.dominates(without_dead(self._dropped, ours)):
+        if not self.loaded or not theirs.dominates(without_dead(self._dropped, ours)):
             return None
-        if not seen and self.rows[PRESENCE]:
-            return None  # All of it: a snapshot says so shorter.
+        if not theirs and self.rows[PRESENCE]:
+            return None  # The client lacks everything, so a snapshot is shorter.
         updates: list[Entry] = []
         leaves: list[Leave] = []
         oldest = _LAST
         for key, row in self.rows[PRESENCE].items():
-            if seen.covers(row.origin, row.stamp):
+            if theirs.covers(row.origin, row.stamp):
                 continue
             entry = self.published.entries.get(key)
             if entry is not None:
@@ -265,56 +266,57 @@ class TopicView:
             else:
                 continue
             oldest = min(oldest, superseded_since(row, self._outlasts_ms))
-        is_long = not is_short(len(updates) + len(leaves), shown=len(self.published.entries))
-        if is_long and ours.dominates(without_dead(seen, ours)):
-            return None  # Who has seen more than we have would take it for gone.
+        is_long = not is_short(len(updates) + len(leaves), room_size=len(self.published.entries))
+        if is_long and ours.dominates(without_dead(theirs, ours)):
+            return None  # A snapshot is safe only if the client has no entries that we lack.
         diff = Diff(topic=self.name, updates=updates, leaves=leaves, resumed=True)
-        return diff, after_news(seen, ours, oldest)
+        return diff, after_news(theirs, ours, oldest)
 
     def mark_users(self, users: Collection[str]) -> bool:
-        """Has the entries of these users looked at again; whether there are any."""
+        """Mark the entries of these users as changed, and return whether there are any."""
         keys = [key for key, row in self.rows[PRESENCE].items() if key[1] in users and row.live]
         self._dirty.update(dict.fromkeys(keys))
         return bool(keys)
 
     def invisible_leaves(self) -> list[Leave]:
-        """Leaves of live entries of hidden users, sorted by ref.
+        """Return leaves for the live entries of invisible users, sorted by ref.
 
-        Their holder has yet to end them. A client that comes with a cursor may show them.
+        Their holder has yet to end these entries, and a client that resumes may still have them.
         """
         rows = self.rows[PRESENCE].items() if self._invisible else ()
         keys = (key for key, row in rows if row.live and key[1] in self._invisible)
         return sorted((leave_of(key, None) for key in keys), key=lambda leave: leave.ref)
 
     def _visible(self, row: Row | None, *, ref: str | None) -> Entry | None:
-        """The entry that subscribers see of a row, if any; `ref`, if it is known."""
+        """Return the entry to publish for a row, if any. Pass `ref` to avoid computing it."""
         if row is None or not row.live or row.key[1] in self._invisible:
             return None
         entry = entry_of(row, ref=ref)
         return None if entry.intent == IntentStatus.INVISIBLE else entry
 
     def count(self) -> Count:
-        """How many are shown."""
+        """Return the numbers of published users and devices."""
         users = len({entry.key for entry in self.published.entries.values()})
         return Count(topic=self.name, users=users, devices=len(self.published.entries))
 
     def view_frame(
         self,
-        doubt: Doubt | None,
+        unreachable_since: UnreachableSince | None,
         silent: list[str],
         *,
         is_synced: bool,
         silent_since: WallMs | None = None,
     ) -> ViewFrame:
-        """How much of the truth this view holds; `silent_since`: also of who is not in it.
+        """Return the frame that reports how complete this view is.
 
-        Without a `doubt` nobody is looked at: a room may be large, and told of at each tick.
+        `silent_since` limits `as_of` even if all entries are reachable, since joins may be missing.
+        If `unreachable_since` is None, no entry is scanned: a large room may publish on every tick.
         """
         unreachable: list[str] = []
         as_of: list[WallMs] = [] if silent_since is None else [silent_since]
-        for key, entry in self.published.entries.items() if doubt is not None else ():
+        for key, entry in self.published.entries.items() if unreachable_since is not None else ():
             row = self.rows[PRESENCE].get(key)
-            since = None if row is None or doubt is None else doubt(row)
+            since = None if row is None or unreachable_since is None else unreachable_since(row)
             if since is not None:
                 unreachable.append(entry.ref)
                 as_of.append(since)
@@ -331,6 +333,6 @@ class TopicView:
         )
 
     def user_rows(self) -> tuple[list[Row], list[Row]]:
-        """Entries and durable records of a user's topic."""
+        """Return the entries and the durable records of a user's topic."""
         self._dirty = {}
         return list(self.rows[PRESENCE].values()), list(self.rows[DURABLE].values())

@@ -1,10 +1,9 @@
-"""A gateway's side of its attachment to one shard.
+"""Manages a gateway's attachment to one shard, at one replica at a time.
 
-One replica at a time. What the gateway asks (rows, intents, topics) gathers here, the newest of
-each, and goes out in numbered segments. When the attachment breaks, what was not acknowledged comes
-back into the gathering, and the next replica is told everything the gateway holds, so nothing is
-lost and nothing depends on the old one. What is too much for one message follows it in segments,
-between which both sides have their turn for others.
+Rows, intents and topic requests are queued here, only the newest of each, and go out in numbered
+segments. When the attachment breaks, unacknowledged writes return to the queue, and the gateway
+announces all its entries to the next replica. Nothing is lost, and nothing depends on the old
+replica. A large announcement continues in segments, so both sides can do other work in between.
 """
 
 from __future__ import annotations
@@ -43,16 +42,16 @@ from presence_actors.core.shared.reliable_stream import ReceiveStream, SendStrea
 
 __all__ = ["Alarm", "Upstream"]
 
-#: Entries given up that are remembered, for each shard. Who forgets one may end, at a replica that
-#: has not heard of it, what goes on elsewhere; it comes back when that replica is told.
-_BEATEN_MAX: Final = 4_096
+#: How many superseding rows are kept per shard. Without such a row, a replica that lacks it may end
+#: an entry that has moved to another gateway. The entry returns once the replica receives the row.
+_SUPERSEDED_MAX: Final = 4_096
 _NOT_READY = Reach(ready=False, origins={}, holders={}, zones={})
 
 
 class Alarm:
-    """When to look next at any of several links, instead of asking each of them at each event.
+    """Caches the earliest deadline of several upstreams, so that events need not poll each one.
 
-    It may ring early, when what was due has been done meanwhile, and never late.
+    It may fire early, if the work was done in the meantime, but never late.
     """
 
     __slots__ = ("at",)
@@ -61,25 +60,24 @@ class Alarm:
         self.at: Instant | None = None
 
     def set(self, due: Instant) -> None:
-        """Something is due then."""
+        """Make the alarm fire no later than `due`."""
         if self.at is None or due < self.at:
             self.at = due
 
 
 class Upstream:
-    """The state of one attachment, and what waits for it."""
+    """The state of one attachment, and its queued operations."""
 
     __slots__ = (
         "_alarm",
         "_announcement",
-        "_ask_seen",
+        "_awaits_vectors",
         "_due",
         "_durable",
         "_end_requests",
         "_forwarded",
-        "_goes_on",
+        "_has_more",
         "_incoming",
-        "_is_new",
         "_outgoing",
         "_repeat_attach_at",
         "_rows",
@@ -87,6 +85,7 @@ class Upstream:
         "_superseded",
         "_unannounced",
         "_unwatch",
+        "_wants_vectors",
         "_watch",
         "attached",
         "began",
@@ -107,67 +106,66 @@ class Upstream:
 
     def __init__(self, shard: ShardId, now: Now, alarm: Alarm | None = None) -> None:
         self.shard = shard
-        #: Rings at or before each deadline of this link, and of others.
+        #: Shared with other upstreams. Fires at or before each of their deadlines.
         self._alarm = alarm or Alarm()
-        #: Workers with a replica, in the order of our liking.
+        #: Workers with a replica of the shard, in order of preference.
         self.candidates: list[NodeName] = []
         self.worker: NodeName | None = None
         self.node: NodeId | None = None
-        #: Grows with every attempt to attach; part of the epoch of what is written under it.
+        #: Counts the attempts to attach. Part of the epoch of each entry written under it.
         self.number = 0
         self.attached = False
-        #: When the present replica first said what it can hear: before, the last one's word holds.
+        #: When the current replica first sent its `Reach`. Until then, the previous one applies.
         self.reach_received_at: Instant | None = None
         self.progress = ShardProgress()
         self.reach = _NOT_READY
-        #: Since when no replica has told what it can hear of others, and when one was last heard.
+        #: Since when there is no replica with a current `Reach`, and the time of the last contact.
         self.lost_at: Instant | None = now.instant
         self.last_contact_wall: WallMs = now.wall
-        #: Whether it has been lost for so long that its rows are in doubt.
+        #: Whether the upstream has been lost for so long that its rows count as unreachable.
         self.cut_off = False
-        #: When the memory of the shard began, and whether clients may be on their way back that
-        #: were here before that.
+        #: How far back the shard's state reaches, and whether older clients may still reconnect.
         self.began = WallMs(0)
         self.in_restart_grace = False
         self._rows = Outbox()
-        #: What is held here and still to be announced; None once the replica was told all of it.
+        #: The rest of the announcement, or None once all of it is sent.
         self._unannounced: Iterator[Row] | None = None
         #: Whether the last segment had no room for all that was due.
-        self._goes_on = False
+        self._has_more = False
         self._durable: dict[Key, Row] = {}
         self._end_requests: dict[Key, Row] = {}
-        #: What beat entries that we gave up: the next replica may not have heard of it.
+        #: Rows that superseded entries that we gave up. The next replica may lack them.
         self._superseded: dict[Key, Row] = {}
-        #: Rows stamped elsewhere that the present replica lacks, and whether we have looked yet.
+        #: Stamped rows that the current replica lacks, and whether they are yet to be collected.
         self._forwarded = (Outbox(), Outbox())
-        self._is_new = False
-        self._ask_seen = False
+        self._awaits_vectors = False
+        self._wants_vectors = False
         self._watch: dict[Topic, None] = {}
         self._unwatch: dict[Topic, None] = {}
         self._due: Instant | None = None
         self._incoming = ReceiveStream()
         self._outgoing: SendStream[Operations | Changed] = SendStream()
-        #: What the unacknowledged segments carry: [(sequence, operations)].
+        #: The unacknowledged operations, each with its sequence number.
         self._sent: list[tuple[int, Operations]] = []
         self._announcement: Attach | None = None
         self._repeat_attach_at: Instant | None = None
-        #: Answers that wait for what was written to be acknowledged: [(sequence or 0, request)].
+        #: Requests that wait for an acknowledgement, each with its sequence number, or 0 if unsent.
         self.waiting_requests: list[tuple[int, RequestId]] = []
 
     @property
     def is_synced(self) -> bool:
-        """Whether a user without an entry is away."""
+        """Whether a missing entry proves that a user is absent."""
         return self.reach.ready and not self.in_restart_grace
 
     @property
     def silent_since(self) -> WallMs | None:
-        """Since when the first of those cannot be heard who may know better; None if all can."""
+        """The oldest last contact with an unreachable zone or replica, or None if there is none."""
         if self.cut_off:
             return self.last_contact_wall
         return min((*self.reach.zones.values(), *self.reach.origins.values()), default=None)
 
     def silent(self) -> list[str]:
-        """Zones, and replicas of other ones, that cannot be heard."""
+        """Return the unreachable zones, and the unreachable replicas outside those zones."""
         zones = self.reach.zones
         silent = [*zones, *(name_of(o) for o in self.reach.origins if zone_of(o) not in zones)]
         if self.cut_off:
@@ -175,10 +173,10 @@ class Upstream:
         return list(dict.fromkeys(silent))
 
     def given_up(self, before: WallMs) -> list[Origin]:
-        """Replicas of our zone of which there has been no sign since then: nobody waits for them.
+        """Return the origins to stop waiting for, because they have been silent since `before`.
 
-        Another zone ends nothing because ours is silent, so of it there is nothing to give up but
-        lives that newer ones have followed: what only they had seen has died with them.
+        These are replicas of our zone, and replaced incarnations of any zone, which lost their
+        unreplicated rows. Other remote replicas do not count: silence between zones ends no entry.
         """
         if self.worker is None:
             return []
@@ -190,61 +188,61 @@ class Upstream:
         ]
 
     @property
-    def has_doubts(self) -> bool:
-        """Whether any row's home or holder cannot be heard."""
+    def has_unreachable(self) -> bool:
+        """Whether any origin or holder is unreachable."""
         return self.cut_off or bool(self.reach.origins or self.reach.holders)
 
-    def doubt(self, row: Row) -> WallMs | None:
-        """The time of the last sign of a row whose home or holder cannot be heard."""
+    def unreachable_since(self, row: Row) -> WallMs | None:
+        """Return the last contact with a row's origin or holder, if either is unreachable."""
         if self.cut_off:
             return self.last_contact_wall
         reach = self.reach
         return reach.origins.get(NodeId(row.origin)) or reach.holders.get(NodeId(row.holder))
 
-    # Gathering.
+    # Queueing.
 
     def write(self, row: Row, due: Instant) -> None:
-        """An entry changed."""
+        """Queue a changed entry."""
         self._rows.put(row)
         self._superseded.pop(row.key, None)
-        self._want(due)
+        self._schedule_flush(due)
 
     def write_durable(self, row: Row, due: Instant) -> None:
         """Queue an intent, in place of an unsent one of the same user."""
         self._durable[row.key] = row
-        self._want(due)
+        self._schedule_flush(due)
 
     def request_end(self, row: Row, request: RequestId, due: Instant) -> None:
-        """Sessions are to end, wherever they are held."""
+        """Queue an end request, and answer `request` once it is acknowledged."""
         self._end_requests[row.key] = row
         self.confirm(request, due)
 
     def confirm(self, request: RequestId, due: Instant) -> None:
-        """`request` is answered when a replica has all that was written so far."""
+        """Answer `request` once a replica has acknowledged all writes so far."""
         self.waiting_requests.append((0, request))
-        self._want(due)
+        self._schedule_flush(due)
 
     def forward(self, which: int, rows: Iterable[Row], due: Instant) -> None:
-        """The replica has not seen these stamped rows, which we have from another one."""
+        """Queue stamped rows from another replica that the current replica lacks."""
         for row in rows:
             self._forwarded[which].put(row)
         if self._forwarded[which]:
-            self._want(due)
+            self._schedule_flush(due)
 
     def note_superseded(self, row: Row) -> None:
-        """A row that beat one of ours, as its home stamped it."""
+        """Keep a stamped row that superseded one of ours, for the next announcement."""
         self._superseded.pop(row.key, None)
         self._superseded[row.key] = row
-        if len(self._superseded) > _BEATEN_MAX:
+        if len(self._superseded) > _SUPERSEDED_MAX:
             del self._superseded[next(iter(self._superseded))]
 
-    def take_news_of_vector(self) -> bool:
-        """Whether this is the first that we hear of what the present replica has seen."""
-        first, self._is_new = self._is_new, False
+    def take_first_vectors(self) -> bool:
+        """Return True once per attachment, when the replica's first vectors have arrived."""
+        first, self._awaits_vectors = self._awaits_vectors, False
         return first
 
     def unacknowledged(self, key: Key) -> Row | None:
-        """The newest version of a durable record that no replica has confirmed, if there is one."""
+        """Return the newest unacknowledged version of a durable record, if any."""
         if key in self._durable:
             return self._durable[key]
         for _, operations in reversed(self._sent):
@@ -254,27 +252,27 @@ class Upstream:
         return None
 
     def watch(self, topic: Topic, due: Instant) -> None:
-        """A topic is wanted."""
+        """Queue a request to watch a topic."""
         self._unwatch.pop(topic, None)
         self._watch[topic] = None
-        self._want(due)
+        self._schedule_flush(due)
 
     def unwatch(self, topic: Topic, due: Instant) -> None:
-        """A topic is no longer wanted."""
+        """Queue a request to stop watching a topic."""
         self._watch.pop(topic, None)
         self._unwatch[topic] = None
-        self._want(due)
+        self._schedule_flush(due)
 
     def request_vectors(self, due: Instant) -> None:
-        """The replica shall say what it has seen, even if nothing that is watched has changed."""
-        self._ask_seen = True
-        self._want(due)
+        """Request the replica's vectors, even if no watched topic has changed."""
+        self._wants_vectors = True
+        self._schedule_flush(due)
 
     def want_acknowledgement(self, due: Instant) -> None:
-        """Something came in: answer by `due`."""
-        self._want(due)
+        """Schedule an acknowledgement of the received segments by `due`."""
+        self._schedule_flush(due)
 
-    def _want(self, due: Instant) -> None:
+    def _schedule_flush(self, due: Instant) -> None:
         if self._due is None:
             self._due = due
         self._alarm.set(self._due)
@@ -282,7 +280,7 @@ class Upstream:
     # Attaching.
 
     def detach(self, now: Now) -> None:
-        """The replica is lost: gather again what it has not acknowledged."""
+        """Leave the replica, and requeue what it has not acknowledged."""
         if self.lost_at is None:
             self.lost_at = now.instant
         self.worker = self.node = self._repeat_attach_at = self.reach_received_at = None
@@ -296,51 +294,50 @@ class Upstream:
                 self._end_requests.setdefault(row.key, row)
         self._sent = []
         if self._announcement is not None:
-            # It was not answered: the ends in it may not have been heard of.
+            # The announcement was not answered, so its tombstones may not have arrived.
             for row in self._announcement.rows:
                 if not row.live:
                     self._rows.put_back(row)
             self._announcement = None
         self._unannounced = None
         self.waiting_requests = [(0, request) for _, request in self.waiting_requests]
-        self._want(now.instant)
+        self._schedule_flush(now.instant)
 
     def choose(self, worker: NodeName, node: NodeId) -> None:
-        """Begins an attempt at this replica, under a new number."""
+        """Start an attempt to attach to this replica, under a new number."""
         self.worker, self.node = worker, node
         self.number += 1
         self.attached = False
         self._incoming, self._outgoing = ReceiveStream(), SendStream()
         self._forwarded = (Outbox(), Outbox())
         self.progress.begin(self.number)
-        self._goes_on = False
-        self._is_new = True
+        self._has_more = False
+        self._awaits_vectors = True
 
     def attach(
         self,
         gateway: NodeId,
-        held: Iterable[Row],
+        entries: Iterable[Row],
         topics: list[Topic],
         unloaded: list[Topic],
         repeat_at: Instant,
     ) -> Attach:
-        """The announcement: all that is held, and ends that may not have been heard of.
+        """Return the announcement: all live entries, and the unacknowledged tombstones.
 
-        Ends move on with what is held. The replica that was lost may have stamped the entry with a
-        clock that is ahead of this one's, and would beat an end of the same epoch when it is heard
-        again.
+        Tombstones get the new attachment number, like live entries. Otherwise an entry that the
+        lost replica stamped with a fast clock would supersede them when that replica returns.
 
-        With what beat entries that we gave up: to a replica that has not heard of it, they would
-        look like left.
+        The rows that superseded our entries are included. Otherwise a replica that lacks them would
+        treat those entries as left.
 
-        Of much, the first part: the rest of what is held is looked up when its turn comes, and the
-        ends go last.
+        For a large announcement, this is only the first part. The remaining entries are read when
+        their segment is sent, and the tombstones go last.
         """
-        remaining = iter(held)
+        remaining = iter(entries)
         rows = {row.key: row for row in islice(remaining, ROWS_PER_SEGMENT_MAX)}
         more = len(rows) == ROWS_PER_SEGMENT_MAX
-        gathered, self._rows = self._rows, Outbox()
-        for row in gathered:
+        queued, self._rows = self._rows, Outbox()
+        for row in queued:
             if not row.live and row.key not in rows:
                 resume = epoch_resume(row.epoch)
                 moved = entry_epoch(resume=resume, attachment=self.number)
@@ -365,10 +362,10 @@ class Upstream:
         return self._announcement
 
     def take_repeated_attach(self, now: Instant, *, repeat_at: Instant) -> Attach | None:
-        """The same announcement again, if it was not answered in time.
+        """Return the announcement again, if it was not answered in time.
 
-        The same one: the replica may have taken the first, and then ignores the second. What came
-        up since goes its own way behind it.
+        It must be identical, because a replica that received the first copy ignores the second.
+        Later changes follow in segments.
         """
         due = self._repeat_attach_at
         if self.attached or due is None or now < due:
@@ -377,30 +374,30 @@ class Upstream:
         return self._announcement
 
     def note_attached(self, now: Now) -> None:
-        """The replica answered the announcement."""
+        """Record that the replica has accepted the announcement."""
         self.attached = True
         self._announcement = self._repeat_attach_at = None
-        self._want(now.instant)
+        self._schedule_flush(now.instant)
 
     def note_reach(self, reach: Reach) -> None:
-        """The replica says what it can hear of others, and whether it may vouch for absence.
+        """Record which nodes the replica cannot reach, and whether it is synced.
 
-        Only this ends the time without a replica. What another one said before it does not hold
-        for this one, which may have started anew and know nothing.
+        Only this clears `lost_at`. The previous replica's report does not apply to this replica,
+        which may have restarted with no state.
         """
         self.reach = reach
         self.lost_at = None
-        lives = (self.node or "", *self.progress.vectors[PRESENCE].origins())
-        self.began = WallMs(min(map(started_wall, lives)))
+        incarnations = (self.node or "", *self.progress.vectors[PRESENCE].origins())
+        self.began = WallMs(min(map(started_wall, incarnations)))
 
     # The stream.
 
     @property
     def _may_send(self) -> bool:
-        return self._outgoing.has_turn if self._goes_on else not self._outgoing.is_full
+        return self._outgoing.has_turn if self._has_more else not self._outgoing.is_full
 
     def deadline(self) -> Instant | None:
-        """When something is due."""
+        """Return when the next message is due."""
         if not self.attached:
             return self._repeat_attach_at
         due, repeat = self._due, self._outgoing.deadline()
@@ -411,11 +408,11 @@ class Upstream:
     def receive(
         self, segment: Segment, repeat_at: Instant
     ) -> tuple[Changed | None, list[RequestId]]:
-        """What a segment brings: changes in their order and once, and requests that are done."""
+        """Return a segment's changes, in order and only once, and the requests it acknowledges."""
         done: list[RequestId] = []
         if self._outgoing.acknowledge(segment.ack, repeat_at=repeat_at):
             if self._due is not None:
-                self._alarm.set(self._due)  # Which may have waited for room in the stream.
+                self._alarm.set(self._due)  # A flush may have waited for space in the window.
             self._sent = [(number, body) for number, body in self._sent if number > segment.ack]
             done = [
                 request for number, request in self.waiting_requests if 0 < number <= segment.ack
@@ -432,7 +429,7 @@ class Upstream:
         return body, done
 
     def take_segments(self, sender: NodeId, now: Instant, *, repeat_ms: int) -> list[Segment]:
-        """What to send now."""
+        """Return the segments that are due."""
         if not self.attached:
             return []
         repeat_at = Instant(now + repeat_ms)
@@ -442,22 +439,28 @@ class Upstream:
         ]
         if self._due is None or now < self._due:
             return segments
-        gathered = (self._rows, self._durable, self._watch, self._unwatch, *self._forwarded)
-        # What waits for an answer may be in the announcement, and that is acknowledged by this.
-        asked = any(number == 0 for number, _ in self.waiting_requests)
+        queued = (self._rows, self._durable, self._watch, self._unwatch, *self._forwarded)
+        # A request's rows may be in the announcement. It still needs a segment to be acknowledged.
+        needs_ack = any(number == 0 for number, _ in self.waiting_requests)
         announcing = self._unannounced is not None
-        news = any(gathered) or bool(self._end_requests) or self._ask_seen or asked or announcing
-        if not self._may_send or not news:
+        has_work = (
+            any(queued)
+            or bool(self._end_requests)
+            or self._wants_vectors
+            or needs_ack
+            or announcing
+        )
+        if not self._may_send or not has_work:
             if self._incoming.owes_acknowledgement:
                 segments.append(self._segment(sender, self._outgoing.last, None))
-            if not news:
+            if not has_work:
                 self._due = None
             return segments
         body = self._take_part()
-        self._goes_on = (
+        self._has_more = (
             bool(self._rows or self._watch) or any(self._forwarded) or self._unannounced is not None
         )
-        self._due = now if self._goes_on else None
+        self._due = now if self._has_more else None
         sequence = self._outgoing.push(body, repeat_at=repeat_at)
         self._sent.append((sequence, body))
         if not self._rows:
@@ -468,7 +471,7 @@ class Upstream:
         return segments
 
     def _take_part(self) -> Operations:
-        """What goes next; of rows and topics no more than a replica takes in at once."""
+        """Return the next segment's operations, within the limits on rows and topics."""
         announcing = self._unannounced is not None
         rows = self._take_rows()
         watch = list(islice(self._watch, TOPICS_PER_SEGMENT_MAX))
@@ -480,17 +483,17 @@ class Upstream:
             forwarded=Rows.of(self._forwarded[PRESENCE].take(ROWS_PER_SEGMENT_MAX)),
             forwarded_durable=Rows.of(self._forwarded[DURABLE].take(ROWS_PER_SEGMENT_MAX)),
             end_requests=Rows.of(self._end_requests.values()),
-            wants_vectors=self._ask_seen,
+            wants_vectors=self._wants_vectors,
             whole=announcing and self._unannounced is None,
         )
         for topic in watch:
             del self._watch[topic]
         self._durable, self._unwatch, self._end_requests = {}, {}, {}
-        self._ask_seen = False
+        self._wants_vectors = False
         return body
 
     def _take_rows(self) -> list[Row]:
-        """Changes go first, then what is still to be announced, and ends when all that lives is."""
+        """Return the next rows: live changes, then unannounced entries, then tombstones."""
         if self._unannounced is None:
             return self._rows.take(ROWS_PER_SEGMENT_MAX)
         rows = self._rows.take_lives(ROWS_PER_SEGMENT_MAX)

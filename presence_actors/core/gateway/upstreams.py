@@ -1,11 +1,12 @@
-"""A gateway's attachments to all shards: which replica, whether it lives, when to leave it.
+"""Chooses a replica for each shard, monitors the workers, and fails over.
 
-Beats go to every worker, attached or not, so that the gateway knows whom it could turn to. A
-worker that is silent for `peer_silence_ms` is looked at again a moment later, since a gateway that
-was not let run finds everybody silent until it has read what came meanwhile, and is left then; one
-that answers as another life is left at once. Replicas that may vouch for absence are preferred,
-then those on our own machine. Among these each gateway begins at another worker, and stays with it
-for all shards it can: the load is spread, and what goes between the two travels in few frames.
+Beats go to every worker, attached or not, so that live candidates are known in advance. The gateway
+leaves a worker that is silent for `peer_silence_ms` only after a second check a moment later: after
+a stall, all workers look silent until the input is read. It leaves a restarted worker at once.
+
+Synced replicas are preferred, then those on the same host. Among equals, each gateway starts at a
+different worker and uses it for as many shards as possible. This spreads the load, and packs the
+traffic into few frames.
 """
 
 from __future__ import annotations
@@ -35,27 +36,27 @@ from presence_actors.core.views import AttachmentView, ZoneView
 
 __all__ = ["Upstreams"]
 
-#: After so small a part of a beat a silent worker is looked at again.
-_LOOKS_A_BEAT: Final = 4
+#: A silent worker is checked again after the beat interval divided by this.
+_CHECKS_PER_BEAT: Final = 4
 
 
 class _WorkerState:
-    """What the gateway knows of a worker."""
+    """The last reported state of a worker."""
 
     __slots__ = ("last_message_at", "node", "ready", "silent_before", "zones")
 
     def __init__(self) -> None:
         self.node: NodeId | None = None
         self.last_message_at: Instant | None = None
-        #: Whether it was silent when it was looked at last.
+        #: Whether the worker was silent at the previous check.
         self.silent_before = False
         self.ready: frozenset[ShardId] = frozenset()
-        #: {another zone: when the worker last heard of it}
+        #: The worker's last contact with each other zone.
         self.zones: dict[ZoneId, Instant | None] = {}
 
 
 class Upstreams:
-    """One `Upstream` per shard, and the workers they may lead to."""
+    """Manages one `Upstream` per shard, and the workers that they can attach to."""
 
     def __init__(
         self,
@@ -74,72 +75,71 @@ class Upstreams:
         self._knobs = knobs
         self._alarm = Alarm()
         self.clock = ClusterClock()
-        #: Until then nothing more goes to replicas: in busy times all shards gather for one tick.
-        self._pause = now.instant
-        self._links = [Upstream(ShardId(index), now, self._alarm) for index in range(shards)]
+        #: No segment goes out before this time, so under load all shards batch for one tick.
+        self._paused_until = now.instant
+        self._by_shard = [Upstream(ShardId(index), now, self._alarm) for index in range(shards)]
         self._workers: dict[NodeName, _WorkerState] = {}
-        #: When the workers are told of us next.
+        #: When the next beats are due.
         self.next_beat = now.instant
-        #: Clients that may be on their way back.
         self.restart_grace = RestartGrace(now, knobs, ended=ended)
-        #: Until then the best replica is waited for: not all gateways shall run to the first one
-        #: that answers.
-        self._patient_until = now.instant
+        #: Until this time, wait for the preferred replica. Otherwise all gateways would attach to
+        #: the first one that answers.
+        self._await_preferred_until = now.instant
 
     def __iter__(self) -> Iterator[Upstream]:
-        return iter(self._links)
+        return iter(self._by_shard)
 
     def of(self, topic: Topic) -> Upstream:
-        """The link to the shard that owns the topic."""
-        return self._links[shard_of(topic, shards=len(self._links))]
+        """Return the upstream of the shard that owns the topic."""
+        return self._by_shard[shard_of(topic, shards=len(self._by_shard))]
 
     def at(self, shard: ShardId) -> Upstream | None:
-        """The link to a shard, if there is such a shard."""
-        return self._links[shard] if 0 <= shard < len(self._links) else None
+        """Return the upstream of a shard, or None if there is no such shard."""
+        return self._by_shard[shard] if 0 <= shard < len(self._by_shard) else None
 
     @property
     def is_settled(self) -> bool:
-        """Whether nothing falls due here before `deadline`: no link is lost, nor was just now."""
-        for link in self._links:  # noqa: SIM110 - `all` costs thrice as much, with each event
-            if link.lost_at is not None or link.cut_off:
+        """Whether no upstream is lost or cut off, so that nothing is due before `deadline`."""
+        for upstream in self._by_shard:  # Runs on every event, and `all` is three times slower.
+            if upstream.lost_at is not None or upstream.cut_off:
                 return False
         return True
 
     @property
     def is_ready(self) -> bool:
-        """Whether every shard is attached to a replica that may vouch for absence."""
-        return all(link.lost_at is None and link.reach.ready for link in self._links)
+        """Whether every shard is attached to a synced replica."""
+        return all(upstream.lost_at is None and upstream.reach.ready for upstream in self._by_shard)
 
     def inspect(self) -> list[AttachmentView]:
-        """A picture for people and metrics."""
+        """Return a summary of each attachment for operators and metrics."""
         return [
             AttachmentView(
-                shard=link.shard,
-                worker=link.worker,
-                node=link.node,
-                number=link.number,
-                attached=link.attached,
-                ready=link.reach.ready,
-                since=link.reach_received_at,
+                shard=upstream.shard,
+                worker=upstream.worker,
+                node=upstream.node,
+                number=upstream.number,
+                attached=upstream.attached,
+                ready=upstream.reach.ready,
+                since=upstream.reach_received_at,
             )
-            for link in self._links
+            for upstream in self._by_shard
         ]
 
     def zones(self, now: Now) -> list[ZoneView]:
-        """The other zones, each as the worker knows it that is worst off, of those that live."""
+        """Return the other zones, each with the worst lag that a live worker reports."""
         oldest: dict[ZoneId, Instant | None] = {}
         for name, state in self._workers.items():
             if self._is_silent(name, now):
                 continue
-            for zone, heard in state.zones.items():
-                before = oldest.get(zone, heard)
-                oldest[zone] = None if heard is None or before is None else min(heard, before)
-        return [self._zone_view(zone, heard, now) for zone, heard in sorted(oldest.items())]
+            for zone, contact in state.zones.items():
+                before = oldest.get(zone, contact)
+                oldest[zone] = None if contact is None or before is None else min(contact, before)
+        return [self._zone_view(zone, contact, now) for zone, contact in sorted(oldest.items())]
 
-    def _zone_view(self, zone: ZoneId, heard: Instant | None, now: Now) -> ZoneView:
-        if heard is None:
+    def _zone_view(self, zone: ZoneId, contact: Instant | None, now: Now) -> ZoneView:
+        if contact is None:
             return ZoneView(zone, lag_ms=None, heard=None, silent=True)
-        lag_ms = now.instant - heard
+        lag_ms = now.instant - contact
         return ZoneView(
             zone,
             lag_ms=lag_ms,
@@ -147,27 +147,27 @@ class Upstreams:
             silent=lag_ms >= self._knobs.unreachable_after_ms,
         )
 
-    # What is heard.
+    # Input.
 
     def note_cluster(self, event: ClusterChanged, now: Now) -> None:
-        """The workers are these now."""
-        for link in self._links:
-            self._note_contact(link, now)
+        """Update the workers, and the candidates of each shard."""
+        for upstream in self._by_shard:
+            self._note_contact(upstream, now)
         hosts = {worker.name: worker.host for worker in event.workers}
         self._workers = {name: self._workers.get(name) or _WorkerState() for name in sorted(hosts)}
-        liking = self._liking(event)
-        for link in self._links:
-            names = replicas_of(link.shard, event.workers, replicas=self._replicas)
-            link.candidates = sorted(
-                names, key=lambda name: (hosts[name] != (self._host or None), liking[name])
+        ranks = self._rank_workers(event)
+        for upstream in self._by_shard:
+            names = replicas_of(upstream.shard, event.workers, replicas=self._replicas)
+            upstream.candidates = sorted(
+                names, key=lambda name: (hosts[name] != (self._host or None), ranks[name])
             )
-            if link.worker is not None and link.worker not in names:
-                link.detach(now)
+            if upstream.worker is not None and upstream.worker not in names:
+                upstream.detach(now)
         self.next_beat = now.instant
-        self._patient_until = Instant(now.instant + self._knobs.peer_silence_ms)
+        self._await_preferred_until = Instant(now.instant + self._knobs.peer_silence_ms)
 
-    def _liking(self, event: ClusterChanged) -> dict[NodeName, int]:
-        """Workers by how we like them, less being better: each gateway begins at its own place."""
+    def _rank_workers(self, event: ClusterChanged) -> dict[NodeName, int]:
+        """Rank the workers, lowest first. Each gateway starts at a different worker."""
         names = sorted(worker.name for worker in event.workers)
         gateways = sorted(event.gateways)
         mine = name_of(self._node)
@@ -175,14 +175,14 @@ class Upstreams:
         return {name: (place - start) % len(names) for place, name in enumerate(names)}
 
     def note_beat_ack(self, message: BeatAck, now: Now) -> None:
-        """A worker answered."""
+        """Record a worker's answer to a beat."""
         name = name_of(message.worker)
         state = self._workers.get(name)
         if state is None:
             return
         late = state.node is not None and is_newer(state.node, message.worker)
-        # One that speaks while the other is silent is no late word of an old life: the clock of
-        # the new life's machine is behind.
+        # If the incarnation with the newer id is silent, this is not a delayed message: the worker
+        # has restarted on a host with a slow clock.
         if late and not self._is_silent(name, now):
             return
         if state.node != message.worker:
@@ -196,168 +196,172 @@ class Upstreams:
         }
 
     def _note_incarnation(self, name: NodeName, node: NodeId, now: Now) -> None:
-        """Another life of a worker answers, and knows nothing of what the last one was told."""
+        """Record a worker's new incarnation, and drop the attachments to the previous one."""
         self._workers[name].node = node
-        for link in self._links:
-            if link.worker == name and link.node != node:
-                self._leave(link, now)
+        for upstream in self._by_shard:
+            if upstream.worker == name and upstream.node != node:
+                self._leave(upstream, now)
 
-    def note_heard(self, node: NodeId, now: Now) -> None:
-        """Something else came from a worker."""
+    def note_message(self, node: NodeId, now: Now) -> None:
+        """Record that a message other than a `BeatAck` arrived from a worker."""
         state = self._workers.get(name_of(node))
         if state is not None and state.node == node:
             state.last_message_at = now.instant
 
     def note_attached(self, message: Attached, now: Now) -> Upstream | None:
-        """A replica took an announcement; the link, if it is the present one."""
-        link = self.at(message.shard)
-        if link is None or message.gateway != self._node:
+        """Record an accepted announcement. Return its upstream, if the attempt is current."""
+        upstream = self.at(message.shard)
+        if upstream is None or message.gateway != self._node:
             return None
-        if link.node != message.worker or link.number != message.number:
+        if upstream.node != message.worker or upstream.number != message.number:
             return None
-        link.note_attached(now)
-        return link
+        upstream.note_attached(now)
+        return upstream
 
     def note_detached(self, message: Detached, now: Now) -> None:
-        """A replica does not know the attachment."""
+        """Handle a replica's report that it has no such attachment."""
         state = self._workers.get(name_of(message.worker))
         if state is not None and state.node and is_newer(message.worker, state.node):
-            # What its last life had caught up with this one has not, before it says so.
+            # A new incarnation counts as unsynced until it reports otherwise.
             state.ready = frozenset()
             self._note_incarnation(name_of(message.worker), message.worker, now)
-        link = self.at(message.shard)
-        if link is None or message.gateway != self._node:
+        upstream = self.at(message.shard)
+        if upstream is None or message.gateway != self._node:
             return
-        if link.worker is not None and link.number == message.number:
-            self._leave(link, now)
+        if upstream.worker is not None and upstream.number == message.number:
+            self._leave(upstream, now)
 
-    # What falls due.
+    # Deadlines.
 
     def deadline(self) -> Instant:
-        """At or before the next beat, and whatever a link has to send."""
+        """Return an instant at or before the next beat or message of any upstream."""
         alarm = self._alarm.at
-        return self.next_beat if alarm is None else min(self.next_beat, max(alarm, self._pause))
+        return (
+            self.next_beat if alarm is None else min(self.next_beat, max(alarm, self._paused_until))
+        )
 
     def take_beats(self, now: Now, *, may_leave: bool) -> list[Send]:
-        """The beats, if it is time for them; silent workers are left first, if we may judge."""
+        """Return the beats that are due. If `may_leave`, first detach from silent workers."""
         if now.instant < self.next_beat:
             return []
-        silent, in_doubt = self._look(now) if may_leave else (set(), False)
-        span_ms = self._knobs.gateway_beat_ms // (_LOOKS_A_BEAT if in_doubt else 1)
+        silent, recheck = self._check_silence(now) if may_leave else (set(), False)
+        span_ms = self._knobs.gateway_beat_ms // (_CHECKS_PER_BEAT if recheck else 1)
         self.next_beat = Instant(now.instant + span_ms)
         numbers: dict[NodeName, dict[ShardId, int]] = {name: {} for name in self._workers}
-        for link in self._links:
-            if link.worker is None:
+        for upstream in self._by_shard:
+            if upstream.worker is None:
                 continue
-            if may_leave and (link.worker in silent or self._is_worse(link, now)):
-                self._leave(link, now)
-            elif link.attached:
-                numbers[link.worker][link.shard] = link.number
+            if may_leave and (upstream.worker in silent or self._is_worse(upstream, now)):
+                self._leave(upstream, now)
+            elif upstream.attached:
+                numbers[upstream.worker][upstream.shard] = upstream.number
         return [
             Send(name, [Beat(self._node, state.node or NodeId(""), numbers[name], now.instant)])
             for name, state in self._workers.items()
         ]
 
-    def _look(self, now: Now) -> tuple[set[NodeName], bool]:
-        """Workers of ours that are still silent at a second look; whether one is at a first."""
+    def _check_silence(self, now: Now) -> tuple[set[NodeName], bool]:
+        """Return the workers silent at two checks in a row, and whether any is newly silent."""
         silent: set[NodeName] = set()
-        in_doubt = False
-        for name in {link.worker: None for link in self._links if link.worker is not None}:
+        recheck = False
+        for name in {
+            upstream.worker: None for upstream in self._by_shard if upstream.worker is not None
+        }:
             state = self._workers[name]
             was_silent, state.silent_before = state.silent_before, self._is_silent(name, now)
             if state.silent_before and was_silent:
                 silent.add(name)
-            in_doubt = in_doubt or (state.silent_before and not was_silent)
-        return silent, in_doubt
+            recheck = recheck or (state.silent_before and not was_silent)
+        return silent, recheck
 
     def take_lost(self, now: Now) -> list[Upstream]:
-        """Links that are without a replica and have just been given one to turn to."""
+        """Choose a replica for each upstream without one, and return those that got one."""
         chosen: list[Upstream] = []
-        for link in self._links:
-            if link.worker is not None:
-                self._note_contact(link, now)
+        for upstream in self._by_shard:
+            if upstream.worker is not None:
+                self._note_contact(upstream, now)
                 continue
-            name = self._best(link, now)
+            name = self._best(upstream, now)
             node = None if name is None else self._workers[name].node
             if name is not None and node is not None:
-                link.choose(name, node)
+                upstream.choose(name, node)
                 self._workers[name].silent_before = False
-                chosen.append(link)
+                chosen.append(upstream)
         return chosen
 
     def take_reach_changes(self, now: Now) -> list[Upstream]:
-        """Links that have just been cut off for too long, or have just begun or ceased to vouch."""
+        """Update `cut_off` and `in_restart_grace`, and return the upstreams that changed."""
         changed: list[Upstream] = []
-        for link in self._links:
+        for upstream in self._by_shard:
             lost = (
-                link.lost_at is not None
-                and now.instant - link.lost_at >= self._knobs.unreachable_after_ms
+                upstream.lost_at is not None
+                and now.instant - upstream.lost_at >= self._knobs.unreachable_after_ms
             )
-            awaits = self.restart_grace.are_expected(link.began, now)
-            if (lost, awaits) != (link.cut_off, link.in_restart_grace):
-                link.cut_off, link.in_restart_grace = lost, awaits
-                changed.append(link)
+            in_grace = self.restart_grace.are_expected(upstream.began, now)
+            if (lost, in_grace) != (upstream.cut_off, upstream.in_restart_grace):
+                upstream.cut_off, upstream.in_restart_grace = lost, in_grace
+                changed.append(upstream)
         return changed
 
     def take_messages(self, now: Now) -> dict[NodeName, list[PeerMessage]]:
-        """Segments and repeated announcements that are due, by worker."""
+        """Return the segments and repeated announcements that are due, by worker."""
         messages: dict[NodeName, list[PeerMessage]] = {}
-        if self._alarm.at is None or now.instant < max(self._alarm.at, self._pause):
+        if self._alarm.at is None or now.instant < max(self._alarm.at, self._paused_until):
             return messages
         self._alarm.at = None
-        for link in self._links:
-            due = link.deadline()
+        for upstream in self._by_shard:
+            due = upstream.deadline()
             if due is None:
                 continue
-            if now.instant < due or link.worker is None:
+            if now.instant < due or upstream.worker is None:
                 self._alarm.set(due)
                 continue
             repeat_at = Instant(now.instant + self._knobs.resend_ms)
-            attach = link.take_repeated_attach(now.instant, repeat_at=repeat_at)
-            found = messages.setdefault(link.worker, [])
+            attach = upstream.take_repeated_attach(now.instant, repeat_at=repeat_at)
+            found = messages.setdefault(upstream.worker, [])
             if attach is not None:
                 found.append(attach)
             found.extend(
-                link.take_segments(self._node, now.instant, repeat_ms=self._knobs.resend_ms)
+                upstream.take_segments(self._node, now.instant, repeat_ms=self._knobs.resend_ms)
             )
-            due = link.deadline()
+            due = upstream.deadline()
             if due is not None:
                 self._alarm.set(due)
-        going = {worker: found for worker, found in messages.items() if found}
-        if going:
-            self._pause = Instant(now.instant + self._knobs.gateway_tick_ms)
-        return going
+        outgoing = {worker: found for worker, found in messages.items() if found}
+        if outgoing:
+            self._paused_until = Instant(now.instant + self._knobs.gateway_tick_ms)
+        return outgoing
 
-    def _best(self, link: Upstream, now: Now) -> NodeName | None:
+    def _best(self, upstream: Upstream, now: Now) -> NodeName | None:
         if (
-            link.candidates
-            and now.instant < self._patient_until
-            and self._workers[link.candidates[0]].last_message_at is None
+            upstream.candidates
+            and now.instant < self._await_preferred_until
+            and self._workers[upstream.candidates[0]].last_message_at is None
         ):
             return None
-        alive = [name for name in link.candidates if not self._is_silent(name, now)]
-        ready = [name for name in alive if link.shard in self._workers[name].ready]
+        alive = [name for name in upstream.candidates if not self._is_silent(name, now)]
+        ready = [name for name in alive if upstream.shard in self._workers[name].ready]
         return next(iter(ready or alive), None)
 
-    def _is_worse(self, link: Upstream, now: Now) -> bool:
-        """Whether another replica may vouch for absence and the present one may not."""
-        best = self._best(link, now)
+    def _is_worse(self, upstream: Upstream, now: Now) -> bool:
+        """Return whether the current replica is unsynced while another one is synced."""
+        best = self._best(upstream, now)
         return (
-            link.worker is not None
+            upstream.worker is not None
             and best is not None
-            and link.shard not in self._workers[link.worker].ready
-            and link.shard in self._workers[best].ready
+            and upstream.shard not in self._workers[upstream.worker].ready
+            and upstream.shard in self._workers[best].ready
         )
 
     def _is_silent(self, name: NodeName, now: Now) -> bool:
-        heard = self._workers[name].last_message_at
-        return heard is None or now.instant - heard >= self._knobs.peer_silence_ms
+        contact = self._workers[name].last_message_at
+        return contact is None or now.instant - contact >= self._knobs.peer_silence_ms
 
-    def _leave(self, link: Upstream, now: Now) -> None:
-        self._note_contact(link, now)
-        link.detach(now)
+    def _leave(self, upstream: Upstream, now: Now) -> None:
+        self._note_contact(upstream, now)
+        upstream.detach(now)
 
-    def _note_contact(self, link: Upstream, now: Now) -> None:
-        state = None if link.worker is None else self._workers.get(link.worker)
+    def _note_contact(self, upstream: Upstream, now: Now) -> None:
+        state = None if upstream.worker is None else self._workers.get(upstream.worker)
         if state is not None and state.last_message_at is not None:
-            link.last_contact_wall = WallMs(now.wall - (now.instant - state.last_message_at))
+            upstream.last_contact_wall = WallMs(now.wall - (now.instant - state.last_message_at))

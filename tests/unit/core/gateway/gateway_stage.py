@@ -1,4 +1,4 @@
-"""A gateway machine, a clock, and as much of a replica as a gateway needs, written by hand."""
+"""A gateway machine with a manual clock and minimal fake replicas."""
 
 from __future__ import annotations
 
@@ -47,29 +47,29 @@ from presence_actors.core.vocabulary import (
 )
 from tests.unit.core.builders import G0, SHARD, W0, W1, WALL, at, name
 
-__all__ = ["ALL_HEARD", "KNOBS", "NOT_READY", "Replica", "Stage", "closed", "only", "told"]
+__all__ = ["ALL_REACHABLE", "KNOBS", "NOT_READY", "Replica", "Stage", "closed", "only", "told"]
 
 KNOBS: Final = Knobs()
-ALL_HEARD: Final = Reach(ready=True, origins={}, holders={}, zones={})
+ALL_REACHABLE: Final = Reach(ready=True, origins={}, holders={}, zones={})
 NOT_READY: Final = Reach(ready=False, origins={}, holders={}, zones={})
 
 
 class Replica:
-    """Stamps what it is told, and says at once whatever changed in the topics that are watched."""
+    """A fake replica that stamps rows and sends the changes of watched topics at once."""
 
     def __init__(self, node: NodeId) -> None:
         self.node = node
-        #: Whether anything reaches it.
+        #: Whether the replica is reachable.
         self.is_there = True
         #: Whether it answers an announcement and loads the topics that are asked for.
         self.attaches = True
         self.loads = True
-        #: Whether it may vouch for absence.
+        #: Whether it is synced.
         self.ready = True
         self.number = 0
         self.rows: dict[tuple[str, str, str], Row] = {}
         self.durable: dict[tuple[str, str, str], Row] = {}
-        #: The newest of what the gateway wrote, as it came, and all of it in order, as it is kept.
+        #: The newest row of each key as received, and all stored rows in order.
         self.heard: dict[tuple[str, str, str], Row] = {}
         self.written: list[Row] = []
         self.chosen: list[Row] = []
@@ -77,18 +77,18 @@ class Replica:
         self.beats: list[Beat] = []
         self.topics: dict[Topic, None] = {}
         self.clock: int = pack_stamp(WALL, 0)
-        #: How many of its segments the gateway has, as far as it was told.
+        #: How many of its segments the gateway has acknowledged.
         self.acknowledged = 0
         self._sent = 0
         self._received = 0
 
     @property
     def vector(self) -> VersionVector:
-        """All it has stamped."""
+        """The vector of all rows that the replica has stamped."""
         return VersionVector({Origin(self.node): Stamp(self.clock)})
 
     def hears(self, messages: Iterable[PeerMessage]) -> list[PeerMessage]:
-        """The answers to messages of the gateway."""
+        """Handle messages from the gateway, and return the answers."""
         answers: list[PeerMessage] = []
         for message in messages:
             match message:
@@ -115,7 +115,7 @@ class Replica:
         self.heard.update((row.key, row) for row in message.rows)
         rows = [self.stamped(row) for row in self._settled(message.rows)]
         self.written.extend(rows)
-        reach = ALL_HEARD if self.ready else NOT_READY
+        reach = ALL_REACHABLE if self.ready else NOT_READY
         attached = Attached(SHARD, self.node, G0, self.number)
         told = [row for row in self.rows.values() if row.key[0] in self.topics]
         return [attached, self.says(*told, reach=reach)]
@@ -143,7 +143,7 @@ class Replica:
         return [row for row in found if row is not None]
 
     def stamped(self, row: Row, *, durable: bool = False) -> Row:
-        """The row as it is kept from now on."""
+        """Stamp, store and return a row."""
         self.clock += 1
         rows = self.durable if durable else self.rows
         kept = row._replace(stamp=Stamp(self.clock), origin=Origin(self.node))
@@ -159,7 +159,7 @@ class Replica:
         reach: Reach | None = None,
         more: bool = False,
     ) -> Segment:
-        """The next segment of its stream."""
+        """Return the next segment of the replica's stream."""
         self._sent += 1
         body = Changed(
             Rows.of({row.key: row for row in rows}.values()),
@@ -174,7 +174,7 @@ class Replica:
 
 
 class Stage:
-    """One gateway of one shard with two replicas; every answer of a replica comes at once."""
+    """Runs one gateway against one shard with two replicas, which answer at once."""
 
     def __init__(self, knobs: Knobs = KNOBS, *, ready: bool = True, cluster: bool = True) -> None:
         self.knobs = knobs
@@ -202,14 +202,14 @@ class Stage:
 
     @property
     def other(self) -> Replica:
-        """The other one."""
+        """The replica that the gateway is not attached to."""
         (found,) = [one for one in self.replicas.values() if one is not self.replica]
         return found
 
     # Time and events.
 
     def happens(self, event: GatewayEvent) -> list[GatewayEffect]:
-        """One event, now, with what replicas answer; all that is not for replicas."""
+        """Handle an event and the replicas' answers. Return all effects other than `Send`."""
         effects: list[GatewayEffect] = []
         for effect in self.machine.handle(event, at(self.at)):
             self.machine.check()
@@ -223,7 +223,7 @@ class Stage:
         return effects
 
     def passes(self, span_ms: int) -> list[GatewayEffect]:
-        """All that falls due within this time."""
+        """Advance the clock, and return the effects of the deadlines on the way."""
         end = self.at + span_ms
         effects: list[GatewayEffect] = []
         while (due := self.machine.deadline()) is not None and due <= end:
@@ -233,17 +233,17 @@ class Stage:
         return effects
 
     def ticks(self) -> list[GatewayEffect]:
-        """Until everything that was said has gone to the replica and come back on a tick."""
+        """Advance the clock until pending changes have been stored and published."""
         return self.passes(2 * (self.knobs.flush_ms + self.knobs.gateway_tick_ms))
 
     def hears(self, *messages: PeerMessage) -> list[GatewayEffect]:
-        """Messages of the replica."""
+        """Deliver messages from the attached replica."""
         return self.happens(MessagesReceived(self.replica.node, list(messages)))
 
     # Clients.
 
     def connects(self, user: str = "alice", *, expires: int | None = None) -> ConnectionId:
-        """A connection that has not said hello."""
+        """Open a connection without sending `hello`."""
         self.connections += 1
         connection = ConnectionId(self.connections)
         end = None if expires is None else WallMs(WALL + expires)
@@ -252,13 +252,13 @@ class Stage:
         return connection
 
     def says(self, connection: ConnectionId, message: ClientMessage | Talk) -> list[GatewayEffect]:
-        """What follows at once from a frame of a client."""
+        """Deliver a client's frame, and return its immediate effects."""
         return self.happens(ClientSent(connection, message))
 
     def enters(
         self, user: str = "alice", *, session: str = "s1", resume: int = 0, status: str = "online"
     ) -> ConnectionId:
-        """A connection whose session stands and whose entry is known to the replica."""
+        """Connect a native client, and wait until the replica has its entry."""
         connection = self.connects(user)
         hello = Hello(session=SessionId(session), resume=resume, status=status)
         effects = self.says(connection, hello)
@@ -267,7 +267,7 @@ class Stage:
         return connection
 
     def seats(self, user: str) -> ConnectionId:
-        """A stock client that has been introduced, and whose entry is known to the replica."""
+        """Connect a guest, and wait until the replica has its entry."""
         self.connections += 1
         connection = ConnectionId(self.connections)
         identity = Identity(Namespace("default"), UserId(user))
@@ -276,7 +276,7 @@ class Stage:
         return connection
 
     def refuses(self, connection: ConnectionId, message: ClientMessage | Talk) -> Err:
-        """The refusal of a frame, with nothing else to be seen of it."""
+        """Assert that a frame's only effect is an error, and return the error."""
         (effect,) = self.says(connection, message)
         assert isinstance(effect, Deliver)
         assert effect.connections == [connection]
@@ -284,12 +284,12 @@ class Stage:
         return effect.message
 
     def loses(self, connection: ConnectionId, *, orderly: bool = False) -> list[GatewayEffect]:
-        """The connection is gone."""
+        """Disconnect a client."""
         return self.happens(ClientDisconnected(connection, orderly=orderly))
 
 
 def told(effects: Iterable[GatewayEffect], connection: ConnectionId) -> list[ServerMessage]:
-    """What one client hears."""
+    """Return the frames sent to one client."""
     return [
         effect.message
         for effect in effects
@@ -298,11 +298,11 @@ def told(effects: Iterable[GatewayEffect], connection: ConnectionId) -> list[Ser
 
 
 def only(effects: Iterable[GatewayEffect], connection: ConnectionId) -> ServerMessage:
-    """The one thing that a client hears."""
+    """Return the only frame sent to a client."""
     (message,) = told(effects, connection)
     return message
 
 
 def closed(effects: Iterable[GatewayEffect]) -> list[CloseClient]:
-    """The connections that are to be closed."""
+    """Return the effects that close connections."""
     return [effect for effect in effects if isinstance(effect, CloseClient)]

@@ -1,4 +1,4 @@
-"""What clients say to each other: who hears it, what goes on, and what is refused."""
+"""Delivery, forwarding and limits of broadcasts."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ WORD = Broadcast(topic="room:lobby", event="hello", payload=b'{"n":1}')
 
 
 def listening(stage: Stage, user: str) -> ConnectionId:
-    """Somebody who was told that it listens in the lobby."""
+    """Connect a client that listens in the lobby."""
     connection = stage.enters(user, session=f"of {user}")
     effects = stage.says(connection, Listen(id=1, topic="room:lobby")) + stage.ticks()
     assert told(effects, connection)[-1] == Ok(id=1)
@@ -35,7 +35,7 @@ def listening(stage: Stage, user: str) -> ConnectionId:
 
 
 def sent(stage: Stage, *events: object) -> list[Broadcasts]:
-    """The broadcasts that go to the replica after these events, and within a flush."""
+    """Return the broadcasts that go to the replica within one flush of these events."""
     effects: list[GatewayEffect] = []
     for event in events:
         effects += stage.machine.handle(event, at(stage.at))  # type: ignore[arg-type]
@@ -50,31 +50,29 @@ def sent(stage: Stage, *events: object) -> list[Broadcasts]:
     ]
 
 
-def test_those_who_listen_here_hear_it_at_once_and_the_sender_does_not() -> None:
-    """It is in the lobby, and says nothing of who is there."""
+def test_local_listeners_receive_a_broadcast_at_once_except_the_sender() -> None:
     stage = Stage()
     alice, bob = listening(stage, "alice"), listening(stage, "bob")
     assert stage.says(alice, WORD) == [PassOn([bob], HELLO)]
 
 
-def test_a_sender_may_hear_itself_and_have_an_answer() -> None:
-    """The answer says that it was taken; others may not even be there."""
+def test_a_sender_can_request_an_echo_and_an_ok() -> None:
+    """The `ok` means accepted; there may be no other listener."""
     stage = Stage()
     alice = listening(stage, "alice")
     word = Broadcast(topic="room:lobby", event="hello", payload=b'{"n":1}', echo=True, id=7)
     assert stage.says(alice, word) == [PassOn([alice], HELLO), Deliver([alice], Ok(id=7))]
 
 
-def test_whoever_only_watches_hears_nothing_that_is_said() -> None:
-    """A native client that has the room as a subscriber, say."""
+def test_a_client_that_does_not_listen_receives_no_broadcast() -> None:
     stage = Stage()
     alice = listening(stage, "alice")
     stage.enters("bob", session="of bob")
     assert stage.says(alice, WORD) == []
 
 
-def test_what_is_said_within_a_flush_goes_on_as_one_message() -> None:
-    """To the replica that serves the shard, in the order in which it was said."""
+def test_broadcasts_within_one_flush_are_batched() -> None:
+    """They go to the attached replica, in order."""
     stage = Stage()
     alice = listening(stage, "alice")
     more = Broadcast(topic="room:lobby", event="stroke", payload=b"\x00", binary=True)
@@ -82,8 +80,8 @@ def test_what_is_said_within_a_flush_goes_on_as_one_message() -> None:
     assert said == [Broadcasts(SHARD, [HELLO, Said(LOBBY, "stroke", b"\x00", binary=True)])]
 
 
-def test_what_was_said_elsewhere_is_heard_from_our_replica_alone() -> None:
-    """Another one's word may be one that we have heard already."""
+def test_broadcasts_are_accepted_only_from_the_attached_replica() -> None:
+    """A broadcast from another replica may be a duplicate."""
     stage = Stage()
     alice = listening(stage, "alice")
     message = Broadcasts(SHARD, [HELLO])
@@ -92,8 +90,8 @@ def test_what_was_said_elsewhere_is_heard_from_our_replica_alone() -> None:
     assert stage.happens(MessagesReceived(other, [message])) == []
 
 
-def test_a_listener_is_told_so_when_the_replica_knows_of_the_room() -> None:
-    """From then on it hears what is said anywhere; a shard without a replica makes it wait."""
+def test_a_listen_waits_for_its_room_to_load() -> None:
+    """If the room does not load, the `ok` comes after `snapshot_wait_ms`."""
     stage = Stage()
     stage.replica.loads = False
     alice = stage.enters("alice")
@@ -103,8 +101,7 @@ def test_a_listener_is_told_so_when_the_replica_knows_of_the_room() -> None:
     assert told(late, alice) == [Ok(id=1)]
 
 
-def test_who_listens_no_more_hears_no_more() -> None:
-    """Neither after `Unlisten` nor after the connection is gone."""
+def test_unlisten_and_disconnect_stop_delivery() -> None:
     stage = Stage()
     alice, bob, carl = (listening(stage, user) for user in ("alice", "bob", "carl"))
     stage.says(bob, Unlisten(topic="room:lobby"))
@@ -112,8 +109,8 @@ def test_who_listens_no_more_hears_no_more() -> None:
     assert stage.says(alice, WORD) == []
 
 
-def test_a_room_that_nobody_listens_in_is_wanted_no_longer() -> None:
-    """Listening is interest; it ends like interest, after its linger."""
+def test_a_room_without_listeners_is_unwatched() -> None:
+    """Like any interest, it ends after `interest_linger_ms`."""
     stage = Stage()
     alice = listening(stage, "alice")
     assert LOBBY in stage.replica.topics
@@ -122,8 +119,8 @@ def test_a_room_that_nobody_listens_in_is_wanted_no_longer() -> None:
     assert LOBBY not in stage.replica.topics
 
 
-def test_too_many_a_second_are_refused_and_said_to_nobody() -> None:
-    """Who asked for an answer gets one; presence of the same client goes on."""
+def test_broadcasts_over_the_rate_limit_are_dropped() -> None:
+    """Only a broadcast with an id gets an error, and the client stays connected."""
     stage = Stage()
     alice, bob = listening(stage, "alice"), listening(stage, "bob")
     for _ in range(BROADCASTS_PER_SECOND_MAX):
@@ -133,14 +130,14 @@ def test_too_many_a_second_are_refused_and_said_to_nobody() -> None:
     assert isinstance(answer, Err)
     assert (answer.id, answer.code) == (9, ErrorCode.RATE_LIMITED)
     assert stage.says(alice, WORD) == []
-    # Another one may, and so may she a second later.
+    # The limit is per client, and refills within a second.
     assert stage.says(bob, WORD) == [PassOn([alice], HELLO)]
     stage.passes(1_000)
     assert stage.says(alice, WORD) == [PassOn([bob], HELLO)]
 
 
 def test_too_many_bytes_a_second_are_refused_too() -> None:
-    """A few large ones are as bad as many small ones."""
+    """A few large broadcasts cost as much as many small ones."""
     stage = Stage()
     alice, bob = listening(stage, "alice"), listening(stage, "bob")
     large = Broadcast(topic="room:lobby", event="x", payload=b"1" * CLIENT_FRAME_BYTES_MAX)
@@ -152,16 +149,16 @@ def test_too_many_bytes_a_second_are_refused_too() -> None:
     assert stage.says(bob, WORD) == [PassOn([alice], HELLO)]
 
 
-def test_who_is_behind_with_reading_hears_nothing() -> None:
-    """What is said is not worth a backlog, and never repeated."""
+def test_a_paused_client_receives_no_broadcast() -> None:
+    """Broadcasts are neither queued nor repeated."""
     stage = Stage()
     alice, bob = listening(stage, "alice"), listening(stage, "bob")
     stage.happens(ClientLagging(bob))
     assert stage.says(alice, WORD) == []
 
 
-def test_without_a_replica_only_this_gateway_hears_it() -> None:
-    """Nothing waits for a replica, so nothing old comes out when there is one again."""
+def test_without_a_replica_a_broadcast_stays_local() -> None:
+    """Nothing is queued, so no stale broadcast goes out when a replica returns."""
     stage = Stage()
     alice, bob = listening(stage, "alice"), listening(stage, "bob")
     for replica in stage.replicas.values():
@@ -175,16 +172,14 @@ def test_without_a_replica_only_this_gateway_hears_it() -> None:
     assert sent(stage) == []
 
 
-def test_who_has_no_connection_may_say_something_too() -> None:
-    """An app server, over HTTP: all who listen in that namespace hear it."""
+def test_a_posted_broadcast_reaches_the_listeners_of_its_namespace() -> None:
     stage = Stage()
     alice = listening(stage, "alice")
     assert stage.happens(BroadcastPosted("default", [WORD])) == [PassOn([alice], HELLO)]
     assert stage.happens(BroadcastPosted("elsewhere", [WORD])) == []
 
 
-def test_a_connection_listens_in_so_many_rooms_and_no_more() -> None:
-    """Everything has a limit."""
+def test_the_rooms_that_a_connection_listens_in_are_limited() -> None:
     stage = Stage()
     alice = stage.enters("alice")
     for number in range(SUBSCRIPTIONS_PER_CONNECTION_MAX):
@@ -193,8 +188,7 @@ def test_a_connection_listens_in_so_many_rooms_and_no_more() -> None:
     assert stage.says(alice, Listen(id=2, topic="room:7")) == []
 
 
-def test_a_stranger_cannot_make_a_gateway_say_anything() -> None:
-    """A shard that is none, or a worker that it is not attached to."""
+def test_a_broadcast_for_an_unknown_shard_is_ignored() -> None:
     stage = Stage()
     listening(stage, "alice")
     assert stage.hears(Broadcasts(ShardId(99), [HELLO])) == []

@@ -1,4 +1,4 @@
-"""Acts: what goes to the replica, and when the answer comes."""
+"""What commands write to the replica, and when they are answered."""
 
 from __future__ import annotations
 
@@ -22,31 +22,31 @@ OWN_DOOR = ("default/user:alice", "alice", DOOR)
 LOBBY_DOOR = (LOBBY, "alice", DOOR)
 
 
-def asks(stage: Stage, act: Command, *, request: int = 1) -> list[GatewayEffect]:
-    """Somebody wants this done."""
-    return stage.happens(ActRequested(RequestId(request), Namespace("default"), act))
+def asks(stage: Stage, command: Command, *, request: int = 1) -> list[GatewayEffect]:
+    """Submit a command."""
+    return stage.happens(ActRequested(RequestId(request), Namespace("default"), command))
 
 
 def acted(effects: list[GatewayEffect]) -> list[CommandResult]:
-    """The answers among the effects."""
+    """Return the command results among the effects."""
     return [effect for effect in effects if isinstance(effect, CommandResult)]
 
 
 def posts(*, meta: object = 1, session: SessionId = DOOR, lease_ms: int = 60_000) -> Publish:
-    """A post of alice's door, in the lobby."""
+    """Return a post that puts Alice's device "door" into the lobby."""
     rooms: dict[str, dict[str, object]] = {"room:lobby": {"a": meta}}
     return Publish(ALICE, session, "online", "door", rooms, lease_ms)
 
 
 def refusal(effects: list[GatewayEffect]) -> ErrorCode:
-    """With which code the one act was refused."""
+    """Return the error code of the only command result."""
     (answer,) = acted(effects)
     assert answer.refusal is not None
     return answer.refusal.code
 
 
-def test_a_choice_is_answered_when_a_replica_has_it() -> None:
-    """Not earlier: `ok` means that it survives this gateway."""
+def test_a_choose_command_is_answered_when_a_replica_has_the_intent() -> None:
+    """An `ok` means that the intent survives this gateway."""
     stage = Stage()
     assert acted(asks(stage, Choose(ALICE, Intent(status="dnd")))) == []
     assert acted(stage.ticks()) == [CommandResult(RequestId(1), WallMs(WALL + stage.at - 40))]
@@ -57,8 +57,8 @@ def test_a_choice_is_answered_when_a_replica_has_it() -> None:
     )
 
 
-def test_a_kick_becomes_a_dismissal_and_ends_the_session_when_it_comes_back() -> None:
-    """The gateway that was asked obeys like any other; it closes with a code that is final."""
+def test_a_kick_ends_the_session_when_its_end_request_comes_back() -> None:
+    """The gateway that wrote the request applies it like any other, and closes the connection."""
     stage = Stage()
     stage.enters()
     asks(stage, Kick(ALICE, text="enough"))
@@ -74,8 +74,8 @@ def test_a_kick_becomes_a_dismissal_and_ends_the_session_when_it_comes_back() ->
     assert stage.machine.inspect().sessions == 0
 
 
-def test_a_kick_means_what_is_seen_even_if_a_faster_clock_began_it() -> None:
-    """The session of another gateway whose clock is ahead began in our future."""
+def test_a_kick_covers_the_start_of_every_visible_session() -> None:
+    """A session at a gateway with a fast clock may have a start in our future."""
     stage = Stage()
     stage.enters("bob")
     asks(stage, posts())
@@ -91,7 +91,7 @@ def test_a_kick_means_what_is_seen_even_if_a_faster_clock_began_it() -> None:
 
 
 def test_a_post_is_answered_when_each_replica_has_its_entries() -> None:
-    """In the user's own topic and in the room; the answer says since when the device is here."""
+    """It writes to the user's topic and to the room, and returns the session's start."""
     stage = Stage()
     assert acted(asks(stage, posts())) == []
     (answer,) = acted(stage.ticks())
@@ -102,7 +102,7 @@ def test_a_post_is_answered_when_each_replica_has_its_entries() -> None:
 
 
 def test_a_post_that_changes_nothing_costs_nothing() -> None:
-    """It is answered in the same turn, and nothing is written."""
+    """It is answered in the same event, and nothing is written."""
     stage = Stage()
     asks(stage, posts())
     stage.ticks()
@@ -113,8 +113,8 @@ def test_a_post_that_changes_nothing_costs_nothing() -> None:
     assert len(stage.replica.written) == written
 
 
-def test_a_post_that_is_said_again_before_it_was_acknowledged_waits_as_well() -> None:
-    """Else the second would be answered with what no replica has yet."""
+def test_a_repeated_post_waits_until_the_first_is_acknowledged() -> None:
+    """Otherwise its answer would confirm rows that no replica has."""
     stage = Stage()
     asks(stage, posts())
     stage.passes(stage.knobs.flush_ms)
@@ -124,8 +124,8 @@ def test_a_post_that_is_said_again_before_it_was_acknowledged_waits_as_well() ->
     assert acted(stage.passes(stage.knobs.resend_ms)) == []
 
 
-def test_no_post_begins_where_it_is_not_known_who_is_there() -> None:
-    """It might be kicked, or be here already: that is refused, and has not happened."""
+def test_a_first_post_is_refused_while_the_shard_is_unsynced() -> None:
+    """The session might exist or have been kicked. Nothing is written."""
     stage = Stage(ready=False)
     assert acted(asks(stage, posts())) == []
     assert refusal(stage.passes(KNOBS.snapshot_wait_ms)) is ErrorCode.UNAVAILABLE
@@ -133,7 +133,7 @@ def test_no_post_begins_where_it_is_not_known_who_is_there() -> None:
 
 
 def test_a_lease_that_is_not_renewed_ends_the_session() -> None:
-    """With the reason that people know from lost connections, and without a further grace."""
+    """The reason is `timeout`, as for a lost connection, but there is no grace period."""
     stage = Stage()
     asks(stage, posts(lease_ms=5_000))
     stage.ticks()
@@ -147,7 +147,7 @@ def test_a_lease_that_is_not_renewed_ends_the_session() -> None:
 
 
 def test_a_device_that_withdraws_is_gone_at_once() -> None:
-    """And once more changes no entry: only its request is kept, for whoever may hold it."""
+    """A second withdrawal writes only an end request, in case another gateway is the holder."""
     stage = Stage()
     asks(stage, posts())
     stage.ticks()
@@ -162,7 +162,7 @@ def test_a_device_that_withdraws_is_gone_at_once() -> None:
 
 
 def test_devices_of_one_user_have_a_limit() -> None:
-    """Beyond it the next one is refused; those that are here go on."""
+    """A new device is refused, while existing ones can still post."""
     stage = Stage()
     for number in range(HTTP_SESSIONS_PER_USER_MAX):
         asks(stage, posts(session=http_session_id(str(number))), request=number)
@@ -173,19 +173,19 @@ def test_devices_of_one_user_have_a_limit() -> None:
     assert answer.refusal is None
 
 
-@pytest.mark.parametrize("act", [Kick(ALICE), Choose(ALICE, Intent(status="dnd"))])
-def test_acts_that_wait_for_a_replica_have_a_limit(act: Command) -> None:
-    """A gateway that is cut off does not gather acts without end."""
+@pytest.mark.parametrize("command", [Kick(ALICE), Choose(ALICE, Intent(status="dnd"))])
+def test_pending_commands_are_limited(command: Command) -> None:
+    """A partitioned gateway does not queue commands without bound."""
     stage = Stage()
     for replica in stage.replicas.values():
         replica.is_there = False
     for number in range(COMMANDS_PENDING_MAX):
-        asks(stage, act, request=number)
-    assert refusal(asks(stage, act, request=COMMANDS_PENDING_MAX)) is ErrorCode.UNAVAILABLE
+        asks(stage, command, request=number)
+    assert refusal(asks(stage, command, request=COMMANDS_PENDING_MAX)) is ErrorCode.UNAVAILABLE
 
 
-def test_a_connection_takes_over_a_session_that_posts_carried() -> None:
-    """A client may name any session of its user; the lease must not end it under the connection."""
+def test_a_connection_takes_over_an_http_session() -> None:
+    """A client may resume any session of its user. The HTTP lease must not end it afterwards."""
     stage = Stage()
     asks(stage, posts(lease_ms=5_000))
     stage.ticks()

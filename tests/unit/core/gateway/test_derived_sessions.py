@@ -1,4 +1,4 @@
-"""Guests: ids that are derived, numbers that grow, and whose session a newcomer carries on."""
+"""Derived session ids, resume numbers, and the choice of a guest's slot."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from presence_actors.core.effects import CloseClient, GatewayEffect
 from presence_actors.core.epochs import entry_epoch
 from presence_actors.core.events import GuestConnected
 from presence_actors.core.gateway.derived_sessions import (
-    SLOTS_LOOKED_AT,
+    SLOTS_SEARCHED,
     adoptable,
     free_slot,
     guest_resume,
@@ -69,7 +69,7 @@ def lost(
     device: str = "web",
     resume: int = 5,
 ) -> Session:
-    """A session of Paul's without a connection; in the room if it shows something."""
+    """Return a disconnected session of Paul, which is in the room if it has a `meta`."""
     session = Session(
         Identity(Namespace("default"), PAUL),
         guest_session(family or "native", slot),
@@ -85,12 +85,12 @@ def lost(
 
 
 def adopted(*sessions: Session, meta: Meta | None = None) -> Session | None:
-    """Whose session a guest of the family carries on that shows `meta` in the room."""
+    """Return the session that a returning guest with this meta takes over."""
     return adoptable(sessions, family=FAMILY, device="web", topic=ROOM, meta=meta or {})
 
 
 def view(*rows: tuple[int, Meta, bool], family: str = FAMILY, since: int = 7) -> TopicView:
-    """The room with rows of Paul's: slot, meta, and whether it is live."""
+    """Return the room with Paul's rows, each given as (slot, meta, live)."""
     made = TopicView(ROOM, ShardId(0))
     for slot, meta, live in rows:
         row = Row(
@@ -107,49 +107,48 @@ def view(*rows: tuple[int, Meta, bool], family: str = FAMILY, since: int = 7) ->
 
 
 def likely(seen: TopicView | None, meta: Meta, *taken: int) -> SessionId:
-    """The slot that a guest with this meta takes, where those are taken here."""
+    """Return the slot for a guest with this meta, if the slots `taken` are in use."""
     names = [guest_session(FAMILY, slot) for slot in taken]
     return free_slot(
         seen, user=PAUL, family=FAMILY, meta=meta, is_free=lambda name: name not in names
     )
 
 
-def test_a_derived_id_is_not_taken_for_one_that_tells_its_start() -> None:
-    """Whatever the digest looks like."""
+def test_a_derived_id_encodes_no_start_time() -> None:
+    """This holds even if the digest looks like a time."""
     assert session_start(guest_session("0190f3a2b1c4", 0)) is None
     assert list(islice(slots("f"), 2)) == ["guest-f-0", "guest-f-1"]
 
 
 def test_a_resume_number_grows_with_the_clock_and_beyond_what_is_known() -> None:
-    """Also if the clock stands still, or is set back; and never beyond its limit."""
+    """It grows even if the clock stops or is set back, but never beyond its limit."""
     now = WallMs(START_MS + 1_000)
-    assert guest_resume(now, known=None) == 4
-    assert guest_resume(now, known=3) == 4
-    assert guest_resume(now, known=4) == 5
-    assert guest_resume(now, known=9) == 10
-    assert guest_resume(WallMs(0), known=None) == 0
-    assert guest_resume(now, known=RESUME_MAX) == RESUME_MAX
-    assert guest_resume(WallMs(1 << 47), known=None) == RESUME_MAX
+    assert guest_resume(now, previous=None) == 4
+    assert guest_resume(now, previous=3) == 4
+    assert guest_resume(now, previous=4) == 5
+    assert guest_resume(now, previous=9) == 10
+    assert guest_resume(WallMs(0), previous=None) == 0
+    assert guest_resume(now, previous=RESUME_MAX) == RESUME_MAX
+    assert guest_resume(WallMs(1 << 47), previous=None) == RESUME_MAX
 
 
-def test_who_comes_back_carries_on_what_it_left() -> None:
-    """Of its family before others, and with an equal meta before others."""
+def test_a_returning_guest_adopts_its_previous_session() -> None:
+    """The same family ranks first, then an equal meta."""
     same, equal = lost(slot=0, meta={"a": 1}), lost(slot=1, meta={"a": 2})
     assert adopted(same, equal, meta={"a": 2}) is equal
     assert adopted(same, equal, meta={"a": 3}) is same
     assert adopted(lost(slot=2), meta={"a": 3}) is not None
 
 
-def test_an_equal_meta_on_an_equal_device_is_as_good_as_a_name() -> None:
-    """To watchers the two are one; but not a telephone and a page."""
+def test_an_equal_meta_and_device_match_across_families() -> None:
+    """The two look the same to subscribers, unless their devices differ."""
     other = lost("f1", meta={"a": 1})
     assert adopted(other, meta={"a": 1}) is other
     assert adopted(other, meta={"a": 2}) is None
     assert adopted(lost("f1", meta={"a": 1}, device="tv"), meta={"a": 1}) is None
 
 
-def test_what_is_connected_or_somewhere_else_or_native_is_nobodys() -> None:
-    """Only a session in its grace can be adopted."""
+def test_connected_replaced_and_native_sessions_are_not_adopted() -> None:
     connected, replaced, native = lost(), lost(), lost(None)
     connected.connection = ConnectionId(1)
     replaced.state = State.REPLACED
@@ -157,8 +156,8 @@ def test_what_is_connected_or_somewhere_else_or_native_is_nobodys() -> None:
     assert adopted() is None
 
 
-def test_a_slot_that_shows_the_same_is_preferred() -> None:
-    """Then any slot of the family that was in the room, then the lowest; but none that is taken."""
+def test_a_slot_with_an_equal_meta_is_preferred() -> None:
+    """Next comes any free slot of the family with an entry in the room, then the lowest."""
     seen = view((0, {"a": 0}, True), (1, {"a": 1}, True), (2, {"a": 2}, False), (4, {}, True))
     cases = [
         (likely(seen, {"a": 1}), 1),
@@ -167,14 +166,14 @@ def test_a_slot_that_shows_the_same_is_preferred() -> None:
         (likely(seen, {"a": 2}, 0, 1), 4),
         (likely(seen, {"a": 2}, 0, 1, 4), 2),
         (likely(view((1, {}, True), family="other"), {}), 0),
-        (likely(view((SLOTS_LOOKED_AT, {}, True)), {}), 0),
+        (likely(view((SLOTS_SEARCHED, {}, True)), {}), 0),
         (likely(None, {}, 0), 1),
     ]
     assert [found for found, _ in cases] == [guest_session(FAMILY, slot) for _, slot in cases]
 
 
-def test_since_when_a_session_is_there_outlives_its_gateway() -> None:
-    """As far as the room is known; a later attempt than ours says nothing to us."""
+def test_the_join_time_is_read_from_the_live_row() -> None:
+    """A row with a greater resume number does not count."""
     seen = view((0, {}, True), (1, {}, False))
     assert since_in(seen, lost(slot=0)) == 7
     assert since_in(seen, lost(slot=1)) is None
@@ -190,12 +189,12 @@ OWN = Topic("default/user:paul")
 
 
 class GuestStage(Stage):
-    """A gateway that guests come to."""
+    """Adds guests to `Stage`."""
 
     def comes(
         self, *, family: str = FAMILY, device: str = "web", room: str = "room:lobby", mood: str = ""
     ) -> ConnectionId:
-        """A guest that joins a room, as soon as the replica knows."""
+        """Connect a guest to a room, and wait until the replica has its entry."""
         self.connections += 1
         connection = ConnectionId(self.connections)
         identity = Identity(Namespace("default"), PAUL)
@@ -207,12 +206,12 @@ class GuestStage(Stage):
         return connection
 
     def live(self, topic: Topic = LOBBY) -> dict[str, Row]:
-        """What the replica holds of a topic, by the session's name."""
+        """Return the replica's live rows of a topic, by session id."""
         rows = self.replica.rows
         return {key[2]: row for key, row in rows.items() if key[0] == topic and row.live}
 
     def beats(self, slot: int, *, resume: int, topic: Topic = OWN) -> list[GatewayEffect]:
-        """Somebody at another gateway has written the entry of a slot."""
+        """Supersede a slot's entry with a row from another gateway."""
         row = entry(
             "paul",
             topic=topic,
@@ -226,8 +225,8 @@ class GuestStage(Stage):
         return self.hears(self.replica.says(row, defeats=[row]))
 
 
-def test_a_guest_is_seated_in_the_lowest_slot_and_its_tabs_in_the_next() -> None:
-    """Each is an entry of its own, in the room and in the user's topic."""
+def test_tabs_take_the_lowest_free_slots() -> None:
+    """Each tab has its own entry, in the room and in the user's topic."""
     stage = GuestStage()
     stage.comes()
     stage.comes()
@@ -235,8 +234,8 @@ def test_a_guest_is_seated_in_the_lowest_slot_and_its_tabs_in_the_next() -> None
     assert sorted(stage.live()) == sorted(stage.live(OWN)) == names
 
 
-def test_a_guest_that_comes_back_goes_on_with_its_session() -> None:
-    """Under a greater number: it may have been at another gateway, whose entries then lose."""
+def test_a_returning_guest_resumes_its_session() -> None:
+    """Its greater resume number supersedes any entries from another gateway."""
     stage = GuestStage()
     stage.loses(stage.comes(mood="fine"))
     [first] = stage.live(OWN).values()
@@ -253,7 +252,7 @@ def test_a_guest_that_comes_back_goes_on_with_its_session() -> None:
 
 
 def test_a_room_that_is_not_joined_again_ends_after_the_grace() -> None:
-    """It was left while nobody could say so."""
+    """The guest may have left the room while it was disconnected."""
     stage = GuestStage()
     first = stage.comes()
     stage.says(first, Set(topic="room:side", meta={}))
@@ -270,8 +269,8 @@ def test_a_room_that_is_not_joined_again_ends_after_the_grace() -> None:
     assert list(stage.live()) == [guest_session(FAMILY, 0)]
 
 
-def test_what_a_guest_left_at_another_gateway_can_be_left_here() -> None:
-    """It does not say again that it is there, but that it is not: nobody need wait for its end."""
+def test_a_guest_can_leave_a_room_that_it_joined_at_another_gateway() -> None:
+    """It sends `unset` without restating the room, and the entry ends at once."""
     stage = GuestStage()
     watcher = stage.enters("olga", session="s2")
     side = Topic("default/room:side")
@@ -286,8 +285,8 @@ def test_what_a_guest_left_at_another_gateway_can_be_left_here() -> None:
     assert stage.live(side) == {}
 
 
-def test_rooms_that_nobody_confirms_make_room_for_others() -> None:
-    """A page may have been reloaded into a hundred other rooms."""
+def test_unconfirmed_rooms_end_early_at_the_room_limit() -> None:
+    """A reloaded page may join a hundred other rooms."""
     stage = GuestStage()
     first = stage.comes()
     for number in range(1, ROOMS_PER_SESSION_MAX):
@@ -303,8 +302,8 @@ def test_rooms_that_nobody_confirms_make_room_for_others() -> None:
     assert stage.live(Topic("default/room:1")) == {}
 
 
-def test_a_guest_whose_slot_was_taken_elsewhere_moves() -> None:
-    """With its rooms, and its connection; the old entry goes when the grace is over."""
+def test_a_guest_moves_when_another_gateway_takes_its_slot() -> None:
+    """It keeps its rooms and its connection. The old entry ends after the grace period."""
     stage = GuestStage()
     guest = stage.comes(mood="fine")
     assert closed(stage.beats(0, resume=RESUME_MAX - 1)) == []
@@ -320,8 +319,8 @@ def test_a_guest_whose_slot_was_taken_elsewhere_moves() -> None:
     assert stage.machine.inspect().sessions == 1
 
 
-def test_a_guest_moves_past_slots_that_somebody_holds() -> None:
-    """As far as the user's topic tells."""
+def test_a_moving_guest_skips_occupied_slots() -> None:
+    """The user's topic shows which slots are occupied."""
     stage = GuestStage()
     stage.comes()
     other = entry("paul", topic=OWN, session=guest_session(FAMILY, 1), holder=G1)
@@ -333,7 +332,7 @@ def test_a_guest_moves_past_slots_that_somebody_holds() -> None:
 
 
 def test_of_two_equal_numbers_the_one_at_the_first_gateway_moves() -> None:
-    """Both are in the right, so refuting would never end."""
+    """Otherwise both gateways would refute forever."""
     stage = GuestStage()
     guest = stage.comes()
     assert closed(stage.beats(0, resume=0)) == []
@@ -344,8 +343,8 @@ def test_of_two_equal_numbers_the_one_at_the_first_gateway_moves() -> None:
     assert guest_session(FAMILY, 1) not in stage.live()
 
 
-def test_an_end_by_somebody_else_is_refuted() -> None:
-    """A replica that took the gateway for dead has ended what lives."""
+def test_a_tombstone_for_a_connected_guest_is_refuted() -> None:
+    """A replica wrote it because it presumed the gateway dead."""
     stage = GuestStage()
     stage.comes()
     held = stage.live()[guest_session(FAMILY, 0)]
@@ -356,8 +355,8 @@ def test_an_end_by_somebody_else_is_refuted() -> None:
     assert stage.live()[guest_session(FAMILY, 0)].epoch > held.epoch
 
 
-def test_a_guest_without_a_connection_gives_way_without_a_word() -> None:
-    """Whoever has its slot now carries it on."""
+def test_a_disconnected_guest_gives_up_its_slot_silently() -> None:
+    """The new holder continues the session."""
     stage = GuestStage()
     stage.loses(stage.comes())
     stage.beats(0, resume=RESUME_MAX - 1)
@@ -367,8 +366,8 @@ def test_a_guest_without_a_connection_gives_way_without_a_word() -> None:
     assert stage.live()[guest_session(FAMILY, 0)].holder == G1
 
 
-def test_a_guest_shows_since_when_its_session_is_there() -> None:
-    """In rooms that the gateway knows: others see no change when it comes back elsewhere."""
+def test_a_guest_keeps_its_join_time_at_a_new_gateway() -> None:
+    """In loaded rooms, subscribers see no change."""
     stage = GuestStage()
     watcher = stage.enters("olga", session="s2")
     stage.says(watcher, Sub(topics=["room:lobby"], users=["paul"]))
@@ -393,7 +392,7 @@ def test_a_guest_shows_since_when_its_session_is_there() -> None:
 
 
 def test_a_guest_may_be_silent_for_longer_than_a_native_client() -> None:
-    """It cannot be told how often to beat, and browsers let hidden pages do it once a minute."""
+    """We cannot set its heartbeat interval, and browsers run hidden pages only once a minute."""
     stage = GuestStage(Knobs(heartbeat_ms=1_000, client_lease_ms=3_000))
     guest = stage.comes()
     for _ in range(5):
@@ -406,7 +405,7 @@ def test_a_guest_may_be_silent_for_longer_than_a_native_client() -> None:
 
 
 def test_a_guest_is_never_taken_for_idle() -> None:
-    """It cannot say that its device is in use; a native client is away by then."""
+    """A guest cannot report activity. A native client would be away by then."""
     stage = GuestStage()
     guest = stage.comes()
     for _ in range(2 * KNOBS.auto_away_ms // 30_000):
@@ -415,8 +414,8 @@ def test_a_guest_is_never_taken_for_idle() -> None:
     assert entry_status(stage.live()[guest_session(FAMILY, 0)].status) is EntryStatus.ONLINE
 
 
-def test_a_tab_goes_on_whose_slot_another_one_took_and_left() -> None:
-    """The end of the other one comes first of all that is heard of it."""
+def test_a_tab_survives_when_another_tab_takes_its_slot_and_leaves() -> None:
+    """The first row to arrive from the other tab is its tombstone."""
     stage = GuestStage()
     guest = stage.comes()
     taken = entry(

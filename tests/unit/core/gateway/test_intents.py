@@ -1,4 +1,4 @@
-"""What users choose to show on all devices: frame to record, and who waits for the answer."""
+"""Turning intents into records, and tracking their acknowledgements."""
 
 from __future__ import annotations
 
@@ -17,21 +17,20 @@ KEY = (ALICE, "alice", "intent")
 
 
 @pytest.mark.parametrize("word", ["", "online", "away", "dnd", "invisible"])
-def test_each_known_choice_is_fine(word: str) -> None:
-    """An empty one takes the choice back."""
+def test_each_known_intent_is_valid(word: str) -> None:
+    """An empty status clears the intent."""
     assert intent_error(Intent(status=word)) is None
 
 
-def test_an_unknown_choice_is_refused_with_the_known_ones() -> None:
-    """The sentence names what was said and what may be said."""
-    trouble = intent_error(Intent(status="hidden"))
-    assert trouble == (
+def test_an_unknown_intent_is_refused_with_the_valid_ones() -> None:
+    error = intent_error(Intent(status="hidden"))
+    assert error == (
         "intent 'hidden' must be one of online, away, dnd, invisible, or empty for none"
     )
 
 
-def test_a_choice_becomes_an_unstamped_record_of_the_user() -> None:
-    """Live, without a holder: it has no lease."""
+def test_an_intent_becomes_an_unstamped_record_of_the_user() -> None:
+    """The record is live and has no holder, since it has no lease."""
     message = Intent(status="dnd", text="in a call", emoji="☎", until=9)
     row = intent_row(KEY, message, 5)
     assert row.key == (ALICE, "alice", "intent")
@@ -40,51 +39,48 @@ def test_a_choice_becomes_an_unstamped_record_of_the_user() -> None:
     assert isinstance(Rows.of([row]).row(0), Row)
 
 
-def test_online_is_another_word_for_no_choice() -> None:
-    """The record is the same."""
+def test_online_is_an_alias_for_no_intent() -> None:
     assert (
         intent_row(KEY, Intent(status="online"), 5).value
         == intent_row(KEY, Intent(status=""), 5).value
     )
 
 
-def test_each_asker_is_answered_once_under_its_own_id() -> None:
-    """Numbers of ours are never used twice."""
-    choices = PendingAcks()
-    first = choices.ask(ConnectionId(1), "x")
-    second = choices.ask(ConnectionId(2), 7)
+def test_each_request_is_answered_once_under_its_own_id() -> None:
+    """Internal ids are never reused."""
+    acks = PendingAcks()
+    first = acks.add_request(ConnectionId(1), "x")
+    second = acks.add_request(ConnectionId(2), 7)
     assert first is not None
     assert second is not None
     assert first != second
-    assert choices.take(first) == (1, "x")
-    assert choices.take(first) is None
-    assert choices.take(second) == (2, 7)
+    assert acks.take(first) == (1, "x")
+    assert acks.take(first) is None
+    assert acks.take(second) == (2, 7)
 
 
-def test_who_wants_no_answer_gets_none() -> None:
-    """Nothing is remembered."""
-    assert PendingAcks().ask(ConnectionId(1), None) is None
+def test_a_request_without_an_id_is_not_tracked() -> None:
+    assert PendingAcks().add_request(ConnectionId(1), None) is None
     assert PendingAcks().take(RequestId(1)) is None
 
 
-def test_who_is_gone_is_forgotten() -> None:
-    """Only that one."""
-    choices = PendingAcks()
-    first = choices.ask(ConnectionId(1), 1)
-    second = choices.ask(ConnectionId(2), 1)
+def test_a_disconnect_drops_only_the_requests_of_that_connection() -> None:
+    acks = PendingAcks()
+    first = acks.add_request(ConnectionId(1), 1)
+    second = acks.add_request(ConnectionId(2), 1)
     assert first is not None
     assert second is not None
-    choices.forget(ConnectionId(1))
-    assert choices.take(first) is None
-    assert choices.take(second) == (2, 1)
+    acks.forget(ConnectionId(1))
+    assert acks.take(first) is None
+    assert acks.take(second) == (2, 1)
 
 
-def test_a_part_of_an_act_is_under_a_number_of_its_own() -> None:
-    """No client that goes takes it along."""
-    choices = PendingAcks()
-    asked = choices.ask(ConnectionId(1), "x")
-    first, second = choices.ask_for(RequestId(7)), choices.ask_for(RequestId(7))
+def test_each_acknowledgement_of_a_command_has_its_own_id() -> None:
+    """A client's disconnect does not drop them."""
+    acks = PendingAcks()
+    asked = acks.add_request(ConnectionId(1), "x")
+    first, second = acks.add_command(RequestId(7)), acks.add_command(RequestId(7))
     assert len({asked, first, second}) == 3
-    choices.forget(ConnectionId(1))
-    assert choices.take(first) == choices.take(second) == RequestId(7)
-    assert choices.take(first) is None
+    acks.forget(ConnectionId(1))
+    assert acks.take(first) == acks.take(second) == RequestId(7)
+    assert acks.take(first) is None

@@ -1,4 +1,4 @@
-"""Users who chose to be invisible, as a gateway knows them."""
+"""A gateway's tracking of invisible users."""
 
 from crdt import Row
 from presence_actors.core.gateway.invisible_users import InvisibleUsers
@@ -12,8 +12,8 @@ def invisible(user: str) -> Row:
     return intent(user, status="invisible")._replace(holder=FOR_ALL)
 
 
-def test_searches_for_entries_have_a_rest_between_them() -> None:
-    """Each looks at all entries of the gateway: many choices must not keep it busy."""
+def test_scans_for_entries_are_rate_limited() -> None:
+    """Each scan visits all entries, so a burst of intents must not keep the gateway busy."""
     hidden = InvisibleUsers()
     room = TopicView(LOBBY, SHARD, invisible=hidden.of("default"))
     for user in ("alice", "bob", "carol"):

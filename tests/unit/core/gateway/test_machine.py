@@ -1,4 +1,4 @@
-"""One gateway, as transcripts: what clients say and replicas tell, and exactly what follows."""
+"""Transcripts of one gateway: input from clients and replicas, and its exact effects."""
 
 from __future__ import annotations
 
@@ -57,18 +57,18 @@ S1 = SessionId("s1")
 
 
 def ends(stage: Stage) -> list[tuple[str, str]]:
-    """The ends that replicas were told of: topic and reason."""
+    """Return the topic and the reason of each tombstone that the replicas stored."""
     written = [row for replica in stage.replicas.values() for row in replica.written]
     return [(row.key[0], decode_end(row.value).reason) for row in written if not row.live]
 
 
 def last_row(stage: Stage, topic: str = LOBBY) -> Row:
-    """The newest version of Alice's entry that the replica has."""
+    """Return the replica's newest row of Alice's entry."""
     return stage.replica.rows[topic, "alice", "s1"]
 
 
 def refused(code: ErrorCode, message: str, request: int | None = None) -> Err:
-    """A refusal."""
+    """Return an error frame."""
     return Err(code=code, message=message, id=request)
 
 
@@ -76,7 +76,7 @@ def refused(code: ErrorCode, message: str, request: int | None = None) -> Err:
 
 
 def test_a_hello_is_answered_by_a_welcome_with_a_session_that_resumes() -> None:
-    """A client without a session gets one; everything it has to keep to is told."""
+    """A client without a session gets one, with all the timings that it must follow."""
     stage = Stage()
     welcome = only(stage.says(alice := stage.connects(), Hello(device="web")), alice)
     assert isinstance(welcome, Welcome)
@@ -104,7 +104,7 @@ def test_nothing_is_granted_before_hello(message: ClientMessage) -> None:
     """The connection stays: its hello may follow."""
     stage = Stage()
     alice = stage.connects()
-    assert stage.refuses(alice, message) == refused(ErrorCode.BAD_FRAME, "say hello first")
+    assert stage.refuses(alice, message) == refused(ErrorCode.BAD_FRAME, "send hello first")
     assert isinstance(only(stage.says(alice, Hello()), alice), Welcome)
 
 
@@ -112,27 +112,27 @@ def test_a_second_hello_is_refused_and_changes_nothing() -> None:
     """One connection carries one session."""
     stage = Stage()
     alice = stage.enters()
-    assert stage.refuses(alice, Hello()) == refused(ErrorCode.BAD_FRAME, "hello was said already")
+    assert stage.refuses(alice, Hello()) == refused(ErrorCode.BAD_FRAME, "hello was already sent")
     assert stage.machine.inspect().sessions == 1
 
 
 @pytest.mark.parametrize(
     "hello", [Hello(status="invisible"), Hello(resume=-1), Hello(resume=RESUME_MAX + 1)]
 )
-def test_a_hello_that_makes_no_sense_ends_the_connection(hello: Hello) -> None:
-    """With a sentence, and a code that says not to try again."""
+def test_an_invalid_hello_closes_the_connection(hello: Hello) -> None:
+    """The client gets an error message and a close code that forbids a retry."""
     stage = Stage()
     alice = stage.connects()
-    words = "status must be online, away or dnd, and resume a small count"
+    error = f"status must be online, away or dnd, and resume from 0 to {RESUME_MAX}"
     assert stage.says(alice, hello) == [
-        Deliver([alice], refused(ErrorCode.BAD_FRAME, words)),
+        Deliver([alice], refused(ErrorCode.BAD_FRAME, error)),
         CloseClient(alice, CloseCode.BAD, "bad hello"),
     ]
     assert stage.machine.inspect().connections == 0
 
 
 def test_bye_ends_everything_at_once_with_the_reason_left() -> None:
-    """No grace; what the driver says of the connection afterwards is late."""
+    """There is no grace period, and the driver's later disconnect has no effect."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Set(topic="room:lobby"))
@@ -143,20 +143,19 @@ def test_bye_ends_everything_at_once_with_the_reason_left() -> None:
     assert stage.machine.inspect().sessions == 0
 
 
-def test_a_connection_that_was_closed_in_order_leaves_at_once() -> None:
-    """As after a bye."""
+def test_an_orderly_close_ends_the_session_at_once() -> None:
     stage = Stage()
     stage.loses(stage.enters(), orderly=True)
     stage.ticks()
     assert ends(stage) == [(OWN, "left")]
 
 
-# ------------------------------------------------------------------------------ leases and patience
+# ------------------------------------------------------------------------- leases, tokens and drain
 
 
 @pytest.mark.parametrize("said_hello", [True, False])
 def test_a_silent_connection_is_closed_at_the_end_of_its_lease(said_hello: bool) -> None:
-    """And its session, if it has one, has the grace from then on."""
+    """The grace period of its session, if any, starts then."""
     stage = Stage()
     alice = stage.connects()
     if said_hello:
@@ -167,7 +166,7 @@ def test_a_silent_connection_is_closed_at_the_end_of_its_lease(said_hello: bool)
 
 
 def test_thousands_that_fall_silent_together_are_closed_a_few_at_a_time() -> None:
-    """As after a cut in front of the gateway."""
+    """This happens after a partition between the clients and the gateway."""
     stage = Stage()
     crowd = [stage.connects() for _ in range(DUE_AT_ONCE + 1)]
     stage.passes(KNOBS.client_lease_ms - 1)
@@ -186,8 +185,8 @@ def test_any_frame_renews_the_lease(message: ClientMessage) -> None:
     assert stage.machine.inspect().connections == 1
 
 
-def test_a_ping_is_answered_with_its_own_mark_and_our_time() -> None:
-    """Also when something else fell due at that moment."""
+def test_a_pong_has_the_time_of_the_ping_and_of_the_server() -> None:
+    """This also holds when a deadline is due at the same moment."""
     stage = Stage()
     alice = stage.enters()
     pong = Pong(t=2.5, server_ms=WallMs(WALL + stage.at))
@@ -200,8 +199,8 @@ def test_a_ping_is_answered_with_its_own_mark_and_our_time() -> None:
     assert stage.machine.inspect().heartbeats == 2
 
 
-def test_who_is_not_connected_is_not_heard() -> None:
-    """Frames may be on their way when a connection is closed."""
+def test_frames_of_a_closed_connection_are_ignored() -> None:
+    """Frames may be in flight when a connection closes."""
     stage = Stage()
     gone = stage.enters()
     stage.says(gone, Bye())
@@ -210,8 +209,8 @@ def test_who_is_not_connected_is_not_heard() -> None:
     assert stage.happens(ClientRefused(gone)) == []
 
 
-def test_a_few_unreadable_frames_are_forgiven_and_more_are_not() -> None:
-    """The adapter has answered each; the one too many closes for good."""
+def test_too_many_bad_frames_close_the_connection() -> None:
+    """The adapter has already answered each frame."""
     stage = Stage()
     alice = stage.enters()
     for _ in range(BAD_FRAMES_MAX):
@@ -222,14 +221,14 @@ def test_a_few_unreadable_frames_are_forgiven_and_more_are_not() -> None:
 
 
 def test_a_connection_ends_with_its_token() -> None:
-    """The session has its grace to come with a new one."""
+    """The client can resume with a new token within the grace period."""
     stage = Stage()
     alice = stage.connects(expires=stage.at + 5_000)
     stage.says(alice, Hello(session=S1))
     assert stage.passes(4_999) == []
-    words = "the token has expired: connect with a new one"
+    error = "the token has expired: connect with a new one"
     assert stage.passes(1) == [
-        Deliver([alice], refused(ErrorCode.TOKEN_EXPIRED, words)),
+        Deliver([alice], refused(ErrorCode.TOKEN_EXPIRED, error)),
         CloseClient(alice, CloseCode.UNAUTHORIZED, "token expired"),
     ]
     stage.enters(resume=1)
@@ -237,15 +236,15 @@ def test_a_connection_ends_with_its_token() -> None:
 
 
 def test_a_connection_lasts_as_long_as_the_newest_token_of_its_user() -> None:
-    """The welcome says how long that is. A token of somebody else changes nothing."""
+    """The welcome reports the remaining time. Another user's token changes nothing."""
     stage = Stage()
     alice = stage.connects(expires=stage.at + 5_000)
     assert only(stage.says(alice, Hello(session=S1)), alice).token_ms == 5_000
     stage.passes(4_000)
     renewed = Identity(Namespace("default"), UserId("alice"), WallMs(WALL + stage.at + 9_000))
     bobs = Identity(Namespace("default"), UserId("bob"), renewed.expires)
-    words = "this token is not alice's: open another connection"
-    refusal = Deliver([alice], refused(ErrorCode.FORBIDDEN, words))
+    error = "this token is not alice's: open another connection"
+    refusal = Deliver([alice], refused(ErrorCode.FORBIDDEN, error))
     assert stage.happens(TokenRenewed(alice, bobs)) == [refusal]
     welcome = only(stage.happens(TokenRenewed(alice, renewed)), alice)
     assert (welcome.session, welcome.token_ms) == (S1, 9_000)
@@ -254,7 +253,7 @@ def test_a_connection_lasts_as_long_as_the_newest_token_of_its_user() -> None:
 
 
 def test_a_connection_that_is_gone_is_not_closed_once_more() -> None:
-    """Its lease and its token are nobody's any more."""
+    """Its lease and its token's deadline are released."""
     stage = Stage()
     alice = stage.connects(expires=stage.at + 5_000)
     stage.says(alice, Hello(session=S1))
@@ -262,8 +261,8 @@ def test_a_connection_that_is_gone_is_not_closed_once_more() -> None:
     assert stage.passes(2 * KNOBS.client_lease_ms) == []
 
 
-def test_after_a_pause_nobody_is_judged_before_the_input_was_read() -> None:
-    """Leases ran out while the machine slept; the beats that renew them come a moment later."""
+def test_after_a_stall_no_lease_expires_before_the_input_is_read() -> None:
+    """Leases ran out during the stall, and the heartbeats that renew them are still unread."""
     stage = Stage()
     alice, silent = stage.enters(), stage.enters("bob")
     stage.at += 2 * KNOBS.client_lease_ms
@@ -275,7 +274,7 @@ def test_after_a_pause_nobody_is_judged_before_the_input_was_read() -> None:
 
 
 def test_a_drained_gateway_sends_its_clients_to_the_others_and_ends_no_session() -> None:
-    """They are told where to go; two of them may go at once."""
+    """The `goaway` lists the other gateways, which can admit two clients at once."""
     stage = Stage()
     alice, bob = stage.enters(), stage.enters("bob")
     assert stage.happens(DrainRequested("deploy")) == [
@@ -288,8 +287,8 @@ def test_a_drained_gateway_sends_its_clients_to_the_others_and_ends_no_session()
     assert stage.happens(DrainRequested("deploy")) == []
 
 
-def test_a_drained_gateway_takes_nobody_in_until_it_is_told_to() -> None:
-    """Who comes nevertheless is sent on; before 2026-11-24 it was welcomed."""
+def test_a_drained_gateway_admits_no_client_until_the_drain_is_cancelled() -> None:
+    """A new client is sent to the other gateways."""
     stage = Stage()
     stage.happens(DrainRequested("deploy", spread_ms=1_000))
     assert stage.machine.inspect().ready is False
@@ -308,7 +307,7 @@ def test_a_drained_gateway_takes_nobody_in_until_it_is_told_to() -> None:
 
 
 def test_clients_are_sent_away_one_after_the_other_and_need_not_wait_to_come_back() -> None:
-    """The spread is in the times of the closes, so none is in the way back."""
+    """The closes are spread over time, so the reconnects need no delay."""
     stage = Stage()
     alice, bob = stage.enters(), stage.enters("bob")
     first = stage.happens(DrainRequested("deploy", spread_ms=1_000))
@@ -321,8 +320,8 @@ def test_clients_are_sent_away_one_after_the_other_and_need_not_wait_to_come_bac
 # -------------------------------------------------------------------------------------------- rooms
 
 
-def test_a_set_puts_the_session_into_the_room_and_says_since_when() -> None:
-    """A later one replaces the meta and keeps the start."""
+def test_a_set_joins_the_room_and_returns_the_join_time() -> None:
+    """A later `set` replaces the meta and keeps the join time."""
     stage = Stage()
     alice = stage.enters()
     since = WallMs(WALL + stage.at)
@@ -342,7 +341,7 @@ def test_a_set_puts_the_session_into_the_room_and_says_since_when() -> None:
 def test_a_resuming_client_may_repeat_its_start_within_its_session(
     claimed: int, granted: int
 ) -> None:
-    """Neither before the session began nor further ahead than clocks may differ."""
+    """The time is clamped between the session's start and the greatest clock drift."""
     stage = Stage()
     alice = stage.enters()
     assert stage.at == 60
@@ -350,8 +349,8 @@ def test_a_resuming_client_may_repeat_its_start_within_its_session(
     assert only(stage.says(alice, message), alice) == Ok(id=1, since=WallMs(WALL + granted))
 
 
-def test_who_gives_no_id_gets_no_ok() -> None:
-    """The change is made all the same."""
+def test_a_request_without_an_id_gets_no_ok() -> None:
+    """The change is still applied."""
     stage = Stage()
     alice = stage.enters()
     silent: list[ClientMessage] = [
@@ -368,7 +367,7 @@ def test_who_gives_no_id_gets_no_ok() -> None:
 
 
 def test_a_status_of_the_device_goes_to_all_its_entries() -> None:
-    """One that changes nothing writes nothing; an unknown one is refused."""
+    """An unchanged status writes nothing, and an unknown one is refused."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Set(topic="room:lobby"))
@@ -381,21 +380,21 @@ def test_a_status_of_the_device_goes_to_all_its_entries() -> None:
     before = stage.machine.inspect().changes_in
     stage.says(alice, Set(status="away"))
     assert stage.machine.inspect().changes_in == before
-    words = "status 'invisible' must be online, away or dnd"
+    error = "status 'invisible' must be online, away or dnd"
     assert stage.refuses(alice, Set(id=2, status="invisible", topic="room:x")) == refused(
-        ErrorCode.BAD_FRAME, words, 2
+        ErrorCode.BAD_FRAME, error, 2
     )
 
 
-def test_a_session_may_be_in_so_many_rooms_and_no_more() -> None:
-    """It may change what it has in those, and take another one after leaving one."""
+def test_the_rooms_of_a_session_are_limited() -> None:
+    """At the limit, it can still update its entries, or leave one room and join another."""
     stage = Stage()
     alice = stage.enters()
     for number in range(ROOMS_PER_SESSION_MAX):
         assert stage.says(alice, Set(topic=f"room:{number}")) == []
-    words = f"a session may be in {ROOMS_PER_SESSION_MAX} rooms; leave one first"
+    error = f"a session may be in {ROOMS_PER_SESSION_MAX} rooms; leave one first"
     assert stage.refuses(alice, Set(id=1, topic="room:more")) == refused(
-        ErrorCode.TOO_MANY, words, 1
+        ErrorCode.TOO_MANY, error, 1
     )
     assert stage.says(alice, Set(topic="room:0", meta={"a": 1})) == []
     stage.says(alice, Unset(topic="room:0"))
@@ -404,7 +403,6 @@ def test_a_session_may_be_in_so_many_rooms_and_no_more() -> None:
 
 @pytest.mark.parametrize("topic", ["user:alice", "room:more"])
 def test_a_set_that_is_refused_leaves_the_status_as_it_was(topic: str) -> None:
-    """Found on 2026-11-24: the status was taken although the room was not granted."""
     stage = Stage()
     alice = stage.enters()
     for number in range(ROOMS_PER_SESSION_MAX):
@@ -416,7 +414,7 @@ def test_a_set_that_is_refused_leaves_the_status_as_it_was(topic: str) -> None:
 
 
 def test_a_patch_changes_a_part_of_the_meta() -> None:
-    """As RFC 7396 says, and the start stays."""
+    """It follows RFC 7396 and keeps the join time."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Set(topic="room:lobby", meta={"a": 1, "b": 2}))
@@ -429,7 +427,7 @@ def test_a_patch_changes_a_part_of_the_meta() -> None:
 
 
 def test_patches_that_add_up_to_too_much_are_refused() -> None:
-    """Each is small enough; the room keeps what it had."""
+    """Each part is within the limit. The entry keeps its previous meta."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Set(topic="room:lobby", meta={"a": "x" * (META_BYTES_MAX - 20)}))
@@ -444,12 +442,12 @@ def test_patches_that_add_up_to_too_much_are_refused() -> None:
 @pytest.mark.parametrize(
     "message", [Patch(id=1, topic="room:lobby", meta={}), Unset(id=1, topic="room:lobby")]
 )
-def test_a_room_that_one_is_not_in_can_be_neither_patched_nor_left(message: Patch | Unset) -> None:
-    """The sentence says what to do."""
+def test_patch_and_unset_need_a_joined_room(message: Patch | Unset) -> None:
+    """The error explains what to do."""
     stage = Stage()
     alice = stage.enters()
-    words = "not in room:lobby: say set first"
-    assert stage.refuses(alice, message) == refused(ErrorCode.NOT_JOINED, words, 1)
+    error = "not in room:lobby: send set first"
+    assert stage.refuses(alice, message) == refused(ErrorCode.NOT_JOINED, error, 1)
 
 
 @pytest.mark.parametrize(
@@ -460,16 +458,16 @@ def test_a_room_that_one_is_not_in_can_be_neither_patched_nor_left(message: Patc
         Unset(id=1, topic="user:bob"),
     ],
 )
-def test_nobody_joins_a_users_topic(message: Set | Patch | Unset) -> None:
-    """Not even one's own."""
+def test_a_user_topic_cannot_be_joined(message: Set | Patch | Unset) -> None:
+    """This includes the client's own user."""
     stage = Stage()
     alice = stage.enters()
-    words = f"{message.topic} can be watched, not joined: the gateway alone writes it"
-    assert stage.refuses(alice, message) == refused(ErrorCode.FORBIDDEN, words, 1)
+    error = f"{message.topic} can be watched, not joined: only the gateway writes it"
+    assert stage.refuses(alice, message) == refused(ErrorCode.FORBIDDEN, error, 1)
 
 
-def test_leaving_a_room_is_no_leaving_of_the_others() -> None:
-    """Its end is written at once, with the reason."""
+def test_leaving_a_room_ends_only_that_entry() -> None:
+    """The tombstone is written at once, with the reason."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Set(topic="room:lobby"))
@@ -479,19 +477,19 @@ def test_leaving_a_room_is_no_leaving_of_the_others() -> None:
     assert ends(stage) == [(LOBBY, "left")]
 
 
-# -------------------------------------------------------------------- subscriptions and choices
+# ------------------------------------------------------------------------------------ subscriptions
 
 
-def test_a_connection_may_watch_so_many_topics_and_no_more() -> None:
-    """A refused frame watches none of its topics; what is watched already counts once."""
+def test_the_subscriptions_of_a_connection_are_limited() -> None:
+    """A refused frame subscribes to none of its topics. An existing subscription counts once."""
     stage = Stage()
     alice = stage.enters()
     topics = [f"room:{number}" for number in range(SUBSCRIPTIONS_PER_CONNECTION_MAX)]
     assert only(stage.says(alice, Sub(id=1, topics=topics)), alice) == Ok(id=1)
     assert only(stage.says(alice, Sub(id=2, topics=topics[:2])), alice) == Ok(id=2)
-    words = f"a connection may watch {SUBSCRIPTIONS_PER_CONNECTION_MAX} topics and users"
+    error = f"a connection may watch {SUBSCRIPTIONS_PER_CONNECTION_MAX} topics and users"
     assert stage.refuses(alice, Sub(id=3, topics=["room:0"], users=["bob"])) == refused(
-        ErrorCode.TOO_MANY, words, 3
+        ErrorCode.TOO_MANY, error, 3
     )
     assert stage.machine.inspect().subscriptions == SUBSCRIPTIONS_PER_CONNECTION_MAX
 
@@ -500,7 +498,7 @@ def test_a_connection_may_watch_so_many_topics_and_no_more() -> None:
 
 
 def test_a_segment_that_is_not_for_this_attachment_is_ignored() -> None:
-    """Another shard, another life of ours, another attempt, another sender."""
+    """The shard, the gateway's incarnation, the attempt or the sender differs."""
     stage = Stage()
     bob = stage.enters("bob")
     stage.says(bob, Sub(topics=["room:lobby"]))
@@ -530,15 +528,13 @@ def test_what_is_meant_for_a_worker_is_ignored() -> None:
     assert stage.hears(attach, Beat(life("a/g1"), W0, {})) == []
 
 
-def test_a_gateway_is_ready_when_its_replica_may_vouch_for_absence() -> None:
-    """Not before."""
+def test_a_gateway_is_ready_when_its_replica_is_synced() -> None:
     assert not Stage(cluster=False).machine.ready
     assert not Stage(ready=False).machine.ready
     assert Stage().machine.ready
 
 
-def test_the_picture_counts_what_there_is() -> None:
-    """Connections, sessions, topics, and what went in and out."""
+def test_inspect_counts_connections_sessions_topics_and_traffic() -> None:
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Sub(users=["alice"]))
@@ -553,7 +549,7 @@ def test_the_picture_counts_what_there_is() -> None:
 
 
 def test_contradictions_between_the_parts_are_found() -> None:
-    """A connection without its session, and a session whose connection has no lease."""
+    """A connection lacks its lease, or its session."""
     stage = Stage()
     alice = stage.enters()
     stage.machine._heartbeats.leases.release(alice)

@@ -1,4 +1,4 @@
-"""When subscribers are told: together, and less often of rooms into which many come at once."""
+"""Batching of changes into ticks, and the cooldown of busy rooms."""
 
 from __future__ import annotations
 
@@ -14,77 +14,77 @@ from tests.unit.core.builders import G1, LOBBY, entry
 from tests.unit.core.gateway.gateway_stage import Stage, only
 
 OFFICE = Topic("default/room:office")
-GATHER_MS = 5
-REST_MS = 20
+BATCH_MS = 5
+COOLDOWN_MS = 20
 
 
-def new_ticks() -> PublishSchedule:
-    """Ticks as by default."""
-    return PublishSchedule(gather_ms=GATHER_MS, rest_ms=REST_MS)
+def new_schedule() -> PublishSchedule:
+    """Return a schedule with the default settings."""
+    return PublishSchedule(batch_ms=BATCH_MS, cooldown_ms=COOLDOWN_MS)
 
 
-def test_topics_with_news_are_told_of_together_after_a_moment() -> None:
-    """The first that has some says when."""
-    ticks = new_ticks()
-    assert ticks.take(Instant(0)) == []
-    ticks.add(OFFICE, Instant(0), soon=True)
-    ticks.add(LOBBY, Instant(3), soon=True)
-    ticks.add(OFFICE, Instant(4), soon=True)
-    assert (ticks.at, ticks.take(Instant(GATHER_MS - 1))) == (GATHER_MS, [])
-    assert (ticks.take(Instant(GATHER_MS)), ticks.at) == ([OFFICE, LOBBY], None)
+def test_changed_topics_tick_together() -> None:
+    """The first change sets the time."""
+    schedule = new_schedule()
+    assert schedule.take(Instant(0)) == []
+    schedule.add(OFFICE, Instant(0), soon=True)
+    schedule.add(LOBBY, Instant(3), soon=True)
+    schedule.add(OFFICE, Instant(4), soon=True)
+    assert (schedule.at, schedule.take(Instant(BATCH_MS - 1))) == (BATCH_MS, [])
+    assert (schedule.take(Instant(BATCH_MS)), schedule.at) == ([OFFICE, LOBBY], None)
 
 
-def test_a_busy_topic_gathers_between_its_frames_and_a_quiet_one_does_not_wait_for_it() -> None:
-    """Each frame goes to all who watch the topic, however many changes are in it."""
-    ticks = new_ticks()
+def test_a_busy_topic_is_batched_without_delaying_a_quiet_one() -> None:
+    """Each frame goes to all subscribers, however many changes it contains."""
+    schedule = new_schedule()
     told: list[tuple[int, Topic]] = []
-    for now in range(3 * REST_MS):
-        told += [(now, topic) for topic in ticks.take(Instant(now))]
-        ticks.add(LOBBY, Instant(now), soon=True)
-        if now == REST_MS + GATHER_MS + 2:
-            ticks.add(OFFICE, Instant(now), soon=True)
+    for now in range(3 * COOLDOWN_MS):
+        told += [(now, topic) for topic in schedule.take(Instant(now))]
+        schedule.add(LOBBY, Instant(now), soon=True)
+        if now == COOLDOWN_MS + BATCH_MS + 2:
+            schedule.add(OFFICE, Instant(now), soon=True)
     assert [now for now, topic in told if topic == LOBBY] == [5, 25, 45]
-    assert [now for now, topic in told if topic == OFFICE] == [REST_MS + 2 * GATHER_MS + 2]
+    assert [now for now, topic in told if topic == OFFICE] == [COOLDOWN_MS + 2 * BATCH_MS + 2]
 
 
 @pytest.mark.parametrize("told_at", [None, 0, 990])
-def test_an_end_is_not_told_at_once(told_at: int | None) -> None:
-    """What takes it back may be on its way, and neither is told then."""
-    ticks = new_ticks()
+def test_a_leave_waits_for_the_cooldown(told_at: int | None) -> None:
+    """A change that undoes it may be in flight, and then neither is published."""
+    schedule = new_schedule()
     if told_at is not None:
-        ticks.add(LOBBY, Instant(told_at - GATHER_MS), soon=True)
-        assert ticks.take(Instant(told_at)) == [LOBBY]
-    ticks.add(LOBBY, Instant(1_000), soon=True)
-    ticks.add(LOBBY, Instant(1_001))
-    due = 1_001 + REST_MS if told_at != 990 else 990 + REST_MS
-    assert ticks.take(Instant(due - 1)) == []
-    assert ticks.take(Instant(due)) == [LOBBY]
+        schedule.add(LOBBY, Instant(told_at - BATCH_MS), soon=True)
+        assert schedule.take(Instant(told_at)) == [LOBBY]
+    schedule.add(LOBBY, Instant(1_000), soon=True)
+    schedule.add(LOBBY, Instant(1_001))
+    due = 1_001 + COOLDOWN_MS if told_at != 990 else 990 + COOLDOWN_MS
+    assert schedule.take(Instant(due - 1)) == []
+    assert schedule.take(Instant(due)) == [LOBBY]
 
 
-def test_a_gateway_that_is_late_gathers_longer() -> None:
-    """Topics that are told of together cost less, and it has no time for more."""
-    ticks = new_ticks()
-    ticks.add(LOBBY, Instant(0), soon=True)
-    assert ticks.take(Instant(2 * GATHER_MS)) == [LOBBY]
-    ticks.add(OFFICE, Instant(100), soon=True)
-    assert ticks.at == 100 + REST_MS
-    assert ticks.take(Instant(100 + REST_MS)) == [OFFICE]
-    ticks.add(OFFICE, Instant(200), soon=True)
-    assert ticks.at == 200 + GATHER_MS
+def test_a_late_gateway_batches_for_longer() -> None:
+    """Topics cost less when they tick together."""
+    schedule = new_schedule()
+    schedule.add(LOBBY, Instant(0), soon=True)
+    assert schedule.take(Instant(2 * BATCH_MS)) == [LOBBY]
+    schedule.add(OFFICE, Instant(100), soon=True)
+    assert schedule.at == 100 + COOLDOWN_MS
+    assert schedule.take(Instant(100 + COOLDOWN_MS)) == [OFFICE]
+    schedule.add(OFFICE, Instant(200), soon=True)
+    assert schedule.at == 200 + BATCH_MS
 
 
-def test_who_has_waited_long_enough_does_not_wait_for_a_busy_room() -> None:
-    """It would not know why nothing comes."""
-    ticks = new_ticks()
-    ticks.note_published(LOBBY, CROWD_ENTRIES, Instant(0))
-    ticks.add(LOBBY, Instant(1))
-    assert (ticks.take(Instant(GATHER_MS + 1)), ticks.at) == ([], CROWD_REST_MS)
-    ticks.hurry(LOBBY, Instant(50))
-    assert ticks.take(Instant(50)) == [LOBBY]
+def test_an_overdue_subscriber_does_not_wait_for_the_cooldown() -> None:
+    """Otherwise it would get no frame that explains the delay."""
+    schedule = new_schedule()
+    schedule.note_published(LOBBY, CROWD_ENTRIES, Instant(0))
+    schedule.add(LOBBY, Instant(1))
+    assert (schedule.take(Instant(BATCH_MS + 1)), schedule.at) == ([], CROWD_REST_MS)
+    schedule.hurry(LOBBY, Instant(50))
+    assert schedule.take(Instant(50)) == [LOBBY]
 
 
 def watcher(stage: Stage, *rooms: str) -> ConnectionId:
-    """Somebody who has seen that nobody is there."""
+    """Connect a subscriber that has received the snapshots of these rooms."""
     carol = stage.enters("carol", session=f"c{stage.connections}")
     stage.says(carol, Sub(topics=[f"room:{room}" for room in rooms]))
     stage.ticks()
@@ -92,24 +92,24 @@ def watcher(stage: Stage, *rooms: str) -> ConnectionId:
 
 
 def come(stage: Stage, *rows: Row) -> None:
-    """These come at another gateway, all at once."""
+    """Deliver rows from another gateway in one segment."""
     stage.hears(stage.replica.says(*(stage.replica.stamped(row) for row in rows)))
 
 
 def crowd(count: int, *, first: int = 0, mood: int = 0) -> list[Row]:
-    """People in the lobby."""
+    """Return entries in the lobby."""
     numbers = range(first, first + count)
     return [entry(f"u{number}", holder=G1, meta={"mood": mood}) for number in numbers]
 
 
 def joined(message: object) -> int:
-    """How many a diff has join."""
+    """Return the number of joins in a diff."""
     assert isinstance(message, Diff)
     return len(message.joins)
 
 
-def test_a_room_into_which_many_come_gathers_longer_before_its_next_frame() -> None:
-    """With 300 who come within a moment, each frame of a tick would go to hundreds."""
+def test_many_joins_start_a_long_cooldown() -> None:
+    """If 300 users join within a moment, every tick would send a frame to hundreds of them."""
     stage = Stage()
     carol = watcher(stage, "lobby")
     come(stage, *crowd(CROWD_ENTRIES))
@@ -118,13 +118,13 @@ def test_a_room_into_which_many_come_gathers_longer_before_its_next_frame() -> N
     assert stage.passes(CROWD_REST_MS // 2) == []
     come(stage, *crowd(1, first=101))
     assert joined(only(stage.passes(CROWD_REST_MS // 2), carol)) == 2
-    # And as ever, once few come.
+    # The cooldown is short again once few users join.
     come(stage, *crowd(1, first=102))
     assert joined(only(stage.ticks(), carol)) == 1
 
 
-def test_a_room_in_which_many_change_is_told_of_at_each_tick() -> None:
-    """Nobody waits for a status because others have one, too; found by `make bench`."""
+def test_many_updates_start_no_long_cooldown() -> None:
+    """A status change is not delayed because many others happen with it."""
     stage = Stage()
     carol = watcher(stage, "lobby")
     come(stage, *crowd(CROWD_ENTRIES))
@@ -138,7 +138,7 @@ def test_a_room_in_which_many_change_is_told_of_at_each_tick() -> None:
 
 
 def test_other_rooms_do_not_wait_for_a_busy_one() -> None:
-    """Each has its own time."""
+    """Each room has its own cooldown."""
     stage = Stage()
     carol = watcher(stage, "lobby", "office")
     come(stage, *crowd(CROWD_ENTRIES))
@@ -150,8 +150,8 @@ def test_other_rooms_do_not_wait_for_a_busy_one() -> None:
     assert (told.topic, joined(told)) == ("room:office", 1)
 
 
-def test_who_opens_a_busy_room_sees_it_with_its_next_frame() -> None:
-    """All who watch a room go on from the same picture."""
+def test_a_new_subscriber_of_a_busy_room_is_served_on_its_next_tick() -> None:
+    """All subscribers of a room continue from the same state."""
     stage = Stage()
     watcher(stage, "lobby")
     come(stage, *crowd(CROWD_ENTRIES))

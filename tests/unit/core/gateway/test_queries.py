@@ -1,4 +1,4 @@
-"""Those who poll: an answer as soon as the topics are known, and never late."""
+"""Queries are answered as soon as their topics have loaded, and never after their deadline."""
 
 from __future__ import annotations
 
@@ -26,22 +26,22 @@ from presence_actors.core.vocabulary import (
     ViewFrame,
 )
 from tests.unit.core.builders import LOBBY, SHARD, WALL, life
-from tests.unit.core.gateway.gateway_stage import ALL_HEARD, KNOBS, Stage
+from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE, KNOBS, Stage
 
 
 def asks(stage: Stage, *users: str, request: int = 1) -> list[GatewayEffect]:
-    """Somebody asks for the lobby and for users."""
+    """Query the lobby and these users."""
     found = [UserId(user) for user in users]
     return stage.happens(QueryReceived(RequestId(request), "default", ["room:lobby"], found))
 
 
 def answers(effects: list[GatewayEffect]) -> list[Answer]:
-    """The answers among the effects."""
+    """Return the answers among the effects."""
     return [effect for effect in effects if isinstance(effect, Answer)]
 
 
 def test_a_query_is_answered_when_all_its_topics_are_known() -> None:
-    """The room with its cursor, and what the users show."""
+    """The answer has the room with its cursor, and the statuses of the users."""
     stage = Stage()
     since = WallMs(WALL + stage.at)
     alice = stage.enters()
@@ -92,8 +92,8 @@ def test_a_query_for_topics_that_are_known_is_answered_at_once() -> None:
     assert [answer.request for answer in answers(asks(stage, request=2))] == [2]
 
 
-def test_a_query_for_topics_that_do_not_come_says_so_in_time() -> None:
-    """A room that is starting, and a user of whom nothing is known."""
+def test_a_query_is_answered_in_time_if_its_topics_do_not_load() -> None:
+    """The room is `starting`, and the user is `unknown`."""
     stage = Stage()
     stage.replica.loads = False
     asks(stage, "bob")
@@ -103,8 +103,8 @@ def test_a_query_for_topics_that_do_not_come_says_so_in_time() -> None:
     assert [status.status for status in answer.users] == [UserStatus.UNKNOWN]
 
 
-def test_what_changed_and_is_not_told_yet_is_waited_for() -> None:
-    """An answer never contradicts what subscribers hear on the same tick."""
+def test_a_query_waits_for_unpublished_changes() -> None:
+    """An answer never contradicts what subscribers receive on the same tick."""
     stage = Stage()
     asks(stage)
     stage.ticks()
@@ -125,7 +125,7 @@ def test_a_query_for_nothing_is_answered_with_nothing() -> None:
 
 
 def test_topics_that_only_a_query_wanted_are_forgotten_after_a_while() -> None:
-    """A poller does not have to say that it is done."""
+    """A polling client does not have to unsubscribe."""
     stage = Stage()
     asks(stage, "bob")
     stage.ticks()
@@ -136,8 +136,8 @@ def test_topics_that_only_a_query_wanted_are_forgotten_after_a_while() -> None:
     assert stage.replica.topics == {}
 
 
-def test_a_query_whose_client_has_gone_is_forgotten() -> None:
-    """Its topics are kept warm no longer than others."""
+def test_a_query_is_dropped_when_its_client_disconnects() -> None:
+    """Its topics are kept only for the usual time."""
     stage = Stage()
     query = QueryReceived(RequestId(1), "default", ["room:lobby"], [], wait_ms=55_000)
     stage.happens(msgspec.structs.replace(query, cursor=knows_lobby(stage)))
@@ -147,18 +147,18 @@ def test_a_query_whose_client_has_gone_is_forgotten() -> None:
     assert stage.machine.inspect().topics == 0
 
 
-# --------------------------------------------------------------------------------- waiting for news
+# ------------------------------------------------------------------------------------- long polling
 
 
 def asks_for_lobby(stage: Stage, *, request: int = 1, **more: Any) -> Answer | None:
-    """The answer to a question about the lobby, if it comes at once."""
+    """Query the lobby, and return the answer if it is immediate."""
     query = QueryReceived(RequestId(request), "default", ["room:lobby"], [], **more)
     found = answers(stage.happens(query))
     return found[0] if found else None
 
 
 def knows_lobby(stage: Stage) -> str:
-    """The cursor of somebody who has seen the lobby."""
+    """Return the current cursor of the lobby."""
     query = QueryReceived(RequestId(99), "default", ["room:lobby"], [])
     (answer,) = answers(stage.happens(query) + stage.ticks())
     cursor = answer.topics[0].cursor
@@ -166,8 +166,8 @@ def knows_lobby(stage: Stage) -> str:
     return cursor
 
 
-def test_whoever_waits_with_a_cursor_is_answered_by_the_next_change_and_gets_only_that() -> None:
-    """Alice comes, then she goes; each is one answer, and in between nothing is said."""
+def test_a_long_poll_returns_only_the_next_change() -> None:
+    """Alice's join and her leave each produce one answer."""
     stage = Stage()
     bob = stage.enters("bob", session="s2")
     stage.says(bob, Set(topic="room:lobby"))
@@ -187,8 +187,8 @@ def test_whoever_waits_with_a_cursor_is_answered_by_the_next_change_and_gets_onl
     assert gone.topics[0].entries == []
 
 
-def test_whoever_waits_in_vain_is_told_so_when_the_time_is_over() -> None:
-    """With a cursor to go on from, and with no entry said again."""
+def test_a_long_poll_without_changes_is_answered_at_its_deadline() -> None:
+    """The answer has a cursor and repeats no entry."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Set(topic="room:lobby"))
@@ -201,8 +201,8 @@ def test_whoever_waits_in_vain_is_told_so_when_the_time_is_over() -> None:
     assert room.cursor is not None
 
 
-def test_who_missed_something_does_not_wait() -> None:
-    """The change came between two polls."""
+def test_a_long_poll_that_missed_a_change_is_answered_at_once() -> None:
+    """The change happened between two polls."""
     stage = Stage()
     cursor = knows_lobby(stage)
     alice = stage.enters()
@@ -215,7 +215,7 @@ def test_who_missed_something_does_not_wait() -> None:
 
 @pytest.mark.parametrize("cursor", ["", "garbage", "~", "~00"])
 def test_a_cursor_that_cannot_be_read_gets_the_whole_room_at_once(cursor: str) -> None:
-    """It is a hint, and no more."""
+    """A cursor is only a hint."""
     stage = Stage()
     knows_lobby(stage)
     alice = stage.enters()
@@ -227,8 +227,8 @@ def test_a_cursor_that_cannot_be_read_gets_the_whole_room_at_once(cursor: str) -
     assert (room.resumed, [entry.key for entry in room.entries]) == (False, ["alice"])
 
 
-def test_whom_a_view_cannot_hear_is_news_to_whoever_waits() -> None:
-    """No row tells it: the mark of the cursor does. When all can be heard again, that is news."""
+def test_a_change_of_reachability_answers_a_long_poll() -> None:
+    """No row changes, but the cursor's mark does. The same holds when the partition heals."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Set(topic="room:lobby"))
@@ -242,13 +242,13 @@ def test_whom_a_view_cannot_hear_is_news_to_whoever_waits() -> None:
     assert (room.resumed, room.entries) == (True, [])
     assert read_mark(room.cursor) != read_mark(cursor)
     assert asks_for_lobby(stage, request=2, cursor=room.cursor, wait_ms=20_000) is None
-    stage.hears(stage.replica.says(reach=ALL_HEARD))
+    stage.hears(stage.replica.says(reach=ALL_REACHABLE))
     (healed,) = answers(stage.ticks())
     assert (healed.topics[0].quality, healed.topics[0].silent) == (Quality.COMPLETE, [])
 
 
-def test_whoever_waits_for_users_is_answered_when_one_shows_something_else() -> None:
-    """The answer is all of them."""
+def test_a_long_poll_for_users_is_answered_when_a_status_changes() -> None:
+    """The answer contains all the users."""
     stage = Stage()
     people = [UserId("alice"), UserId("bob")]
     first = stage.happens(QueryReceived(RequestId(1), "default", [], people))
@@ -261,8 +261,7 @@ def test_whoever_waits_for_users_is_answered_when_one_shows_something_else() -> 
     assert after.cursor != before.cursor
 
 
-def test_what_is_waited_for_is_kept_and_then_forgotten() -> None:
-    """For as long as somebody waits, and the usual while."""
+def test_a_topic_is_kept_during_a_long_poll_and_dropped_later() -> None:
     stage = Stage()
     cursor = knows_lobby(stage)
     wait_ms = 3 * KNOBS.interest_linger_ms
@@ -279,7 +278,7 @@ def test_what_is_waited_for_is_kept_and_then_forgotten() -> None:
 
 
 def test_pages_add_up_to_the_room_and_each_entry_that_stays_is_in_one() -> None:
-    """While others come and go; what the pages miss comes with the cursor of the first."""
+    """Users join between pages. The first page's cursor returns the entries that were missed."""
     stage = Stage()
     for index in range(7):
         someone = stage.enters(f"u{index}", session=f"s{index}")
@@ -310,8 +309,8 @@ def test_pages_add_up_to_the_room_and_each_entry_that_stays_is_in_one() -> None:
     }
 
 
-def test_more_news_than_a_page_holds_is_a_page_of_the_whole() -> None:
-    """Differences have no pages."""
+def test_a_diff_larger_than_a_page_becomes_a_page_of_the_room() -> None:
+    """Diffs are not paginated."""
     stage = Stage()
     cursor = knows_lobby(stage)
     for index in range(3):
@@ -325,8 +324,8 @@ def test_more_news_than_a_page_holds_is_a_page_of_the_whole() -> None:
 
 
 @pytest.mark.parametrize(("age_ms", "stale"), [(4_000, False), (4_001, True)])
-def test_an_answer_says_whether_it_is_older_than_was_asked_for(age_ms: int, *, stale: bool) -> None:
-    """The age is that of the oldest part: of a zone that cannot be heard."""
+def test_an_answer_older_than_max_staleness_is_stale(age_ms: int, *, stale: bool) -> None:
+    """Its age is that of its oldest part, here a silent zone."""
     stage = Stage()
     knows_lobby(stage)
     at = WallMs(WALL + stage.at)
@@ -339,8 +338,8 @@ def test_an_answer_says_whether_it_is_older_than_was_asked_for(age_ms: int, *, s
     assert answer.stale is stale
 
 
-def test_who_is_offline_may_have_come_where_a_worker_is_silent() -> None:
-    """Who polls is told since when, and can ask for no older answer; watchers are not bothered."""
+def test_an_offline_status_has_as_of_while_a_worker_is_silent() -> None:
+    """Queries get the time and can limit its age. Subscribers get no frame."""
     stage = Stage()
     (before,) = answers(asks(stage, "bob") + stage.ticks())
     reach = Reach(ready=True, origins={life("a/w1"): WallMs(WALL)}, holders={}, zones={})
@@ -357,8 +356,7 @@ def test_who_is_offline_may_have_come_where_a_worker_is_silent() -> None:
     assert refused.stale
 
 
-def test_what_is_not_known_at_all_is_older_than_anything() -> None:
-    """A room that has not come, and a user of whom nothing is known."""
+def test_an_unloaded_room_or_user_is_always_stale() -> None:
     stage = Stage()
     stage.replica.loads = False
     query = QueryReceived(RequestId(1), "default", ["room:lobby"], [], max_staleness_ms=3_600_000)
@@ -370,7 +368,7 @@ def test_what_is_not_known_at_all_is_older_than_anything() -> None:
 
 
 def test_the_cursor_of_a_difference_does_not_fall_behind_what_was_seen_elsewhere() -> None:
-    """Else another gateway would not know that its bearer may know entries that it does not."""
+    """Otherwise the next gateway could not detect that the client may be ahead of it."""
     stage = Stage()
     knows_lobby(stage)
     elsewhere = VersionVector({Origin("a/w9/01"): Stamp(7)})
@@ -383,8 +381,8 @@ def test_the_cursor_of_a_difference_does_not_fall_behind_what_was_seen_elsewhere
         assert seen.dominates(elsewhere) is room.resumed
 
 
-def test_who_waits_for_news_of_a_room_that_is_not_known_yet_waits() -> None:
-    """Or a client that polls as it should would ask without a pause."""
+def test_a_long_poll_for_a_starting_room_waits() -> None:
+    """Otherwise a correct client would poll in a tight loop."""
     stage = Stage(ready=False)
     query = QueryReceived(RequestId(1), "default", ["room:lobby"], [])
     (first,) = answers(stage.happens(query) + stage.passes(1_500))

@@ -1,4 +1,4 @@
-"""What a gateway holds: graces, resumptions, what users chose, and the defence of entries."""
+"""Grace periods, resumes, intents, and conflicts over a gateway's entries."""
 
 from __future__ import annotations
 
@@ -46,38 +46,38 @@ from presence_actors.core.vocabulary import (
 )
 from presence_actors.errors import InvariantBroken
 from tests.unit.core.builders import G0, G1, LOBBY, WALL, at, end, entry, intent
-from tests.unit.core.gateway.gateway_stage import ALL_HEARD, KNOBS, Stage, closed, only, told
+from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE, KNOBS, Stage, closed, only, told
 
 OWN = "default/user:alice"
 S1 = SessionId("s1")
 
 
 def ends(stage: Stage) -> list[tuple[str, str]]:
-    """The ends that replicas were told of: topic and reason."""
+    """Return the topic and the reason of each tombstone that the replicas stored."""
     written = [row for replica in stage.replicas.values() for row in replica.written]
     return [(row.key[0], decode_end(row.value).reason) for row in written if not row.live]
 
 
 def last_row(stage: Stage, topic: str = LOBBY) -> Row:
-    """The newest version of Alice's entry that the replica has."""
+    """Return the replica's newest row of Alice's entry."""
     return stage.replica.rows[topic, "alice", "s1"]
 
 
 def shows(stage: Stage) -> tuple[str, bool]:
-    """What Alice's own entry says of her choice, and whether she is in the lobby."""
+    """Return the intent in Alice's own entry, and whether she is in the lobby."""
     return entry_intent(last_row(stage, OWN).status), last_row(stage).live
 
 
 def refused(code: ErrorCode, message: str, request: int | None = None) -> Err:
-    """A refusal."""
+    """Return an error frame."""
     return Err(code=code, message=message, id=request)
 
 
-# -------------------------------------------------------------------------- graces and resumptions
+# ------------------------------------------------------------------------ grace periods and resumes
 
 
-def test_a_lost_connection_is_nobodys_business_until_its_grace_is_over() -> None:
-    """Then its entries end by time-out."""
+def test_a_lost_connection_has_no_effect_during_its_grace_period() -> None:
+    """Afterwards its entries end with the reason `timeout`."""
     stage = Stage()
     watcher = stage.enters("bob")
     stage.says(watcher, Sub(users=["alice"]))
@@ -95,7 +95,7 @@ def test_a_lost_connection_is_nobodys_business_until_its_grace_is_over() -> None
 
 
 def test_thousands_that_went_together_end_a_few_at_a_time() -> None:
-    """What others say goes between: to end 10,000 at once took 200 ms on a slow machine."""
+    """Other events are handled in between. Ending 10,000 at once can take 200 ms."""
     stage, count = Stage(), 2 * DUE_AT_ONCE + 50
     crowd = [stage.connects(f"user-{number}") for number in range(count)]
     for connection in crowd:
@@ -115,8 +115,8 @@ def test_thousands_that_went_together_end_a_few_at_a_time() -> None:
     assert len(ends(stage)) == count
 
 
-def test_who_comes_back_within_the_grace_was_never_away() -> None:
-    """No end is written, and the session, its start and its rooms are those of before."""
+def test_a_resume_within_the_grace_period_keeps_the_session() -> None:
+    """No tombstone is written, and the session keeps its start and its rooms."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Set(topic="room:lobby", meta={"a": 1}))
@@ -132,7 +132,7 @@ def test_who_comes_back_within_the_grace_was_never_away() -> None:
 
 
 def test_a_newer_connection_of_a_session_replaces_the_older_one() -> None:
-    """Which is told so, finally."""
+    """The older connection gets a close code that forbids a retry."""
     stage = Stage()
     old = stage.enters()
     new = stage.connects()
@@ -146,7 +146,7 @@ def test_a_newer_connection_of_a_session_replaces_the_older_one() -> None:
 
 
 def test_an_older_connection_does_not_replace_a_newer_one() -> None:
-    """Its hello was on the way for long; the newer one stays."""
+    """The older connection's `hello` was delayed."""
     stage = Stage()
     new = stage.enters(resume=2)
     old = stage.connects()
@@ -157,7 +157,7 @@ def test_an_older_connection_does_not_replace_a_newer_one() -> None:
 
 
 def test_a_session_that_was_resumed_at_another_gateway_is_given_up() -> None:
-    """Its connection is closed finally, and no end is written."""
+    """Its connection is closed for good, and no tombstone is written."""
     stage = Stage()
     alice = stage.enters()
     winner = entry(topic=OWN, resume=1, holder=G1, written=900)
@@ -168,8 +168,7 @@ def test_a_session_that_was_resumed_at_another_gateway_is_given_up() -> None:
     assert stage.machine.inspect().sessions == 0
 
 
-def test_a_lingering_session_that_was_resumed_elsewhere_is_given_up_without_a_word() -> None:
-    """There is no connection to close."""
+def test_a_disconnected_session_that_was_resumed_elsewhere_is_dropped_silently() -> None:
     stage = Stage()
     stage.loses(stage.enters())
     winner = entry(topic=OWN, resume=1, holder=G1, written=900)
@@ -177,8 +176,8 @@ def test_a_lingering_session_that_was_resumed_elsewhere_is_given_up_without_a_wo
     assert stage.machine.inspect().sessions == 0
 
 
-def test_a_choice_is_answered_when_a_replica_has_it() -> None:
-    """So that ok means that it survives this gateway."""
+def test_an_intent_is_answered_when_a_replica_has_it() -> None:
+    """An `ok` means that the intent survives this gateway."""
     stage = Stage()
     alice = stage.enters()
     assert stage.says(alice, Intent(id=1, status="dnd")) == []
@@ -187,8 +186,7 @@ def test_a_choice_is_answered_when_a_replica_has_it() -> None:
     assert len(stage.replica.chosen) == 1
 
 
-def test_a_choice_whose_client_has_gone_is_kept_without_an_answer() -> None:
-    """The replica gets it all the same."""
+def test_an_intent_is_stored_even_if_its_client_disconnects() -> None:
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Intent(id=1, status="dnd"))
@@ -197,8 +195,7 @@ def test_a_choice_whose_client_has_gone_is_kept_without_an_answer() -> None:
     assert len(stage.replica.chosen) == 1
 
 
-def test_an_unknown_choice_is_refused() -> None:
-    """Nothing is written."""
+def test_an_unknown_intent_is_refused() -> None:
     stage = Stage()
     alice = stage.enters()
     words = "intent 'lost' must be one of online, away, dnd, invisible, or empty for none"
@@ -207,8 +204,8 @@ def test_an_unknown_choice_is_refused() -> None:
 
 
 @pytest.mark.parametrize(("left_ms", "hidden"), [(0, False), (1_000, True)])
-def test_a_choice_that_has_ended_already_hides_nobody(left_ms: int, hidden: bool) -> None:
-    """Found on 2026-11-24: its user was hidden until the replica had answered."""
+def test_an_expired_intent_does_not_make_its_user_invisible(left_ms: int, hidden: bool) -> None:
+    """This also holds while the replica's answer is pending."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Intent(id=1, status="invisible", until=WALL + stage.at + left_ms))
@@ -217,8 +214,8 @@ def test_a_choice_that_has_ended_already_hides_nobody(left_ms: int, hidden: bool
     assert written == ["", *(["invisible"] if hidden else [])]
 
 
-def test_an_invisible_user_leaves_all_rooms_and_enters_them_when_the_choice_ends() -> None:
-    """The session keeps them meanwhile, with what is set there."""
+def test_an_invisible_user_leaves_all_rooms_and_rejoins_when_the_intent_ends() -> None:
+    """The session keeps its rooms and their metas in the meantime."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Set(topic="room:lobby"))
@@ -235,8 +232,8 @@ def test_an_invisible_user_leaves_all_rooms_and_enters_them_when_the_choice_ends
     assert decode_entry(last_row(stage).value).meta == {"a": 1}
 
 
-def test_an_entry_carries_what_its_user_chose_beside_the_devices_status() -> None:
-    """In rooms, too, so that a user shows one status everywhere."""
+def test_an_entry_has_both_the_intent_and_the_device_status() -> None:
+    """This includes entries in rooms, so that a user has the same status everywhere."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Set(topic="room:lobby"))
@@ -246,11 +243,11 @@ def test_an_entry_carries_what_its_user_chose_beside_the_devices_status() -> Non
     assert (entry_status(row.status), entry_intent(row.status)) == (EntryStatus.ONLINE, "dnd")
 
 
-# ----------------------------------------------------------------------- before the choice is known
+# --------------------------------------------------------------------- before the intent has loaded
 
 
-def told_row(stage: Stage, topic: str = OWN) -> Row:
-    """The newest row of Alice's that went out, with the flags that it went out with."""
+def sent_row(stage: Stage, topic: str = OWN) -> Row:
+    """Return Alice's newest row as the gateway sent it, with its flags."""
     return stage.replica.heard[topic, "alice", "s1"]
 
 
@@ -263,10 +260,10 @@ def told_row(stage: Stage, topic: str = OWN) -> Row:
     ],
     ids=["forgotten", "older than the known one", "the known one"],
 )
-def test_a_choice_in_a_hello_counts_where_the_cluster_has_forgotten_it(
+def test_an_intent_in_a_hello_applies_if_the_cluster_has_lost_it(
     known: str | None, age_ms: int, expected: str
 ) -> None:
-    """From the first row of the session on."""
+    """It applies from the session's first row."""
     stage = Stage()
     if known is not None:
         chosen = intent(status=known)._replace(stamp=pack_stamp(WALL, 0))
@@ -279,8 +276,8 @@ def test_a_choice_in_a_hello_counts_where_the_cluster_has_forgotten_it(
     assert len(stage.replica.chosen) == (known is None)
 
 
-def test_an_entry_waits_until_its_users_choice_is_known() -> None:
-    """Somebody invisible must not be seen for the time of a round trip."""
+def test_an_entry_waits_until_the_intent_has_loaded() -> None:
+    """Otherwise an invisible user would be visible for a round trip."""
     stage = Stage()
     stage.replica.loads = False
     alice = stage.connects()
@@ -291,46 +288,45 @@ def test_an_entry_waits_until_its_users_choice_is_known() -> None:
     stage.hears(stage.replica.says(loaded=[OWN]))
     stage.ticks()
     assert [row.key[0] for row in stage.replica.written] == [OWN, LOBBY]
-    assert not told_row(stage).status & UNSURE
+    assert not sent_row(stage).status & UNSURE
 
 
-def test_an_entry_goes_out_as_unsure_when_the_choice_does_not_come_in_time() -> None:
-    """The replica shows nobody new by it. Once the choice is known, the entry goes out again."""
+def test_an_entry_is_sent_as_unsure_if_the_intent_does_not_load_in_time() -> None:
+    """The replica creates no entry from it. It is sent again once the intent has loaded."""
     stage = Stage()
     stage.replica.loads = False
     stage.says(stage.connects(), Hello(session=S1))
     stage.passes(KNOBS.snapshot_wait_ms + KNOBS.flush_ms)
-    assert told_row(stage).status & UNSURE
+    assert sent_row(stage).status & UNSURE
     assert stage.replica.written == []
     stage.hears(stage.replica.says(loaded=[OWN]))
     stage.ticks()
-    assert not told_row(stage).status & UNSURE
+    assert not sent_row(stage).status & UNSURE
     assert last_row(stage, OWN).live
 
 
-def test_a_replica_that_may_not_vouch_for_absence_leaves_the_choice_unknown() -> None:
-    """Its missing record proves nothing until it is ready."""
+def test_an_unsynced_replica_leaves_the_intent_unknown() -> None:
+    """A missing record proves nothing until the replica is synced."""
     stage = Stage(ready=False)
     stage.says(stage.connects(), Hello(session=S1))
     stage.passes(KNOBS.snapshot_wait_ms + KNOBS.flush_ms)
-    assert told_row(stage).status & UNSURE
-    stage.hears(stage.replica.says(reach=ALL_HEARD))
+    assert sent_row(stage).status & UNSURE
+    stage.hears(stage.replica.says(reach=ALL_REACHABLE))
     stage.ticks()
-    assert not told_row(stage).status & UNSURE
+    assert not sent_row(stage).status & UNSURE
 
 
-def test_who_is_known_to_be_invisible_enters_hidden() -> None:
-    """In the first row that goes out."""
+def test_the_first_row_of_an_invisible_user_is_invisible() -> None:
     stage = Stage()
     stage.replica.stamped(intent("alice", status="invisible"), durable=True)
     stage.enters()
     (row,) = stage.replica.written
     assert entry_intent(row.status) == "invisible"
-    assert not told_row(stage).status & UNSURE
+    assert not sent_row(stage).status & UNSURE
 
 
-def test_a_choice_that_was_made_elsewhere_ends_the_entries_here() -> None:
-    """They come back when it ends by itself."""
+def test_an_invisible_intent_from_another_gateway_ends_the_entries_here() -> None:
+    """They return when the intent expires."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Set(topic="room:lobby"))
@@ -345,8 +341,7 @@ def test_a_choice_that_was_made_elsewhere_ends_the_entries_here() -> None:
     assert shows(stage) == ("", True)
 
 
-def test_a_choice_that_is_on_its_way_counts_for_a_second_device() -> None:
-    """Before any replica has confirmed it."""
+def test_an_unacknowledged_intent_applies_to_a_second_device() -> None:
     stage = Stage()
     alice = stage.enters()
     stage.replica.is_there = False
@@ -359,7 +354,7 @@ def test_a_choice_that_is_on_its_way_counts_for_a_second_device() -> None:
 
 
 def test_a_session_that_ends_before_it_was_announced_leaves_nothing_behind() -> None:
-    """Nobody heard of it, so nobody hears of its end."""
+    """No entry was written, so no tombstone is needed."""
     stage = Stage()
     stage.replica.loads = False
     alice = stage.connects()
@@ -370,8 +365,8 @@ def test_a_session_that_ends_before_it_was_announced_leaves_nothing_behind() -> 
     assert stage.machine.inspect().sessions == 0
 
 
-def test_a_choice_changes_the_entries_of_its_user_and_no_others() -> None:
-    """A user without a session here has none."""
+def test_an_intent_rewrites_only_the_entries_of_its_user() -> None:
+    """Nothing is written for a user without a session here."""
     stage = Stage()
     stage.enters()
     bob = stage.enters("bob")
@@ -385,11 +380,11 @@ def test_a_choice_changes_the_entries_of_its_user_and_no_others() -> None:
     assert changes == [2, 2, 3]
 
 
-# ------------------------------------------------------------------------------------------ defence
+# ---------------------------------------------------------------------------------------- conflicts
 
 
-def test_a_row_that_was_beaten_under_our_own_resumption_is_refuted() -> None:
-    """By the smallest epoch that is greater; the session lives here and nobody sees a change."""
+def test_a_superseding_row_with_our_resume_number_is_refuted() -> None:
+    """The gateway uses the smallest greater epoch, and clients see no change."""
     stage = Stage()
     stage.enters(resume=1)
     ended = end(entry(topic=OWN, resume=1, attachment=4), written=900, reason="gateway_lost")
@@ -410,8 +405,8 @@ def test_a_row_that_was_beaten_under_our_own_resumption_is_refuted() -> None:
     ],
     ids=["another user", "another topic", "a smaller epoch", "our own row", "another session"],
 )
-def test_a_defeat_that_is_none_of_ours_changes_nothing(winner: Row) -> None:
-    """It was late, or is about something that we do not hold."""
+def test_an_irrelevant_superseding_row_changes_nothing(winner: Row) -> None:
+    """It is outdated, or concerns an entry that this gateway does not hold."""
     stage = Stage()
     stage.enters(resume=1)
     before = stage.machine.inspect()
@@ -421,7 +416,7 @@ def test_a_defeat_that_is_none_of_ours_changes_nothing(winner: Row) -> None:
 
 
 def test_a_replaced_session_keeps_what_it_has_not_announced_elsewhere_for_the_grace() -> None:
-    """Nobody sees it leave and come back; what never came ends with the reason."""
+    """Subscribers see no leave and join. A room that is never announced ends as `replaced`."""
     stage = Stage()
     alice = stage.enters()
     for room in ("room:lobby", "room:other", "room:third"):
@@ -439,9 +434,9 @@ def test_a_replaced_session_keeps_what_it_has_not_announced_elsewhere_for_the_gr
 
 
 def test_a_replaced_session_that_comes_back_announces_itself_again() -> None:
-    """With the entry of its user's topic, which it had lost, under the new resumption.
+    """It restores the entry in its user's topic under the new resume number.
 
-    A room comes with it when the client says it again: it may have left it elsewhere.
+    A room follows only when the client restates it, since the client may have left it elsewhere.
     """
     stage = Stage()
     alice = stage.enters()
@@ -459,8 +454,8 @@ def test_a_replaced_session_that_comes_back_announces_itself_again() -> None:
     assert ends(stage) == []
 
 
-def test_a_room_that_a_client_does_not_say_again_after_being_elsewhere_ends() -> None:
-    """After the grace, as left; who cannot have been elsewhere keeps its rooms."""
+def test_a_room_ends_if_a_client_that_was_elsewhere_does_not_restate_it() -> None:
+    """It ends as `left` after the grace period. A client that skipped no resume keeps its rooms."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Set(topic="room:lobby"))
@@ -477,7 +472,7 @@ def test_a_room_that_a_client_does_not_say_again_after_being_elsewhere_ends() ->
 
 
 def test_what_was_done_elsewhere_before_a_client_came_back_does_not_close_it() -> None:
-    """Another gateway says late that it had the session meanwhile: only that room is lost."""
+    """A row from the gateway in between arrives late, and only that room is lost."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Set(topic="room:lobby"))
@@ -492,8 +487,8 @@ def test_what_was_done_elsewhere_before_a_client_came_back_does_not_close_it() -
     assert stage.machine.inspect().connections == 1
 
 
-def test_all_that_is_held_is_announced_to_the_next_replica_under_its_number() -> None:
-    """Sessions that wait for their user's choice are not."""
+def test_all_entries_are_announced_to_the_next_replica_under_its_number() -> None:
+    """Sessions that wait for their user's intent are left out."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Set(topic="room:lobby"))
@@ -516,8 +511,10 @@ def test_all_that_is_held_is_announced_to_the_next_replica_under_its_number() ->
 
 
 @pytest.mark.parametrize(("began", "since"), [(-500, -500), (1_999, 1_999), (9_999, 10)])
-def test_a_session_began_when_its_id_says_but_not_in_the_future(began: int, since: int) -> None:
-    """It survives any gateway, and no clock of another machine is believed blindly."""
+def test_a_session_starts_at_the_time_in_its_id_unless_that_is_in_the_future(
+    began: int, since: int
+) -> None:
+    """The start survives a change of gateway, but other clocks are trusted within limits."""
     stage = Stage()
     assert stage.at == 10
     session = mint_session(WallMs(WALL + began), stage.rng)
@@ -527,8 +524,8 @@ def test_a_session_began_when_its_id_says_but_not_in_the_future(began: int, sinc
     assert welcome.since == WALL + since
 
 
-def test_who_resumes_without_any_change_writes_nothing() -> None:
-    """The same number again, after a connection that never got its welcome."""
+def test_an_unchanged_resume_writes_nothing() -> None:
+    """A client repeats its resume number if it never got the `welcome`."""
     stage = Stage()
     stage.loses(stage.enters(resume=1))
     before = stage.machine.inspect().changes_in
@@ -549,15 +546,15 @@ def test_a_session_without_connection_and_without_grace_is_a_contradiction() -> 
         stage.machine.check()
 
 
-def test_a_replica_is_told_what_is_held_in_its_shard_and_nothing_else() -> None:
-    """The user's topic and a room live in different shards."""
-    attachments = Upstreams(G0, host="", shards=8, replicas=1, knobs=KNOBS, now=at(0))
-    holding = SessionRegistry(G0, attachments, Subscriptions(G0, attachments, KNOBS), KNOBS)
+def test_an_announcement_has_only_the_entries_of_its_shard() -> None:
+    """The user's topic and the room are in different shards."""
+    upstreams = Upstreams(G0, host="", shards=8, replicas=1, knobs=KNOBS, now=at(0))
+    registry = SessionRegistry(G0, upstreams, Subscriptions(G0, upstreams, KNOBS), KNOBS)
     identity = Identity(Namespace("default"), UserId("alice"))
-    session = holding.admit(identity, Hello(), S1, EntryStatus.ONLINE, at(0))
-    holding.set_entry(session, LOBBY, WallMs(WALL), {}, at(0))
-    holding.run_due(at(KNOBS.snapshot_wait_ms))
-    rows = holding.rows_of(list(attachments))
-    found = {row.key[0]: link.shard for link in attachments for row in rows[link.shard]}
+    session = registry.admit(identity, Hello(), S1, EntryStatus.ONLINE, at(0))
+    registry.set_entry(session, LOBBY, WallMs(WALL), {}, at(0))
+    registry.run_due(at(KNOBS.snapshot_wait_ms))
+    rows = registry.rows_of(list(upstreams))
+    found = {row.key[0]: upstream.shard for upstream in upstreams for row in rows[upstream.shard]}
     assert found == {topic: shard_of(topic, shards=8) for topic in (session.topic, LOBBY)}
     assert len(set(found.values())) == 2

@@ -33,7 +33,7 @@ SINCE = WallMs(5)
 
 
 def alice(resume: int = 0) -> Session:
-    """A session of alice's desktop."""
+    """Return a session of Alice's desktop."""
     return Session(
         Identity(Namespace("default"), user("alice")),
         session("s1"),
@@ -57,11 +57,11 @@ def alice(resume: int = 0) -> Session:
     ],
 )
 def test_what_began_a_while_ago_is_only_said_again(since: int | None, *, again: bool) -> None:
-    """By our clock, which may have been set since, or by one that is ahead (seed 5638)."""
+    """Our clock may have been set since the `hello`, and another gateway's may be ahead."""
     connection = Connection(Identity(Namespace("default"), user("alice")), lease_ms=None)
     message = Set(topic="room:lobby", since=None if since is None else WallMs(since))
     assert not connection.is_restatement(message, at(0), drift_ms_max=20)
-    connection.greeted = Now(Instant(7), WallMs(1_000))
+    connection.hello_at = Now(Instant(7), WallMs(1_000))
     now = Now(Instant(17), WallMs(50))
     assert connection.is_restatement(message, now, drift_ms_max=20) is again
     assert not connection.is_restatement(Unset(topic="room:lobby"), now, drift_ms_max=20)
@@ -78,19 +78,19 @@ def test_what_began_a_while_ago_is_only_said_again(since: int | None, *, again: 
         ("my own session", None),
     ],
 )
-def test_a_session_that_we_named_says_when_it_began(text: str, start: int | None) -> None:
-    """Any other name says nothing, and is no error."""
+def test_a_minted_session_id_encodes_its_start(text: str, start: int | None) -> None:
+    """Any other id has no start, which is not an error."""
     assert session_start(text) == start
 
 
 @given(st.text())
-def test_no_name_of_a_session_is_an_error(text: str) -> None:
-    """Clients choose them."""
+def test_session_start_accepts_any_id(text: str) -> None:
+    """Clients choose the ids."""
     session_start(text)
 
 
 def test_a_session_has_a_name_a_topic_and_rooms() -> None:
-    """Its own topic is no room."""
+    """The user's own topic does not count as a room."""
     found = alice()
     found.set_entry(OWN, attachment=1, since=SINCE, meta={})
     found.set_entry(LOBBY, attachment=1, since=SINCE, meta={})
@@ -112,8 +112,8 @@ def test_an_entry_is_a_row_of_its_holder_without_a_stamp() -> None:
     assert (value.since, value.device, value.meta) == (SINCE, "desktop", {"a": 1})
 
 
-def test_an_end_carries_the_epoch_of_its_entry_and_a_reason() -> None:
-    """Never more: only the holder raises it."""
+def test_a_tombstone_has_the_epoch_of_its_entry_and_a_reason() -> None:
+    """The epoch is never greater: only the holder raises it."""
     found = alice(resume=1)
     found.set_entry(LOBBY, attachment=3, since=SINCE, meta={})
     row = found.end_row(LOBBY, G0, LeaveReason.TIMEOUT)
@@ -121,8 +121,8 @@ def test_an_end_carries_the_epoch_of_its_entry_and_a_reason() -> None:
     assert decode_end(row.value).reason == "timeout"
 
 
-def test_holding_again_changes_the_meta_and_not_the_beginning() -> None:
-    """Nor does it lower the epoch."""
+def test_setting_an_entry_again_changes_the_meta_and_keeps_the_start() -> None:
+    """It never lowers the epoch."""
     found = alice()
     found.set_entry(LOBBY, attachment=5, since=SINCE, meta={"a": 1})
     held = found.set_entry(LOBBY, attachment=4, since=WallMs(99), meta={"b": 2})
@@ -130,12 +130,11 @@ def test_holding_again_changes_the_meta_and_not_the_beginning() -> None:
     assert attachment_of(held.epoch) == 5
 
 
-def test_an_entry_that_comes_back_is_above_what_was_ended() -> None:
-    """Though its end may be on the way with it, and the epoch had been raised in defence.
+def test_a_rejoined_entry_has_a_greater_epoch_than_its_tombstone() -> None:
+    """This holds even if a refutation had raised the old epoch.
 
-    Found on 2026-11-24 by the returns of tests/simulation/test_resume_anywhere.py: a room left and
-    joined again within one flush was refused by the replica as too old, and its changes, a choice
-    to be invisible among them, were lost.
+    Otherwise the replica would refuse a room that is left and rejoined within one flush as too old,
+    and lose its changes. See also tests/simulation/test_resume_anywhere.py.
     """
     found = alice()
     found.set_entry(LOBBY, attachment=1, since=SINCE, meta={})
@@ -150,7 +149,7 @@ def test_an_entry_that_comes_back_is_above_what_was_ended() -> None:
 
 
 def test_only_so_many_ended_entries_are_remembered() -> None:
-    """As many as a session may be in; the oldest goes first."""
+    """The limit is that of a session's rooms, and the oldest is dropped first."""
     found = alice()
     for number in range(ROOMS_PER_SESSION_MAX + 1):
         topic = Topic(f"default/room:{number}")
@@ -161,7 +160,7 @@ def test_only_so_many_ended_entries_are_remembered() -> None:
 
 
 def test_a_new_attachment_or_resumption_raises_the_epoch() -> None:
-    """So that it beats what was written before."""
+    """The entry then supersedes its earlier rows."""
     found = alice()
     found.set_entry(LOBBY, attachment=1, since=SINCE, meta={})
     first = found.entries[LOBBY].epoch
@@ -174,7 +173,7 @@ def test_a_new_attachment_or_resumption_raises_the_epoch() -> None:
 
 
 def test_what_a_replaced_session_keeps_stays_under_its_old_resumption() -> None:
-    """The client is elsewhere, with a greater one."""
+    """The client is at another gateway, with a greater resume number."""
     found = alice()
     found.set_entry(LOBBY, attachment=1, since=SINCE, meta={})
     found.resume = 3

@@ -1,4 +1,4 @@
-"""What a gateway has seen of a shard, from replicas of which one may be behind another."""
+"""A gateway's progress in a shard, when one replica may be behind another."""
 
 from __future__ import annotations
 
@@ -17,106 +17,106 @@ EMPTY = Rows.empty()
 WRITTEN = WallMs(stamp_wall(stamp(5)))
 
 
-def news(
+def changes(
     *origins: Origin,
     upto: int = 5,
     rows: tuple[Row, ...] = (),
-    anew: bool = False,
+    full_resync: bool = False,
     more: bool = False,
 ) -> Changed:
-    """A replica has seen this much of these."""
-    seen = VersionVector(dict.fromkeys(origins or (Origin(W0),), stamp(upto)))
-    topics = [LOBBY] if anew else []
+    """Return a message with vectors that cover these origins up to `upto`."""
+    progress = VersionVector(dict.fromkeys(origins or (Origin(W0),), stamp(upto)))
+    topics = [LOBBY] if full_resync else []
     return Changed(
-        Rows.of(rows), EMPTY, (seen, seen), [], EMPTY, None, full_resync=topics, more=more
+        Rows.of(rows), EMPTY, (progress, progress), [], EMPTY, None, full_resync=topics, more=more
     )
 
 
-def taken(*told: Changed) -> ShardProgress:
-    """The first replica has told all this."""
-    seen = ShardProgress()
-    seen.begin(1)
-    for changed in told:
-        seen.take(changed)
-    return seen
+def taken(*messages: Changed) -> ShardProgress:
+    """Return the progress after these messages from the first replica."""
+    progress = ShardProgress()
+    progress.begin(1)
+    for changed in messages:
+        progress.take(changed)
+    return progress
 
 
 def test_vectors_hold_when_the_last_part_has_come() -> None:
-    """Whoever went on from an earlier one would miss the rest for ever."""
-    seen = taken(news(upto=3), news(upto=5, more=True))
-    assert seen.vectors[0] == seen.vectors[1] == VersionVector({Origin(W0): stamp(3)})
-    seen.take(news(upto=5))
-    assert seen.vectors[0] == seen.vectors[1] == VersionVector({Origin(W0): stamp(5)})
+    """A client that resumed from an earlier part would miss the rest forever."""
+    progress = taken(changes(upto=3), changes(upto=5, more=True))
+    assert progress.vectors[0] == progress.vectors[1] == VersionVector({Origin(W0): stamp(3)})
+    progress.take(changes(upto=5))
+    assert progress.vectors[0] == progress.vectors[1] == VersionVector({Origin(W0): stamp(5)})
 
 
 def test_the_keys_of_all_parts_count_together() -> None:
-    """Until the first of the next ones, or another replica speaks."""
+    """The next batch or a new attachment resets the keys."""
     alice, bob, carol = (entry(user) for user in ("alice", "bob", "carol"))
-    seen = taken(news(rows=(alice,), more=True), news(rows=(bob,), anew=True))
-    assert seen.received_keys == {alice.key, bob.key}
-    seen.take(news(rows=(carol,), more=True))
-    assert seen.received_keys == {carol.key}
-    seen.begin(2)
-    seen.take(news(rows=(bob,), anew=True))
-    assert seen.received_keys == {bob.key}
+    progress = taken(changes(rows=(alice,), more=True), changes(rows=(bob,), full_resync=True))
+    assert progress.received_keys == {alice.key, bob.key}
+    progress.take(changes(rows=(carol,), more=True))
+    assert progress.received_keys == {carol.key}
+    progress.begin(2)
+    progress.take(changes(rows=(bob,), full_resync=True))
+    assert progress.received_keys == {bob.key}
 
 
 def test_a_topic_from_a_replica_that_is_behind_is_partial_until_that_has_caught_up() -> None:
-    """Another one showed us to have seen more, of topics that we did not ask it for."""
-    seen = taken(news(upto=5))
-    seen.note_loaded(LOBBY, known=False)
-    seen.begin(2)
-    seen.take(news(upto=3))
-    for topic, known in ((LOBBY, True), (OTHER, False)):
-        seen.note_loaded(topic, known=known)
-    assert [seen.is_partial(topic) for topic in (LOBBY, OTHER)] == [False, True]
-    seen.take(news(upto=5))
-    assert not seen.is_partial(OTHER)
+    """The vectors come from a replica that was further ahead, but never sent this topic."""
+    progress = taken(changes(upto=5))
+    progress.note_loaded(LOBBY, incremental=False)
+    progress.begin(2)
+    progress.take(changes(upto=3))
+    for topic, incremental in ((LOBBY, True), (OTHER, False)):
+        progress.note_loaded(topic, incremental=incremental)
+    assert [progress.is_partial(topic) for topic in (LOBBY, OTHER)] == [False, True]
+    progress.take(changes(upto=5))
+    assert not progress.is_partial(OTHER)
 
 
 def test_a_topic_that_came_before_the_last_part_may_be_partial_too() -> None:
-    """Each part says how far the replica is, even if that does not hold for us yet."""
-    seen = taken(news(upto=5))
-    seen.begin(2)
-    seen.take(news(upto=3, more=True))
-    seen.note_loaded(OTHER, known=False)
-    assert seen.is_partial(OTHER)
-    seen.take(news(upto=5, more=True))
-    assert seen.is_partial(OTHER)
-    seen.take(news(upto=5))
-    assert not seen.is_partial(OTHER)
+    """Each part has the replica's vectors, even though they are not merged yet."""
+    progress = taken(changes(upto=5))
+    progress.begin(2)
+    progress.take(changes(upto=3, more=True))
+    progress.note_loaded(OTHER, incremental=False)
+    assert progress.is_partial(OTHER)
+    progress.take(changes(upto=5, more=True))
+    assert progress.is_partial(OTHER)
+    progress.take(changes(upto=5))
+    assert not progress.is_partial(OTHER)
 
 
-def test_a_partial_topic_stays_so_until_the_next_replica_has_told_all_of_it() -> None:
-    """That it has caught up says nothing of a topic that it has not been asked for yet."""
-    seen = taken(news(upto=5))
-    seen.begin(2)
-    seen.take(news(upto=3))
-    seen.note_loaded(OTHER, known=False)
-    seen.begin(3)
-    seen.take(news(upto=6))
-    assert seen.is_partial(OTHER)
-    seen.note_loaded(OTHER, known=True)
-    assert not seen.is_partial(OTHER)
+def test_a_topic_stays_partial_until_the_next_replica_has_sent_it() -> None:
+    """An up-to-date replica completes only the topics that were requested from it."""
+    progress = taken(changes(upto=5))
+    progress.begin(2)
+    progress.take(changes(upto=3))
+    progress.note_loaded(OTHER, incremental=False)
+    progress.begin(3)
+    progress.take(changes(upto=6))
+    assert progress.is_partial(OTHER)
+    progress.note_loaded(OTHER, incremental=True)
+    assert not progress.is_partial(OTHER)
 
 
-def test_a_dead_life_that_the_replica_does_not_know_is_forgotten_after_a_time() -> None:
-    """Not before, and not if the replica has heard of it meanwhile; nor one that may live."""
+def test_a_dead_incarnation_that_the_replica_lacks_is_forgotten_after_a_time() -> None:
+    """It is kept if the replica learns of it in the meantime, or if it may be alive."""
     old, new, far = Origin("a/w1/1"), Origin("a/w1/2"), Origin("b/w0/1")
-    seen = taken(news(old, far), news(new))
-    assert seen.take_forgotten(WallMs(WRITTEN - 1)) == []
-    seen.take(news(new))
-    assert seen.take_forgotten(WRITTEN) == [old]
-    assert seen.take_forgotten(WRITTEN) == []
-    for said in (news(old, new), news(new), news(old, new)):
-        seen.take(said)
-    assert seen.take_forgotten(WRITTEN) == []
+    progress = taken(changes(old, far), changes(new))
+    assert progress.take_forgotten(WallMs(WRITTEN - 1)) == []
+    progress.take(changes(new))
+    assert progress.take_forgotten(WRITTEN) == [old]
+    assert progress.take_forgotten(WRITTEN) == []
+    for said in (changes(old, new), changes(new), changes(old, new)):
+        progress.take(said)
+    assert progress.take_forgotten(WRITTEN) == []
 
 
 def test_nobody_is_shown_a_partial_room_before_the_next_replica_has_told_it() -> None:
-    """It could be older than what its watcher had seen."""
+    """The snapshot could be older than the subscriber's state."""
     stage, watchers = Stage(), list[ConnectionId]()
-    for loads in (True, False):  # The second one has yet to hear what the first one wrote.
+    for loads in (True, False):  # The second replica lacks the writes of the first.
         stage.passes(KNOBS.gateway_beat_ms)
         stage.other.is_there, stage.other.loads, stage.replica.is_there = True, loads, False
         stage.passes(3 * KNOBS.peer_silence_ms)

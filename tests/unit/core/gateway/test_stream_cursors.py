@@ -1,4 +1,4 @@
-"""Those who only watch: many topics over one stream, and one word from which to go on."""
+"""Event streams, which carry many topics and resume from a single mark."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ WATCHER = ConnectionId(900)
 
 
 def watches(stage: Stage, sub: Sub, *, expires: int | None = None) -> list[GatewayEffect]:
-    """Somebody opens a stream; all that follows until the first tick is over."""
+    """Open an event stream, and return the effects up to its first tick."""
     end = None if expires is None else WallMs(WALL + expires)
     identity = Identity(Namespace("default"), UserId("app"), end)
     first = stage.happens(ClientConnected(WATCHER, identity, watches_only=True))
@@ -36,12 +36,12 @@ def watches(stage: Stage, sub: Sub, *, expires: int | None = None) -> list[Gatew
 
 
 def marks(effects: list[GatewayEffect]) -> list[Mark]:
-    """The marks among the effects."""
+    """Return the marks among the effects."""
     return [effect for effect in effects if isinstance(effect, Mark)]
 
 
-def test_a_watcher_hears_of_its_topics_and_is_nobody_itself() -> None:
-    """No session, no entry: a program that watches is not online."""
+def test_a_stream_receives_its_topics_and_has_no_session() -> None:
+    """A program that only watches does not count as online."""
     stage = Stage()
     heard = told(watches(stage, Sub(topics=["room:lobby"], users=["alice"])), WATCHER)
     assert [type(message) for message in heard] == [Snap, StatusFrame]
@@ -66,8 +66,8 @@ def test_the_mark_comes_behind_all_frames_of_its_tick() -> None:
     assert kinds == [Deliver, Deliver, Deliver, Mark]
 
 
-def test_who_resumes_from_a_mark_gets_what_it_missed_and_nothing_else() -> None:
-    """Of two rooms, the one that changed."""
+def test_a_stream_that_resumes_from_a_mark_gets_only_what_it_missed() -> None:
+    """Only one of the two rooms has changed."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Set(topic="room:lobby"))
@@ -85,8 +85,8 @@ def test_who_resumes_from_a_mark_gets_what_it_missed_and_nothing_else() -> None:
     ]
 
 
-def test_a_mark_says_nothing_of_a_shard_of_which_a_topic_has_not_come() -> None:
-    """Else that topic would be taken for known at the next gateway."""
+def test_a_mark_omits_a_shard_with_an_unloaded_topic() -> None:
+    """Otherwise the next gateway would assume that the client has that topic."""
     stage = Stage()
     alice = stage.enters()
     watches(stage, Sub(topics=["room:lobby"]))
@@ -98,8 +98,8 @@ def test_a_mark_says_nothing_of_a_shard_of_which_a_topic_has_not_come() -> None:
     assert read_cursor(mark.cursor) == {}
 
 
-def test_marks_come_no_more_often_than_they_help() -> None:
-    """Each second at most; whoever resumes from an older one hears some things twice."""
+def test_marks_are_sent_at_most_once_per_second() -> None:
+    """A client that resumes from an older mark receives some changes twice."""
     stage = Stage()
     watches(stage, Sub(topics=["room:lobby"]))
     alice = stage.enters()
@@ -114,18 +114,18 @@ def test_marks_come_no_more_often_than_they_help() -> None:
     assert len(marks(stage.ticks())) == 1
 
 
-def test_a_mark_that_fits_into_no_header_is_not_told() -> None:
-    """Whoever resumes without one gets everything again."""
+def test_a_mark_too_long_for_a_header_is_not_sent() -> None:
+    """A client that resumes without a mark gets everything again."""
     assert mark_for(WATCHER, "x" * EVENT_ID_CHARACTERS_MAX) is not None
     assert mark_for(WATCHER, "x" * (EVENT_ID_CHARACTERS_MAX + 1)) is None
 
 
-def test_nobody_else_is_told_marks() -> None:
-    """Who speaks the native protocol finds cursors in its frames."""
+def test_only_streams_get_marks() -> None:
+    """Native clients get cursors in their frames."""
     marks_of = StreamCursors()
     frame = Deliver([ConnectionId(1)], Pong(t=None, server_ms=WallMs(WALL)))
     assert marks_of.take_due([frame], at(0)) == []
-    marks_of.note_watcher(WATCHER)
+    marks_of.add_stream(WATCHER)
     assert marks_of.take_due([frame], at(0)) == []
     both = Deliver([ConnectionId(1), WATCHER], frame.message)
     assert marks_of.take_due([both, both], at(0)) == [WATCHER]
@@ -134,8 +134,8 @@ def test_nobody_else_is_told_marks() -> None:
     assert marks_of.take_due([both], later) == []
 
 
-def test_the_silence_of_a_watcher_means_nothing() -> None:
-    """It cannot speak. Whether its line lives, the edge sees."""
+def test_a_stream_has_no_lease() -> None:
+    """It cannot send heartbeats. The edge detects a dead connection."""
     stage = Stage()
     watches(stage, Sub(topics=["room:lobby"]))
     assert not [
@@ -146,8 +146,8 @@ def test_the_silence_of_a_watcher_means_nothing() -> None:
     assert stage.machine.inspect().connections == 1
 
 
-def test_a_watcher_is_heard_in_nothing_but_what_it_wants_to_watch() -> None:
-    """Whatever a driver makes up, nobody comes online by it."""
+def test_a_stream_can_only_subscribe() -> None:
+    """No frame from a driver can give it a session."""
     stage = Stage()
     watches(stage, Sub(topics=["room:lobby"]))
     for message in (Hello(), Set(topic="room:lobby"), Bye()):
@@ -156,7 +156,7 @@ def test_a_watcher_is_heard_in_nothing_but_what_it_wants_to_watch() -> None:
 
 
 def test_a_stream_ends_with_its_token() -> None:
-    """With the same code as a socket."""
+    """The close code is the same as for a WebSocket."""
     stage = Stage()
     watches(stage, Sub(topics=["room:lobby"]), expires=60_000)
     (closing,) = [effect for effect in stage.passes(60_000) if isinstance(effect, CloseClient)]
@@ -165,7 +165,7 @@ def test_a_stream_ends_with_its_token() -> None:
 
 
 def test_a_mark_does_not_fall_behind_what_was_seen_at_another_gateway() -> None:
-    """Else the next one would not know that the reader may know entries that it does not."""
+    """Otherwise the next gateway could not detect that the client may be ahead of it."""
     stage = Stage()
     elsewhere = VersionVector({Origin("a/w9/01"): Stamp(7)})
     sub = Sub(topics=["room:lobby"], cursor=write_cursor({SHARD: elsewhere}))
@@ -173,8 +173,8 @@ def test_a_mark_does_not_fall_behind_what_was_seen_at_another_gateway() -> None:
     assert read_cursor(mark.cursor)[SHARD].dominates(elsewhere)
 
 
-def test_who_waits_for_a_topic_may_still_go_on_from_where_it_was() -> None:
-    """A mark that came too early must not lose the one before it."""
+def test_a_stream_keeps_its_cursor_while_a_topic_is_pending() -> None:
+    """An early mark must not lose the progress of the previous one."""
     stage = Stage()
     stage.enters()
     (mark,) = marks(watches(stage, Sub(topics=["room:lobby"])))
@@ -189,8 +189,8 @@ def test_who_waits_for_a_topic_may_still_go_on_from_where_it_was() -> None:
     assert read_cursor(early.cursor) == read_cursor(mark.cursor)
 
 
-def test_a_mark_says_what_was_told_though_a_watched_user_waits_for_a_tick() -> None:
-    """Users come whole, and say nothing of what rooms have shown."""
+def test_a_user_topic_that_waits_for_a_tick_does_not_hold_back_the_mark() -> None:
+    """Statuses are sent in full, so only rooms count for a mark."""
     stage = Stage()
     bob, ann = stage.enters("bob", session="s2"), stage.enters("ann", session="s3")
     stage.says(ann, Set(topic="room:busy"))

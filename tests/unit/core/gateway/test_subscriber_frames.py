@@ -1,4 +1,4 @@
-"""Parts of rooms: frames that are cut to what a subscriber wants to see."""
+"""Filtering frames by a subscriber's range of users."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ B_TO_D = KeyRange(start="b", end="d")
 
 
 def entry(ref: str, name: str) -> Entry:
-    """Somebody in a room."""
+    """Return an entry of a user."""
     return Entry(ref=ref, key=UserId(name), status="online", device="web", since=WallMs(1), meta={})
 
 
 def leave(ref: str, name: str) -> Leave:
-    """Somebody who left it."""
+    """Return a leave of a user."""
     return Leave(ref=ref, key=UserId(name), reason="left")
 
 
 def test_a_range_has_its_start_and_not_its_end() -> None:
-    """So ranges that touch have nobody twice and leave nobody out; open ends leave out nobody."""
+    """Adjacent ranges thus have no overlap and no gap. An open end is unbounded."""
     names = ("", "a", "az", "b", "bob", "czz", "d", "\U0001f600")
     assert [name for name in names if name in B_TO_D] == ["b", "bob", "czz"]
     assert [name for name in names if name in KeyRange(end="b")] == ["", "a", "az"]
@@ -39,8 +39,8 @@ def test_a_range_has_its_start_and_not_its_end() -> None:
     assert all(name in KeyRange() for name in names)
 
 
-def test_a_difference_is_cut_to_who_is_in_the_range() -> None:
-    """And keeps everything else that it says; without a range it is left as it is."""
+def test_a_diff_is_filtered_by_the_range() -> None:
+    """Its other fields are kept. Without a range it is unchanged."""
     diff = Diff(
         topic="room:hall",
         joins=[entry("1", "alice"), entry("2", "bob")],
@@ -65,8 +65,8 @@ def test_a_difference_is_cut_to_who_is_in_the_range() -> None:
     assert told == [([whole], diff), ([some], filter_diff(diff, B_TO_D))]
 
 
-def test_a_judgement_names_the_doubtful_of_the_range_only() -> None:
-    """Who sees none of them still hears that the view is partial."""
+def test_a_view_frame_lists_only_the_unreachable_entries_in_the_range() -> None:
+    """The quality stays partial, even if none of them is in the range."""
     shown = [entry("1", "alice"), entry("2", "bob")]
     frame = ViewFrame(scope="room:hall", quality=Quality.PARTIAL, unreachable=["1", "2"])
     assert filter_view(frame, None, shown) is frame
@@ -76,8 +76,8 @@ def test_a_judgement_names_the_doubtful_of_the_range_only() -> None:
     assert filter_view(None, B_TO_D, shown) is None
 
 
-def test_a_check_is_of_the_picture_of_the_range() -> None:
-    """Or whoever sees a part would look again for ever."""
+def test_a_checksum_covers_only_the_range() -> None:
+    """Otherwise a subscriber with a range would resubscribe forever."""
     view = TopicView(Topic("default/room:hall"), ShardId(0))
     for number, name in ((0xA1, "alice"), (0xB0, "bob"), (0xB1, "caro")):
         view.published.entries["default/room:hall", name, "s"] = entry(f"{number:x}", name)
@@ -94,7 +94,7 @@ def test_a_check_is_of_the_picture_of_the_range() -> None:
 
 
 def test_who_was_told_that_a_view_is_not_complete_is_warned_until_it_hears_that_it_is() -> None:
-    """Also while it waits to be shown the room once more, on the same connection."""
+    """This also holds while it resubscribes on the same connection."""
     view, carol = TopicView(Topic("default/room:hall"), ShardId(0)), ConnectionId(1)
     view.published.view = ViewFrame(scope="room:hall", quality=Quality.PARTIAL)
     assert not is_warned(view, carol)

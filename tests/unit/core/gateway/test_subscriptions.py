@@ -1,4 +1,4 @@
-"""What clients watch: first frames, ticks, and how much of the truth is said to be seen."""
+"""First frames, ticks, and the reported quality of views."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ from tests.unit.core.builders import (
     name,
     stamp,
 )
-from tests.unit.core.gateway.gateway_stage import ALL_HEARD, KNOBS, NOT_READY, Stage, only, told
+from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE, KNOBS, NOT_READY, Stage, only, told
 
 OWN = "default/user:alice"
 ROOM = Sub(topics=["room:lobby"])
@@ -53,19 +53,19 @@ SILENT = WallMs(WALL + 7)
 
 
 def written(stage: Stage, row: Row) -> list[GatewayEffect]:
-    """Somebody at another gateway writes a row; what follows at once."""
+    """Deliver a row from another gateway, and return the immediate effects."""
     return stage.hears(stage.replica.says(stage.replica.stamped(row._replace(holder=G1))))
 
 
 def came(stage: Stage, user: str, **meta: object) -> Row:
-    """Somebody at another gateway enters the lobby, and it was told."""
+    """Join a user to the lobby at another gateway, and wait until that is published."""
     written(stage, entry(user, meta=meta))
     stage.ticks()
     return stage.replica.rows[LOBBY, user, "s1"]
 
 
 def watcher(stage: Stage, message: Sub = ROOM) -> ConnectionId:
-    """Somebody who watches, after the first frames."""
+    """Connect a subscriber that has received its first frames."""
     carol = stage.enters("carol", session=f"c{stage.connections}")
     stage.says(carol, message)
     stage.ticks()
@@ -73,12 +73,12 @@ def watcher(stage: Stage, message: Sub = ROOM) -> ConnectionId:
 
 
 def ref(user: str) -> str:
-    """The public name of an entry in the lobby."""
+    """Return the ref of a user's entry in the lobby."""
     return entry_ref((LOBBY, user, "s1"))
 
 
 def keys(message: object) -> tuple[list[str], list[str], list[str]]:
-    """Who joined, changed and left in a diff."""
+    """Return the users in a diff's joins, updates and leaves."""
     assert isinstance(message, Diff)
     return (
         [one.key for one in message.joins],
@@ -88,7 +88,7 @@ def keys(message: object) -> tuple[list[str], list[str], list[str]]:
 
 
 def view(quality: Quality, **fields: object) -> ViewFrame:
-    """A judgement of the lobby."""
+    """Return a view frame of the lobby."""
     return ViewFrame(scope="room:lobby", quality=quality, **fields)  # type: ignore[arg-type]
 
 
@@ -96,7 +96,7 @@ def view(quality: Quality, **fields: object) -> ViewFrame:
 
 
 def test_a_new_subscriber_gets_a_snapshot_and_then_net_changes() -> None:
-    """On ticks; between two of them nothing is said."""
+    """Frames are sent only on ticks."""
     stage = Stage()
     carol = stage.enters("carol")
     assert stage.says(carol, Sub(id=1, topics=["room:lobby"])) == [Deliver([carol], Ok(id=1))]
@@ -114,7 +114,7 @@ def test_a_new_subscriber_gets_a_snapshot_and_then_net_changes() -> None:
 
 
 def test_all_subscribers_share_one_frame_and_a_new_one_continues_from_the_same_state() -> None:
-    """The diff of the tick goes to the old ones, the snapshot behind it to the new one."""
+    """Existing subscribers get the tick's diff, and then the new one gets a snapshot."""
     stage = Stage()
     first, second = watcher(stage), watcher(stage)
     third = stage.enters("dave")
@@ -143,8 +143,8 @@ def test_a_large_room_comes_in_parts() -> None:
     ]
 
 
-def test_each_diff_has_the_cursor_of_what_it_tells() -> None:
-    """With an older one, a replica that is behind would tell it again, in an older state."""
+def test_each_diff_has_a_cursor_that_covers_it() -> None:
+    """With an older cursor, a lagging replica would send the entries again in an older state."""
     stage = Stage()
     carol = watcher(stage)
     for number in range(3):
@@ -156,8 +156,8 @@ def test_each_diff_has_the_cursor_of_what_it_tells() -> None:
         assert seen.covers(*newest)
 
 
-def test_the_cursor_of_who_resumed_does_not_fall_behind_what_it_had_seen() -> None:
-    """Its gateway may be behind that; the next one must not tell it again."""
+def test_the_cursor_of_a_resumed_subscriber_does_not_go_back() -> None:
+    """This gateway may be behind the cursor, and the next one must not repeat those rows."""
     stage = Stage()
     plain = watcher(stage)
     carol = stage.enters("carol")
@@ -175,13 +175,13 @@ def test_the_cursor_of_who_resumed_does_not_fall_behind_what_it_had_seen() -> No
         for effect in stage.ticks()
         if isinstance(effect, Deliver) and isinstance(effect.message, Diff)
     }
-    cursors = {who: read_cursor(diff.cursor)[shard] for who, diff in diffs.items()}
+    cursors = {client: read_cursor(diff.cursor)[shard] for client, diff in diffs.items()}
     assert cursors[carol].dominates(elsewhere)
     assert not cursors[plain].dominates(elsewhere)
 
 
-def test_who_resumed_is_told_a_check_once_we_have_seen_all_that_it_can_have() -> None:
-    """The replica is asked how far it has come, since where nothing changes it does not say."""
+def test_a_resumed_subscriber_gets_a_checksum_once_the_gateway_has_caught_up() -> None:
+    """The gateway polls the replica's vectors, which otherwise come only with changes."""
     stage = Stage()
     written(stage, entry("bob"))
     carol = stage.enters("carol")
@@ -194,7 +194,7 @@ def test_who_resumed_is_told_a_check_once_we_have_seen_all_that_it_can_have() ->
     assert check == Diff(topic="room:lobby", check=f"{int(ref('bob'), 16):x}")
 
 
-def test_who_subscribes_again_gets_the_whole_again() -> None:
+def test_subscribing_again_sends_a_new_snapshot() -> None:
     """It counts as one subscription."""
     stage = Stage()
     carol = watcher(stage)
@@ -204,8 +204,8 @@ def test_who_subscribes_again_gets_the_whole_again() -> None:
     assert stage.machine.inspect().subscriptions == 1
 
 
-def test_who_stops_watching_or_goes_hears_no_more() -> None:
-    """Rooms and users; the topics are forgotten when nobody has wanted them for a while."""
+def test_unsub_and_bye_stop_the_frames() -> None:
+    """This holds for rooms and users. Unused topics are dropped after a while."""
     stage = Stage()
     bob, carol = stage.enters("bob"), stage.enters("carol")
     for one in (bob, carol):
@@ -236,15 +236,15 @@ def test_a_topic_that_is_wanted_again_in_time_is_still_warm() -> None:
 
 
 def test_a_topic_that_is_not_watched_is_not_kept() -> None:
-    """What a replica says of it on the way is passed over."""
+    """Its rows are ignored if they were already in flight."""
     stage = Stage()
     segment = stage.replica.says(entry("bob"), loaded=["default/room:other"])
     assert stage.hears(segment) == []
     assert stage.machine.inspect().topics == 0
 
 
-def test_who_is_shown_a_room_once_hears_of_no_change_until_it_is_shown_again() -> None:
-    """And only if something has changed: held again, it has missed nothing that it knows of."""
+def test_a_sparse_subscriber_gets_snapshots_and_no_diffs() -> None:
+    """A snapshot is sent only if the room has changed."""
     stage = Stage()
     guest = stage.seats("gus")
     stage.says(guest, ROOM)
@@ -264,16 +264,16 @@ def test_who_is_shown_a_room_once_hears_of_no_change_until_it_is_shown_again() -
     assert stage.machine.inspect().subscriptions == 1
 
 
-# ------------------------------------------------------------------------------------- continuation
+# ----------------------------------------------------------------------------------------- resuming
 
 
 def cursor_of(instant: int, origin: NodeId = W0) -> str:
-    """A cursor that has seen one origin up to a moment."""
+    """Return a cursor that covers one origin up to an instant."""
     return write_cursor({SHARD: VersionVector({Origin(origin): stamp(instant)})})
 
 
-def test_a_cursor_is_continued_by_what_it_lacks() -> None:
-    """And by a cursor to continue from next time."""
+def test_resuming_from_a_cursor_sends_the_missing_changes() -> None:
+    """The diff carries the next cursor."""
     stage = Stage()
     watcher(stage)
     came(stage, "alice")
@@ -288,16 +288,15 @@ def test_a_cursor_is_continued_by_what_it_lacks() -> None:
 
 
 @pytest.mark.parametrize("cursor", ["nonsense", write_cursor({}), cursor_of(0)[:-1]])
-def test_a_cursor_that_says_nothing_of_the_shard_gets_a_snapshot(cursor: str) -> None:
-    """As does none."""
+def test_a_cursor_without_the_shard_gets_a_snapshot(cursor: str) -> None:
     stage = Stage()
     carol = stage.enters("carol")
     stage.says(carol, Sub(topics=["room:lobby"], cursor=cursor))
     assert isinstance(only(stage.ticks(), carol), Snap)
 
 
-def test_who_knew_more_than_we_do_hears_of_ends_of_what_we_never_showed() -> None:
-    """Until we have seen all that it can have seen, and others never."""
+def test_a_subscriber_that_is_ahead_gets_leaves_of_unpublished_entries() -> None:
+    """This stops once the gateway has caught up. Other subscribers never get these leaves."""
     stage = Stage()
     watcher(stage)
     carol = stage.enters("carol")
@@ -319,11 +318,11 @@ def test_who_knew_more_than_we_do_hears_of_ends_of_what_we_never_showed() -> Non
     assert stage.ticks() == []
 
 
-# --------------------------------------------------------------------------------- what can be seen
+# ------------------------------------------------------------------------------------- view quality
 
 
-def test_a_room_that_does_not_come_is_starting_and_complete_when_it_has_come() -> None:
-    """Its subscribers are told once that they wait, and once that they no longer do."""
+def test_a_room_is_starting_until_it_has_loaded() -> None:
+    """Subscribers get one `starting` frame and one `complete` frame."""
     stage = Stage()
     stage.replica.loads = False
     carol = stage.enters("carol")
@@ -338,7 +337,6 @@ def test_a_room_that_does_not_come_is_starting_and_complete_when_it_has_come() -
 
 
 def test_each_subscriber_of_a_starting_room_is_warned_after_its_own_wait() -> None:
-    """The second came later."""
     stage = Stage()
     stage.replica.loads = False
     carol, dave = stage.enters("carol"), stage.enters("dave")
@@ -349,26 +347,26 @@ def test_each_subscriber_of_a_starting_room_is_warned_after_its_own_wait() -> No
     assert stage.passes(400) == [Deliver([dave], view(Quality.STARTING))]
 
 
-def test_no_snapshot_comes_from_a_replica_that_may_not_vouch_for_absence() -> None:
-    """Who resumes would take what is missing for gone."""
+def test_no_snapshot_is_sent_from_an_unsynced_replica() -> None:
+    """A client that resumes would treat the missing entries as gone."""
     stage = Stage(ready=False)
     carol = stage.enters("carol")
     stage.says(carol, ROOM)
     assert stage.passes(KNOBS.snapshot_wait_ms) == [Deliver([carol], view(Quality.STARTING))]
-    stage.hears(stage.replica.says(reach=ALL_HEARD))
+    stage.hears(stage.replica.says(reach=ALL_REACHABLE))
     assert [type(message) for message in told(stage.ticks(), carol)] == [ViewFrame, Snap]
 
 
-def test_subscribers_hear_that_a_view_becomes_starting_again() -> None:
-    """The gateway came to a replica that has just been started."""
+def test_subscribers_get_a_frame_when_a_view_is_starting_again() -> None:
+    """The gateway has attached to a replica that has just started."""
     stage = Stage()
     carol = watcher(stage)
     stage.hears(stage.replica.says(reach=NOT_READY))
     assert stage.ticks() == [Deliver([carol], view(Quality.STARTING))]
 
 
-def test_a_silent_home_makes_a_view_partial_until_it_is_heard_again() -> None:
-    """Its entries are named as unreachable, since the last sign of it."""
+def test_a_view_is_partial_while_an_origin_is_silent() -> None:
+    """The origin's entries are listed as unreachable, as of the last contact."""
     stage = Stage()
     carol = watcher(stage)
     bob = entry("bob", origin=W1, holder=G1, written=3)
@@ -384,12 +382,12 @@ def test_a_silent_home_makes_a_view_partial_until_it_is_heard_again() -> None:
     first, second = told(stage.ticks(), dave)
     assert first == doubted
     assert isinstance(second, Snap)
-    stage.hears(stage.replica.says(reach=ALL_HEARD))
+    stage.hears(stage.replica.says(reach=ALL_REACHABLE))
     assert stage.ticks() == [Deliver([carol, dave], view(Quality.COMPLETE))]
 
 
-def test_two_lives_of_a_silent_place_are_named_once() -> None:
-    """People know places."""
+def test_two_silent_incarnations_of_a_worker_are_listed_once() -> None:
+    """Clients see the names of workers, not their incarnations."""
     stage = Stage()
     carol = watcher(stage)
     silent = {W1: SILENT, life("a/w1", 2): SILENT}
@@ -397,8 +395,8 @@ def test_two_lives_of_a_silent_place_are_named_once() -> None:
     assert only(stage.ticks(), carol) == view(Quality.PARTIAL, silent=[name(W1)], as_of=SILENT)
 
 
-def test_entries_of_a_silent_gateway_are_in_doubt_but_never_our_own() -> None:
-    """Whatever the replica believes of us: we are here."""
+def test_entries_of_a_silent_gateway_are_unreachable_except_our_own() -> None:
+    """This gateway is alive, whatever the replica reports about it."""
     stage = Stage()
     carol = watcher(stage)
     stage.says(carol, Set(topic="room:lobby"))
@@ -410,8 +408,8 @@ def test_entries_of_a_silent_gateway_are_in_doubt_but_never_our_own() -> None:
     )
 
 
-def test_a_view_is_as_old_as_the_oldest_sign_of_what_is_in_doubt() -> None:
-    """A silent home and a silent gateway, heard last at different times."""
+def test_as_of_is_the_oldest_last_contact() -> None:
+    """An origin and a gateway fell silent at different times."""
     stage = Stage()
     carol = watcher(stage)
     stage.hears(stage.replica.says(entry("bob", origin=W1, holder=G1, written=3)))
@@ -424,18 +422,18 @@ def test_a_view_is_as_old_as_the_oldest_sign_of_what_is_in_doubt() -> None:
     assert shown.as_of == SILENT
 
 
-def test_the_same_reach_again_is_told_to_nobody() -> None:
-    """Nor is another one that makes no difference to the room."""
+def test_an_unchanged_reach_sends_no_frame() -> None:
+    """The same holds for a change that does not affect the room."""
     stage = Stage()
     watcher(stage)
-    stage.hears(stage.replica.says(reach=ALL_HEARD))
+    stage.hears(stage.replica.says(reach=ALL_REACHABLE))
     elsewhere = Reach(ready=True, origins={}, holders={G1: SILENT}, zones={})
     stage.hears(stage.replica.says(reach=elsewhere))
     assert stage.ticks() == []
 
 
-def test_a_gateway_that_is_cut_off_doubts_all_that_is_not_its_own() -> None:
-    """All its replicas are silent; when one is back, the view is complete again."""
+def test_a_partitioned_gateway_reports_the_entries_of_others_as_unreachable() -> None:
+    """All its replicas are silent. When one returns, the view is complete again."""
     stage = Stage()
     carol = watcher(stage, Sub(topics=["room:lobby"], users=["bob"]))
     came(stage, "bob")
@@ -460,12 +458,12 @@ def test_a_gateway_that_is_cut_off_doubts_all_that_is_not_its_own() -> None:
 
 
 def user_row(user: str = "bob", **fields: object) -> Row:
-    """An entry of a user's own topic."""
+    """Return an entry in a user's own topic."""
     return entry(user, topic=f"default/user:{user}", **fields)  # type: ignore[arg-type]
 
 
-def test_a_watched_user_is_told_at_first_and_then_when_something_else_is_shown() -> None:
-    """A change that does not show is not told."""
+def test_a_status_is_sent_on_subscribing_and_when_it_changes() -> None:
+    """A row that leaves the status unchanged sends no frame."""
     stage = Stage()
     carol = stage.enters("carol")
     stage.says(carol, Sub(users=["bob"]))
@@ -482,8 +480,8 @@ def test_a_watched_user_is_told_at_first_and_then_when_something_else_is_shown()
     assert stage.ticks() == [Deliver([dave], online)]
 
 
-def test_a_user_whose_topic_does_not_come_is_unknown_at_first() -> None:
-    """Nobody waits longer than that for a status; the truth follows as a change."""
+def test_a_user_is_unknown_if_the_topic_does_not_load_in_time() -> None:
+    """The real status follows as a change."""
     stage = Stage()
     stage.replica.loads = False
     carol = stage.enters("carol")
@@ -496,8 +494,8 @@ def test_a_user_whose_topic_does_not_come_is_unknown_at_first() -> None:
     assert stage.ticks() == [Deliver([carol], offline)]
 
 
-def test_a_choice_that_ends_by_itself_is_seen_to_end() -> None:
-    """At its time, although nobody says anything then."""
+def test_the_expiry_of_an_intent_is_published() -> None:
+    """It is published on time, although no message arrives then."""
     stage = Stage()
     stage.replica.stamped(user_row(), durable=False)
     until = stage.at + 5_000
@@ -513,8 +511,8 @@ def test_a_choice_that_ends_by_itself_is_seen_to_end() -> None:
     assert after.status == UserStatus.ONLINE
 
 
-def test_a_choice_of_a_user_that_nobody_watches_any_more_ends_unseen() -> None:
-    """The topic was forgotten with its lease."""
+def test_the_expiry_of_an_intent_of_an_unwatched_user_sends_nothing() -> None:
+    """The deadline was dropped with the topic."""
     stage = Stage()
     until = stage.at + KNOBS.interest_linger_ms + 1_000
     stage.replica.stamped(intent("bob", status="dnd", until=until), durable=True)
@@ -531,5 +529,5 @@ def test_a_status_is_asked_of_users_only() -> None:
     watcher(stage)
     room = stage.machine._subscriptions.get(LOBBY)
     assert room is not None
-    with pytest.raises(TypeError, match="is no user's topic"):
+    with pytest.raises(TypeError, match="is not a user's topic"):
         stage.machine._subscriptions.status(room, at(stage.at))

@@ -1,4 +1,4 @@
-"""A topic as one gateway sees it: net diffs, snapshots, continuations, judgement."""
+"""A gateway's view of one topic: net diffs, snapshots, resuming, and view quality."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ CLIENT = ConnectionId(1)
 
 
 def view(*rows: Row, hidden: dict[str, None] | None = None) -> TopicView:
-    """The lobby, loaded, with these rows told."""
+    """Return the loaded lobby with these rows published."""
     found = TopicView(LOBBY, SHARD, invisible={} if hidden is None else hidden)
     found.loaded = True
     for row in rows:
@@ -43,13 +43,13 @@ def view(*rows: Row, hidden: dict[str, None] | None = None) -> TopicView:
 
 
 def shown(row: Row, **parts: object) -> Entry:
-    """The row as subscribers see it."""
+    """Return the published entry of a row."""
     fields = {"status": "online", "device": "desktop", "since": WALL, "meta": {}, **parts}
     return Entry(ref=entry_ref(row.key), key=user(row.key[1]), **fields)  # type: ignore[arg-type]
 
 
 def left(row: Row, reason: str = "left") -> Leave:
-    """The end of the row as subscribers see it."""
+    """Return the published leave of a row."""
     return Leave(ref=entry_ref(row.key), key=user(row.key[1]), reason=reason)
 
 
@@ -63,8 +63,7 @@ def test_a_users_topic_knows_its_user() -> None:
     assert view().name == "room:lobby"
 
 
-def test_a_topic_is_wanted_by_subscribers_by_who_waits_and_by_sessions() -> None:
-    """Until all are gone."""
+def test_a_topic_is_wanted_while_it_has_subscribers_or_pins() -> None:
     found = view()
     wanted = [found.is_wanted]
     found.pins = 1
@@ -81,8 +80,8 @@ def test_a_topic_is_wanted_by_subscribers_by_who_waits_and_by_sessions() -> None
 # Diffs.
 
 
-def test_a_diff_tells_joins_updates_and_leaves() -> None:
-    """Each once, and then nothing more."""
+def test_a_diff_has_joins_updates_and_leaves() -> None:
+    """Each change is published once."""
     alice, bob = entry("alice"), entry("bob")
     found = view(alice, bob)
     found.merge(PRESENCE, entry("alice", written=2, status=EntryStatus.DND))
@@ -98,8 +97,7 @@ def test_a_diff_tells_joins_updates_and_leaves() -> None:
     assert found.take_diff() is None
 
 
-def test_what_comes_and_goes_between_two_ticks_is_not_told() -> None:
-    """The diff is net."""
+def test_a_join_and_leave_between_two_ticks_cancel_out() -> None:
     found = view()
     alice = entry("alice")
     found.merge(PRESENCE, alice)
@@ -108,14 +106,14 @@ def test_what_comes_and_goes_between_two_ticks_is_not_told() -> None:
 
 
 def test_a_row_that_looks_the_same_is_no_update() -> None:
-    """Another stamp, holder or epoch is nothing that people see."""
+    """Stamps, holders and epochs are not visible to subscribers."""
     found = view(entry("alice"))
     found.merge(PRESENCE, entry("alice", written=9, resume=1))
     assert found.take_diff() is None
 
 
 def test_an_older_row_changes_nothing() -> None:
-    """Whatever replica it comes from, and however often."""
+    """Neither its replica nor a repetition matters."""
     found = view(entry("alice", written=5))
     assert not found.merge(PRESENCE, entry("alice", written=4, status=EntryStatus.DND))
     assert not found.merge(PRESENCE, entry("alice", written=5))
@@ -123,13 +121,13 @@ def test_an_older_row_changes_nothing() -> None:
 
 
 def test_a_greater_epoch_wins_over_a_later_stamp() -> None:
-    """As in the map."""
+    """The order is the same as in the map."""
     found = view(entry("alice", written=1, resume=1))
     assert not found.merge(PRESENCE, end(entry("alice"), written=9))
 
 
-def test_hidden_users_are_left_out_whatever_their_entries_say() -> None:
-    """Nobody can tell it from leaving."""
+def test_the_entries_of_invisible_users_are_left_out() -> None:
+    """Subscribers cannot distinguish this from a leave."""
     alice = entry("alice")
     hidden: dict[str, None] = {}
     found = view(alice, hidden=hidden)
@@ -146,8 +144,8 @@ def test_hidden_users_are_left_out_whatever_their_entries_say() -> None:
     assert found.invisible_leaves() == []
 
 
-def test_an_entry_that_is_marked_as_hidden_is_left_out() -> None:
-    """A driver that writes rows itself hides a user so, without a record of the choice."""
+def test_an_entry_that_is_marked_as_invisible_is_left_out() -> None:
+    """A driver that writes rows itself can hide a user this way, without an intent record."""
     marked = entry("alice")._replace(status=pack_status(EntryStatus.ONLINE, hidden=True))
     assert [one.key for one in view(marked, entry("bob")).published.entries.values()] == ["bob"]
 
@@ -156,13 +154,13 @@ def test_an_entry_that_is_marked_as_hidden_is_left_out() -> None:
 
 
 def test_an_empty_snapshot_is_one_part_and_the_last() -> None:
-    """With the cursor."""
+    """It carries the cursor."""
     (part,) = view().snapshot("c")
     assert (part.state, part.part, part.last, part.cursor) == ([], 0, True, "c")
 
 
 def test_a_large_snapshot_goes_in_parts_and_only_the_last_has_the_cursor() -> None:
-    """All entries once."""
+    """Each entry appears once."""
     people = [entry(f"user{number}") for number in range(ENTRIES_PER_PART_MAX + 1)]
     parts = view(*people).snapshot("c")
     assert [(len(part.state), part.part, part.last, part.cursor) for part in parts] == [
@@ -171,11 +169,11 @@ def test_a_large_snapshot_goes_in_parts_and_only_the_last_has_the_cursor() -> No
     ]
 
 
-# Continuations.
+# Resuming.
 
 
 def test_a_cursor_is_continued_with_what_it_does_not_cover() -> None:
-    """Changed entries whole, ends by name; what is covered is not sent again."""
+    """The diff has changed entries in full and leaves by ref, and repeats no covered row."""
     alice, bob, carol = (
         entry("alice", written=1),
         entry("bob", written=2),
@@ -195,15 +193,17 @@ def test_a_cursor_is_continued_with_what_it_does_not_cover() -> None:
 
 
 def test_an_empty_cursor_or_a_topic_that_is_not_loaded_gets_no_continuation() -> None:
-    """A snapshot must tell."""
+    """The client needs a snapshot."""
     assert view(entry()).resumption(NOTHING, ours=NOTHING) is None
     found = view(entry())
     found.loaded = False
     assert found.resumption(VersionVector({entry().origin: stamp(9)}), ours=NOTHING) is None
 
 
-def test_forgotten_ends_force_a_snapshot_on_older_cursors(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A cursor that covers what was forgotten is continued."""
+def test_dropped_tombstones_force_a_snapshot_on_older_cursors(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A cursor that covers the dropped tombstones can resume."""
     monkeypatch.setattr(module, "TOMBSTONES_PER_TOPIC_VIEW_MAX", 2)
     found = view()
     gone = [entry(f"user{number}", written=number + 1) for number in range(4)]
@@ -217,8 +217,8 @@ def test_forgotten_ends_force_a_snapshot_on_older_cursors(monkeypatch: pytest.Mo
     assert [leave.key for leave in later[0].leaves] == ["user2", "user3"]
 
 
-def test_an_end_is_not_forgotten_before_it_was_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else a subscriber would keep a ghost."""
+def test_a_tombstone_is_kept_until_its_leave_is_published(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a subscriber would keep the entry forever."""
     monkeypatch.setattr(module, "TOMBSTONES_PER_TOPIC_VIEW_MAX", 0)
     alice = entry("alice")
     found = view(alice)
@@ -226,8 +226,7 @@ def test_an_end_is_not_forgotten_before_it_was_told(monkeypatch: pytest.MonkeyPa
     assert found.take_diff() == Diff(topic="room:lobby", leaves=[left(alice)])
 
 
-def test_a_row_that_lives_again_is_no_forgotten_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only ends are counted."""
+def test_a_rejoined_entry_does_not_count_as_a_tombstone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "TOMBSTONES_PER_TOPIC_VIEW_MAX", 1)
     alice, bob = entry("alice"), entry("bob")
     found = view()
@@ -237,8 +236,8 @@ def test_a_row_that_lives_again_is_no_forgotten_end(monkeypatch: pytest.MonkeyPa
     assert set(found.rows[PRESENCE]) == {alice.key, bob.key}
 
 
-def test_who_is_no_longer_ahead_gets_the_check_of_all_who_are_here_once() -> None:
-    """It depends on what everybody may see, and on nothing else."""
+def test_a_settled_subscriber_gets_one_checksum() -> None:
+    """The checksum depends only on the published entries."""
     alice, bob = entry("alice"), entry("bob")
     found = view(alice, bob, entry("eve"), hidden={"eve": None})
     found.resumed.add(CLIENT, NOTHING, WallMs(WALL + 1))
@@ -252,8 +251,8 @@ def test_who_is_no_longer_ahead_gets_the_check_of_all_who_are_here_once() -> Non
     assert not found.resumed.is_ahead
 
 
-def test_subscribers_are_told_apart_by_what_they_had_seen_elsewhere() -> None:
-    """Whoever had seen the same shares a frame."""
+def test_resumed_subscribers_are_grouped_by_their_vectors() -> None:
+    """Subscribers with equal vectors share a frame."""
     found = view()
     seen = VersionVector({entry().origin: stamp(5)})
     other = ConnectionId(CLIENT + 1)
@@ -266,11 +265,11 @@ def test_subscribers_are_told_apart_by_what_they_had_seen_elsewhere() -> None:
     ]
 
 
-# Subscribers that know more than we do.
+# Subscribers that are ahead of the gateway.
 
 
-def test_what_somebody_has_seen_elsewhere_is_told_before() -> None:
-    """An older version of it, too; but not what is new, and nothing to who has seen nothing."""
+def test_rows_that_a_cursor_covers_count_as_received() -> None:
+    """Newer rows do not, and a subscriber without a cursor has received none."""
     old, new = entry("alice", written=5), entry("bob", written=60)
     found = view()
     seen = VersionVector({old.origin: stamp(50)})
@@ -282,8 +281,8 @@ def test_what_somebody_has_seen_elsewhere_is_told_before() -> None:
     assert found.resumed.already_received(None) == set()
 
 
-def test_who_is_told_something_old_is_told_again_what_may_be_newer() -> None:
-    """Both when it continues and by a later difference; what is older still it has seen."""
+def test_sending_an_old_row_moves_the_vector_back_before_it() -> None:
+    """Newer versions must be sent again. This applies both on resuming and to later diffs."""
     alice, bob = entry("alice", written=50), entry("bob", written=30)
     elsewhere = Origin("a/w9/01")
     found = view(alice)
@@ -302,11 +301,10 @@ def test_who_is_told_something_old_is_told_again_what_may_be_newer() -> None:
     assert found.resumed.advance([CLIENT], None, NOTHING) is None
 
 
-def test_who_is_told_an_end_is_told_again_who_went_on_elsewhere_before_it() -> None:
-    """A replica that is cut off ends somebody late, who has long been at another gateway.
+def test_sending_a_leave_moves_the_vector_back_by_outlasts_ms() -> None:
+    """A partitioned replica may end an entry long after its session has moved.
 
-    Before, a reader that came back from there missed them until that replica was given up (seed
-    10062 with other timings).
+    Otherwise a client that resumes from there would miss the entry until that replica is given up.
     """
     found, there = TopicView(LOBBY, SHARD, outlasts_ms=20), Origin("a/w9/01")
     found.loaded = True
@@ -322,10 +320,10 @@ def test_who_is_told_an_end_is_told_again_who_went_on_elsewhere_before_it() -> N
 
 
 def test_who_is_told_an_end_still_waits_for_what_it_knows() -> None:
-    """What counts as seen is less: it must not be taken for all that is to come (seed 4289)."""
+    """Covering the vector that was moved back is not enough."""
     found, old, new = view(), Origin("a/w9/01"), Origin("a/w9/02")
-    counts, knows = VersionVector({old: stamp(40)}), VersionVector({old: stamp(70)})
-    found.resumed.add(CLIENT, counts, WallMs(WALL + 100), knows=knows)
+    counts, covered = VersionVector({old: stamp(40)}), VersionVector({old: stamp(70)})
+    found.resumed.add(CLIENT, counts, WallMs(WALL + 100), covered=covered)
     ours = VersionVector({old: stamp(45), new: stamp(100)})
     found.resumed.take_unknown_leaves(ours)
     assert found.resumed.is_ahead
@@ -333,8 +331,8 @@ def test_who_is_told_an_end_still_waits_for_what_it_knows() -> None:
     assert found.resumed.take_settled() == [CLIENT]
 
 
-def test_of_who_is_forgotten_without_an_end_nobody_has_seen_anything_newer() -> None:
-    """There is no stamp by which to say so."""
+def test_a_removal_without_a_tombstone_leaves_the_vector_unchanged() -> None:
+    """There is no stamp to move the vector back to."""
     alice = entry("alice", written=50)
     found = view(alice)
     seen = VersionVector({alice.origin: stamp(60)})
@@ -344,8 +342,8 @@ def test_of_who_is_forgotten_without_an_end_nobody_has_seen_anything_newer() -> 
     assert found.resumed.advance([CLIENT], seen, NOTHING) == seen
 
 
-def test_who_resumed_hears_the_end_of_what_we_never_showed() -> None:
-    """It may have seen the entry at another gateway; others are not told."""
+def test_a_resumed_subscriber_gets_the_leave_of_an_unpublished_entry() -> None:
+    """It may have received the entry at another gateway. Other subscribers get nothing."""
     found = view()
     found.resumed.add(CLIENT, VersionVector({entry().origin: stamp(50)}), WallMs(WALL + 100))
     alice = entry("alice")
@@ -358,8 +356,8 @@ def test_who_resumed_hears_the_end_of_what_we_never_showed() -> None:
     assert found.resumed.take_unknown_leaves(NOTHING) is None
 
 
-def test_nobody_is_ahead_once_we_have_seen_all_there_was_then() -> None:
-    """The cursor is covered, and each place was heard later than the subscriber came."""
+def test_a_subscriber_is_settled_once_the_gateway_has_caught_up() -> None:
+    """The cursor is covered, and each worker's stamp has reached the time of the resume."""
     found = view()
     origin = entry().origin
     found.resumed.add(CLIENT, VersionVector({origin: stamp(50)}), WallMs(WALL + 100))
@@ -375,8 +373,8 @@ def test_nobody_is_ahead_once_we_have_seen_all_there_was_then() -> None:
     assert found.resumed.take_unknown_leaves(whole) is None
 
 
-def test_what_a_replica_that_is_given_up_had_seen_is_not_waited_for() -> None:
-    """Neither what the cursor covers of it, nor a later word; but for as long as for anybody."""
+def test_a_subscriber_stops_waiting_for_a_replica_that_is_given_up() -> None:
+    """Both its covered rows and its later stamps are waived, but only after the full wait."""
     found = view()
     mine, lost = entry().origin, entry(origin=W1).origin
     seen = VersionVector({mine: stamp(50), lost: stamp(70)})
@@ -392,7 +390,7 @@ def test_what_a_replica_that_is_given_up_had_seen_is_not_waited_for() -> None:
 
 
 def test_a_cursor_that_nobody_can_have_keeps_no_check_from_others() -> None:
-    """Else whoever had seen somebody who is hidden since would go on seeing them."""
+    """Otherwise they could keep the entry of a user who has become invisible."""
     found, origin, liar = view(), entry().origin, ConnectionId(CLIENT + 1)
     found.resumed.add(liar, VersionVector({origin: Stamp(STAMP_MAX)}), WallMs(WALL))
     found.resumed.add(CLIENT, VersionVector({origin: stamp(50)}), WallMs(WALL + 100))
@@ -402,7 +400,6 @@ def test_a_cursor_that_nobody_can_have_keeps_no_check_from_others() -> None:
 
 
 def test_a_subscriber_that_is_gone_is_not_ahead() -> None:
-    """Nobody is left to be told."""
     found = view()
     found.resumed.add(CLIENT, NOTHING, WallMs(WALL + 100))
     found.drop(CLIENT)
@@ -411,10 +408,10 @@ def test_a_subscriber_that_is_gone_is_not_ahead() -> None:
     assert found.resumed.take_unknown_leaves(NOTHING) is None
 
 
-# Judgement.
+# View quality.
 
 
-def test_a_view_is_complete_only_if_loaded_vouched_for_and_without_doubt() -> None:
+def test_a_view_is_complete_only_if_loaded_synced_and_reachable() -> None:
     """The worst of the three decides."""
     found = view(entry("alice"))
 
@@ -428,8 +425,8 @@ def test_a_view_is_complete_only_if_loaded_vouched_for_and_without_doubt() -> No
     assert quality() == Quality.STARTING
 
 
-def test_entries_in_doubt_are_named_with_the_oldest_last_sign() -> None:
-    """Those shown only."""
+def test_unreachable_entries_are_listed_with_the_oldest_last_contact() -> None:
+    """Only published entries are listed."""
     alice, bob = entry("alice", origin=W1), entry("bob")
     found = view(alice, bob, entry("carol", origin=W1), hidden={"carol": None})
     frame = found.view_frame(
@@ -442,15 +439,15 @@ def test_entries_in_doubt_are_named_with_the_oldest_last_sign() -> None:
     )
 
 
-def test_a_room_without_anybody_in_doubt_says_since_when_a_zone_is_silent() -> None:
-    """Who came there meanwhile cannot be known."""
+def test_a_silent_zone_sets_as_of_without_any_unreachable_entry() -> None:
+    """Users may have joined in that zone in the meantime."""
     found = view(entry("alice"))
     frame = found.view_frame(lambda _: None, ["b"], is_synced=True, silent_since=WallMs(7))
     assert (frame.quality, frame.unreachable, frame.as_of) == (Quality.PARTIAL, [], 7)
 
 
 def test_a_users_topic_gives_entries_and_records() -> None:
-    """Both maps, removed rows among them."""
+    """It returns both maps, including tombstones."""
     found = TopicView(Topic("default/user:alice"), SHARD)
     alice = end(entry(topic="default/user:alice"), written=2)
     found.merge(PRESENCE, alice)
@@ -458,8 +455,8 @@ def test_a_users_topic_gives_entries_and_records() -> None:
     assert found.user_rows() == ([alice], [intent(status="dnd")])
 
 
-def test_a_row_that_was_forgotten_without_an_end_leaves() -> None:
-    """A newer version of it is another row, and stays."""
+def test_a_row_that_is_removed_without_a_tombstone_leaves() -> None:
+    """Removing an older version of the row has no effect."""
     found = view(entry())
     found.take_diff()
     assert not found.forget(entry()._replace(stamp=stamp(0, 0), epoch=0))
@@ -470,8 +467,8 @@ def test_a_row_that_was_forgotten_without_an_end_leaves() -> None:
     assert [leave.key for leave in diff.leaves] == ["alice"]
 
 
-def test_what_a_forgotten_life_wrote_is_gone_from_a_view() -> None:
-    """What others wrote stays."""
+def test_the_rows_of_a_forgotten_incarnation_leave_the_view() -> None:
+    """The rows of other origins stay."""
     theirs = entry("bob")._replace(origin=Origin("a/w9/1"))
     found = view(entry("alice"), theirs)
     found.take_diff()
@@ -482,8 +479,8 @@ def test_what_a_forgotten_life_wrote_is_gone_from_a_view() -> None:
     assert [leave.key for leave in diff.leaves] == ["bob"]
 
 
-def test_a_view_that_begins_anew_keeps_what_came_and_what_the_replica_has_not_seen() -> None:
-    """All else has ended, though nobody remembers how."""
+def test_a_full_resync_keeps_received_rows_and_rows_that_the_replica_lacks() -> None:
+    """All other entries have ended, although their tombstones are gone."""
     stays, new, ended = entry("alice"), entry("bob", written=50), entry("carol")
     found = view(stays, new, ended)
     found.take_diff()
@@ -495,7 +492,7 @@ def test_a_view_that_begins_anew_keeps_what_came_and_what_the_replica_has_not_se
 
 
 def test_who_was_told_an_end_hears_of_what_beats_it_by_its_epoch() -> None:
-    """It had seen that elsewhere, and an older stamp than the end's hides nothing (seed 2662)."""
+    """This holds although the cursor covers the row and its stamp is older than the tombstone."""
     back = entry(resume=2, origin=W1, written=5)
     found = view(end(entry(resume=1), written=9))
     seen = VersionVector({back.origin: back.stamp})

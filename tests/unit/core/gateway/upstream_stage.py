@@ -1,4 +1,4 @@
-"""One attachment of a gateway to a replica of W0 for which a test speaks."""
+"""Helpers for testing one `Upstream`, with the test in the role of the replica at W0."""
 
 from __future__ import annotations
 
@@ -26,44 +26,44 @@ __all__ = [
     "sent",
 ]
 
-#: Unacknowledged segments are repeated after so many milliseconds.
+#: The resend interval in milliseconds.
 RESEND: Final = 500
 
 
 def lost_link() -> Upstream:
-    """A link that was just made."""
+    """Return a new upstream without a replica."""
     return Upstream(SHARD, at(0))
 
 
-def attaching_link(*held: Row) -> Upstream:
-    """A link that has announced itself to W0 and waits for the answer."""
-    link = lost_link()
-    link.choose(name(W0), W0)
-    link.attach(G0, held, [], [], Instant(RESEND))
-    return link
+def attaching_link(*entries: Row) -> Upstream:
+    """Return an upstream that has sent its announcement to W0 and waits for the answer."""
+    upstream = lost_link()
+    upstream.choose(name(W0), W0)
+    upstream.attach(G0, entries, [], [], Instant(RESEND))
+    return upstream
 
 
 def attached_link() -> Upstream:
-    """A link that is attached to W0 since instant 0 and has nothing to say."""
-    link = attaching_link()
-    link.note_attached(at(0))
-    link.note_reach(NOT_READY)
-    assert sent(link, 0) == []
-    return link
+    """Return an upstream that is attached to W0 since instant 0, with nothing queued."""
+    upstream = attaching_link()
+    upstream.note_attached(at(0))
+    upstream.note_reach(NOT_READY)
+    assert sent(upstream, 0) == []
+    return upstream
 
 
-def sent(link: Upstream, instant: int) -> list[Segment]:
-    """What goes out at an instant."""
-    return link.take_segments(G0, Instant(instant), repeat_ms=RESEND)
+def sent(upstream: Upstream, instant: int) -> list[Segment]:
+    """Return the segments that are due at an instant."""
+    return upstream.take_segments(G0, Instant(instant), repeat_ms=RESEND)
 
 
 def bodies(segments: list[Segment]) -> list[Operations]:
-    """The operations of segments that have some."""
+    """Return the operations in these segments."""
     return [segment.body for segment in segments if isinstance(segment.body, Operations)]
 
 
 def operations(*rows: Row, durable: list[Row] | None = None) -> Operations:
-    """A body of rows."""
+    """Return operations with these rows."""
     return Operations(
         rows=Rows.of(rows),
         durable=Rows.of(durable or []),
@@ -73,19 +73,19 @@ def operations(*rows: Row, durable: list[Row] | None = None) -> Operations:
 
 
 def changed(*rows: Row, upto: int = 0) -> Changed:
-    """News from the replica."""
+    """Return a replica's message with these changed rows."""
     seen = VersionVector({Origin(W0): stamp(upto)})
     return Changed(Rows.of(rows), Rows.empty(), (seen, seen), [], Rows.empty(), None)
 
 
 def moved(row: Row, attachment: int) -> Row:
-    """The row under the number of a later attempt to attach."""
+    """Return the row with the epoch of a later attachment."""
     return row._replace(epoch=entry_epoch(resume=epoch_resume(row.epoch), attachment=attachment))
 
 
 def received(
-    link: Upstream, *, sequence: int = 0, ack: int = 0, body: Changed | None = None
+    upstream: Upstream, *, sequence: int = 0, ack: int = 0, body: Changed | None = None
 ) -> tuple[Changed | None, list[RequestId]]:
-    """What a segment of the replica brings."""
-    segment = Segment(SHARD, W0, G0, link.number, sequence, ack, body)
-    return link.receive(segment, Instant(2 * RESEND))
+    """Deliver a segment from the replica, and return its changes and the finished requests."""
+    segment = Segment(SHARD, W0, G0, upstream.number, sequence, ack, body)
+    return upstream.receive(segment, Instant(2 * RESEND))
