@@ -1,6 +1,6 @@
-"""`make mutants`: each bug of `seeded.py` in a copy of the project, and what caught it.
+"""`make mutants`: inserts each bug of `seeded.py` into a copy of the project and runs its tests.
 
-The exit status is 1 if one survives, or cannot be put in since the source has changed.
+The exit status is 1 if a mutant survives, or cannot be inserted because the source has changed.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from tests.mutants.seeded import MUTANTS, Mutant
 from tests.project_files import ROOT
 
 _COPIED = ("crdt", "presence_actors", "tests", "pyproject.toml")
-#: Tests that run meanwhile install packages, and write bytecode under temporary names.
+#: Concurrent tests install packages and write bytecode under temporary names.
 _CHANGING = shutil.ignore_patterns("node_modules", "*.pyc.*")
-#: What pytest returns if tests failed; anything else says that it could not run them.
+#: The exit status of pytest for failed tests. Other nonzero values mean that it could not run them.
 _FAILED = 1
 
 
-def _plant(mutant: Mutant, at: Path) -> bool:
-    """Copy the project and put the bug in; whether its place was found."""
+def _insert(mutant: Mutant, at: Path) -> bool:
+    """Copy the project, insert the bug, and return whether its text was found exactly once."""
     for name in _COPIED:
         source = ROOT / name
         if source.is_dir():
-            # With the bytecode, which is that of the copy, too, but for the file with the bug.
+            # Copy the bytecode too. It stays valid for every file except the mutated one.
             shutil.copytree(source, at / name, ignore=_CHANGING)
         else:
             shutil.copy(source, at / name)
@@ -44,11 +44,11 @@ def _plant(mutant: Mutant, at: Path) -> bool:
     return True
 
 
-def _hunt(mutant: Mutant) -> tuple[bool, str]:
-    """Whether the bug is caught, and by which test, or why not."""
+def _run_mutant(mutant: Mutant) -> tuple[bool, str]:
+    """Return whether the bug is caught, and either the failing test or the reason why not."""
     with tempfile.TemporaryDirectory() as folder:
-        if not _plant(mutant, Path(folder)):
-            return False, f"not put in: {mutant.file} does not have its text once"
+        if not _insert(mutant, Path(folder)):
+            return False, f"not inserted: its text must occur exactly once in {mutant.file}"
         only = ["-k", mutant.only] if mutant.only else []
         command = [sys.executable, "-m", "pytest", "-qx", "-p", "no:cacheprovider"]
         ran = subprocess.run(
@@ -61,16 +61,16 @@ def _hunt(mutant: Mutant) -> tuple[bool, str]:
         return True, found[1]
     if ran.returncode == 0:
         return False, f"survived {mutant.tests}"
-    return False, f"pytest ended with {ran.returncode}: {ran.stdout[-200:]}"
+    return False, f"pytest exited with {ran.returncode}: {ran.stdout[-200:]}"
 
 
 def main() -> int:
-    """Hunt all, two at a time."""
+    """Run all mutants, two at a time."""
     found: dict[str, tuple[bool, str]] = {}
     with ThreadPoolExecutor(2) as pool:
-        hunts = {pool.submit(_hunt, mutant): mutant.name for mutant in MUTANTS}
-        for hunt in track(as_completed(hunts), "mutants", total=len(hunts)):
-            found[hunts[hunt]] = hunt.result()
+        futures = {pool.submit(_run_mutant, mutant): mutant.name for mutant in MUTANTS}
+        for future in track(as_completed(futures), "mutants", total=len(futures)):
+            found[futures[future]] = future.result()
     table = Table("mutant", "caught by")
     for mutant in MUTANTS:
         caught, how = found[mutant.name]

@@ -1,4 +1,4 @@
-"""Bugs that the tests must notice: a replacement in a file each, and the tests that catch it."""
+"""Bugs that the tests must catch, each defined as a text replacement in one file."""
 
 from __future__ import annotations
 
@@ -7,27 +7,27 @@ from typing import Final, NamedTuple
 __all__ = ["MUTANTS", "Mutant"]
 
 _MAP: Final = "crdt/lww_map.py"
-_FANOUT: Final = "presence_actors/core/replica/attached_gateways.py"
-_FLOW: Final = "presence_actors/core/replica/transfer.py"
+_ATTACHED: Final = "presence_actors/core/replica/attached_gateways.py"
+_TRANSFER: Final = "presence_actors/core/replica/transfer.py"
 _REPLICA: Final = "presence_actors/core/replica/machine.py"
 _LAWS: Final = "tests/unit/crdt/test_counterexamples.py"
 _SCENARIOS: Final = "tests/simulation/test_scenarios.py"
-_PEOPLE: Final = "tests/simulation/test_scenarios_of_people.py"
+_USERS: Final = "tests/simulation/test_scenarios_of_people.py"
 _KNOWN: Final = "tests/simulation/test_known_bugs.py"
-_RETURNS: Final = "tests/simulation/test_resume_anywhere.py"
+_RESUME: Final = "tests/simulation/test_resume_anywhere.py"
 _MACHINE: Final = "tests/unit/core/replica/test_machine.py"
 
 
 class Mutant(NamedTuple):
-    """A bug.
+    """A deliberate bug.
 
     Attributes:
-        name: What it does.
-        file: The file that it is in.
-        old: What stands there, once.
-        new: What stands there instead.
-        tests: The file of tests that catches it.
-        only: Words in the names of those tests; all of the file if empty.
+        name: A description of the bug.
+        file: The file to change.
+        old: The text to replace, which must occur exactly once.
+        new: The replacement.
+        tests: The test file that catches the bug.
+        only: A `pytest -k` expression. If empty, the whole file runs.
     """
 
     name: str
@@ -55,7 +55,7 @@ MUTANTS: Final = (
         _LAWS,
     ),
     Mutant(
-        "take covered rows again",
+        "merge rows that the vector already covers",
         _MAP,
         "if covers(row.origin, row.stamp):",
         "if False:",
@@ -69,7 +69,7 @@ MUTANTS: Final = (
         "tests/unit/crdt/test_lww_map.py",
     ),
     Mutant(
-        "keep tombstones without the client lease",
+        "omit the client lease from the retention of tombstones",
         "crdt/horizon.py",
         "            self.client_lease_ms\n            + self.graces_ms",
         "            self.graces_ms",
@@ -77,15 +77,15 @@ MUTANTS: Final = (
     ),
     Mutant(
         "let parts advance the vector",
-        _FLOW,
-        "new = believed_of(source, withheld) if complete else self.acked",
-        "new = believed_of(source, withheld)",
+        _TRANSFER,
+        "new = trusted_vector(source, withheld) if complete else self.acked",
+        "new = trusted_vector(source, withheld)",
         _SCENARIOS,
         "parts",
     ),
     Mutant(
-        "do not relay removals",
-        _FLOW,
+        "do not relay tombstones",
+        _TRANSFER,
         "delta = PackedDelta(self.acked, new, rows, clock)",
         "delta = PackedDelta(self.acked, new, rows.take(rows.statuses.nonzero()[0]), clock)",
         _SCENARIOS,
@@ -100,15 +100,15 @@ MUTANTS: Final = (
         "restarted_replica or new_life",
     ),
     Mutant(
-        "raise the epoch in an end by a third party",
+        "raise the epoch in a tombstone written on the holder's behalf",
         _REPLICA,
         'status=REMOVED,\n                holder="",',
         'epoch=row.epoch + (1 << 32),\n                status=REMOVED,\n                holder="",',
-        _PEOPLE,
+        _USERS,
         "cut_off_for_long",
     ),
     Mutant(
-        "judge at once after a pause",
+        "expire leases right after a stall",
         _REPLICA,
         "if not self._stall_guard.is_active(self._now.instant):",
         "if True:",
@@ -116,24 +116,24 @@ MUTANTS: Final = (
         "wakes_up",
     ),
     Mutant(
-        "answer from an empty replica",
+        "report an unsynced replica as ready",
         "presence_actors/core/replica/orphans.py",
         "ready=ready,",
         "ready=True,",
         "tests/unit/core/replica/test_orphans.py",
     ),
     Mutant(
-        "take a repeated announcement after the end",
+        "revive an ended entry with a row of the same epoch",
         _REPLICA,
-        "row.epoch < held.epoch or (row.epoch == held.epoch and not held.live)",
-        "row.epoch < held.epoch",
+        "row.epoch < stored.epoch or (row.epoch == stored.epoch and not stored.live)",
+        "row.epoch < stored.epoch",
         _MACHINE,
     ),
     Mutant(
-        "end nothing that an announcement lacks",
+        "keep entries that are missing from an announcement",
         _REPLICA,
-        "in held if row.key not in attachment.keys",
-        "in held if False",
+        "in stored if row.key not in attachment.keys",
+        "in stored if False",
         _MACHINE,
     ),
     Mutant(
@@ -145,18 +145,18 @@ MUTANTS: Final = (
         "one_way or silence",
     ),
     Mutant(
-        "take of a promise for both maps only what it says of entries",
+        "apply a combined promise to the presence map only",
         _REPLICA,
         "for which in (PRESENCE, DURABLE):\n                self._take_delta",
         "for which in (PRESENCE,):\n                self._take_delta",
         "tests/property/test_promises.py",
     ),
     Mutant(
-        "let the later of two choices win, not the private one",
+        "let the later of two intents win over invisible",
         "presence_actors/core/shared/intent_order.py",
         "min(turn, _TURN_MAX) << _TIME_BITS",
         "0",
-        _PEOPLE,
+        _USERS,
         "private_one_wins",
     ),
     Mutant(
@@ -175,29 +175,29 @@ MUTANTS: Final = (
         "tests/simulation/test_intent_order.py",
     ),
     Mutant(
-        "leave out keys after the end of a part",
-        _FLOW,
-        "limit=GOSSIP_ROWS_MAX, known=self._known",
+        "omit full keys after a part instead of after a complete transfer",
+        _TRANSFER,
+        "limit=GOSSIP_ROWS_MAX, known=self._keys_upto",
         "limit=GOSSIP_ROWS_MAX",
         "tests/unit/core/replica/test_transfer.py",
     ),
     Mutant(
-        "take a key with the hash of another one",
+        "accept a key that does not match its hash",
         "crdt/unpacking.py",
         "elif hasher.words_of(key) == (topic_word, word):",
         "elif hasher.words_of(key):",
         "tests/unit/crdt/test_unpacking.py",
     ),
     Mutant(
-        "tell nobody what a batch took from a gateway",
+        "do not notify a holder that a batch superseded its entry",
         "presence_actors/core/replica/merge_result.py",
         "wanted |= lost & (replaced.statuses > 0)",
         "lost.any()",
         "tests/unit/core/replica/test_machine_among_peers.py",
     ),
-    # Where stamps alone decided, this would be an expiry stamped with the time of the expiry.
+    # Equivalent to stamping a tombstone with the time of expiry in a map without epochs.
     Mutant(
-        "let an expiry beat a return",
+        "let an expiry supersede a resume",
         "presence_actors/core/gateway/sessions.py",
         "            epoch=self.entries[topic].epoch,\n            status=0,",
         "            epoch=self.entries[topic].epoch + (1 << 33),\n            status=0,",
@@ -205,7 +205,7 @@ MUTANTS: Final = (
         "expiry",
     ),
     Mutant(
-        "advance by a promise whose base was not seen",
+        "accept a promise with an unseen base",
         "crdt/columnar_map.py",
         "self.require_acceptable(base, new, clock, wall_ms)",
         "self.require_acceptable(VersionVector(), new, clock, wall_ms)",
@@ -226,21 +226,21 @@ MUTANTS: Final = (
         "tests/unit/core/replica/test_store.py",
     ),
     Mutant(
-        "forget the grace when a gateway dies",
-        _FANOUT,
+        "skip the grace period when a gateway dies",
+        _ATTACHED,
         "span = self._knobs.grace_gateway_ms if dead else",
         "span = 0 if dead else",
         "tests/unit/core/replica/test_attached_gateways.py",
     ),
     Mutant(
-        "hold back without a bound",
+        "leave the send window unbounded",
         "presence_actors/core/shared/reliable_stream.py",
         "return len(self._unacknowledged) >= SEGMENTS_UNACKNOWLEDGED_MAX",
         "return False",
         "tests/unit/core/replica/test_attached_gateways.py",
     ),
     Mutant(
-        "end what a gateway holds before it has told all of it",
+        "end a gateway's entries before its announcement is complete",
         _REPLICA,
         "        if attachment.whole:",
         "        if True:",
@@ -248,42 +248,42 @@ MUTANTS: Final = (
         "a_crowd",
     ),
     Mutant(
-        "take a late announcement",
+        "accept an outdated announcement",
         _REPLICA,
         "if self._has_moved_on(message):",
         "if False:",
         _MACHINE,
     ),
     Mutant(
-        "resume from what the replica has seen, not from what the client has",
+        "resume from the replica's vector instead of the client's cursor",
         "presence_actors/core/gateway/subscriptions.py",
         "seen, keys = waiting.cursor, view",
         "seen, keys = waiting.cursor and self._link(view).progress.vectors[PRESENCE], view",
-        _RETURNS,
+        _RESUME,
         "misses_nothing",
     ),
     Mutant(
-        "tell whoever was ahead nothing of ends that were never shown here",
+        "withhold tombstones of unpublished entries from a subscriber that is ahead",
         "presence_actors/core/gateway/topic_view.py",
         "if row is not None and not row.live and self.resumed.is_ahead:",
         "if False:",
-        _RETURNS,
+        _RESUME,
         "misses_nothing",
     ),
     Mutant(
-        "keep from a peer what it is thought to have of whom it replaces as a whole",
-        _FLOW,
-        "anew = source.vector.origins() - self.acked.origins()",
-        "anew = frozenset[Origin]()",
+        "skip rows already sent when the peer may fully resync their origin",
+        _TRANSFER,
+        "full_resync = source.vector.origins() - self.acked.origins()",
+        "full_resync = frozenset[Origin]()",
         "tests/simulation/test_horizon_model.py",
         "never_heard",
     ),
     Mutant(
-        "count as seen what was followed by older news",
+        "count a row as seen after an older version overwrote it",
         "presence_actors/core/shared/cursors.py",
         "newer = [origin for origin, stamp in beyond.items() if stamp >= oldest]",
         "newer: list[Origin] = []",
-        _RETURNS,
+        _RESUME,
         "older_change",
     ),
     Mutant(
@@ -291,19 +291,19 @@ MUTANTS: Final = (
         "presence_actors/core/gateway/subscriptions.py",
         "if is_stale(seen, ours",
         "if False and is_stale(seen, ours",
-        _RETURNS,
+        _RESUME,
         "misses_nothing",
     ),
     Mutant(
-        "keep what a snapshot leaves out",
+        "keep entries that a snapshot omits",
         "presence_actors/core/session/presence_state.py",
         "for ref in [ref for ref in picture.entries if ref not in whole]:",
         "for ref in list[str]():",
-        _RETURNS,
+        _RESUME,
         "misses_nothing",
     ),
     Mutant(
-        "go on with one part of a room from the cursor of another one",
+        "resume a key range from the cursor of another range",
         "presence_actors/core/shared/cursors.py",
         "if mark.startswith(_RANGE) and mark != mark_of_range(keys):",
         "if False:",
@@ -311,14 +311,14 @@ MUTANTS: Final = (
         "part_of_a_room",
     ),
     Mutant(
-        "tell all of a difference to who looks at a part",
+        "send the whole diff to a subscriber of a key range",
         "presence_actors/core/gateway/subscriber_frames.py",
         "        part = filter_diff(diff, keys)\n",
         "        part = diff\n",
         "tests/simulation/test_key_ranges.py",
     ),
     Mutant(
-        "place shards anew whenever a worker comes or moves",
+        "recompute the placement whenever a worker joins or moves",
         "presence_actors/core/shared/placement.py",
         "return dict(before) or {",
         "return {",
@@ -326,14 +326,14 @@ MUTANTS: Final = (
         "come_late_and_change_machines",
     ),
     Mutant(
-        "take clients for gone that are on their way back",
+        "treat clients as gone while they reconnect after a restart",
         "presence_actors/core/gateway/restart_grace.py",
         "return began > max(",
         "return False and began > max(",
         "tests/simulation/test_whole_restarts.py",
     ),
     Mutant(
-        "show devices of invisible users that nobody can end",
+        "show unreachable devices of invisible users",
         "presence_actors/core/gateway/topic_view.py",
         " or row.key[1] in self._invisible",
         "",
@@ -341,7 +341,7 @@ MUTANTS: Final = (
         "behind_a_cut",
     ),
     Mutant(
-        "keep the time and the reason of hiding to oneself",
+        "omit the goodbye from the record of an invisible intent",
         "presence_actors/core/replica/user_records.py",
         "msgspec.structs.replace(intent, instead=instead)",
         "intent",

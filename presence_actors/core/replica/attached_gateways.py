@@ -1,11 +1,11 @@
-"""From one change to the gateways that care.
+"""Tracks the gateways attached to a replica, and sends them the changes of their topics.
 
-Interest is registered per topic and gateway, never per subscriber. Each attachment gathers the rows
-that changed in its topics, only the newest version of each, for `flush_ms`; a full window gathers
-on. So a gateway that is slow or away costs at most the rows of its topics, and hears the net.
+Interest is registered per topic and gateway, never per subscriber. Each attachment buffers the
+newest version of each changed row for `flush_ms`, or longer while its send window is full. A slow
+or absent gateway therefore costs at most the rows of its topics, and receives only the net change.
 
-Much goes out in parts, between which both sides have their turn for others: changes first, then
-topics that the gateway has just asked for, the small ones before the rest of a large one.
+Large updates are sent in parts, so that both sides can do other work in between. Changes go first,
+then newly requested topics. Small topics overtake the remainder of a large one.
 """
 
 from __future__ import annotations
@@ -39,24 +39,24 @@ from presence_actors.core.values import FOR_ALL
 
 __all__ = ["AttachedGateway", "AttachedGateways", "TopicWatchers"]
 
-_Gathered = tuple[Outbox, Outbox]
+_Outboxes = tuple[Outbox, Outbox]
 _NO_VECTORS: Final = (VersionVector(), VersionVector())
 
 
 class AttachedGateway:
-    """One gateway attached to one replica: its lease, its set of entries, its stream."""
+    """One gateway attached to one replica, with its lease, its entries and its streams."""
 
     __slots__ = (
-        "_asked",
-        "_defeats",
         "_due",
         "_full_resync",
-        "_goes_on",
         "_gone",
+        "_has_more",
         "_loaded",
         "_opening",
         "_pending",
         "_reach",
+        "_superseding",
+        "_wants_vectors",
         "cursors",
         "gateway",
         "incoming",
@@ -76,72 +76,72 @@ class AttachedGateway:
         self.gateway = gateway
         self.number = number
         self.last_message_at = last_message_at
-        #: When its lease ran out and the wall time it was last heard; None while it beats.
+        #: When the lease expired, and the wall time of the last message. None until it expires.
         self.silent_at: Instant | None = None
         self.silent_since: WallMs | None = None
-        #: {key}: the live entries that the gateway holds here, and whether these are all of them.
+        #: The keys of the gateway's live entries, and whether its announcement is complete.
         self.keys: dict[Key, None] = {}
         self.whole = True
-        #: What beat entries that the gateway gave up: where we still have one, it has not ended.
+        #: Rows that superseded entries of the gateway. Such an entry has moved rather than ended.
         self.superseded: dict[Key, Row] = {}
         self.topics: dict[Topic, None] = {}
-        #: Topics that it knew when it came, up to these cursors, and that we have not looked at.
+        #: Topics that the gateway resumes from `cursors` and that are still to be looked up.
         self.resumed_topics: dict[Topic, None] = {}
         self.cursors = _NO_VECTORS
         self.incoming = ReceiveStream()
         self.outgoing: SendStream[Operations | Changed] = SendStream()
-        #: Per map: the newest version of each row that is to be told.
-        self._pending: _Gathered = (Outbox(), Outbox())
-        #: {topic that the gateway knows nothing of yet: its rows, per map}.
-        self._opening: dict[Topic, _Gathered] = {}
-        self._defeats: dict[Key, Row] = {}
+        #: Per map, the newest version of each row to send.
+        self._pending: _Outboxes = (Outbox(), Outbox())
+        #: {topic that the gateway loads from scratch: its unsent rows, per map}.
+        self._opening: dict[Topic, _Outboxes] = {}
+        self._superseding: dict[Key, Row] = {}
         self._loaded: dict[Topic, None] = {}
-        #: Loaded topics of which all that the gateway had before counts no more.
+        #: Loaded topics for which the gateway must discard the rows that it had.
         self._full_resync: dict[Topic, None] = {}
-        #: Live rows that were forgotten without an end.
+        #: Live rows that were dropped without a tombstone.
         self._gone: dict[Key, Row] = {}
         self._reach: Reach | None = None
-        self._asked = False
+        self._wants_vectors = False
         self._due: Instant | None = None
         #: Whether the last segment had no room for all that was due.
-        self._goes_on = False
+        self._has_more = False
 
-    # Its lease.
+    # Lease.
 
     def renew(self, now: Now) -> None:
-        """The gateway was heard."""
+        """Renew the lease after a message from the gateway."""
         self.last_message_at = now.instant
         self.silent_at = self.silent_since = None
 
     def note_silence(self, now: Now, *, lease_ms: int) -> None:
-        """The lease runs out if the gateway has been silent for too long."""
+        """Expire the lease if the gateway has been silent for `lease_ms`."""
         silence = now.instant - self.last_message_at
         if self.silent_at is None and silence >= lease_ms:
             self.silent_at = Instant(self.last_message_at + lease_ms)
             self.silent_since = WallMs(now.wall - silence)
 
-    # What is to be told.
+    # Buffering.
 
     def gather(self, which: int, row: Row, due: Instant) -> None:
-        """A row changed in a topic of this gateway."""
+        """Buffer a row that changed in one of the gateway's topics."""
         opening = self._opening.get(Topic(row.key[0])) if self._opening else None
         if opening is not None:
-            # A choice that is for all gateways may wait there, and no row may come twice.
+            # An intent for all gateways may be pending, and a segment must not repeat a key.
             self._pending[which].discard(row.key)
         (opening or self._pending)[which].put(row)
-        self._want(due)
+        self._schedule(due)
 
-    def gather_defeat(self, row: Row, due: Instant) -> None:
-        """This row beat one that the gateway holds."""
-        self._defeats[row.key] = row
-        self._want(due)
+    def gather_superseding(self, row: Row, due: Instant) -> None:
+        """Buffer a row that superseded one of the gateway's entries."""
+        self._superseding[row.key] = row
+        self._schedule(due)
 
     def gather_gone(self, row: Row, due: Instant) -> None:
-        """A row of a topic of this gateway was forgotten without an end."""
+        """Buffer a row of a watched topic that was dropped without a tombstone."""
         opening = self._opening.get(Topic(row.key[0]))
         (opening or self._pending)[PRESENCE].discard(row.key)
         self._gone[row.key] = row
-        self._want(due)
+        self._schedule(due)
 
     def gather_topic(
         self,
@@ -152,10 +152,10 @@ class AttachedGateway:
         *,
         full_resync: bool = False,
     ) -> None:
-        """What the gateway lacks of a topic, and that it is complete then.
+        """Buffer the rows of a topic beyond `cursors`, and mark the topic as loaded after them.
 
-        With `anew` all that it had before counts no more: it may have missed ends that nobody
-        remembers.
+        With `full_resync` the gateway discards the rows that it had, because it may have missed
+        tombstones that have since been dropped.
         """
         if full_resync:
             self._full_resync[topic] = None
@@ -166,17 +166,17 @@ class AttachedGateway:
         for which in (PRESENCE, DURABLE):
             for row in maps[which].topic_rows(topic, beyond=cursors[which]):
                 self.gather(which, row, due)
-        self._want(due)
+        self._schedule(due)
 
     def take_resumed_topics(self) -> list[Topic]:
-        """Some of the topics that it knew when it came, to be looked at now."""
+        """Remove and return the next batch of resumed topics to look up."""
         taken = list(islice(self.resumed_topics, TOPICS_PER_SEGMENT_MAX))
         for topic in taken:
             del self.resumed_topics[topic]
         return taken
 
     def wants_resumed_topics(self, now: Instant) -> bool:
-        """Whether there are more of these, and a segment has room for them now."""
+        """Return whether resumed topics remain and a segment is due and can be sent."""
         return (
             bool(self.resumed_topics)
             and self._due is not None
@@ -184,28 +184,28 @@ class AttachedGateway:
             and self._may_send
         )
 
-    def gather_seen(self, due: Instant) -> None:
-        """What the replica has seen, which goes with everything."""
-        self._asked = True
-        self._want(due)
+    def gather_vectors(self, due: Instant) -> None:
+        """Schedule a segment even without changes. Every body carries the replica's vectors."""
+        self._wants_vectors = True
+        self._schedule(due)
 
     def gather_reach(self, reach: Reach, due: Instant) -> None:
-        """Other origins or holders can be heard than before."""
+        """Buffer a change in which origins and holders are reachable."""
         self._reach = reach
-        self._want(due)
+        self._schedule(due)
 
-    def _want(self, due: Instant) -> None:
+    def _schedule(self, due: Instant) -> None:
         if self._due is None:
             self._due = due
 
-    # Telling it.
+    # Sending.
 
     @property
     def _may_send(self) -> bool:
-        return self.outgoing.has_turn if self._goes_on else not self.outgoing.is_full
+        return self.outgoing.has_turn if self._has_more else not self.outgoing.is_full
 
     def deadline(self) -> Instant | None:
-        """When something is due: a flush, or a repetition."""
+        """Return when the next flush or retransmission is due."""
         due = self._due
         repeat = None if self.silent_at is not None else self.outgoing.deadline()
         if due is None or not (self._may_send or self.incoming.owes_acknowledgement):
@@ -213,8 +213,8 @@ class AttachedGateway:
         return due if repeat is None or due < repeat else repeat
 
     def want_acknowledgement(self, due: Instant) -> None:
-        """Something came in: answer by `due`, with or without news."""
-        self._want(due)
+        """Schedule an acknowledgement by `due`, with or without changes."""
+        self._schedule(due)
 
     def take_segments(
         self,
@@ -225,7 +225,7 @@ class AttachedGateway:
         *,
         repeat_ms: int,
     ) -> list[Segment]:
-        """What to send now."""
+        """Return the segments that are due."""
         repeat_at = Instant(now + repeat_ms)
         segments: list[Segment] = []
         if self.silent_at is None:
@@ -235,33 +235,33 @@ class AttachedGateway:
             ]
         if self._due is None or now < self._due:
             return segments
-        if not self._may_send or not self._has_news():
+        if not self._may_send or not self._has_pending():
             if self.incoming.owes_acknowledgement:
                 segments.append(self._segment(shard, sender, self.outgoing.last, None))
-            if not self._has_news():
+            if not self._has_pending():
                 self._due = None
             return segments
         body = self._take_part(vectors)
-        self._goes_on = body.more or bool(self._opening)
-        self._due = now if self._goes_on else None
+        self._has_more = body.more or bool(self._opening)
+        self._due = now if self._has_more else None
         sequence = self.outgoing.push(body, repeat_at=repeat_at)
         segments.append(self._segment(shard, sender, sequence, body))
         return segments
 
     def _take_part(self, vectors: tuple[VersionVector, VersionVector]) -> Changed:
-        """What goes next. What holds for all that was told goes with the last part."""
+        """Return the next body. Fields that apply to the whole update go with its last part."""
         rows = self._pending[PRESENCE].take(ROWS_PER_SEGMENT_MAX)
         durable = self._pending[DURABLE].take(ROWS_PER_SEGMENT_MAX)
         rest = any(self._pending)
         more = rest or bool(self.resumed_topics)
         opened = self._take_opening(rows, durable)
-        defeats, self._defeats, self._asked = self._defeats, {}, False
+        superseding, self._superseding, self._wants_vectors = self._superseding, {}, False
         body = Changed(
             rows=Rows.of(rows),
             durable=Rows.of(durable),
             vectors=vectors,
             loaded=opened if rest else [*self._loaded, *opened],
-            superseding=Rows.of(defeats.values()),
+            superseding=Rows.of(superseding.values()),
             reach=None if more else self._reach,
             gone=Rows.of(() if more else self._gone.values()),
             full_resync=[] if rest else list(self._full_resync),
@@ -274,7 +274,7 @@ class AttachedGateway:
         return body
 
     def _take_opening(self, rows: list[Row], durable: list[Row]) -> list[Topic]:
-        """Adds rows of topics that were asked for; those that are complete by that."""
+        """Append rows of newly requested topics, and return the topics that this completes."""
         opened: list[Topic] = []
         for topic, (entries, records) in self._opening.items():
             if (
@@ -291,16 +291,16 @@ class AttachedGateway:
             durable += records.take(ROWS_PER_SEGMENT_MAX - len(durable))
         return opened
 
-    def _has_news(self) -> bool:
+    def _has_pending(self) -> bool:
         return bool(
             any(self._pending)
             or self._opening
             or self.resumed_topics
-            or self._defeats
+            or self._superseding
             or self._loaded
             or self._gone
             or self._reach is not None
-            or self._asked
+            or self._wants_vectors
         )
 
     def _segment(
@@ -311,7 +311,7 @@ class AttachedGateway:
 
 
 class TopicWatchers:
-    """{topic: gateways that watch it}, in the order in which they came."""
+    """Maps each topic to the gateways that watch it, in insertion order."""
 
     __slots__ = ("_watchers",)
 
@@ -322,11 +322,11 @@ class TopicWatchers:
         return len(self._watchers)
 
     def add(self, topic: Topic, gateway: NodeId) -> None:
-        """The gateway wants to hear of the topic."""
+        """Add a watcher of a topic."""
         self._watchers.setdefault(topic, {})[gateway] = None
 
     def discard(self, topic: Topic, gateway: NodeId) -> None:
-        """It no longer does."""
+        """Remove a watcher of a topic, if present."""
         watchers = self._watchers.get(topic)
         if watchers is not None:
             watchers.pop(gateway, None)
@@ -337,31 +337,31 @@ class TopicWatchers:
         return iter(self._watchers)
 
     def of(self, topic: str) -> list[NodeId]:
-        """Who wants to hear of it."""
+        """Return the gateways that watch a topic."""
         return list(self._watchers.get(Topic(topic), ()))
 
 
 class AttachedGateways:
-    """All gateways attached to one replica: who beats, who watches what, who has a newer life."""
+    """Tracks the leases, watched topics and incarnations of a replica's gateways."""
 
     def __init__(self, knobs: Knobs) -> None:
         self._knobs = knobs
         self._attachments: dict[NodeId, AttachedGateway] = {}
         self._watchers = TopicWatchers()
-        self._lives = GatewayIncarnations()
-        #: What `audience` said last, until somebody comes, goes, watches or forgets.
+        self._incarnations = GatewayIncarnations()
+        #: The cached result of `interest`. Cleared when attachments or watched topics change.
         self._interest: Interest | None = None
 
     def __iter__(self) -> Iterator[AttachedGateway]:
         return iter(list(self._attachments.values()))
 
     def get(self, gateway: str) -> AttachedGateway | None:
-        """The attachment of this life of a gateway."""
+        """Return the attachment of this incarnation of a gateway, if any."""
         return self._attachments.get(NodeId(gateway))
 
     @property
-    def are_whole(self) -> bool:
-        """Whether all that can be heard have told everything that they hold."""
+    def all_announced(self) -> bool:
+        """Whether every gateway with a valid lease has completed its announcement."""
         return all(
             attachment.whole or attachment.silent_at is not None
             for attachment in self._attachments.values()
@@ -369,20 +369,20 @@ class AttachedGateways:
 
     @property
     def topics_watched(self) -> int:
-        """How many topics somebody watches."""
+        """The number of topics with at least one watcher."""
         return len(self._watchers)
 
     def note_incarnation(self, gateway: NodeId, now: Now) -> None:
-        """A life of a gateway was heard of."""
-        self._lives.note(gateway, now.instant)
+        """Record that this incarnation of a gateway exists."""
+        self._incarnations.note(gateway, now.instant)
 
     def is_dead(self, gateway: NodeId, now: Now, *, for_ms: int = 0) -> bool:
-        """Whether a newer life of the same gateway was heard of so long ago."""
-        died = self._lives.died(gateway)
+        """Return whether a newer incarnation of the gateway was seen at least `for_ms` ago."""
+        died = self._incarnations.died(gateway)
         return died is not None and now.instant - died >= for_ms
 
     def add(self, gateway: NodeId, number: int, now: Now) -> AttachedGateway:
-        """A new attachment, in the place of an older one of the same life."""
+        """Create an attachment, replacing any earlier one of the same incarnation."""
         self.remove(gateway)
         attachment = AttachedGateway(gateway, number, now.instant)
         self._interest = None
@@ -390,7 +390,7 @@ class AttachedGateways:
         return attachment
 
     def remove(self, gateway: NodeId) -> None:
-        """The attachment is over."""
+        """Remove a gateway's attachment and its interest in topics."""
         attachment = self._attachments.pop(gateway, None)
         if attachment is not None:
             self._interest = None
@@ -398,58 +398,58 @@ class AttachedGateways:
                 self._watchers.discard(topic, gateway)
 
     def watch(self, attachment: AttachedGateway, topic: Topic) -> None:
-        """The gateway wants to hear of the topic."""
+        """Register a gateway's interest in a topic."""
         self._interest = None
         self._watchers.add(topic, attachment.gateway)
         attachment.topics[topic] = None
 
     def unwatch(self, attachment: AttachedGateway, topic: Topic) -> None:
-        """It no longer does."""
+        """Remove a gateway's interest in a topic."""
         self._interest = None
         attachment.resumed_topics.pop(topic, None)
         self._watchers.discard(topic, attachment.gateway)
         attachment.topics.pop(topic, None)
 
     def watchers_of(self, topic: str) -> list[AttachedGateway]:
-        """Who wants to hear of the topic."""
+        """Return the attachments that watch a topic."""
         return [self._attachments[gateway] for gateway in self._watchers.of(topic)]
 
     def interest(self, hasher: KeyHasher) -> Interest:
-        """For whom rows are picked out of a batch."""
+        """Return the topics and gateways for which rows are extracted from a batch."""
         if self._interest is None:
             topics = np.array([hasher.topic_word(topic) for topic in self._watchers], np.uint64)
             topics.sort()
             self._interest = Interest(topics, frozenset([FOR_ALL, *self._attachments]))
         return self._interest
 
-    def recipients_of(self, said: list[Said], *, besides: NodeId) -> dict[NodeId, list[Said]]:
-        """To which gateways what is said in rooms goes, but for those that are silent."""
-        heard: dict[NodeId, list[Said]] = {}
-        for one in said:
-            for watcher in self.watchers_of(one.topic):
+    def recipients_of(self, broadcasts: list[Said], *, besides: NodeId) -> dict[NodeId, list[Said]]:
+        """Group broadcasts by the gateways that watch their rooms, skipping silent gateways."""
+        by_gateway: dict[NodeId, list[Said]] = {}
+        for broadcast in broadcasts:
+            for watcher in self.watchers_of(broadcast.topic):
                 if watcher.gateway != besides and watcher.silent_at is None:
-                    heard.setdefault(watcher.gateway, []).append(one)
-        return heard
+                    by_gateway.setdefault(watcher.gateway, []).append(broadcast)
+        return by_gateway
 
     def reports(self) -> list[GatewayReport]:
-        """What we know of our gateways, for the other replicas, sorted."""
+        """Return a liveness report on each attached gateway, sorted, for the other replicas."""
         return [
             GatewayReport(gateway, attachment.silent_since)
             for gateway, attachment in sorted(self._attachments.items())
         ]
 
-    def take_given_up(self, now: Now, *, lives: Callable[[NodeId], bool]) -> list[NodeId]:
-        """Leases run out here; the gateways whose entries end now are no longer attached.
+    def take_given_up(self, now: Now, *, has_moved: Callable[[NodeId], bool]) -> list[NodeId]:
+        """Expire leases, then detach and return the gateways that have been silent for too long.
 
-        A silent gateway has `grace_gateway_ms` if a newer life of it was heard of, else
-        `unreachable_ms_max`, from the end of its lease.
+        The timeout starts when the lease expires. It is `grace_gateway_ms` if a newer incarnation
+        of the gateway was seen, otherwise `unreachable_ms_max`.
 
         Args:
-            now: The time.
-            lives: Whether a gateway has gone on at another replica, with entries that are still
-                ours here: its time begins anew.
+            now: The current time.
+            has_moved: Returns whether a gateway is alive at another replica while its entries still
+                have our origin. If so, its timeout restarts.
         """
-        given_up: list[NodeId] = []
+        timed_out: list[NodeId] = []
         for gateway, attachment in list(self._attachments.items()):
             attachment.note_silence(now, lease_ms=self._knobs.gateway_lease_ms)
             if attachment.silent_at is None:
@@ -458,9 +458,9 @@ class AttachedGateways:
             span = self._knobs.grace_gateway_ms if dead else self._knobs.unreachable_ms_max
             if now.instant - attachment.silent_at < span:
                 continue
-            if not dead and lives(gateway):
+            if not dead and has_moved(gateway):
                 attachment.silent_at = now.instant
             else:
                 self.remove(gateway)
-                given_up.append(gateway)
-        return given_up
+                timed_out.append(gateway)
+        return timed_out

@@ -1,10 +1,11 @@
-"""When and with whom: the rounds in which a replica tells its peers what they lack.
+"""Schedules the gossip rounds of a replica, and selects the peers of each round.
 
-What a peer lacks is its flows' matter. A delta names the life of the receiver that it was made for:
-a late last part must not count at a receiver that has started anew and lacks the parts before it.
+`Transfer` decides which rows a peer lacks. A delta names the incarnation of its receiver. Otherwise
+a restarted receiver could accept a late final part without having the earlier parts.
 
-A promise, an empty delta towards our own newest vector, goes out when idle and is not answered.
-Where both maps have no more to say than that, one message says it for both.
+An idle replica sends a *promise*: an empty delta up to its newest vector, which needs no
+acknowledgement. Promises for both maps share one message. A *greeting* is an empty delta that names
+no receiver. It is sent to a peer that is silent or has not reported its vector yet.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from presence_actors.core.messages import (
     GossipPromise,
 )
 from presence_actors.core.replica.gateway_liveness import GatewayReports
-from presence_actors.core.replica.transfer import Transfer, believed_of
+from presence_actors.core.replica.transfer import Transfer, trusted_vector
 
 __all__ = ["Gossip", "Peer"]
 
@@ -33,34 +34,33 @@ class Peer:
     """Another replica of the same shard."""
 
     __slots__ = (
-        "asked",
         "bridges",
-        "hears_us",
         "is_eager",
         "last_message_at",
         "node",
         "ready",
+        "receives_from_us",
+        "requested_at",
         "transfers",
     )
 
     def __init__(self) -> None:
-        #: Its present life; None before it was heard.
+        #: The peer's current incarnation. None until its first message.
         self.node: NodeId | None = None
         self.last_message_at: Instant | None = None
-        #: Whether what it said last was no greeting: a link may be cut in one direction only.
-        self.hears_us = False
+        #: False if the peer's last gossip was a greeting. A link may fail in one direction only.
+        self.receives_from_us = False
         self.ready = False
-        #: The zones to which it speaks for its own.
+        #: The zones to which the peer is the bridge of its own zone.
         self.bridges: tuple[ZoneId, ...] = ()
-        #: When it spoke to us for its zone last, or looked for somebody who answers; None if what
-        #: it said last was neither.
-        self.asked: Instant | None = None
-        #: Whether it has just answered a delta, and may lack more.
+        #: When the peer last gossiped, if it greeted us or is a bridge to our zone. Otherwise None.
+        self.requested_at: Instant | None = None
+        #: Set by an acknowledgement after which the peer may lack more. Cleared by its next round.
         self.is_eager = False
         self.transfers = (Transfer(), Transfer())
 
     def note(self, node: NodeId, now: Instant, *, ready: bool) -> None:
-        """It was heard; a new life knows nothing of what the old one was told."""
+        """Record a message from the peer. A different incarnation starts with fresh transfers."""
         if node != self.node:
             self.node = node
             presence, durable = self.transfers
@@ -69,16 +69,18 @@ class Peer:
         self.ready = ready
 
     def is_silent(self, now: Instant, after_ms: int) -> bool:
-        """Whether nothing was heard of it for `after_ms`, or ever."""
+        """Return whether the peer has sent nothing for `after_ms`, or nothing at all."""
         return self.last_message_at is None or now - self.last_message_at >= after_ms
 
 
 class Gossip:
-    """All peers of one replica, and when they are due.
+    """Tracks the peers of one replica, and builds the messages of each round.
 
-    A round is due `gossip_interval_ms` after a change, and `gossip_idle_ms` after the last promise
-    at the latest. Peers that are silent get greetings only. Between two zones only the bridges
-    speak: on each side the smallest name of those that hear the other one. The rest hears it there.
+    A round is due `gossip_interval_ms` after a change, and at most `gossip_idle_ms` after the last
+    promise. Silent peers receive only greetings.
+
+    Only bridges gossip between two zones. On each side, the bridge is the replica with the smallest
+    name among those that receive from the other zone. The other replicas get the changes from it.
     """
 
     def __init__(self, node: NodeId, shard: ShardId, knobs: Knobs, now: Now) -> None:
@@ -88,9 +90,9 @@ class Gossip:
         #: The other replicas of the shard, in all zones.
         self._peers: dict[NodeName, Peer] = {}
         self._zone = zone_of(node)
-        #: Those of our own zone, and those of each other one; each in the order of names.
-        self._near: list[tuple[NodeName, Peer]] = []
-        self._far: dict[ZoneId, list[tuple[NodeName, Peer]]] = {}
+        #: The peers in our zone, and those in each other zone, sorted by name.
+        self._local: list[tuple[NodeName, Peer]] = []
+        self._remote: dict[ZoneId, list[tuple[NodeName, Peer]]] = {}
         self.next_round = now.instant
         self._next_promise = now.instant
 
@@ -98,30 +100,30 @@ class Gossip:
         return iter(self._peers.items())
 
     def known(self) -> list[NodeId]:
-        """The lives of the peers that were met."""
+        """Return the incarnations of the peers that have sent a message."""
         return [peer.node for peer in self._peers.values() if peer.node is not None]
 
     def unmet(self) -> list[NodeId]:
-        """For each peer that was never met a life that nobody has, older than all others."""
+        """Return a placeholder incarnation, older than any real one, for each peer never seen."""
         return [NodeId(f"{name}/0") for name, peer in self._peers.items() if peer.node is None]
 
     def note_peers(self, names: Iterable[NodeName], now: Now) -> None:
-        """The other replicas of the shard are these now."""
+        """Set the other replicas of the shard, and schedule a round immediately."""
         self._peers = {name: self._peers.get(name) or Peer() for name in sorted(names)}
-        self._near, self._far = [], {}
+        self._local, self._remote = [], {}
         for name, peer in self._peers.items():
             zone = zone_of(name)
-            here = self._near if zone == self._zone else self._far.setdefault(zone, [])
-            here.append((name, peer))
+            group = self._local if zone == self._zone else self._remote.setdefault(zone, [])
+            group.append((name, peer))
         self.next_round = now.instant
 
     def want_round(self, now: Now) -> None:
-        """Something changed that peers lack."""
+        """Schedule a round within `gossip_interval_ms`."""
         soon = Instant(now.instant + self._knobs.gossip_interval_ms)
         self.next_round = min(self.next_round, soon)
 
     def is_idle_round(self, now: Now) -> bool:
-        """Whether it is time for promises to all; if so, the next time is set."""
+        """Return whether promises to all peers are due, and schedule the next idle round."""
         idle = now.instant >= self._next_promise
         if idle:
             self._next_promise = Instant(now.instant + self._knobs.gossip_idle_ms)
@@ -137,112 +139,116 @@ class Gossip:
         greets: bool = False,
         bridges: tuple[ZoneId, ...] = (),
     ) -> Peer | None:
-        """The peer that speaks, unless it is a stranger or an old life of one.
+        """Record gossip and return its peer, or None for an unknown node or an old incarnation.
 
         Args:
-            node: Its life.
-            now: When it was heard.
-            ready: Whether it may vouch for absence.
-            greets: Whether it does not know yet that we are there.
-            bridges: The zones to which it speaks for its own.
+            node: The sender's incarnation.
+            now: The time of arrival.
+            ready: Whether the sender is synced.
+            greets: Whether the message is a greeting.
+            bridges: The zones to which the sender is a bridge.
         """
         peer = self._peers.get(name_of(node))
         if peer is None:
             return None
         late = peer.node is not None and is_newer(peer.node, node)
-        # One that speaks while the other is silent is no late word of an old life: the clock of
-        # the new life's machine is behind.
+        # If the stored incarnation is silent, this is not a late message from an older one. It
+        # comes from a new incarnation on a host with a clock that is behind.
         if late and not peer.is_silent(now.instant, self._knobs.peer_silence_ms):
             return None
         if peer.node != node:
             self.want_round(now)
         peer.note(node, now.instant, ready=ready)
-        peer.hears_us = not greets
+        peer.receives_from_us = not greets
         peer.bridges = bridges
-        peer.asked = now.instant if greets or self._zone in bridges else None
+        peer.requested_at = now.instant if greets or self._zone in bridges else None
         return peer
 
     def note_ack(self, message: GossipAck, now: Now) -> None:
-        """A peer answered a delta."""
+        """Record a peer's answer to a delta."""
         peer = self._peers.get(name_of(message.sender))
         if peer is None or message.sender != peer.node or message.receiver != self._node:
             return
         peer.last_message_at = now.instant
-        flow = peer.transfers[message.map]
-        lapsed = flow.note_seen(message.seen, Origin(message.sender))
+        transfer = peer.transfers[message.map]
+        lapsed = transfer.note_seen(message.seen, Origin(message.sender))
         if not message.accepted:
-            flow.note_refusal(message.transfer)
-        answers = flow.note_answer(message.transfer, accepted=message.accepted)
-        # What was refused since it built on what has lapsed there is made anew at once.
-        if lapsed or (answers and message.accepted):
+            transfer.note_refusal(message.transfer)
+        was_pending = transfer.note_answer(message.transfer, accepted=message.accepted)
+        # Rebuild a delta immediately if its base has an origin that the peer stopped trusting.
+        if lapsed or (was_pending and message.accepted):
             peer.is_eager = True
             self.want_round(now)
 
     def is_bridge(self, now: Now) -> bool:
-        """Whether we speak for our zone: the smallest name of those that hear each other does."""
+        """Return whether we act for our zone, as the smallest name among its connected replicas."""
         return not any(
-            name < name_of(self._node) and self._talks_with(peer, now) for name, peer in self._near
+            name < name_of(self._node) and self._is_connected(peer, now)
+            for name, peer in self._local
         )
 
     def _is_silent(self, peer: Peer, now: Now) -> bool:
         return peer.is_silent(now.instant, self._silence_ms)
 
-    def _talks_with(self, peer: Peer, now: Now) -> bool:
-        """Whether we hear each other: who does not hear us cannot tell others what we know."""
-        return peer.hears_us and not self._is_silent(peer, now)
+    def _is_connected(self, peer: Peer, now: Now) -> bool:
+        """Return whether the link works both ways. Only then can the peer relay our changes."""
+        return peer.receives_from_us and not self._is_silent(peer, now)
 
     def bridges(self, now: Now) -> tuple[ZoneId, ...]:
-        """The zones to which we speak for ours: we hear them, and nobody before us speaks."""
+        """Return the zones that we receive from and that have no bridge with a smaller name."""
         ours = name_of(self._node)
         return tuple(
             zone
-            for zone, peers in self._far.items()
+            for zone, peers in self._remote.items()
             if not all(self._is_silent(peer, now) for _, peer in peers)
-            and not any(name < ours for name in self._speakers(zone, now))
+            and not any(name < ours for name in self._bridging_peers(zone, now))
         )
 
     def relays(self, zones: Iterable[ZoneId], now: Now) -> dict[ZoneId, NodeName]:
-        """Who of the others here speaks to each of these zones, where somebody does."""
-        return {zone: names[0] for zone in zones if (names := self._speakers(zone, now))}
+        """Return the first local peer that is a bridge, for each of these zones that has one."""
+        return {zone: names[0] for zone in zones if (names := self._bridging_peers(zone, now))}
 
-    def abroad(self, book: GatewayReports) -> list[GatewayReport]:
-        """What other zones are told of gateways: what all of ours hear."""
-        return book.summary([name_of(self._node), *(name for name, _ in self._near)])
+    def zone_summary(self, reports: GatewayReports) -> list[GatewayReport]:
+        """Return the merged gateway reports of our whole zone, to be sent to other zones."""
+        return reports.summary([name_of(self._node), *(name for name, _ in self._local)])
 
-    def _speakers(self, zone: ZoneId, now: Now) -> list[NodeName]:
-        """Who of the others here has said that it speaks to the zone."""
+    def _bridging_peers(self, zone: ZoneId, now: Now) -> list[NodeName]:
+        """Return the connected local peers that claim to be a bridge to the zone."""
         return [
             name
-            for name, peer in self._near
-            if zone in peer.bridges and self._talks_with(peer, now)
+            for name, peer in self._local
+            if zone in peer.bridges and self._is_connected(peer, now)
         ]
 
-    def _spoken_to(self, bridges: tuple[ZoneId, ...], now: Now) -> list[tuple[NodeName, Peer]]:
-        """Peers of our zone, and of each other one the first that hears us, if we speak to it.
+    def _recipients(self, bridges: tuple[ZoneId, ...], now: Now) -> list[tuple[NodeName, Peer]]:
+        """Return all local peers, and the first connected peer of each zone that we bridge to.
 
-        Also those before it, so that the first ones find each other again after a cut. While nobody
-        speaks to a zone, all of us look for a way. Whoever looks for one to us, or has found it, is
-        answered by anybody.
+        Remote peers with smaller names are included, so that the preferred bridges reconnect after
+        a partition. While a zone has no bridge, every replica probes it. Every replica also answers
+        remote peers that probe our zone or bridge to it.
         """
-        spoken = list(self._near)
-        for zone, peers in self._far.items():
-            looks = zone in bridges or not self._speakers(zone, now)
+        recipients = list(self._local)
+        for zone, peers in self._remote.items():
+            probes = zone in bridges or not self._bridging_peers(zone, now)
             for name, peer in peers:
-                is_found = self._talks_with(peer, now)
-                # Its answers alone do not count, or two would keep each other talking for ever.
-                asks = peer.asked is not None and now.instant - peer.asked < self._silence_ms
-                if looks or asks:
-                    spoken.append((name, peer))
-                looks = looks and not is_found
-        return spoken
+                is_found = self._is_connected(peer, now)
+                # Acknowledgements do not count. Otherwise two non-bridges would gossip forever.
+                is_requested = (
+                    peer.requested_at is not None
+                    and now.instant - peer.requested_at < self._silence_ms
+                )
+                if probes or is_requested:
+                    recipients.append((name, peer))
+                probes = probes and not is_found
+        return recipients
 
     @property
     def _silence_ms(self) -> int:
-        """Who has nothing to say speaks in idle rounds only: of these one may be late or lost."""
+        """The silence timeout. It tolerates one late or lost idle round."""
         return max(self._knobs.peer_silence_ms, 2 * self._knobs.gossip_idle_ms)
 
     def silent_peers(self, now: Now) -> list[NodeName]:
-        """Peers of whom nothing was heard for `peer_silence_ms`, or ever."""
+        """Return the peers that have sent nothing within the silence timeout."""
         return [
             name
             for name, peer in self._peers.items()
@@ -250,8 +256,8 @@ class Gossip:
         ]
 
     def all_restarted(self) -> bool:
-        """Whether every peer of our zone was heard and none may vouch for absence, or none is."""
-        return all(peer.last_message_at is not None and not peer.ready for _, peer in self._near)
+        """Return whether every local peer has reported that it is not synced, or there is none."""
+        return all(peer.last_message_at is not None and not peer.ready for _, peer in self._local)
 
     def round(
         self,
@@ -259,38 +265,39 @@ class Gossip:
         withheld: tuple[VersionVector, VersionVector],
         clock: Stamp,
         holders: list[GatewayReport],
-        book: GatewayReports,
+        reports: GatewayReports,
         now: Now,
         *,
         idle: bool,
         ready: bool,
     ) -> list[tuple[NodeName, GossipDelta | GossipPromise]]:
-        """To each peer what it lacks of either map, or a promise if it is time for one.
+        """Return for each peer the rows that it lacks of either map, or a promise if one is due.
 
-        Nobody is told of origins that are `withheld`, up to those stamps: we may not speak for
-        them. Of gateways we say in our zone what we hear ourselves (`holders`), as everybody there
-        does, and what is said by zones that speak to us alone. Another zone hears us alone, so
-        there we say what all of our zone hear (`book`).
+        Origins in `withheld` are beyond the horizon, so their rows up to those stamps are not sent.
+
+        Local peers receive our own gateway reports (`holders`) and those of the zones that we
+        bridge to. Another zone has no source but us, so it receives the `reports` of our whole
+        zone.
         """
-        abroad = self.abroad(book) if self._far else holders
-        believed = (believed_of(maps[0], withheld[0]), believed_of(maps[1], withheld[1]))
+        for_remote = self.zone_summary(reports) if self._remote else holders
+        trusted = (trusted_vector(maps[0], withheld[0]), trusted_vector(maps[1], withheld[1]))
         repeat_at = Instant(now.instant + self._knobs.resend_ms)
         messages: list[tuple[NodeName, GossipDelta | GossipPromise]] = []
         bridges = self.bridges(now)
-        at_home = [*holders, *book.passed_on(bridges)] if bridges else holders
-        for name, peer in self._spoken_to(bridges, now):
+        for_local = [*holders, *reports.relayed(bridges)] if bridges else holders
+        for name, peer in self._recipients(bridges, now):
             quiet = peer.is_silent(now.instant, self._silence_ms)
-            # Zones hear of each other at the idle pace, but a transfer goes on at once.
+            # Other zones are updated in idle rounds, but a running transfer continues immediately.
             urgent = zone_of(name) == self._zone or peer.is_eager
             peer.is_eager = False
             deltas: list[GossipDelta] = []
-            for which, (flow, source) in enumerate(zip(peer.transfers, maps, strict=True)):
-                waits = quiet or not urgent or flow.is_outdated or not flow.lags(source)
+            for which, (transfer, source) in enumerate(zip(peer.transfers, maps, strict=True)):
+                waits = quiet or not urgent or transfer.is_outdated or not transfer.lags(source)
                 if waits and not idle:
                     continue
                 if quiet:
-                    flow.break_off()
-                step = flow.next_delta(
+                    transfer.interrupt()
+                step = transfer.next_delta(
                     source,
                     withheld[which],
                     clock=clock,
@@ -301,17 +308,17 @@ class Gossip:
                 )
                 if step is None:
                     continue
-                delta, transfer, stretch = step
+                delta, number, stretch = step
                 message = GossipDelta(
                     shard=self._shard,
                     sender=self._node,
-                    receiver=None if quiet or flow.acked is None else peer.node,
+                    receiver=None if quiet or transfer.acked is None else peer.node,
                     map=which,
                     delta=delta,
-                    transfer=transfer,
-                    seen=believed[which],
+                    transfer=number,
+                    seen=trusted[which],
                     ready=ready,
-                    holders=at_home if zone_of(name) == self._zone else abroad,
+                    holders=for_local if zone_of(name) == self._zone else for_remote,
                     stretch=stretch,
                     bridges=bridges,
                 )
@@ -321,11 +328,11 @@ class Gossip:
 
 
 def _in_one(deltas: list[GossipDelta]) -> Sequence[GossipDelta | GossipPromise]:
-    """The deltas that go to a peer in one round; in one message if they only promise."""
+    """Combine the two deltas for a peer into one message if both are promises."""
     if len(deltas) < len((PRESENCE, DURABLE)):
         return deltas
     first, second = deltas
-    # A number is given to what has rows, and to each part of it.
+    # Only a delta with rows, or a part of one, has a transfer number.
     if first.transfer or second.transfer or first.receiver != second.receiver:
         return deltas
     promise = GossipPromise(

@@ -1,17 +1,18 @@
-"""One replica of one shard: the map, its gossip, and the gateways attached to it.
+"""The machine of one replica of one shard: its maps, its gossip and its attached gateways.
 
-The way of a change: a gateway's `Operations` are stamped here, go through `LWWMap.apply` like any
-delta, and what really changed feeds the change log (gossip) and the attachments (fan-out). A delta
-from a peer takes the same road behind its stamp.
+A gateway's `Operations` are stamped here and go through `LWWMap.apply` like any delta. The rows
+that changed feed the change log (gossip) and the attachments (fan-out). A peer's delta takes the
+same path, already stamped.
 
-Who may say what (numbers as in ARCHITECTURE.md, invariants):
+The main rules (see the invariants in ARCHITECTURE.md):
 
-* Only its holder ends an entry. What this replica ends in somebody's place (a gateway long silent,
-  an entry that an attached gateway does not know, an old life of this worker) carries the epoch of
-  the row it ends and no holder, so a holder that lives refutes it with a greater move.
-* A gateway that falls silent is `silent_at` + `grace_gateway_ms` long nobody's business. Then its
-  entries end if a newer life of it was seen, else they are unreachable until `unreachable_ms_max`.
-* A replica that has not synchronised since its start is not `ready` and vouches for nothing.
+* Only its holder ends an entry for good. The replica writes a tombstone on the holder's behalf if
+  the gateway has long been silent, omits the entry from its announcement, or left it with an old
+  incarnation of this worker. That tombstone has the row's epoch and no holder, so a live holder can
+  refute it with a greater epoch.
+* A gateway's silence has no effect until `silent_at` + `grace_gateway_ms`. Then its entries end if
+  a newer incarnation was seen. Otherwise they are unreachable until `unreachable_ms_max`.
+* A replica is not `ready` until it has synced. Until then a missing entry does not mean offline.
 """
 
 from __future__ import annotations
@@ -91,7 +92,7 @@ _LEFT = encode_value(EndValue(LeaveReason.LEFT))
 
 
 class ReplicaMachine:
-    """Decides for one replica of one shard; never acts."""
+    """Handles the events of one replica of one shard, without I/O."""
 
     def __init__(
         self,
@@ -111,7 +112,7 @@ class ReplicaMachine:
         self._knobs = knobs
         self._hasher = hasher
         self._store = ShardStore(node, horizon=knobs.horizon, hasher=hasher)
-        #: What app servers are told; None if they are told nothing.
+        #: None if webhooks are disabled.
         self._notifications = Notifications(shard, self._store, knobs) if speaks else None
         self._gossip = Gossip(node, shard, knobs, now)
         self._attached = AttachedGateways(knobs)
@@ -125,25 +126,25 @@ class ReplicaMachine:
             started=now.wall,
         )
         self._reach = Reach(ready=first, origins={}, holders={}, zones={})
-        #: The other zones, and those that an operator has given up.
+        #: The other zones, and those that an operator has retired.
         self._zones: list[ZoneId] = []
         self._retired: list[ZoneId] = []
         self._stall_guard = StallGuard(
             now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms
         )
         self._started = now.instant
-        #: {key: value of its end}: entries that no gateway knows, while our clock may not stamp.
-        self._owed: dict[Key, bytes] = {}
+        #: {key: tombstone value} for unannounced entries, to be ended once our clock is usable.
+        self._deferred_ends: dict[Key, bytes] = {}
         self._ready_at: Instant | None = now.instant if first else None
-        #: When to look for what may be forgotten.
-        self._next_forgetting = self._due = now.instant
+        #: When to look next for rows that the horizon allows to drop.
+        self._next_cleanup = self._due = now.instant
         self._now = now
         self._out: list[ReplicaEffect] = []
 
-    # The contract.
+    # The machine contract.
 
     def handle(self, event: ReplicaEvent, now: Now) -> list[ReplicaEffect]:
-        """Takes in one event; what is to be done about it."""
+        """Handle one event and return its effects."""
         self._now = now
         self._stall_guard.note(due=self._gossip.next_round, now=now.instant)
         match event:
@@ -162,20 +163,20 @@ class ReplicaMachine:
         return out
 
     def deadline(self) -> Instant:
-        """The next gossip round or flush, or when to forget."""
+        """Return when the next gossip round, flush, notification or cleanup is due."""
         return self._due
 
     def check(self) -> None:
-        """Raises `InvariantBroken` if the parts contradict each other."""
+        """Raise `InvariantBroken` if the state is inconsistent."""
         self._store.check()
-        known = self._store.presence.keys()
+        stored = self._store.presence.keys()
         for attachment in self._attached:
             for key in attachment.keys:
-                if key not in known:
+                if key not in stored:
                     raise InvariantBroken(f"shard {self._shard}: announced {key} is not in the map")
 
     def inspect(self) -> ReplicaView:
-        """A picture for people and metrics."""
+        """Return a view of the state for operators and metrics."""
         presence = self._store.presence
         return ReplicaView(
             shard=self._shard,
@@ -193,7 +194,7 @@ class ReplicaMachine:
         )
 
     def peers(self, now: Now) -> list[PeerLag]:
-        """What is known of the other replicas of the shard."""
+        """Return the state and lag of the shard's other replicas."""
         return [
             PeerLag(
                 name=name,
@@ -211,48 +212,48 @@ class ReplicaMachine:
 
     @property
     def node(self) -> NodeId:
-        """The process that it lives in."""
+        """The incarnation of the worker that runs this replica."""
         return self._node
 
     @property
     def is_ready(self) -> bool:
-        """Whether this replica may vouch for absence."""
+        """Whether this replica is synced, so that a missing entry means an absent user."""
         return self._ready_at is not None
 
     def may_serve(self, now: Now) -> bool:
-        """Whether gateways should prefer this replica: it may vouch for absence, and may stamp."""
+        """Return whether gateways should prefer this replica: it is synced and can stamp."""
         return self.is_ready and self._store.is_clock_usable(now)
 
     def maps(self) -> tuple[LWWMap, LWWMap]:
-        """The two maps, to be read by checkers and tests."""
+        """Return the two maps, for checkers and tests to read."""
         return self._store.maps
 
     def latest_stamp(self) -> Stamp:
-        """The latest stamp that it has given or taken in; peers refuse what is too far ahead."""
+        """Return the latest stamp issued or observed. Peers refuse stamps too far ahead."""
         return self._store.clock.last
 
     def believed(self, which: int, now: Now) -> VersionVector:
-        """What it tells its peers that it has seen of a map."""
+        """Return the version vector of a map as reported to peers."""
         return self._store.believed(which, now)
 
     def reports_to(self, zone: ZoneId, now: Now) -> tuple[list[GatewayReport], tuple[ZoneId, ...]]:
-        """What it tells its peers in a zone of gateways, and to which other zones it speaks."""
+        """Return the gateway reports for peers in `zone`, and the zones that we bridge to."""
         bridges = self._gossip.bridges(now)
         if zone != zone_of(self._node):
-            return self._gossip.abroad(self._reports), bridges
-        return [*self._attached.reports(), *self._reports.passed_on(bridges)], bridges
+            return self._gossip.zone_summary(self._reports), bridges
+        return [*self._attached.reports(), *self._reports.relayed(bridges)], bridges
 
     # Events.
 
     def _on_cluster(self, event: ClusterChanged) -> None:
         mine = name_of(self._node)
         zones = (event.workers, *event.zones.values())
-        come = {worker.name for workers in zones for worker in workers if worker.has_come}
+        started = {worker.name for workers in zones for worker in workers if worker.has_come}
         names = [
             name
             for workers in zones
             for name in replicas_of(self._shard, workers, replicas=self._replicas)
-            if name in come
+            if name in started
         ]
         self._gossip.note_peers((name for name in names if name != mine), self._now)
         self._zones = sorted(event.zones)
@@ -274,7 +275,7 @@ class ReplicaMachine:
             case Broadcasts():
                 self._on_broadcasts(sender, message)
             case _:
-                pass  # For a gateway; a peer of another mind does no harm.
+                pass  # Meant for a gateway, and safe to ignore.
 
     # Gossip.
 
@@ -298,8 +299,8 @@ class ReplicaMachine:
                 self._take_delta(peer, message.of(which))
 
     def _take_delta(self, peer: Peer, message: GossipDelta) -> None:
-        flow = peer.transfers[message.map]
-        flow.note_seen(message.seen, Origin(message.sender))
+        transfer = peer.transfers[message.map]
+        transfer.note_seen(message.seen, Origin(message.sender))
         refused_before = self._store.deltas_refused
         changes = self._store.merge(
             message.map,
@@ -307,14 +308,14 @@ class ReplicaMachine:
             self._now,
             told=message.seen,
             stretch=message.stretch,
-            renewal=flow.resync if message.receiver is not None else None,
+            resync=transfer.resync if message.receiver is not None else None,
         )
         if self._store.deltas_refused > refused_before:
-            self._report_refusal(flow, message.sender)
+            self._report_refusal(transfer, message.sender)
         elif changes is not None:
-            flow.refused = None
+            transfer.refused = None
         if changes is not None:
-            self._tell(message.map, changes)
+            self._publish(message.map, changes)
         accepted = changes is not None
         if message.transfer or not accepted:
             answer = GossipAck(
@@ -330,22 +331,22 @@ class ReplicaMachine:
         if message.ready and accepted and message.receiver is not None:
             self._note_synchronised(peer, message)
 
-    def _report_refusal(self, flow: Transfer, sender: NodeId) -> None:
-        """Tell of it when it begins; the peer repeats what we refuse."""
+    def _report_refusal(self, transfer: Transfer, sender: NodeId) -> None:
+        """Report only the first of a series of equal refusals, since the peer keeps retrying."""
         error = self._store.refusal
-        if error is None or flow.refused is type(error):
+        if error is None or transfer.refused is type(error):
             return
-        flow.refused = type(error)
+        transfer.refused = type(error)
         self._out.append(Report("DeltaRefused", sender, str(error)))
 
     def _note_synchronised(self, peer: Peer, message: GossipDelta) -> None:
-        """Ready is who has all that a ready peer has had, in both maps."""
+        """Become ready once both maps have caught up with a ready peer."""
         if self.is_ready:
             return
         if not self._store.maps[message.map].vector.dominates(message.seen):
             return
         peer.transfers[message.map].synchronised = True
-        if all(flow.synchronised for flow in peer.transfers):
+        if all(transfer.synchronised for transfer in peer.transfers):
             self._become_ready()
 
     def _become_ready(self) -> None:
@@ -370,16 +371,16 @@ class ReplicaMachine:
             attachment.renew(self._now)
 
     def _is_stale(self, attachment: AttachedGateway | None, number: int) -> bool:
-        """Whether a message speaks of an attachment that a later one has replaced."""
+        """Return whether `number` belongs to an attachment that a later one has replaced."""
         return attachment is not None and attachment.number > number
 
     def _on_attach(self, message: Attach) -> None:
         gateway = message.gateway
         self._attached.note_incarnation(gateway, self._now)
-        held = self._attached.get(gateway)
-        if self._is_stale(held, message.number) or not self._store.is_clock_usable(self._now):
+        current = self._attached.get(gateway)
+        if self._is_stale(current, message.number) or not self._store.is_clock_usable(self._now):
             return
-        if held is None or held.number < message.number:
+        if current is None or current.number < message.number:
             if self._has_moved_on(message):
                 self._send(
                     name_of(gateway), Detached(self._shard, self._node, gateway, message.number)
@@ -387,22 +388,22 @@ class ReplicaMachine:
                 return
             self._take_announcement(message)
         else:
-            held.renew(self._now)
+            current.renew(self._now)
         self._send(name_of(gateway), Attached(self._shard, self._node, gateway, message.number))
 
     def _has_moved_on(self, message: Attach) -> bool:
-        """Whether the announcement is so late that the gateway has attached elsewhere since.
+        """Return whether the gateway has attached elsewhere since it sent this announcement.
 
-        Its set is old then, and what is missing from it must not end.
+        Such an announcement is outdated, so the entries missing from it must not be ended.
         """
         rows = self._store.presence.holder_rows(message.gateway)
         return any(attachment_of(row.epoch) > message.number for row in rows)
 
     def _take_announcement(self, message: Attach) -> None:
-        """The gateway's complete set: what it holds is written, what it does not know ends.
+        """Write the entries that a gateway announces, and end its other entries.
 
-        Of a large one, the beginning: the rest comes in `Operations`, and topics that the gateway
-        knows have their turn with what is told to it.
+        For a large announcement this is only the first part, and the rest arrives in `Operations`.
+        Resumed topics are looked up in batches as segments are sent.
         """
         attachment = self._attached.add(message.gateway, message.number, self._now)
         attachment.whole = not message.more
@@ -416,42 +417,42 @@ class ReplicaMachine:
         attachment.superseded = {row.key: row for row in message.superseded}
         self._write_entries(attachment, message.rows)
         if attachment.whole:
-            self._end_unknown(attachment)
+            self._end_unannounced(attachment)
         due = self._flush_due()
         for row in self._store.durable.holder_rows(FOR_ALL):
             if not message.cursors[DURABLE].covers(row.origin, row.stamp):
                 attachment.gather(DURABLE, row, due)
-        self._look_up_known(attachment)
+        self._look_up_resumed(attachment)
         attachment.gather_reach(self._reach, due)
 
-    def _end_unknown(self, attachment: AttachedGateway) -> None:
-        """The gateway has told all that it holds: what is said to be its own besides has ended."""
-        held = self._store.presence.holder_rows(attachment.gateway)
-        self._end_unheld([(row, attachment) for row in held if row.key not in attachment.keys])
+    def _end_unannounced(self, attachment: AttachedGateway) -> None:
+        """End the gateway's stored entries that are missing from its complete announcement."""
+        stored = self._store.presence.holder_rows(attachment.gateway)
+        self._end_unheld([(row, attachment) for row in stored if row.key not in attachment.keys])
 
     def _end_unheld(self, rows: Sequence[tuple[Row, AttachedGateway]]) -> None:
-        """Ends entries that their gateways do not know, but for those that went on elsewhere.
+        """End entries that their gateways do not hold, except those that moved elsewhere.
 
-        Where nothing is known of an entry, what beat it does not count: it may be long over, and
-        nobody be left who knows that.
+        A superseding row is merged only if the entry is stored here. Otherwise it could revive a
+        session that ended long ago and has no tombstone left.
         """
         later = [holder.superseded[row.key] for row, holder in rows if row.key in holder.superseded]
         if later:
             self._take_forwarded(PRESENCE, Rows.of(later))
-        # It may have been refused, or be older.
-        held = self._store.presence.get
-        ended = [row for row, _ in rows if not later or held(row.key) == row]
+        # The superseding row may have been refused, or be older than the stored one.
+        get_stored = self._store.presence.get
+        ended = [row for row, _ in rows if not later or get_stored(row.key) == row]
         self._end(ended, _LEFT)
 
-    def _look_up_known(self, attachment: AttachedGateway) -> None:
-        """What the gateway lacks of topics that it knew when it came, of some at a time.
+    def _look_up_resumed(self, attachment: AttachedGateway) -> None:
+        """Buffer the rows that the gateway lacks, for the next batch of its resumed topics.
 
-        It hears of their changes from here on, and not before: they could be later than what it
-        lacks.
+        The gateway watches these topics only from here on. Otherwise newer changes could overtake
+        the missing rows.
         """
-        seen, choices_seen = attachment.cursors
+        seen, durable_seen = attachment.cursors
         stale = self._store.is_stale(seen, self._now)
-        cursors = (VersionVector() if stale else seen, choices_seen)
+        cursors = (VersionVector() if stale else seen, durable_seen)
         due = self._flush_due()
         for topic in attachment.take_resumed_topics():
             self._attached.watch(attachment, topic)
@@ -471,34 +472,35 @@ class ReplicaMachine:
         body = message.body
         if not isinstance(body, Operations) or not self._store.is_clock_usable(self._now):
             return
-        if len(body.durable) and self._is_learning:
+        if len(body.durable) and self._is_syncing:
             # An intent needs the turn of its predecessor, which may still be on its way here. The
             # gateway repeats the segment.
             return
         if attachment.incoming.accept(message.sequence):
-            self._operate(attachment, body)
+            self._apply_operations(attachment, body)
         attachment.want_acknowledgement(self._flush_due())
 
     @property
-    def _is_learning(self) -> bool:
-        """Whether others may be about to tell what this replica has missed."""
+    def _is_syncing(self) -> bool:
+        """Whether this replica has just started and may be about to sync with a peer."""
         age_ms = self._now.instant - self._started
         return not self.is_ready and age_ms < self._knobs.startup_grace_ms
 
-    def _operate(self, attachment: AttachedGateway, body: Operations) -> None:
+    def _apply_operations(self, attachment: AttachedGateway, body: Operations) -> None:
         if len(body.forwarded):
             self._take_forwarded(PRESENCE, body.forwarded)
         if len(body.forwarded_durable):
             self._take_forwarded(DURABLE, body.forwarded_durable)
-        # Before the entries: nobody has seen a device that comes with the choice to hide it.
-        chosen = intent_records(
+        # Computed before the entries are written: a device that arrives with `invisible` was never
+        # visible.
+        intents = intent_records(
             self._store.maps,
             body.durable,
             wall=self._now.wall,
             drift_ms_max=self._knobs.drift_ms_max,
         )
         self._write_entries(attachment, body.rows)
-        self._write(DURABLE, chosen)
+        self._write(DURABLE, intents)
         self._write(PRESENCE, list(body.end_requests))
         due = self._flush_due()
         nothing = (VersionVector(), VersionVector())
@@ -508,25 +510,25 @@ class ReplicaMachine:
         for topic in body.unwatch:
             self._attached.unwatch(attachment, topic)
         if body.wants_vectors:
-            attachment.gather_seen(due)
+            attachment.gather_vectors(due)
         if body.whole:
             attachment.whole = True
-            self._end_unknown(attachment)
+            self._end_unannounced(attachment)
 
     def _take_forwarded(self, which: int, rows: Rows) -> None:
-        """Rows alone: what else their home wrote, the gateway cannot know."""
+        """Merge rows without a vector, since the gateway may lack other rows of their origin."""
         if which == PRESENCE:
             recent = [row for row in rows if not self._store.is_too_old_to_forward(row, self._now)]
             rows = Rows.of(recent)
         changes = self._store.merge_forwarded(which, rows, self._now)
         if changes is not None:
-            self._tell(which, changes)
+            self._publish(which, changes)
 
     def _on_broadcasts(self, sender: NodeId, message: Broadcasts) -> None:
-        """What clients say goes on to all gateways that watch the room, and leaves no trace.
+        """Forward broadcasts to all gateways that watch the room, without storing them.
 
-        A gateway is attached to one replica, so it hears each once: from us if it is ours, or from
-        the replica that we tell. Whatever its zone, since between workers each has its link.
+        A gateway is attached to one replica, so it receives each broadcast once: from us, or from a
+        peer that we forward to. This includes other zones, since every pair of workers has a link.
         """
         names = [name for name, _ in self._gossip]
         if self._attached.get(sender) is not None:
@@ -534,52 +536,54 @@ class ReplicaMachine:
                 self._send(name, message)
         elif name_of(sender) not in names:
             return
-        for gateway, said in self._attached.recipients_of(message.said, besides=sender).items():
-            self._send(name_of(gateway), Broadcasts(self._shard, said))
+        for gateway, broadcasts in self._attached.recipients_of(
+            message.said, besides=sender
+        ).items():
+            self._send(name_of(gateway), Broadcasts(self._shard, broadcasts))
 
     # Writing.
 
     def _write_entries(self, attachment: AttachedGateway, rows: Rows) -> None:
-        """Stamps what the holder wrote; refuses what came too late, and says what beat it."""
+        """Write a holder's rows. Refuse outdated ones, and send back what superseded them."""
         presence = self._store.presence
         accepted: list[Row] = []
         for row in rows:
-            held = presence.get(row.key)
+            stored = presence.get(row.key)
             if row.live:
                 attachment.keys[row.key] = None
             else:
                 attachment.keys.pop(row.key, None)
-            if held is not None and (
-                row.epoch < held.epoch or (row.epoch == held.epoch and not held.live)
+            if stored is not None and (
+                row.epoch < stored.epoch or (row.epoch == stored.epoch and not stored.live)
             ):
                 attachment.keys.pop(row.key, None)
                 if row.live:
-                    attachment.gather_defeat(held, self._flush_due())
+                    attachment.gather_superseding(stored, self._flush_due())
                 continue
-            written = resolve_unsure(row, held)
+            written = resolve_unsure(row, stored)
             if written is None:
                 attachment.keys.pop(row.key, None)
-            elif held is not None and not held.live and not row.live:
-                accepted.append(_ended_again(written, held))
+            elif stored is not None and not stored.live and not row.live:
+                accepted.append(_ended_again(written, stored))
             else:
                 accepted.append(written)
         self._write(PRESENCE, accepted)
         self._note_last_seen([row for row in accepted if not row.live])
 
     def _note_last_seen(self, ended: Sequence[Row]) -> None:
-        """Devices of users went: remember when."""
+        """Write the last-seen records for these tombstones."""
         wall = self._now.wall
-        went = [(row, wall) for row in ended]
-        self._write(DURABLE, records_of_last_seen(self._store.durable, went, wall))
+        departures = [(row, wall) for row in ended]
+        self._write(DURABLE, records_of_last_seen(self._store.durable, departures, wall))
 
     def _end(self, rows: Sequence[Row], value: bytes) -> None:
-        """Ends entries in their holders' place: same epoch, no holder. All of a gateway at once."""
+        """End entries on their holders' behalf, in one batch: same epoch, no holder."""
         if not rows:
             return
         if not self._store.is_clock_usable(self._now):
-            self._owed.update((row.key, value) for row in rows)
+            self._deferred_ends.update((row.key, value) for row in rows)
             return
-        ends = [
+        tombstones = [
             row._replace(
                 status=REMOVED,
                 holder="",
@@ -587,31 +591,31 @@ class ReplicaMachine:
             )
             for row in rows
         ]
-        self._write(PRESENCE, ends)
-        went = zip(ends, map(self._last_sign, rows), strict=True)
-        self._write(DURABLE, records_of_last_seen(self._store.durable, went, self._now.wall))
+        self._write(PRESENCE, tombstones)
+        departures = zip(tombstones, map(self._last_contact, rows), strict=True)
+        self._write(DURABLE, records_of_last_seen(self._store.durable, departures, self._now.wall))
 
-    def _last_sign(self, row: Row) -> WallMs:
+    def _last_contact(self, row: Row) -> WallMs:
         reach = self._reach
-        signs = (
+        contacts = (
             reach.origins.get(NodeId(row.origin)),
             reach.holders.get(NodeId(row.holder)),
             reach.zones.get(zone_of(row.origin)),
         )
-        return min((at for at in signs if at is not None), default=self._now.wall)
+        return min((at for at in contacts if at is not None), default=self._now.wall)
 
     def _kicked(self, row: Row) -> bytes | None:
-        """The end of an entry whose holder cannot carry out the kick that means it."""
+        """Return the tombstone value for a kick that the holder could not carry out, if any."""
         since = decode_entry(row.value).since
         kick = end_request_of(self._store.presence.get, row, since=since)
         if kick is None or kick.reason != LeaveReason.KICKED:
             return None
         return encode_value(EndValue(LeaveReason.KICKED))
 
-    def _pay_owed(self) -> None:
-        """Ends what had to wait until our clock could stamp, unless its holder knows it by now."""
-        owed, self._owed = self._owed, {}
-        for key, value in owed.items():
+    def _end_deferred(self) -> None:
+        """Write the deferred tombstones, except for entries that have been announced since."""
+        deferred, self._deferred_ends = self._deferred_ends, {}
+        for key, value in deferred.items():
             row = self._store.presence.get(key)
             holder = None if row is None else self._attached.get(row.holder)
             if row is None or not row.live or holder is None or not holder.whole:
@@ -622,77 +626,79 @@ class ReplicaMachine:
     def _write(self, which: int, rows: Sequence[Row]) -> None:
         changes = self._store.write(which, rows, self._now) if rows else None
         if changes is not None:
-            self._tell(which, changes)
+            self._publish(which, changes)
 
-    def _tell(self, which: int, changes: Changes | MergedBatch) -> None:
-        """What really changed feeds fan-out, the notices of defeat, and the next round."""
+    def _publish(self, which: int, changes: Changes | MergedBatch) -> None:
+        """Pass changes to watchers and superseded holders, and schedule a gossip round."""
         if changes is NO_CHANGES:
-            return  # A promise, as most deltas are.
+            return  # Most deltas are promises.
         batched = isinstance(changes, MergedBatch)
-        news = merge_result_of(changes, self._attached.interest(self._hasher) if batched else None)
-        if news.gone:
-            self._tell_gone(news.gone)
-        if news.count == 0:
+        result = merge_result_of(
+            changes, self._attached.interest(self._hasher) if batched else None
+        )
+        if result.gone:
+            self._publish_gone(result.gone)
+        if result.count == 0:
             return
         if self._notifications is not None:
             self._notifications.note(which, all_rows(changes), self._now)
         due = self._flush_due()
         orphans: list[tuple[Row, AttachedGateway]] = []
-        for row, previous_holder in zip(news.rows, news.losers, strict=True):
+        for row, previous_holder in zip(result.rows, result.losers, strict=True):
             for_all = which == DURABLE and row.holder == FOR_ALL
             for watcher in self._attached if for_all else self._attached.watchers_of(row.key[0]):
                 watcher.gather(which, row, due)
             if which == DURABLE:
                 continue
             if previous_holder and previous_holder != row.holder:
-                self._note_defeat(row, previous_holder)
+                self._note_superseded(row, previous_holder)
             holder = self._attached.get(row.holder) if row.live else None
             if holder is None or row.key in holder.keys:
                 continue
             if attachment_of(row.epoch) > holder.number:
-                # The gateway has attached elsewhere since: what it holds we no longer know.
+                # The gateway has attached elsewhere, so our set of its keys is outdated.
                 self._attached.remove(holder.gateway)
             elif holder.whole:
                 orphans.append((row, holder))
         self._end_unheld(orphans)
         self._gossip.want_round(self._now)
 
-    def _note_defeat(self, row: Row, previous_holder: str) -> None:
+    def _note_superseded(self, row: Row, previous_holder: str) -> None:
         loser = self._attached.get(previous_holder)
         if loser is not None and row.key in loser.keys:
             del loser.keys[row.key]
-            loser.gather_defeat(row, self._flush_due())
+            loser.gather_superseding(row, self._flush_due())
 
-    def _tell_gone(self, rows: Sequence[Row]) -> None:
-        """Live rows that are no longer here, without an end that could be told."""
+    def _publish_gone(self, rows: Sequence[Row]) -> None:
+        """Send watchers the live rows that were dropped without a tombstone."""
         due = self._flush_due()
         for row in rows:
             for watcher in self._attached.watchers_of(row.key[0]):
                 watcher.gather_gone(row, due)
 
-    # What falls due.
+    # Timers.
 
     def _run_due(self) -> Instant:
-        """Does what is due; when something is due next."""
+        """Run the work that is due, and return the next deadline."""
         now = self._now
-        if now.instant >= self._next_forgetting:
+        if now.instant >= self._next_cleanup:
             self._forget()
         if now.instant >= self._gossip.next_round:
             self._round()
-        looks: Instant | None = None
+        notify_at: Instant | None = None
         if self._notifications is not None:
             self._out += self._notifications.run_due(
                 now,
                 reach=self._reach,
                 is_synced=self.is_ready,
-                speaks=self._gossip.is_bridge(now),
+                is_sender=self._gossip.is_bridge(now),
             )
             if self._store.is_clock_usable(now):
                 self._write(DURABLE, self._notifications.take_records())
-            looks = self._notifications.deadline()
-        earliest = min(self._gossip.next_round, self._next_forgetting)
-        if looks is not None and looks < earliest:
-            earliest = looks
+            notify_at = self._notifications.deadline()
+        earliest = min(self._gossip.next_round, self._next_cleanup)
+        if notify_at is not None and notify_at < earliest:
+            earliest = notify_at
         for attachment in self._attached:
             instant = attachment.deadline()
             if instant is None:
@@ -701,7 +707,7 @@ class ReplicaMachine:
                 earliest = min(earliest, instant)
                 continue
             if attachment.wants_resumed_topics(now.instant):
-                self._look_up_known(attachment)
+                self._look_up_resumed(attachment)
             segments = attachment.take_segments(
                 self._shard,
                 self._node,
@@ -717,12 +723,12 @@ class ReplicaMachine:
         return earliest
 
     def _forget(self) -> None:
-        """A step of what the horizon allows to forget; at once the next if there is more."""
+        """Drop one batch of expired rows, and schedule the next one soon if more remain."""
         peers = [*self._gossip.known(), *self._gossip.unmet()]
         gone, more = self._store.forget(self._now, peers=peers, retired=self._retired)
-        self._tell_gone(list(gone))
+        self._publish_gone(list(gone))
         span = self._knobs.gossip_interval_ms if more else self._knobs.forget_interval_ms
-        self._next_forgetting = Instant(self._now.instant + span)
+        self._next_cleanup = Instant(self._now.instant + span)
 
     def _round(self) -> None:
         idle = self._gossip.is_idle_round(self._now)
@@ -744,20 +750,20 @@ class ReplicaMachine:
             self._send(name, message)
 
     def _sweep(self) -> None:
-        """Leases of gateways, leftovers of our old lives, and who can be heard."""
+        """Expire gateway leases, end orphaned entries, and update readiness and reachability."""
         for name in self._gossip.silent_peers(self._now):
             self._reports.forget(name)
         may_stamp = self._store.is_clock_usable(self._now)
         if may_stamp:
-            lives = self._orphans.has_gone_on
-            for gateway in self._attached.take_given_up(self._now, lives=lives):
+            has_moved = self._orphans.has_moved
+            for gateway in self._attached.take_given_up(self._now, has_moved=has_moved):
                 self._end(self._orphans.of_gateway(gateway), _GATEWAY_LOST)
-            self._pay_owed()
-            self._end_leftovers()
+            self._end_deferred()
+            self._end_orphans()
         old_enough = self._now.instant - self._started >= self._knobs.startup_grace_ms
-        told = old_enough and self._attached.are_whole
-        if not self.is_ready and told and self._gossip.all_restarted():
-            # All replicas have started together: the gateways' announcements are the truth.
+        all_announced = old_enough and self._attached.all_announced
+        if not self.is_ready and all_announced and self._gossip.all_restarted():
+            # All replicas restarted together, so the gateways' announcements are authoritative.
             self._become_ready()
         self._reports.note(name_of(self._node), self._attached.reports())
         peers = self._gossip.known()
@@ -766,7 +772,7 @@ class ReplicaMachine:
         relays = self._gossip.relays(far, self._now)
         self._reports.expect(
             self._orphans.living(peers, self._now),
-            strange=[zone for zone in far if zone not in relays],
+            unbridged=[zone for zone in far if zone not in relays],
             relays=relays,
         )
         reach = self._orphans.reach(
@@ -782,8 +788,8 @@ class ReplicaMachine:
             for attachment in self._attached:
                 attachment.gather_reach(reach, due)
 
-    def _end_leftovers(self) -> None:
-        """Entries of old lives of this worker; those of retired zones one replica sees to."""
+    def _end_orphans(self) -> None:
+        """End entries of this worker's old incarnations and, on the bridge, of retired zones."""
         if self._ready_at is not None:
             ready_for_ms = self._now.instant - self._ready_at
             old = self._orphans.of_old_incarnations(self._now, ready_for_ms=ready_for_ms)
@@ -791,7 +797,7 @@ class ReplicaMachine:
         if self._retired and self._gossip.is_bridge(self._now):
             self._end(self._orphans.of_zones(self._retired, self._now), _RETIRED)
 
-    # Small things.
+    # Helpers.
 
     def _send(self, to: NodeName, message: PeerMessage) -> None:
         self._out.append(Send(to, [message]))
@@ -800,12 +806,12 @@ class ReplicaMachine:
         return Instant(self._now.instant + self._knobs.flush_ms)
 
 
-def _ended_again(row: Row, held: Row) -> Row:
-    """The end of what has ended before.
+def _ended_again(row: Row, stored: Row) -> Row:
+    """Return the tombstone to write over a stored tombstone.
 
-    The client may have come back in between: of that others may know, though we do not. But if it
-    was for the same attempt, subscribers hear one reason.
+    It is written because the client may have returned in between, which only other replicas may
+    have seen. Within the same resume it keeps the stored reason, so that subscribers see only one.
     """
-    if not is_same_resume(row.epoch, held.epoch):
+    if not is_same_resume(row.epoch, stored.epoch):
         return row
-    return row._replace(value=held.value)
+    return row._replace(value=stored.value)

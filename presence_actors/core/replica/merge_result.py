@@ -1,7 +1,7 @@
-"""What a merge means to the gateways of a replica, be it of a few plain rows or of a batch.
+"""Extracts the changes that gateways need from a merge of plain rows or of a columnar batch.
 
-Of a batch that was merged in columns, rows are made only for whom somebody waits: watchers of their
-topic, the gateway that holds them, and the one that held what they replaced.
+For a batch, a `Row` is built only if an attached gateway watches its topic, holds it, or held the
+row that it replaced.
 """
 
 from __future__ import annotations
@@ -18,66 +18,66 @@ __all__ = ["Interest", "MergeResult", "MergedBatch", "all_rows", "merge_result_o
 
 
 class Interest(NamedTuple):
-    """For whom a replica picks rows out of a batch."""
+    """The topics and gateways for which a replica extracts rows from a batch."""
 
-    #: The hashes of the topics that somebody watches, ascending.
+    #: The hashes of the watched topics, ascending.
     topics: NDArray[np.uint64]
-    #: The gateways that are attached, and what stands for all of them in
-    #: `core.gateway.invisible_users`.
+    #: The attached gateways, and `FOR_ALL`, the holder that stands for every gateway (see
+    #: `core.gateway.invisible_users`).
     gateways: frozenset[str]
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class MergedBatch:
-    """A batch that was merged in columns; good until the next change of the map."""
+    """A batch that was merged in columns. Valid until the next change of the map."""
 
     map: LWWMap
     rows: PackedRows
     merged: Merged
 
     def live_counts(self) -> dict[str, int]:
-        """{origin: how many live rows more it has now}."""
+        """Return the change in the number of live rows, by origin."""
         counts: dict[str, int] = {}
         replaced, places = self.merged.replaced, self.merged.places
         if replaced is None:
             return counts
-        came = self.rows.statuses.take(places) > 0
-        _add(counts, self.rows.origins, self.rows.origin_of.take(places)[came], 1)
+        is_live = self.rows.statuses.take(places) > 0
+        _add(counts, self.rows.origins, self.rows.origin_of.take(places)[is_live], 1)
         _add(counts, replaced.origins, replaced.origin_of[replaced.statuses > 0], -1)
         return counts
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class MergeResult:
-    """What changed, as far as gateways may care."""
+    """The changes of a merge that concern gateways."""
 
-    #: How many rows changed in all.
+    #: The number of changed rows, including those omitted from `rows`.
     count: int
     rows: Rows
-    #: Of each row who held the live version that it replaced; "" for nobody.
+    #: For each row, the holder of the live version that it replaced, or "" if there was none.
     losers: list[str]
-    #: Live rows that are no longer here, without an end.
+    #: Live rows that were dropped without a tombstone.
     gone: list[Row]
 
 
-def merge_result_of(changes: Changes | MergedBatch, audience: Interest | None) -> MergeResult:
-    """What is to be told of these changes; of a batch only to this audience."""
+def merge_result_of(changes: Changes | MergedBatch, interest: Interest | None) -> MergeResult:
+    """Return the changes to send to gateways. Only a batch is filtered by `interest`."""
     if isinstance(changes, Changes):
-        losers = [
+        previous_holders = [
             previous.holder if previous is not None and previous.live else ""
             for previous in changes.previous
         ]
         gone = [row for row in changes.dropped if row.live] if len(changes.dropped) else []
-        return MergeResult(len(changes), changes.rows, losers, gone)
+        return MergeResult(len(changes), changes.rows, previous_holders, gone)
     merged, replaced = changes.merged, changes.merged.replaced
     gone = [] if merged.dropped is None else [row for row in merged.dropped if row.live]
-    if replaced is None or audience is None:
+    if replaced is None or interest is None:
         return MergeResult(len(merged), Rows.empty(), [], gone)
     rows, places = changes.rows, merged.places
-    wanted = _contained(rows.keys[:, 0].take(places), audience.topics)
-    held = _among(rows.holders, audience.gateways).take(rows.holder_of.take(places))
-    wanted |= held & (rows.statuses.take(places) > 0)
-    lost = _among(replaced.holders, audience.gateways).take(replaced.holder_of)
+    wanted = _contained(rows.keys[:, 0].take(places), interest.topics)
+    is_attached = _among(rows.holders, interest.gateways).take(rows.holder_of.take(places))
+    wanted |= is_attached & (rows.statuses.take(places) > 0)
+    lost = _among(replaced.holders, interest.gateways).take(replaced.holder_of)
     wanted |= lost & (replaced.statuses > 0)
     chosen = np.flatnonzero(wanted)
     holder_of = np.where(replaced.statuses > 0, replaced.holder_of, -1).take(chosen)
@@ -90,7 +90,7 @@ def merge_result_of(changes: Changes | MergedBatch, audience: Interest | None) -
 
 
 def all_rows(changes: Changes | MergedBatch) -> Rows:
-    """Every row that changed, whoever cares."""
+    """Return every changed row, regardless of interest."""
     if isinstance(changes, Changes):
         return changes.rows
     return changes.map.rows_at(changes.merged.rows)
@@ -108,11 +108,11 @@ def _among(names: tuple[str, ...], chosen: frozenset[str]) -> NDArray[np.bool_]:
     return np.array([name in chosen for name in names], dtype=np.bool_)
 
 
-def _contained(words: NDArray[np.uint64], ascending: NDArray[np.uint64]) -> NDArray[np.bool_]:
-    """Which of these words are there."""
+def _contained(hashes: NDArray[np.uint64], ascending: NDArray[np.uint64]) -> NDArray[np.bool_]:
+    """Return a mask of the hashes that occur in `ascending`."""
     if not len(ascending):
-        return np.zeros(len(words), dtype=np.bool_)
-    places = np.searchsorted(ascending, words)
+        return np.zeros(len(hashes), dtype=np.bool_)
+    places = np.searchsorted(ascending, hashes)
     places[places == len(ascending)] = 0
-    found: NDArray[np.bool_] = ascending.take(places) == words
+    found: NDArray[np.bool_] = ascending.take(places) == hashes
     return found

@@ -1,23 +1,23 @@
-"""Notices: what app servers are told of users without asking, by webhooks.
+"""Decides which webhook notifications to send to app servers.
 
-A notice says that a user shows another status (online, away, dnd, offline), once that has lasted
-for `webhook_debounce_ms`. A reconnect or a flicker causes none.
+A notification reports a user's new status (online, away, dnd, offline) once it has lasted for
+`webhook_debounce_ms`. A reconnect or a brief change causes none.
 
-Each user has one record in the durable map: the last notice, and how far it got. A notice is the
-difference between what the user shows and that record, so every replica can take over at any time.
+The durable map has one record per user, with the last notification and its delivery state. A
+notification is due when the status differs from that record, so any replica can take over at any
+time.
 
-* One replica speaks: the smallest name of those that live, of our zone. It writes the record as it
-  sends a notice (`ANNOUNCED`), and again when an app server has taken it (`TAKEN`).
-* A replica that takes over finds an announced notice and sends the same one again: the same id and
-  number, so that the receiver can drop it. If the user shows something else by then, the next
-  number says so.
-* Numbers grow with each notice of a user, and are at least the time of the user's newest row in
-  seconds: they grow even if all replicas have lost the record.
-* Two replicas that cannot hear each other may both speak. If they used one number for two statuses,
-  the record becomes `DISPUTED`, and what is so is told under the next number.
-* A notice that fails is sent again, later and later; what the user shows by then is told in its
-  place. After `NOTICE_SPAN_MS_MAX` it is dead: it counts as told, and is kept for people to see.
-* While nothing certain is known of a user (unreachable, not synchronised), nothing is told.
+* The sender is the live replica with the smallest name in our zone. It writes the record when it
+  sends a notification (`ANNOUNCED`), and again when an app server accepts it (`ACCEPTED`).
+* A replica that takes over resends an announced notification with the same id and number, so that
+  the receiver can deduplicate. If the status has changed by then, it uses the next number.
+* Numbers increase per user, and are at least the time of the user's newest row in seconds. They
+  therefore increase even if all replicas have lost the record.
+* During a partition two replicas may both send. If they used one number for two statuses, the
+  record becomes `DISPUTED`, and the current status is sent under the next number.
+* A failed notification is retried with backoff, always with the current status. After
+  `NOTICE_SPAN_MS_MAX` it is dead: it counts as delivered, and is kept for operators to inspect.
+* Nothing is sent while a user's status is uncertain (unreachable, or the replica is not synced).
 """
 
 from __future__ import annotations
@@ -55,30 +55,30 @@ from presence_actors.core.vocabulary import UserStatus
 
 __all__ = ["DISPUTED", "TOLD_KEY", "Notifications", "NotifiedValue", "decode_notified"]
 
-#: A user: its topic, and its name.
+#: A user's topic and name.
 _UserKey = tuple[str, str]
 
-#: The `session` part of the key of what was told.
+#: The `session` part of the key of a notification record.
 TOLD_KEY = "told"
 _NOTHING = VersionVector()
 _MS_PER_SECOND = 1_000
-#: Who never shows the same for `webhook_debounce_ms` is told of after so many of them.
-_RESTLESS_TIMES = 10
-#: Enough for the longest wait.
+#: A status that keeps changing is sent after this many debounce intervals.
+_DEBOUNCES_MAX = 10
+#: Enough to reach the longest backoff.
 _DOUBLINGS_MAX = NOTICE_RETRY_MS_MAX.bit_length()
 _CERTAIN = (UserStatus.ONLINE, UserStatus.AWAY, UserStatus.DND, UserStatus.OFFLINE)
 
 
-#: How far a notice got. Of two records under one number the greater state stays.
-ANNOUNCED, TAKEN, DISPUTED = range(3)
+#: Delivery states. Of two records with the same number, the greater state wins.
+ANNOUNCED, ACCEPTED, DISPUTED = range(3)
 
 
 class NotifiedValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The last notice of a user."""
+    """The last notification about a user."""
 
     status: str
-    state: int = TAKEN
-    #: What the notice says beside that, so that another replica can send the same one.
+    state: int = ACCEPTED
+    #: The remaining fields of the notification, so that another replica can resend it.
     previous: str = UserStatus.OFFLINE
     at: WallMs = WallMs(0)
 
@@ -88,12 +88,12 @@ _DECODER = msgspec.msgpack.Decoder(NotifiedValue)
 
 
 def decode_notified(row: Row) -> NotifiedValue:
-    """What a record says that app servers were told."""
+    """Decode the value of a notification record."""
     return _DECODER.decode(row.value)
 
 
-class _Flight:
-    """A notice on its way, or waiting to be sent again."""
+class _Delivery:
+    """A notification that is in flight or waiting for a retry."""
 
     __slots__ = ("attempts", "began", "is_waiting", "notify")
 
@@ -106,202 +106,208 @@ class _Flight:
 
 
 class Notifications:
-    """What one replica has to tell, or would have."""
+    """Tracks the notifications that a replica sends, or would send if it were the sender."""
 
     def __init__(self, shard: ShardId, store: ShardStore, knobs: Knobs) -> None:
         self._shard = shard
         self._store = store
         self._debounce_ms = knobs.webhook_debounce_ms
-        #: When to look what a user shows: it changed, or nothing certain is known.
-        self._looks: LeaseTable[_UserKey] = LeaseTable()
-        #: When a choice ends by itself.
-        self._ends: LeaseTable[_UserKey] = LeaseTable()
+        #: When to check each user's status, after a change or while it is uncertain.
+        self._checks: LeaseTable[_UserKey] = LeaseTable()
+        #: When each user's intent expires.
+        self._intent_expiries: LeaseTable[_UserKey] = LeaseTable()
         self._clock = WallClock()
-        #: Who has changed again and again: since when there is something to tell.
-        self._restless: dict[_UserKey, Instant] = {}
-        #: Users who differ from their record, for when this replica speaks and has room.
+        #: Since when each user's status has differed from the record. Bounds the debounce.
+        self._differs_since: dict[_UserKey, Instant] = {}
+        #: Users with a notification due, waiting until this replica is the sender and has room.
         self._backlog: dict[_UserKey, None] = {}
-        #: The number and status of the last notice that this replica itself sent of each user.
-        self._spoken: dict[_UserKey, tuple[int, str]] = {}
-        self._flights: dict[_UserKey, _Flight] = {}
-        #: When a flight is sent again, or given up waiting for.
+        #: Per user, the number and status of the last notification that this replica sent.
+        self._last_sent: dict[_UserKey, tuple[int, str]] = {}
+        self._deliveries: dict[_UserKey, _Delivery] = {}
+        #: When each delivery is retried or times out.
         self._retries: LeaseTable[_UserKey] = LeaseTable()
-        #: The receiver asked for silence until then, or for ever.
-        self._silent_until = Instant(0)
-        self._is_over = False
-        self._told: dict[_UserKey, Row] = {}
+        #: The end of a pause that the receiver requested, and whether it is permanently gone.
+        self._paused_until = Instant(0)
+        self._is_receiver_gone = False
+        self._unwritten: dict[_UserKey, Row] = {}
         self._dead: deque[DeadNotice] = deque(maxlen=DEAD_NOTICES_MAX)
         self._sent = self._failed = self._dead_total = 0
 
     def inspect(self) -> NoticesView:
-        """For people and metrics."""
+        """Return a view of the state for operators and metrics."""
         return NoticesView(
-            waiting=len({*self._looks.keys(), *self._backlog, *self._flights}),
+            waiting=len({*self._checks.keys(), *self._backlog, *self._deliveries}),
             sent=self._sent,
             failed=self._failed,
             dead_total=self._dead_total,
             dead=list(self._dead),
         )
 
-    # What happens.
+    # Events.
 
     def note(self, which: int, rows: Iterable[Row], now: Now) -> None:
-        """Rows changed."""
+        """Schedule a status check for the users of these changed rows."""
         for row in rows:
             key = _user_of(row)
             if key is None:
                 continue
             if which == DURABLE and row.key[2] == TOLD_KEY:
-                self._note_told(key, row, now)
+                self._note_record(key, row, now)
                 continue
             if which == DURABLE and row.key[2] == INTENT_KEY:
-                self._note_end(key, row, now)
-            self._look(key, now)
+                self._note_intent(key, row, now)
+            self._schedule_check(key, now)
 
     def note_all(self, now: Now) -> None:
-        """This replica has just learnt all there is: what happened meanwhile is to be looked at."""
+        """Schedule a status check for every user, after this replica has synced."""
         for source in self._store.maps:
             for row in source.live_rows():
                 key = _user_of(row)
                 if key is not None:
-                    self._look(key, now)
+                    self._schedule_check(key, now)
                     if row.key[2] == INTENT_KEY:
-                        self._note_end(key, row, now)
+                        self._note_intent(key, row, now)
 
     def note_answer(self, answer: NoticeAnswered, now: Now) -> None:
-        """A receiver took a notice, or did not; or it says something about all notices."""
-        self._is_over |= answer.is_gone
+        """Record a receiver's answer, which may also pause or stop all notifications."""
+        self._is_receiver_gone |= answer.is_gone
         if answer.retry_after_ms:
             span_ms = min(answer.retry_after_ms, NOTICE_SPAN_MS_MAX)
-            self._silent_until = max(self._silent_until, Instant(now.instant + span_ms))
-        key = next((k for k, f in self._flights.items() if f.notify.id == answer.id), None)
+            self._paused_until = max(self._paused_until, Instant(now.instant + span_ms))
+        key = next((k for k, f in self._deliveries.items() if f.notify.id == answer.id), None)
         if key is None:
             return
-        flight = self._flights[key]
+        delivery = self._deliveries[key]
         if answer.taken:
-            # However late: a receiver may be slow, and have many to answer.
+            # A late acceptance counts, because the receiver may be slow or busy.
             self._sent += 1
-            self._settle(key, flight)
-        elif not flight.is_waiting:
-            self._fail(key, flight, answer.reason, now)
+            self._settle(key, delivery)
+        elif not delivery.is_waiting:
+            self._fail(key, delivery, answer.reason, now)
 
-    def _note_told(self, key: _UserKey, row: Row, now: Now) -> None:
-        number, status = self._spoken.get(key, (0, ""))
-        told = decode_notified(row)
-        if number == epoch_resume(row.epoch) and status != told.status and told.state != DISPUTED:
-            # Two spoke at once, each behind a cut: which of them was heard last is not known.
-            self._record(key, number, msgspec.structs.replace(told, state=DISPUTED))
-        self._look(key, now)
+    def _note_record(self, key: _UserKey, row: Row, now: Now) -> None:
+        number, status = self._last_sent.get(key, (0, ""))
+        notified = decode_notified(row)
+        if (
+            number == epoch_resume(row.epoch)
+            and status != notified.status
+            and notified.state != DISPUTED
+        ):
+            # Two replicas sent during a partition, and the order of arrival is unknown.
+            self._record(key, number, msgspec.structs.replace(notified, state=DISPUTED))
+        self._schedule_check(key, now)
 
-    def _note_end(self, key: _UserKey, row: Row, now: Now) -> None:
+    def _note_intent(self, key: _UserKey, row: Row, now: Now) -> None:
         until = decode_intent(row.value).until
         if until is not None and until > now.wall:
-            self._ends.renew(key, Instant(now.instant + (until - now.wall)))
+            self._intent_expiries.renew(key, Instant(now.instant + (until - now.wall)))
         else:
-            self._ends.release(key)
+            self._intent_expiries.release(key)
 
-    def _look(self, key: _UserKey, now: Now) -> None:
-        if key not in self._looks:
-            self._looks.renew(key, Instant(now.instant + self._debounce_ms))
+    def _schedule_check(self, key: _UserKey, now: Now) -> None:
+        if key not in self._checks:
+            self._checks.renew(key, Instant(now.instant + self._debounce_ms))
 
-    # What falls due.
+    # Timers.
 
     def deadline(self) -> Instant | None:
-        """When to look, or to try again."""
-        ends = (self._looks.deadline(), self._ends.deadline(), self._retries.deadline())
+        """Return when the next status check, intent expiry or retry is due."""
+        ends = (self._checks.deadline(), self._intent_expiries.deadline(), self._retries.deadline())
         return min((end for end in ends if end is not None), default=None)
 
-    def run_due(self, now: Now, *, reach: Reach, is_synced: bool, speaks: bool) -> list[Notify]:
-        """What to tell now.
+    def run_due(self, now: Now, *, reach: Reach, is_synced: bool, is_sender: bool) -> list[Notify]:
+        """Return the notifications that are due.
 
         Args:
-            now: The time.
-            reach: Who cannot be heard.
-            is_synced: Whether absence means absence here.
-            speaks: Whether it is on us to tell.
+            now: The current time.
+            reach: The unreachable origins and holders.
+            is_synced: Whether a missing entry means that the user is absent.
+            is_sender: Whether this replica is responsible for sending.
         """
-        for key in self._take_ended(now):
-            self._look(key, now)
-        speaks = speaks and not self._is_over
+        for key in self._take_expired_intents(now):
+            self._schedule_check(key, now)
+        is_sender = is_sender and not self._is_receiver_gone
         out: list[Notify] = []
-        shown = partial(self._shown, reach=reach, now=now, is_synced=is_synced)
+        status_of = partial(self._status_of, reach=reach, now=now, is_synced=is_synced)
         for key in self._retries.take_expired(now.instant):
-            out += self._run_retry(key, shown, now, speaks=speaks)
-        room = NOTICES_FLYING_MAX - len(self._flights)
-        may_send = speaks and now.instant >= self._silent_until
+            out += self._run_retry(key, status_of, now, is_sender=is_sender)
+        room = NOTICES_FLYING_MAX - len(self._deliveries)
+        may_send = is_sender and now.instant >= self._paused_until
         waiting = list(islice(self._backlog, room)) if may_send else []
-        for key in dict.fromkeys([*self._looks.take_expired(now.instant), *waiting]):
+        for key in dict.fromkeys([*self._checks.take_expired(now.instant), *waiting]):
             self._backlog.pop(key, None)
-            if key in self._flights:
-                continue  # Looked at when that has ended.
-            status = shown(key)
+            if key in self._deliveries:
+                continue  # Checked again when that delivery ends.
+            status = status_of(key)
             if status is None:
-                self._look(key, now)
-            elif self._is_told(key, status):
-                self._restless.pop(key, None)
-            elif (left_ms := self._unripe_ms(key, now)) > 0:
-                self._looks.renew(key, Instant(now.instant + left_ms))
-            elif not may_send or len(self._flights) >= NOTICES_FLYING_MAX:
+                self._schedule_check(key, now)
+            elif self._is_delivered(key, status):
+                self._differs_since.pop(key, None)
+            elif (left_ms := self._debounce_left_ms(key, now)) > 0:
+                self._checks.renew(key, Instant(now.instant + left_ms))
+            elif not may_send or len(self._deliveries) >= NOTICES_FLYING_MAX:
                 self._backlog[key] = None
             else:
-                del self._restless[key]
-                flight = self._flights[key] = _Flight(self._notice(key, status), now.instant)
-                out.append(self._send(key, flight, now))
+                del self._differs_since[key]
+                delivery = self._deliveries[key] = _Delivery(
+                    self._announce(key, status), now.instant
+                )
+                out.append(self._send(key, delivery, now))
         return out
 
     def _run_retry(
         self,
         key: _UserKey,
-        shown: Callable[[_UserKey], UserStatus | None],
+        status_of: Callable[[_UserKey], UserStatus | None],
         now: Now,
         *,
-        speaks: bool,
+        is_sender: bool,
     ) -> list[Notify]:
-        """A flight has had no answer, or has waited for long enough."""
-        flight = self._flights[key]
-        if not flight.is_waiting:
-            self._fail(key, flight, "no answer", now)
-        elif not speaks:
-            del self._flights[key]
+        """Handle a delivery that has timed out or finished its backoff."""
+        delivery = self._deliveries[key]
+        if not delivery.is_waiting:
+            self._fail(key, delivery, "no answer", now)
+        elif not is_sender:
+            del self._deliveries[key]
             self._backlog[key] = None
-        elif now.instant < self._silent_until:
-            self._wait(key, flight, now)
+        elif now.instant < self._paused_until:
+            self._back_off(key, delivery, now)
         else:
-            status = shown(key)
-            if status is not None and status != flight.notify.status:
-                flight.notify = self._notice(key, status)
-            return [self._send(key, flight, now)]
+            status = status_of(key)
+            if status is not None and status != delivery.notify.status:
+                delivery.notify = self._announce(key, status)
+            return [self._send(key, delivery, now)]
         return []
 
-    def _is_told(self, key: _UserKey, status: UserStatus) -> bool:
-        told, _ = self._last_told(key)
-        return told.status == status and told.state == TAKEN
+    def _is_delivered(self, key: _UserKey, status: UserStatus) -> bool:
+        notified, _ = self._last_notified(key)
+        return notified.status == status and notified.state == ACCEPTED
 
-    def _unripe_ms(self, key: _UserKey, now: Now) -> int:
-        """How long a difference has still to last; 0 if it has, or has flickered for long."""
-        since = self._restless.setdefault(key, now.instant)
-        if now.instant - since >= _RESTLESS_TIMES * self._debounce_ms:
+    def _debounce_left_ms(self, key: _UserKey, now: Now) -> int:
+        """Return how much longer a new status must last. Zero or less means that it is due."""
+        since = self._differs_since.setdefault(key, now.instant)
+        if now.instant - since >= _DEBOUNCES_MAX * self._debounce_ms:
             return 0
         return min(self._debounce_ms, self._changed_at(key) + self._debounce_ms - now.wall)
 
-    def _take_ended(self, now: Now) -> list[_UserKey]:
-        """Whose choice has ended; if the clock was set, the others are waited for anew."""
-        ended = self._ends.take_expired(now.instant)
-        for key in [*ended, *self._ends.keys()] if self._clock.was_set(now) else ended:
+    def _take_expired_intents(self, now: Now) -> list[_UserKey]:
+        """Return the users with an expired intent. Reschedule the others if the clock was set."""
+        ended = self._intent_expiries.take_expired(now.instant)
+        for key in [*ended, *self._intent_expiries.keys()] if self._clock.was_set(now) else ended:
             row = self._store.durable.get((*key, INTENT_KEY))
             if row is not None:
-                self._note_end(key, row, now)
+                self._note_intent(key, row, now)
         return ended
 
     def take_records(self) -> list[Row]:
-        """Records of what was told, to be written."""
-        told, self._told = self._told, {}
-        return list(told.values())
+        """Remove and return the notification records that are waiting to be written."""
+        records, self._unwritten = self._unwritten, {}
+        return list(records.values())
 
-    def _shown(
+    def _status_of(
         self, key: _UserKey, *, reach: Reach, now: Now, is_synced: bool
     ) -> UserStatus | None:
-        """What the user shows, if that is certain."""
+        """Return the user's status, or None if it is uncertain."""
 
         def doubt(row: Row) -> WallMs | None:
             return reach.origins.get(NodeId(row.origin)) or reach.holders.get(NodeId(row.holder))
@@ -317,14 +323,14 @@ class Notifications:
         )
         return frame.status if is_synced and frame.status in _CERTAIN else None
 
-    def _last_told(self, key: _UserKey) -> tuple[NotifiedValue, int]:
+    def _last_notified(self, key: _UserKey) -> tuple[NotifiedValue, int]:
         row = self._store.durable.get((*key, TOLD_KEY))
         if row is None:
             return NotifiedValue(UserStatus.OFFLINE), 0
         return decode_notified(row), epoch_resume(row.epoch)
 
     def _changed_at(self, key: _UserKey) -> WallMs:
-        """The time of the newest thing that is known of a user."""
+        """Return the wall time of the user's newest row, ignoring the notification record."""
         newest = [
             stamp_wall(row.stamp)
             for source in self._store.maps
@@ -333,42 +339,42 @@ class Notifications:
         ]
         return WallMs(max(newest, default=0))
 
-    def _notice(self, key: _UserKey, status: UserStatus) -> Notify:
-        """The notice that says this: the announced one, or the next."""
+    def _announce(self, key: _UserKey, status: UserStatus) -> Notify:
+        """Record and return the notification for `status`: the announced one, or a new one."""
         topic, user = key
-        told, number = self._last_told(key)
-        if told.state != ANNOUNCED or told.status != status:
+        notified, number = self._last_notified(key)
+        if notified.state != ANNOUNCED or notified.status != status:
             at = self._changed_at(key)
-            number = max(number, self._spoken.get(key, (0, ""))[0]) + 1
+            number = max(number, self._last_sent.get(key, (0, ""))[0]) + 1
             number = max(number, at // _MS_PER_SECOND)
-            told = NotifiedValue(status, ANNOUNCED, told.status, at)
-        self._spoken[key] = (number, status)
-        self._record(key, number, told)
-        said = "\x00".join((topic, user, str(number), status))
+            notified = NotifiedValue(status, ANNOUNCED, notified.status, at)
+        self._last_sent[key] = (number, status)
+        self._record(key, number, notified)
+        identity = "\x00".join((topic, user, str(number), status))
         return Notify(
             shard=self._shard,
-            id=hashlib.blake2b(said.encode(), digest_size=16).hexdigest(),
+            id=hashlib.blake2b(identity.encode(), digest_size=16).hexdigest(),
             namespace=topic.partition("/")[0],
             user=UserId(user),
             status=status,
-            previous=UserStatus(told.previous),
+            previous=UserStatus(notified.previous),
             number=number,
-            at=told.at,
+            at=notified.at,
         )
 
-    def _send(self, key: _UserKey, flight: _Flight, now: Now) -> Notify:
-        flight.attempts += 1
-        flight.is_waiting = False
+    def _send(self, key: _UserKey, delivery: _Delivery, now: Now) -> Notify:
+        delivery.attempts += 1
+        delivery.is_waiting = False
         self._retries.renew(key, Instant(now.instant + NOTICE_ANSWER_MS_MAX))
-        return flight.notify
+        return delivery.notify
 
-    def _fail(self, key: _UserKey, flight: _Flight, reason: str, now: Now) -> None:
+    def _fail(self, key: _UserKey, delivery: _Delivery, reason: str, now: Now) -> None:
         self._failed += 1
-        if now.instant - flight.began < NOTICE_SPAN_MS_MAX and not self._is_over:
-            self._wait(key, flight, now)
+        if now.instant - delivery.began < NOTICE_SPAN_MS_MAX and not self._is_receiver_gone:
+            self._back_off(key, delivery, now)
             return
         self._dead_total += 1
-        notify = flight.notify
+        notify = delivery.notify
         self._dead.append(
             DeadNotice(
                 id=notify.id,
@@ -379,46 +385,46 @@ class Notifications:
                 reason=reason,
             )
         )
-        if self._is_over:
-            # It stays announced: for a receiver that another life of this worker may find.
-            del self._flights[key]
+        if self._is_receiver_gone:
+            # The record stays `ANNOUNCED`: a later incarnation may have a working receiver.
+            del self._deliveries[key]
             self._retries.release(key)
         else:
-            self._settle(key, flight)
+            self._settle(key, delivery)
 
-    def _wait(self, key: _UserKey, flight: _Flight, now: Now) -> None:
-        """Send it again later, and not in the same moment as others."""
-        flight.is_waiting = True
-        doublings = min(flight.attempts - 1, _DOUBLINGS_MAX)
+    def _back_off(self, key: _UserKey, delivery: _Delivery, now: Now) -> None:
+        """Schedule a retry with exponential backoff and jitter."""
+        delivery.is_waiting = True
+        doublings = min(delivery.attempts - 1, _DOUBLINGS_MAX)
         wait_ms = min(NOTICE_RETRY_MS_MIN << doublings, NOTICE_RETRY_MS_MAX)
-        # By chance, but the same in each run.
-        wait_ms += wait_ms * int(flight.notify.id[:2], 16) // 1_024
-        self._retries.renew(key, Instant(max(now.instant, self._silent_until) + wait_ms))
+        # The jitter derives from the id, so that runs are deterministic.
+        wait_ms += wait_ms * int(delivery.notify.id[:2], 16) // 1_024
+        self._retries.renew(key, Instant(max(now.instant, self._paused_until) + wait_ms))
 
-    def _settle(self, key: _UserKey, flight: _Flight) -> None:
-        """It counts as told."""
-        del self._flights[key]
+    def _settle(self, key: _UserKey, delivery: _Delivery) -> None:
+        """End a delivery and record the notification as delivered."""
+        del self._deliveries[key]
         self._retries.release(key)
-        notify = flight.notify
-        told = NotifiedValue(notify.status, TAKEN, notify.previous, notify.at)
-        self._record(key, notify.number, told)
+        notify = delivery.notify
+        notified = NotifiedValue(notify.status, ACCEPTED, notify.previous, notify.at)
+        self._record(key, notify.number, notified)
 
-    def _record(self, key: _UserKey, number: int, told: NotifiedValue) -> None:
+    def _record(self, key: _UserKey, number: int, notified: NotifiedValue) -> None:
         row = Row(
             key=(*key, TOLD_KEY),
             stamp=Stamp(0),
             origin=Origin(""),
-            epoch=pack_epoch(number, told.state),
+            epoch=pack_epoch(number, notified.state),
             status=1,
             holder="",
-            value=_ENCODER.encode(told),
+            value=_ENCODER.encode(notified),
         )
-        waiting = self._told.get(key)
+        waiting = self._unwritten.get(key)
         if waiting is None or waiting.epoch < row.epoch:
-            self._told[key] = row
+            self._unwritten[key] = row
 
 
 def _user_of(row: Row) -> _UserKey | None:
-    """The user whose topic the row is in, if it is in a user's."""
+    """Return the user of a row in that user's own topic, or None for any other row."""
     topic, user, _ = row.key
     return (topic, user) if Topic(topic).endswith(f"/user:{user}") else None

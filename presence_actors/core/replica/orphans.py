@@ -1,6 +1,6 @@
-"""What outlived who it belongs to: entries of old lives and given-up zones, and who is silent.
+"""Finds unreachable nodes, and the entries of lost gateways, old incarnations and retired zones.
 
-Found out from what a replica knows; nothing is changed here.
+This module only reads the replica's state.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ __all__ = ["Orphans"]
 
 
 class Orphans:
-    """What one replica sees of others that are gone or cannot be heard.
+    """Answers a replica's queries about dead or unreachable nodes and their entries.
 
     Args:
-        node: This life.
-        store: What it knows.
-        attached: Its gateways.
-        holders: What all replicas of the shard say of their gateways.
-        knobs: How long silence is.
-        started: When this life began.
+        node: This incarnation of the worker.
+        store: The replica's maps.
+        attached: The replica's gateways.
+        reports: The gateway reports of all replicas of the shard.
+        knobs: The timeouts.
+        started: When this incarnation started.
     """
 
-    __slots__ = ("_attached", "_holders", "_knobs", "_node", "_origin", "_started", "_store")
+    __slots__ = ("_attached", "_knobs", "_node", "_origin", "_reports", "_started", "_store")
 
     def __init__(
         self,
@@ -48,48 +48,48 @@ class Orphans:
         self._origin: Final = Origin(node)
         self._store: Final = store
         self._attached: Final = attached
-        self._holders: Final = reports
+        self._reports: Final = reports
         self._knobs: Final = knobs
         self._started: Final = started
 
     def of_gateway(self, gateway: NodeId) -> list[Row]:
-        """Entries of a gateway that we have given up and that are ours to end."""
+        """Return the gateway's entries that have our origin. Only those are ours to end."""
         rows = self._store.presence.holder_rows(gateway)
         return [row for row in rows if row.origin == self._origin]
 
-    def has_gone_on(self, gateway: NodeId) -> bool:
-        """Whether another replica hears a gateway whose entries are ours here.
+    def has_moved(self, gateway: NodeId) -> bool:
+        """Return whether a gateway beats at another replica while its entries have our origin.
 
-        What that replica wrote of them has not come, as while our clock is so far behind that all
-        its stamps are too far ahead. It is not for us to end them.
+        That replica's versions of the entries have not arrived, for example because our clock is so
+        far behind that we refuse its stamps. We must not end these entries.
         """
-        return self._holders.is_beating(gateway) and bool(self.of_gateway(gateway))
+        return self._reports.is_beating(gateway) and bool(self.of_gateway(gateway))
 
     def of_old_incarnations(self, now: Now, *, ready_for_ms: int) -> list[Row]:
-        """Entries stamped by an old life of this worker that no gateway announced again."""
-        grace_ms, most_ms = self._knobs.grace_gateway_ms, self._knobs.unreachable_ms_max
+        """Return the entries of this worker's old incarnations that were not announced in time."""
+        grace_ms, max_ms = self._knobs.grace_gateway_ms, self._knobs.unreachable_ms_max
         if ready_for_ms < grace_ms:
             return []
         ended: list[Row] = []
         for origin in self._store.origins():
-            if not self._is_old_life_of_ours(origin, now, over_for_ms=grace_ms):
+            if not self._is_ended_incarnation(origin, now, over_for_ms=grace_ms):
                 continue
-            long = ready_for_ms >= most_ms and self._is_old_life_of_ours(
-                origin, now, over_for_ms=most_ms
+            timed_out = ready_for_ms >= max_ms and self._is_ended_incarnation(
+                origin, now, over_for_ms=max_ms
             )
             ended += [
                 row
                 for row in self._store.presence.origin_rows(origin)
                 if self._attached.is_dead(NodeId(row.holder), now, for_ms=grace_ms)
-                or (long and not self._holders.is_beating(NodeId(row.holder)))
+                or (timed_out and not self._reports.is_beating(NodeId(row.holder)))
             ]
         return ended
 
     def of_zones(self, retired: Collection[ZoneId], now: Now) -> list[Row]:
-        """Entries of zones that will not come back.
+        """Return the entries of silent origins in retired zones.
 
-        Not while they are heard, be it by way of a zone that has yet to retire them: they would
-        refute each end, and people come and go without end.
+        An origin may still be reachable through a zone that has not retired it yet. Its holders
+        would refute every tombstone, and users would leave and join endlessly.
         """
         after_ms = self._knobs.unreachable_after_ms
         return [
@@ -100,7 +100,7 @@ class Orphans:
         ]
 
     def living(self, peers: Collection[NodeId], now: Now) -> list[NodeName]:
-        """The replicas of our zone that are heard, be it by way of others."""
+        """Return the replicas of our zone that are reachable, directly or through others."""
         after_ms, zone = self._knobs.unreachable_after_ms, zone_of(self._node)
         return [
             name_of(peer)
@@ -118,15 +118,15 @@ class Orphans:
         zones: Sequence[ZoneId],
         unmet: Collection[NodeId] = (),
     ) -> Reach:
-        """Whom this replica cannot hear.
+        """Return the origins, holders and zones that this replica cannot reach.
 
-        Also peers that it never met: one that was cut off before we started may have taken people
-        in, and nobody else can tell us.
+        Peers that it has never seen are included. A peer that was partitioned before we started may
+        have accepted sessions that no other replica has.
         """
         knobs, after_ms = self._knobs, self._knobs.unreachable_after_ms
         holders = {
             gateway: since
-            for gateway, since in self._holders.silent().items()
+            for gateway, since in self._reports.silent().items()
             if now.wall - since >= knobs.gateway_lease_ms + knobs.grace_gateway_ms
         }
         silent = self._store.silent_origins([*peers, *unmet], now, after_ms=after_ms)
@@ -137,12 +137,12 @@ class Orphans:
             zones=self._store.silent_zones(zones, now, after_ms=after_ms, since=self._started),
         )
 
-    def _is_old_life_of_ours(self, origin: Origin, now: Now, *, over_for_ms: int) -> bool:
-        """Whether a life of this worker wrote it that is over.
+    def _is_ended_incarnation(self, origin: Origin, now: Now, *, over_for_ms: int) -> bool:
+        """Return whether `origin` is an incarnation of this worker that has ended.
 
-        One that is no older by its name had a wrong clock, or came after us, and we run on beside
-        the lives that follow ours: then it may have ended a moment ago, however long we have been
-        ready.
+        An origin that does not sort before ours either had a wrong clock, or is a successor that
+        started while we kept running. It may have ended just now, however long we have been ready,
+        so it must have been silent for `over_for_ms`.
         """
         if origin == self._origin or name_of(origin) != name_of(self._node):
             return False

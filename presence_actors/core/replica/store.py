@@ -1,9 +1,11 @@
-"""What a replica knows: the two maps of a shard, one clock that stamps both, and who was heard.
+"""Stores the two maps of a shard, the clock that stamps both, and the liveness of origins.
 
-Local writes and deltas from peers take the same road, `LWWMap.apply`; only its changes count.
+Local writes and deltas from peers both go through `LWWMap.apply`, and only the changes that it
+returns have an effect. Rows are dropped by the rules of `crdt.horizon`, and only from the presence
+map. Intents and last-seen records have no tombstones and are kept.
 
-What may be forgotten is decided here, by the rules of `crdt.horizon`, and of the presence map only:
-intents and last-seen records have no tombstones and are kept.
+A *bare* origin has live rows here but no component in the version vector. Its rows came from an
+unfinished transfer or were forwarded by a gateway.
 """
 
 from __future__ import annotations
@@ -38,16 +40,16 @@ from presence_actors.core.limits import DROPPED_ROWS_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica.merge_result import MergedBatch
 from presence_actors.core.replica.origin_resync import NOTHING_REPLACED, OriginResync, ResyncPlan
-from presence_actors.core.shared.cursors import is_stale, lives_on
+from presence_actors.core.shared.cursors import has_other_incarnation, is_stale
 from presence_actors.errors import InvariantBroken
 
 __all__ = ["ShardStore"]
 
-_NOBODY: Final = VersionVector()
+_EMPTY_VECTOR: Final = VersionVector()
 _ALL: Final = Stamp(STAMP_MAX)
 _NO_PLACES: Final = np.empty(0, dtype=np.int64)
-#: Deltas of more rows are merged in columns: below, what a call on arrays costs is more than what
-#: plain rows cost.
+#: Larger deltas are merged in columns. For smaller ones, the fixed cost of array operations exceeds
+#: the cost of plain rows.
 PLAIN_ROWS_MAX: Final = 12
 
 
@@ -63,51 +65,51 @@ class ShardStore:
             LWWMap(drift_ms_max=drift_ms_max, hasher=hasher),
             LWWMap(drift_ms_max=drift_ms_max, hasher=hasher),
         )
-        self._heard = HeardOrigins(horizon)
+        self._liveness = HeardOrigins(horizon)
         #: {origin: count of its live presence rows}.
         self._live_by_origin: Counter[str] = Counter()
-        #: {origin with live rows and no component: when who sent the first of them had heard it}.
+        #: {bare origin: when it was last active, according to the sender of its first rows}.
         self._bare: dict[Origin, Instant] = {}
-        #: Those of them of which he had heard nothing.
+        #: Bare origins for which that sender had no component either.
         self._undated: set[Origin] = set()
-        #: Deltas that were refused for what a repeat cannot mend, and why the last one was: a clock
-        #: too far ahead of ours, keys hashed under another secret, two keys with one hash.
+        #: The number of deltas refused for a cause that a retry cannot fix, and the last cause: a
+        #: clock too far ahead of ours, keys hashed under another secret, or a hash collision.
         self.deltas_refused = 0
         self.refusal: CrdtError | None = None
 
     @property
     def presence(self) -> LWWMap:
-        """Entries."""
+        """The map of entries."""
         return self.maps[PRESENCE]
 
     @property
     def durable(self) -> LWWMap:
-        """Intents and last-seen records."""
+        """The map of intents and last-seen records."""
         return self.maps[DURABLE]
 
     @property
     def vectors(self) -> tuple[VersionVector, VersionVector]:
-        """What has been seen of both maps."""
+        """The version vectors of both maps."""
         return (self.presence.vector, self.durable.vector)
 
     def origins(self) -> list[Origin]:
-        """Origins with live entries, sorted."""
+        """Return the origins with live entries, sorted."""
         return [Origin(origin) for origin in sorted(self._live_by_origin)]
 
     def is_clock_usable(self, now: Now) -> bool:
-        """Whether our wall clock is near enough to what we have seen for stamping.
+        """Return whether our wall clock is close enough to the newest observed stamp to stamp.
 
-        By a millisecond more than the bound: what is stamped now must stay within it, and may
-        carry into the next millisecond.
+        There is a margin of one millisecond, because the counter of a new stamp may carry into the
+        next millisecond and the stamp must stay within the drift bound.
         """
         return stamp_wall(self.clock.last) < now.wall + self._drift_ms_max
 
     def is_silent(self, origin: Origin, now: Now, *, after_ms: int) -> bool:
-        """Whether nothing was heard of an origin for so long."""
-        return self._heard.is_silent(origin, instant_ms=now.instant, after_ms=after_ms)
+        """Return whether an origin has been silent for `after_ms`."""
+        return self._liveness.is_silent(origin, instant_ms=now.instant, after_ms=after_ms)
 
     def is_over(self, origin: Origin, now: Now, *, after_ms: int) -> bool:
-        """The same; of whom we know the entries alone since somebody else heard of it."""
+        """Return `is_silent`, but measure a bare origin's silence from its reported activity."""
         if origin in self.presence.vector or origin not in self._bare:
             return self.is_silent(origin, now, after_ms=after_ms)
         return now.instant - self._bare[origin] >= after_ms
@@ -115,14 +117,13 @@ class ShardStore:
     # The horizon.
 
     def beyond(self, which: int, now: Now) -> list[Origin]:
-        """Origins of the presence map that were not heard within the horizon, but for our own.
+        """Return the presence map's origins, except ours, that have been silent for the horizon.
 
-        Those of which only rows are held, too, of what broke off or from a gateway. When they were
-        heard is known from whoever sent the first of them.
+        Bare origins are included. Their last activity comes from the sender of their first rows.
         """
         if which != PRESENCE:
             return []
-        beyond = self._heard.beyond(self.presence.vector, instant_ms=now.instant)
+        beyond = self._liveness.beyond(self.presence.vector, instant_ms=now.instant)
         if self._bare:
             limit = now.instant - self._horizon.horizon_ms
             bare = [o for o in self.bare_origins() if self._bare[o] <= limit]
@@ -130,12 +131,12 @@ class ShardStore:
         return [origin for origin in beyond if origin != self._origin] if beyond else beyond
 
     def bare_origins(self) -> list[Origin]:
-        """Origins of which live entries are held and nothing else has been seen."""
+        """Return the origins that have live entries but no component in the vector."""
         vector = self.presence.vector
         return [o for o in self._bare if o not in vector and o in self._live_by_origin]
 
-    def _note_bare(self, which: int, told: VersionVector, now: Now) -> None:
-        """Whose rows came alone, and when the sender had heard of them, or they were stamped."""
+    def _note_bare(self, which: int, sender_seen: VersionVector, now: Now) -> None:
+        """Date each new bare origin by the sender's vector, or else by its oldest row."""
         if which != PRESENCE:
             return
         vector = self.presence.vector
@@ -144,115 +145,123 @@ class ShardStore:
             origin = Origin(name)
             if origin in vector:
                 continue
-            heard = self._bare.get(origin)
-            if heard is None:
-                if not (word := told[origin]):
+            active_at = self._bare.get(origin)
+            if active_at is None:
+                if not (stamp := sender_seen[origin]):
                     self._undated.add(origin)
-                    word = min(row.stamp for row in self.presence.origin_rows(origin))
-                heard = Instant(now.instant - max(0, now.wall - stamp_wall(word)))
-            bare[origin] = heard
+                    stamp = min(row.stamp for row in self.presence.origin_rows(origin))
+                active_at = Instant(now.instant - max(0, now.wall - stamp_wall(stamp)))
+            bare[origin] = active_at
         self._bare = bare
         self._undated.intersection_update(bare)
 
     def believed(self, which: int, now: Now) -> VersionVector:
-        """What counts of the vector towards peers: of the others we neither have nor tell all."""
+        """Return the vector to report to peers, which omits origins beyond the horizon."""
         vector = self.maps[which].vector
         beyond = self.beyond(which, now)
         return vector.without(beyond) if beyond else vector
 
     def withheld(self, which: int, now: Now) -> VersionVector:
-        """Origins beyond the horizon, and up to which stamp peers are told nothing of each.
+        """Return, for each origin beyond the horizon, the stamp up to which peers get no rows.
 
-        Rows that are newer than the last word heard of it count from their own stamps: one that is
-        older than the horizon says nothing about those that came since.
+        Rows above the origin's component age by their own stamps, so that a row older than the
+        horizon does not hold back newer ones.
         """
         beyond = self.beyond(which, now)
         if not beyond:
-            return _NOBODY
+            return _EMPTY_VECTOR
         over, vector = self._horizon.over_at(now.wall), self.maps[which].vector
         old = {one: max(over, vector[one]) for one in beyond}
-        only_told = [one for one in beyond if one not in vector and one not in self._undated]
-        return VersionVector({**old, **dict.fromkeys(only_told, _ALL)})
+        dated_bare = [one for one in beyond if one not in vector and one not in self._undated]
+        return VersionVector({**old, **dict.fromkeys(dated_bare, _ALL)})
 
     def is_stale(self, cursor: VersionVector, now: Now) -> bool:
-        """Whether the difference to this cursor cannot be told: ends of it may be forgotten."""
+        """Return whether the cursor is too old for a diff, since it may lack dropped tombstones."""
         return is_stale(
             cursor, self.presence.vector, wall=now.wall, horizon_ms=self._horizon.horizon_ms
         )
 
     def is_too_old_to_forward(self, row: Row, now: Now) -> bool:
-        """Whether the end of a row that somebody shows us may have been forgotten here."""
+        """Return whether a forwarded row is so old that its tombstone may have been dropped."""
         return row.stamp <= self._horizon.over_at(now.wall)
 
-    def ends_kept_since(self, now: Now) -> Stamp:
-        """Tombstones stamped before this may be gone."""
+    def tombstones_kept_since(self, now: Now) -> Stamp:
+        """Return the stamp before which tombstones may have been dropped."""
         return self._horizon.drop_before(now.wall)
 
     def forget(
         self, now: Now, *, peers: Collection[NodeId], retired: Collection[ZoneId]
     ) -> tuple[Rows, bool]:
-        """Drops what the horizon allows, some of it; live rows that went, and whether more may go.
+        """Drop a batch of expired rows. Return the live ones, and whether more may remain.
 
-        Dead is an origin beyond the horizon of whose worker another life was heard, or whose zone
-        was given up. Its component goes with the last of its rows.
+        An origin beyond the horizon is dead if its worker has another active incarnation or its
+        zone is retired. Its component is dropped with its last row.
         """
         dropped = self.presence.columns.drop_tombstones(
-            self.ends_kept_since(now), limit=DROPPED_ROWS_MAX
+            self.tombstones_kept_since(now), limit=DROPPED_ROWS_MAX
         )
         withheld = self.withheld(PRESENCE, now)
         vector, gone = self.believed(PRESENCE, now), Rows.empty()
         for origin, old in withheld.items():
-            if not (lives_on(origin, vector) or zone_of(origin) in retired):
+            if not (has_other_incarnation(origin, vector) or zone_of(origin) in retired):
                 continue
             rows = self.presence.drop_origin(origin, up_to=old, limit=DROPPED_ROWS_MAX - dropped)
             dropped += len(rows)
             gone = Rows.of([*gone, *(row for row in rows if row.live)])
             for row in rows:
-                self._count_off(row)
+                self._uncount(row)
             self.presence.columns.forget_origins([origin])
             if dropped >= DROPPED_ROWS_MAX:
                 break
-        held = self.presence.vector
+        presence = self.presence.vector
         durable = self.durable.vector
         self.durable.columns.forget_origins(
             [
                 origin
                 for origin in durable.origins()
-                if origin not in held and (lives_on(origin, held) or zone_of(origin) in retired)
+                if origin not in presence
+                and (has_other_incarnation(origin, presence) or zone_of(origin) in retired)
             ]
         )
-        self._heard.keep_only(dict.fromkeys([*held.origins(), *(Origin(node) for node in peers)]))
+        self._liveness.keep_only(
+            dict.fromkeys([*presence.origins(), *(Origin(node) for node in peers)])
+        )
         return gone, dropped >= DROPPED_ROWS_MAX
 
     def _forgotten(self, which: int, delta: PackedDelta, now: Now) -> list[Origin]:
-        """Those of whom a delta speaks that are dead and were forgotten here.
+        """Return the dead origins in a delta that this replica has already forgotten.
 
-        A peer that forgets a moment later would teach us again, or build on our having seen it.
+        A peer that forgets them slightly later would otherwise reintroduce them, or use a base that
+        we cannot accept.
         """
         vector = self.maps[which].vector
-        known = vector.origins()
-        if delta.new.origins() <= known and delta.base.origins() <= known:
+        origins = vector.origins()
+        if delta.new.origins() <= origins and delta.base.origins() <= origins:
             return []
         limit = now.wall - self._horizon.horizon_ms
         return [
             origin
             for origin, stamp in delta.base.merge(delta.new).pairs()
-            if origin not in vector and stamp_wall(stamp) <= limit and lives_on(origin, vector)
+            if origin not in vector
+            and stamp_wall(stamp) <= limit
+            and has_other_incarnation(origin, vector)
         ]
 
     def _without_forgotten(
         self, which: int, delta: PackedDelta, forgotten: list[Origin]
     ) -> PackedDelta:
-        """The delta without what it says of these."""
+        """Return the delta without the forgotten origins."""
         rows = delta.rows
         is_theirs = np.array([Origin(name) in forgotten for name in rows.origins], dtype=np.bool_)
         theirs = is_theirs.take(rows.origin_of)
         if which == PRESENCE:
             rows = rows.take(np.flatnonzero(~theirs))
         else:
-            # Its records are kept for ever; only a component without any is forgotten.
-            told = {rows.origins[number] for number in np.unique(rows.origin_of[theirs]).tolist()}
-            forgotten = [origin for origin in forgotten if origin not in told]
+            # Durable records are kept forever. Only a component without records is removed.
+            with_records = {
+                rows.origins[number] for number in np.unique(rows.origin_of[theirs]).tolist()
+            }
+            forgotten = [origin for origin in forgotten if origin not in with_records]
         base, new = delta.base.without(forgotten), delta.new.without(forgotten)
         return PackedDelta(base, new, rows, delta.clock)
 
@@ -261,78 +270,80 @@ class ShardStore:
     def silent_origins(
         self, peers: Collection[NodeId], now: Now, *, after_ms: int
     ) -> dict[NodeId, WallMs]:
-        """Who was not heard for so long, each with its last word: origins of live entries, peers.
+        """Return the silent peers and origins of live entries, each with its last activity.
 
-        A silent peer counts even if it has no entry here: it may have taken some in since.
+        A silent peer counts even without entries here, because it may have accepted some since.
         """
         for node in peers:
-            self._heard.meet(Origin(node), instant_ms=now.instant)
-        everybody = [*self._live_by_origin, *peers]
-        if not any(self.is_silent(Origin(one), now, after_ms=after_ms) for one in everybody):
+            self._liveness.meet(Origin(node), instant_ms=now.instant)
+        all_origins = [*self._live_by_origin, *peers]
+        if not any(self.is_silent(Origin(one), now, after_ms=after_ms) for one in all_origins):
             return {}
         vector = self.presence.vector
-        heard = {
+        active = {
             name_of(origin)
             for origin in vector.origins()
             if not self.is_silent(origin, now, after_ms=after_ms)
         }
-        # Of a peer whose new life is heard by way of others, the old one need not be waited for.
-        expected = [Origin(node) for node in peers if name_of(node) not in heard]
-        asked = sorted({*self.origins(), *expected} - {self._origin})
-        judged = {
-            zone: self._judged_at(zone, now, after_ms)
-            for zone in dict.fromkeys(map(zone_of, asked))
+        # Ignore a peer's old incarnation if a new one is active, even if only seen through others.
+        expected = [Origin(node) for node in peers if name_of(node) not in active]
+        candidates = sorted({*self.origins(), *expected} - {self._origin})
+        instants = {
+            zone: self._evaluated_at(zone, now, after_ms)
+            for zone in dict.fromkeys(map(zone_of, candidates))
         }
         return {
-            NodeId(origin): self._last_word(origin, now)
-            for origin in asked
-            if self._heard.is_silent(origin, instant_ms=judged[zone_of(origin)], after_ms=after_ms)
+            NodeId(origin): self._last_activity(origin, now)
+            for origin in candidates
+            if self._liveness.is_silent(
+                origin, instant_ms=instants[zone_of(origin)], after_ms=after_ms
+            )
         }
 
-    def _judged_at(self, zone: ZoneId, now: Now, after_ms: int) -> int:
-        """At which instant silence within a zone is judged.
+    def _evaluated_at(self, zone: ZoneId, now: Now, after_ms: int) -> int:
+        """Return the instant at which to evaluate the silence of a zone's origins.
 
-        Another zone may be behind a cut, and its origins were not all heard at one moment before.
-        So until it speaks again or has been silent for long enough as a whole, nobody there is.
+        When another zone is partitioned, its origins were last active at slightly different times.
+        So none becomes silent until the zone is active again or the whole zone has timed out.
         """
         if zone == zone_of(self._origin):
             return now.instant
-        last = self._heard.last(o for o in self.presence.vector.origins() if zone_of(o) == zone)
+        last = self._liveness.last(o for o in self.presence.vector.origins() if zone_of(o) == zone)
         return now.instant if last is None or now.instant - last >= after_ms else last
 
-    def _last_word(self, origin: Origin, now: Now) -> WallMs:
-        heard = self._bare.get(origin)
-        if origin in self.presence.vector or heard is None:
+    def _last_activity(self, origin: Origin, now: Now) -> WallMs:
+        active_at = self._bare.get(origin)
+        if origin in self.presence.vector or active_at is None:
             return WallMs(stamp_wall(self.presence.vector[origin]))
-        return WallMs(now.wall - (now.instant - heard))
+        return WallMs(now.wall - (now.instant - active_at))
 
     def silent_zones(
         self, zones: Iterable[ZoneId], now: Now, *, after_ms: int, since: WallMs
     ) -> dict[ZoneId, WallMs]:
-        """Zones of which no origin was heard for so long, with their last word; `since` if none."""
+        """Return the zones with only silent origins, each with its last activity or `since`."""
         silent: dict[ZoneId, WallMs] = {}
         for zone in zones:
-            words = {o: stamp for o, stamp in self.presence.vector.pairs() if zone_of(o) == zone}
-            if all(self.is_silent(origin, now, after_ms=after_ms) for origin in words):
-                silent[zone] = WallMs(max(map(stamp_wall, words.values()), default=since))
+            stamps = {o: stamp for o, stamp in self.presence.vector.pairs() if zone_of(o) == zone}
+            if all(self.is_silent(origin, now, after_ms=after_ms) for origin in stamps):
+                silent[zone] = WallMs(max(map(stamp_wall, stamps.values()), default=since))
         return silent
 
     def last_message_age_ms(self, name: NodeName, now: Now) -> int | None:
-        """How old what we know of a replica's writes may be; None if it was never heard.
+        """Return how outdated our copy of a replica's writes may be, or None if never seen.
 
-        Its latest life counts; the word may have come by way of others.
+        The newest incarnation counts. Its stamp may have arrived through other replicas.
         """
         stamps = {o: stamp for o, stamp in self.presence.vector.pairs() if name_of(o) == name}
         if not stamps:
             return None
         return max(0, now.wall - stamp_wall(stamps[max(stamps)]))
 
-    # Changing it.
+    # Writing and merging.
 
     def write(self, which: int, rows: Sequence[Row], now: Now) -> Changes | None:
-        """Stamps rows as ours, of each key the last one.
+        """Stamp the last row of each key with our origin, apply them, and return the changes.
 
-        None if there are none, or if our clock is so far behind that it must not stamp.
+        Return None if there are no rows, or if our clock is too far behind to stamp.
         """
         newest: dict[tuple[str, str, str], Row] = {}
         for row in rows:
@@ -353,11 +364,11 @@ class ShardStore:
         return self._apply(which, delta, now)
 
     def merge_forwarded(self, which: int, rows: Rows, now: Now) -> Changes | None:
-        """Takes in rows alone, without what else their home wrote; None if they were refused."""
+        """Merge rows without advancing the vector. Return None if they are refused."""
         bare = Delta.nothing(Stamp(0))
         try:
             changes = self._apply(which, Delta(bare.base, bare.new, rows, bare.clock), now)
-            self._note_bare(which, _NOBODY, now)
+            self._note_bare(which, _EMPTY_VECTOR, now)
         except CrdtError as error:
             self._refuse(error)
             return None
@@ -369,62 +380,64 @@ class ShardStore:
         delta: PackedDelta,
         now: Now,
         *,
-        told: VersionVector = _NOBODY,
+        told: VersionVector = _EMPTY_VECTOR,
         stretch: tuple[int, int] = (0, 0),
-        renewal: OriginResync | None = None,
+        resync: OriginResync | None = None,
     ) -> Changes | MergedBatch | None:
-        """Takes in what a peer sent; None if it was refused: nothing has changed then.
+        """Merge a peer's delta. If it is refused, change no rows and return None.
 
-        What only a repeat from another base can mend, as an entry that is not known here and came
-        without its full key, is refused without a count.
+        A refusal that a retry from another base can fix is not counted in `deltas_refused`. An
+        example is an unknown entry that arrives without its full key.
 
         Args:
             which: The map.
-            delta: What was sent.
-            now: The time.
-            told: What the sender speaks for: of origins beyond our horizon it replaces what we
-                hold, unless it has seen less of them.
-            stretch: From where to where in the sender's log the rows are.
-            renewal: What came of such origins before.
+            delta: The peer's delta.
+            now: The current time.
+            sender_seen: The sender's trusted vector. For an origin beyond our horizon, the sender's
+                rows replace ours unless its component is older.
+            stretch: The range of the sender's log that the delta covers.
+            resync: The earlier parts received for such origins.
         """
         beyond = self.beyond(which, now)
         vector = self.maps[which].vector
-        anew: list[Origin] = []
+        full_resync: list[Origin] = []
         if beyond:
             if any(origin in delta.base for origin in beyond):
-                return None  # It builds on what does not count any more.
-            anew = [one for one in beyond if one in told and told[one] >= vector[one]]
+                return None  # The base has an origin that we have stopped trusting.
+            full_resync = [one for one in beyond if one in told and told[one] >= vector[one]]
         horizon_ms = self._horizon.horizon_ms
         forgotten = self._forgotten(which, delta, now)
-        if renewal is not None and (
-            not renewal.continues(stretch[0], anew, now.instant, expires_ms=horizon_ms)
-            or renewal.lacks_rows(stretch[0], delta, vector, forgotten)
+        if resync is not None and (
+            not resync.continues(stretch[0], full_resync, now.instant, expires_ms=horizon_ms)
+            or resync.lacks_rows(stretch[0], delta, vector, forgotten)
         ):
             return None
         try:
             self.clock.observe(delta.clock, now.wall)
             if forgotten:
                 delta = self._without_forgotten(which, delta, forgotten)
-            if not len(delta.rows) and not anew:
-                return self._take_promise(which, delta, now, renewal, stretch)
+            if not len(delta.rows) and not full_resync:
+                return self._take_promise(which, delta, now, resync, stretch)
             new = delta.new
-            whole = [origin for origin in anew if origin in new and new[origin] >= vector[origin]]
-            kept = None if renewal is None else renewal.kept(stretch[0], whole)
-            replacing = ResyncPlan(VersionVector({o: told[o] for o in anew}), whole, kept)
+            whole = [
+                origin for origin in full_resync if origin in new and new[origin] >= vector[origin]
+            ]
+            kept = None if resync is None else resync.kept(stretch[0], whole)
+            plan = ResyncPlan(VersionVector({o: told[o] for o in full_resync}), whole, kept)
             lost = _NO_PLACES
             changes: Changes | MergedBatch
             if len(delta.rows) > PLAIN_ROWS_MAX:
-                changes = self._apply_batch(which, delta, now, replacing)
+                changes = self._apply_batch(which, delta, now, plan)
                 lost = changes.merged.lost
             else:
-                plain = self.maps[which].unpack(delta, uncounted=anew)
-                changes = self._apply(which, plain, now, replacing)
-                if anew and len(changes.lost):
+                plain = self.maps[which].unpack(delta, uncounted=full_resync)
+                changes = self._apply(which, plain, now, plan)
+                if full_resync and len(changes.lost):
                     lost = delta.rows.places_of(self.maps[which].columns.hasher, changes.lost.keys)
             if len(delta.rows):
                 self._note_bare(which, told, now)
-            if renewal is not None:
-                renewal.note(*stretch, anew, delta.rows, lost, now.instant)
+            if resync is not None:
+                resync.note(*stretch, full_resync, delta.rows, lost, now.instant)
         except (BaseNotSeen, KeysUnknown):
             return None
         except CrdtError as error:
@@ -437,33 +450,35 @@ class ShardStore:
         self.refusal = error
 
     def promise(self, now: Now) -> None:
-        """We shall never write at or below this: it makes our silence tell."""
+        """Advance our component without a write, so that peers can tell idle from unreachable."""
         if not self.is_clock_usable(now):
             return
         stamp = self.clock.promise(now.wall)
         own = VersionVector.at(self._origin, stamp)
         for which, source in enumerate(self.maps):
             before = source.vector
-            source.columns.take_promise(_NOBODY, own, stamp, now.wall)
-            self._note_heard(which, before, own, now)
+            source.columns.take_promise(_EMPTY_VECTOR, own, stamp, now.wall)
+            self._note_activity(which, before, own, now)
 
-    def _note_heard(self, which: int, before: VersionVector, new: VersionVector, now: Now) -> None:
-        """Who has spoken; an origin that promises does so for both maps, so one tells."""
+    def _note_activity(
+        self, which: int, before: VersionVector, new: VersionVector, now: Now
+    ) -> None:
+        """Record which origins advanced. Promises cover both maps, so one map is enough."""
         if which == PRESENCE:
-            self._heard.note(before, new, instant_ms=now.instant, wall_ms=now.wall)
+            self._liveness.note(before, new, instant_ms=now.instant, wall_ms=now.wall)
 
     def _apply(
-        self, which: int, delta: Delta, now: Now, replacing: ResyncPlan = NOTHING_REPLACED
+        self, which: int, delta: Delta, now: Now, plan: ResyncPlan = NOTHING_REPLACED
     ) -> Changes:
         source = self.maps[which]
         before = source.vector
-        anew, whole, kept = replacing
-        changes = source.apply(delta, wall_ms=now.wall, whole=whole, anew=anew, kept=kept)
-        self._note_heard(which, before, delta.new, now)
+        full_resync, whole, kept = plan
+        changes = source.apply(delta, wall_ms=now.wall, whole=whole, anew=full_resync, kept=kept)
+        self._note_activity(which, before, delta.new, now)
         if which == PRESENCE:
             if len(changes.dropped):
                 for row in changes.dropped:
-                    self._count_off(row)
+                    self._uncount(row)
             if changes.previous:
                 for row, previous in zip(changes.rows, changes.previous, strict=True):
                     self._count(row, previous)
@@ -474,57 +489,59 @@ class ShardStore:
         which: int,
         delta: PackedDelta,
         now: Now,
-        renewal: OriginResync | None,
+        resync: OriginResync | None,
         stretch: tuple[int, int],
     ) -> Changes:
-        """`_apply` of no rows, as most deltas have."""
+        """Apply a delta without rows. This is the fast path of `_apply` for the common case."""
         source = self.maps[which]
         before = source.vector
         changes = source.take_promise(delta, wall_ms=now.wall)
-        self._note_heard(which, before, delta.new, now)
-        if renewal is not None:
-            renewal.note(*stretch, [], delta.rows, _NO_PLACES, now.instant)
+        self._note_activity(which, before, delta.new, now)
+        if resync is not None:
+            resync.note(*stretch, [], delta.rows, _NO_PLACES, now.instant)
         return changes
 
     def _apply_batch(
-        self, which: int, delta: PackedDelta, now: Now, replacing: ResyncPlan
+        self, which: int, delta: PackedDelta, now: Now, plan: ResyncPlan
     ) -> MergedBatch:
-        """`_apply` of many rows, none of which costs a Python object unless somebody waits."""
+        """Apply a large delta like `_apply`, but without creating a Python object per row."""
         source = self.maps[which]
         before = source.vector
-        anew, whole, kept = replacing
+        full_resync, whole, kept = plan
         merged = source.columns.apply(
-            delta, wall_ms=now.wall, whole=whole, anew=anew, kept=kept, tell_replaced=True
+            delta, wall_ms=now.wall, whole=whole, anew=full_resync, kept=kept, tell_replaced=True
         )
         batch = MergedBatch(source, delta.rows, merged)
-        self._note_heard(which, before, delta.new, now)
+        self._note_activity(which, before, delta.new, now)
         if which == PRESENCE:
             for origin, count in batch.live_counts().items():
                 self._live_by_origin[origin] += count
                 if not self._live_by_origin[origin]:
                     del self._live_by_origin[origin]
             for row in merged.dropped or ():
-                self._count_off(row)
+                self._uncount(row)
         return batch
 
     def _count(self, row: Row, previous: Row | None) -> None:
         if previous is not None:
-            self._count_off(previous)
+            self._uncount(previous)
         if row.live:
             self._live_by_origin[row.origin] += 1
 
-    def _count_off(self, row: Row) -> None:
+    def _uncount(self, row: Row) -> None:
         if row.live:
             self._live_by_origin[row.origin] -= 1
             if not self._live_by_origin[row.origin]:
                 del self._live_by_origin[row.origin]
 
     def check(self) -> None:
-        """Raises `InvariantBroken` if the parts contradict each other."""
+        """Raise `InvariantBroken` if the state is inconsistent."""
         entries = self.presence.columns.entries
         numbers = entries.table.origins.take(entries.table.live_rows()).tolist()
         live = {entries.origins[number]: count for number, count in Counter(numbers).items()}
         if live != self._live_by_origin:
-            raise InvariantBroken(f"{self._origin}: {live} live rows by origin counted")
+            raise InvariantBroken(
+                f"{self._origin}: wrong count of live rows by origin: {live} stored"
+            )
         if self.clock.last < self.presence.vector[self._origin]:
             raise InvariantBroken(f"{self._origin}: the clock is behind its own stamps")

@@ -1,15 +1,16 @@
-"""What one life of a peer has of one map, and what to send it next.
+"""Repairs the difference between our copy of a map and a peer's, by sending the rows it lacks.
 
-A *transfer* is stop-and-wait: a delta with rows goes out, and the next one only after its answer.
-What changes meanwhile gathers in the change log, the newest version of each row. A delta that is
-too large goes in parts: all but the last leave the vector where it is (new = base), and the last
-carries everything up to the end of the log, so that its vector may be claimed. (Lowering the vector
-of a truncated delta cannot be made right: a superseded stamp would be claimed and never sent.)
+A *transfer* is stop-and-wait: after a delta with rows, the next one waits for the answer. Meanwhile
+the change log collects the newest version of each changed row.
 
-Rows name entries by their hashes. The full key goes along where the peer may lack it: of entries
-that came here after the last transfer which the peer got to its end. (Not after the last part: an
-old entry that changed late in the log comes with a later part, and may be news.) A peer that has
-forgotten an entry refuses what it gets of it without the key, and then gets all keys again.
+A large delta is sent in parts. All but the last leave the vector unchanged (new = base). The last
+part reaches the end of the log, so it may advance the vector. Giving a truncated delta a lower
+vector would be wrong: the vector could cover a superseded stamp that is never sent.
+
+Rows identify entries by hash. The full key is included for entries added since the last transfer
+that the peer received completely. The last acknowledged part is no safe boundary, because an old
+entry that changed recently comes in a later part. A peer that has forgotten an entry refuses a row
+without its key, and then receives all keys again.
 """
 
 from __future__ import annotations
@@ -23,25 +24,25 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.limits import GOSSIP_ROWS_MAX
 from presence_actors.core.replica.origin_resync import OriginResync
 
-__all__ = ["Transfer", "believed_of"]
+__all__ = ["Transfer", "trusted_vector"]
 
-#: Transfers whose late answer still counts.
+#: The number of recent deltas for which a late answer still counts.
 _UNANSWERED_MAX: Final = 16
 
 
-def believed_of(source: LWWMap, withheld: VersionVector) -> VersionVector:
-    """What we may claim to have seen of a map."""
+def trusted_vector(source: LWWMap, withheld: VersionVector) -> VersionVector:
+    """Return the vector of a map without the withheld origins."""
     return source.vector.without(withheld.origins()) if withheld else source.vector
 
 
 class Transfer:
-    """What one life of a peer has of one of our maps."""
+    """Tracks what one incarnation of a peer has of one map, and builds its next delta."""
 
     __slots__ = (
         "_after",
         "_awaits",
         "_had",
-        "_known",
+        "_keys_upto",
         "_reached",
         "_repeat_at",
         "_withheld",
@@ -54,44 +55,44 @@ class Transfer:
     )
 
     def __init__(self, number: int = 0) -> None:
-        #: What the peer says it has seen; None before it said anything.
+        #: The vector that the peer reported. None until its first report.
         self.acked: VersionVector | None = None
-        #: Whether the peer fell silent since: others may have told it what it lacked.
+        #: Set when the peer falls silent, since others may update it. Cleared by its next report.
         self.is_outdated = False
-        #: Whether we once had all that this peer had when it was ready.
+        #: Whether we have caught up with this peer at least once while it was ready.
         self.synchronised = False
-        #: The number of the newest delta that wants an answer. None of ours is ever given out
-        #: twice: two lives of a peer may take turns, and late answers of the first come again.
+        #: The number of the newest delta that needs an answer. Numbers are never reused, because
+        #: two incarnations of a peer may alternate and their answers may arrive late.
         self.number = number
-        #: The peer has every row of our log up to here.
+        #: The peer has every row of our log up to this position.
         self._after = 0
-        #: What the peer has all the same, until we have looked through our log again. If we begin
-        #: once more, all that we looked for has to come once more, or it counts as gone there.
+        #: The rows to skip during a rescan of the log, because the peer still has them. A restarted
+        #: rescan must resend every rescanned origin, or the peer drops the missing rows.
         self._had = HAD_NONE
-        #: The peer knows every entry that was in our log up to here, whatever became of it since.
-        self._known = 0
-        #: Whether the answer to the newest delta is due.
+        #: The peer has the full key of every entry added to our log up to this position.
+        self._keys_upto = 0
+        #: Whether the answer to the newest delta is outstanding.
         self._awaits = False
-        #: {unanswered transfer: where in our log it ends, and whether that was all of the log}. A
-        #: slow answer to an earlier one counts, or a link whose way back takes longer than we wait
-        #: would never get beyond the first part.
+        #: {number of an unanswered delta: (its end in our log, whether it is the last part)}. Late
+        #: answers count. Otherwise a link slower than the resend interval would never get past the
+        #: first part.
         self._reached: dict[int, tuple[int, bool]] = {}
         self._repeat_at = Instant(0)
-        #: Origins of which we told the peer nothing, or nothing up to a stamp, since we have not
-        #: heard them for too long.
+        #: The origins beyond our horizon, and the stamps up to which their rows were not sent.
         self._withheld = VersionVector()
-        #: For what the last delta of the peer was refused, if it was.
+        #: The error for which we refused the peer's last delta, if any.
         self.refused: type[CrdtError] | None = None
-        #: What came of origins that are replaced as a whole.
+        #: The parts of a full resync received from the peer.
         self.resync = OriginResync()
 
-    def note_seen(self, seen: VersionVector, teller: Origin) -> bool:
-        """The peer, which writes under this name, told what it has seen; whether some has lapsed.
+    def note_seen(self, seen: VersionVector, sender: Origin) -> bool:
+        """Record the vector that the peer reported, and return whether it lost an origin.
 
-        That shrinks in one life only by what the peer no longer counts or has forgotten: of that
-        it may lack any row that we have. A word that a later one has overtaken says nothing more.
+        Within one incarnation, the vector loses only origins that the peer has stopped trusting or
+        has forgotten. The peer may lack any row of those. A report is ignored if the component of
+        `sender` shows that a newer report has overtaken it.
         """
-        if self.acked is not None and seen[teller] < self.acked[teller]:
+        if self.acked is not None and seen[sender] < self.acked[sender]:
             return False
         self.is_outdated = False
         if self.acked is None:
@@ -99,54 +100,55 @@ class Transfer:
             return False
         lapsed = self.acked.origins() - seen.origins()
         if lapsed:
-            self._look_again(lapsed)
+            self._rescan(lapsed)
             self.acked = self.acked.without(lapsed)
         self.acked = self.acked.merge(seen)
         return bool(lapsed)
 
-    def _look_again(self, origins: Iterable[Origin]) -> None:
-        """All of our log, for rows of these.
+    def _rescan(self, origins: Iterable[Origin]) -> None:
+        """Start a rescan of the whole log for rows of these origins.
 
-        What the peer has of others it has kept, also rows that no vector covers, as those that
-        gateways showed to replicas which had all started anew.
+        The peer keeps its rows of other origins. These include rows that no vector covers, such as
+        those forwarded by gateways after all replicas restarted.
         """
         self._had = Had(max(self._had.upto, self._after), self._had.but_of.union(origins))
-        self._after, self._known, self._reached, self._awaits = 0, 0, {}, False
+        self._after, self._keys_upto, self._reached, self._awaits = 0, 0, {}, False
 
-    def note_refusal(self, transfer: int) -> None:
-        """The peer refused a delta.
+    def note_refusal(self, number: int) -> None:
+        """Restart the transfer after the peer refused a delta.
 
-        If it was made before we knew what the peer no longer counts, that was the reason.
+        A delta built before the current rescan is exempt, since the lost origin explains its
+        refusal.
         """
-        if not self._had.but_of or transfer in self._reached:
-            self.begin_again()
+        if not self._had.but_of or number in self._reached:
+            self.restart()
 
-    def begin_again(self) -> None:
-        """What the peer is thought to have, it may lack."""
-        self._after, self._known, self._reached, self._awaits = 0, 0, {}, False
+    def restart(self) -> None:
+        """Restart from the beginning of the log, with full keys."""
+        self._after, self._keys_upto, self._reached, self._awaits = 0, 0, {}, False
         self._had = HAD_NONE
 
-    def note_answer(self, transfer: int, *, accepted: bool) -> bool:
-        """The peer answered a delta; whether it was an unanswered one."""
-        reached = self._reached.get(transfer)
+    def note_answer(self, number: int, *, accepted: bool) -> bool:
+        """Record the answer to a delta, and return whether that delta was still unanswered."""
+        reached = self._reached.get(number)
         if reached is None:
             return False
         position, complete = reached
         self._awaits = False
-        self._reached = {later: at for later, at in self._reached.items() if later > transfer}
+        self._reached = {later: at for later, at in self._reached.items() if later > number}
         if accepted:
             self._after = max(self._after, position)
             if complete:
-                self._known = max(self._known, position)
+                self._keys_upto = max(self._keys_upto, position)
                 self._had = HAD_NONE
         return True
 
-    def break_off(self) -> None:
-        """The peer fell silent: do not wait for its answer, begin again when it is heard."""
+    def interrupt(self) -> None:
+        """Stop waiting for the answer of a silent peer. The transfer resumes when it is back."""
         self._awaits, self.is_outdated = False, True
 
     def lags(self, source: LWWMap) -> bool:
-        """Whether there may be rows that the peer lacks."""
+        """Return whether the peer may lack rows."""
         return self._after < source.log_position
 
     def next_delta(
@@ -160,42 +162,44 @@ class Transfer:
         idle: bool,
         greet: bool,
     ) -> tuple[PackedDelta, int, tuple[int, int]] | None:
-        """What to send now, its transfer number, and where in our log its rows are.
+        """Return the next delta, its transfer number, and the range of our log that it covers.
 
-        Number 0 is a promise that wants no answer. None while an answer is awaited, or, unless it
-        is time for promises (`idle`), if the peer has seen all that we have: what changed here came
-        from there. With `greet`, or while we know nothing of the peer, it is an empty delta that
-        only shows that we live. Nothing is said of rows that are `withheld`.
+        Number 0 marks a promise, which needs no answer. With `greet`, or until the peer has
+        reported its vector, the delta is empty and only shows that we are alive. Rows that are
+        `withheld` are omitted.
+
+        Return None while an answer is outstanding. Outside `idle` rounds, also return None if the
+        peer has everything, as when the changes came from that peer.
         """
         if self.acked is None or greet:
             return PackedDelta.nothing(clock), 0, (0, 0)
         if self._awaits and now < self._repeat_at:
             return None
         seen = self.acked
-        if heard_again := self._withheld.origins() - withheld.origins():
-            # Of these the peer has been told nothing.
-            self._look_again(heard_again)
+        if active_again := self._withheld.origins() - withheld.origins():
+            # The peer has not received the withheld rows of these origins.
+            self._rescan(active_again)
         self._withheld = withheld
         if withheld:
             seen = seen.merge(withheld)
         after = self._after
         had = HAD_NONE
         if after < self._had.upto:
-            # An origin that we know and the peer does not count may be replaced there as a whole:
-            # whatever is not told of it would be gone.
-            anew = source.vector.origins() - self.acked.origins()
-            had = Had(self._had.upto, self._had.but_of | anew)
+            # The peer may fully resync any origin that is missing from its vector, and would then
+            # drop the rows that we skip.
+            full_resync = source.vector.origins() - self.acked.origins()
+            had = Had(self._had.upto, self._had.but_of | full_resync)
         rows, reached, complete = source.columns.missing(
-            seen, after=after, limit=GOSSIP_ROWS_MAX, known=self._known, had=had
+            seen, after=after, limit=GOSSIP_ROWS_MAX, known=self._keys_upto, had=had
         )
-        new = believed_of(source, withheld) if complete else self.acked
+        new = trusted_vector(source, withheld) if complete else self.acked
         delta = PackedDelta(self.acked, new, rows, clock)
         if len(rows) == 0 and complete:
             if not idle and self.acked.dominates(new):
-                # The next stretch begins where the last one ended that the peer was told of.
+                # Keep the position: the next range must start where the last one sent ended.
                 return None
             self._awaits, self._reached = False, {}
-            self._after = self._known = reached
+            self._after = self._keys_upto = reached
             self._had = HAD_NONE
             return delta, 0, (after, reached)
         self.number += 1

@@ -1,4 +1,4 @@
-"""What a replica writes into the durable map: what users chose, and when they were last seen."""
+"""Builds the records of the durable map: users' intents and last-seen times."""
 
 from __future__ import annotations
 
@@ -57,16 +57,16 @@ def records_of_last_seen(
     ended: Iterable[tuple[Row, WallMs]],
     wall: WallMs,
 ) -> list[Row]:
-    """Devices of users went: when that was, yet to be stamped.
+    """Return the unstamped last-seen records for devices that left.
 
-    Any device, since another replica may be ending the others at the same time. Not while the
-    user is invisible: that would tell, once the choice has ended, that somebody was there.
+    Every device counts, because another replica may be ending the user's other devices
+    concurrently. Invisible users are skipped. Otherwise the record would reveal their presence once
+    the intent ends.
 
     Args:
-        durable: What is held here.
-        ended: The ends of entries, and others that do not matter, each with the last sign of the
-            device.
-        wall: The time here.
+        durable: The durable map.
+        ended: Tombstones, each with the last contact of its device. Those in rooms are ignored.
+        wall: The current wall time.
     """
     times: dict[tuple[str, str], tuple[WallMs, str]] = {}
     for row, at in ended:
@@ -78,8 +78,8 @@ def records_of_last_seen(
     for (topic, user), (at, reason) in times.items():
         if intent_of(durable.topic_rows(topic), wall).status == IntentStatus.INVISIBLE:
             continue
-        known = durable.get((topic, user, LAST_SEEN_KEY))
-        if known is None or decode_last_seen(known.value).at < at:
+        stored = durable.get((topic, user, LAST_SEEN_KEY))
+        if stored is None or decode_last_seen(stored.value).at < at:
             records.append(_last_seen(topic, user, at, reason))
     return records
 

@@ -1,8 +1,7 @@
-"""A worker: the replicas of several shards in one process, behind one door.
+"""The machine of a worker, which runs the replicas of several shards in one process.
 
-It decides nothing of its own but which shards are here: it hands each message to the replica that
-it is for, answers gateways' beats, and puts what its replicas send to one node in the same turn
-into one frame.
+The worker itself decides only which shards it hosts. It routes each message to its replica, answers
+the beats of gateways, and combines the messages that one event produces into one frame per node.
 """
 
 from __future__ import annotations
@@ -56,7 +55,7 @@ __all__ = ["WorkerMachine"]
 
 
 class WorkerMachine:
-    """All replicas of one worker."""
+    """Routes events to the replicas of one worker."""
 
     def __init__(
         self,
@@ -71,26 +70,26 @@ class WorkerMachine:
         speaks: bool = False,
     ) -> None:
         self._node = node
-        #: That of the whole cluster: replicas tell each other keys by their hashes.
+        #: The same in the whole cluster, because replicas exchange keys as hashes.
         self._hasher = hasher
         self._shards = shards
         self._replication = replicas
-        #: Whether app servers are to be told of users.
-        self._speaks = speaks
+        #: Whether webhooks are enabled.
+        self._notifies = speaks
         self._knobs = knobs
         self._first = first
         self._replicas: dict[ShardId, ReplicaMachine] = {}
-        #: {shard: deadline of its replica}: one that nothing happened to need not be asked again.
+        #: {shard: deadline of its replica}, cached so that idle replicas need not be polled.
         self._deadlines: dict[ShardId, Instant] = {}
         self._now = now
         self._cluster = ClusterChanged([])
         self._zones = ZoneDirectory(node)
         self._dialled: dict[NodeName, tuple[str, int]] = {}
-        #: What clients say may take no more than this of the link to each node.
-        self._room_for: dict[NodeName, TokenBucket] = {}
+        #: Limits the bandwidth of broadcasts on the link to each node.
+        self._broadcast_limits: dict[NodeName, TokenBucket] = {}
 
     def handle(self, event: WorkerEvent, now: Now) -> list[WorkerEffect]:
-        """Takes in one event; one `Send` per node that is to hear something."""
+        """Handle one event and return its effects, with at most one `Send` per node."""
         self._now = now
         batch = _Batch()
         match event:
@@ -99,19 +98,19 @@ class WorkerMachine:
             case ClusterChanged():
                 self._cluster = event
                 if self._zones.note_cluster(event):
-                    self._spread(self._zones.reports(), self._node, batch)
+                    self._forward_reports(self._zones.reports(), self._node, batch)
                 self._on_cluster(now, batch)
             case PeerLinked(node=node):
-                # Two strangers tell each other everything they know of zones.
+                # Newly linked nodes exchange all their zone reports.
                 batch.take([Send(name_of(node), list(self._zones.reports()))])
             case NoticeAnswered(shard=shard) if shard in self._replicas:
-                self._hand(shard, event, batch)
+                self._dispatch(shard, event, batch)
             case NoticeAnswered():
                 pass
             case DeadlineReached():
                 for shard, due in list(self._deadlines.items()):
                     if due <= now.instant:
-                        self._hand(shard, event, batch)
+                        self._dispatch(shard, event, batch)
         effects = batch.effects(self._has_room)
         targets = self._zones.targets
         if targets == self._dialled:
@@ -120,16 +119,16 @@ class WorkerMachine:
         return [*effects, Dial(targets)]
 
     def deadline(self) -> Instant | None:
-        """The earliest deadline of the replicas."""
+        """Return the earliest deadline of the replicas."""
         return min(self._deadlines.values(), default=None)
 
     def check(self) -> None:
-        """Raises `InvariantBroken` if one of the replicas finds itself wrong."""
+        """Raise `InvariantBroken` if the state of a replica is inconsistent."""
         for replica in self._replicas.values():
             replica.check()
 
     def inspect(self) -> WorkerView:
-        """A picture for people and metrics."""
+        """Return a view of the state for operators and metrics."""
         return WorkerView(
             node=self._node,
             ready=all(replica.is_ready for replica in self._replicas.values()),
@@ -138,37 +137,37 @@ class WorkerMachine:
 
     @property
     def node(self) -> NodeId:
-        """This life of the worker."""
+        """This incarnation of the worker."""
         return self._node
 
     @property
     def zone_reports(self) -> list[ZoneReport]:
-        """What it knows of other zones, to be told to its next life."""
+        """The reports of other zones, to be passed to the worker's next incarnation."""
         return self._zones.reports_of_others()
 
     def replica(self, shard: ShardId) -> ReplicaMachine | None:
-        """The replica of a shard, to be read by checkers and tests."""
+        """Return the replica of a shard, for checkers and tests to read."""
         return self._replicas.get(shard)
 
     def _has_room(self, to: NodeName, message: PeerMessage) -> bool:
-        """Whether a message goes out; presence always does."""
+        """Return whether a message may be sent. Only broadcasts are rate-limited."""
         if not isinstance(message, Broadcasts):
             return True
-        allowance = self._room_for.get(to)
-        if allowance is None:
-            allowance = self._room_for[to] = TokenBucket(PASSED_ON_BYTES_PER_SECOND_MAX)
-        return allowance.take(size_of(message.said), self._now.instant)
+        bucket = self._broadcast_limits.get(to)
+        if bucket is None:
+            bucket = self._broadcast_limits[to] = TokenBucket(PASSED_ON_BYTES_PER_SECOND_MAX)
+        return bucket.take(size_of(message.said), self._now.instant)
 
-    def _spread(self, reports: list[ZoneReport], bearer: NodeId, batch: _Batch) -> None:
-        """What was news to us is told to everybody but whom we have it from."""
-        for name in self._zones.neighbours(bearer):
+    def _forward_reports(self, reports: list[ZoneReport], source: NodeId, batch: _Batch) -> None:
+        """Forward new zone reports to all other workers except their source."""
+        for name in self._zones.neighbours(source):
             batch.take([Send(name, list(reports))])
 
     def _on_cluster(self, now: Now, batch: _Batch) -> None:
         event = msgspec.structs.replace(self._cluster, zones=dict(self._zones.others()))
         mine = name_of(self._node)
         if any(worker.name == mine and worker.is_late for worker in event.workers):
-            self._first = False  # Others have served without it.
+            self._first = False  # Other workers have already served without this one.
         for index in range(self._shards):
             shard = ShardId(index)
             if mine not in replicas_of(shard, event.workers, replicas=self._replication):
@@ -182,15 +181,15 @@ class WorkerMachine:
                     hasher=self._hasher,
                     first=self._first,
                     now=now,
-                    speaks=self._speaks,
+                    speaks=self._notifies,
                 )
-        # What comes later has to synchronise like any newcomer.
+        # Replicas that are created later must sync first.
         self._first = False
         for shard in self._replicas:
-            self._hand(shard, event, batch)
+            self._dispatch(shard, event, batch)
 
-    def _hand(self, shard: ShardId, event: ReplicaEvent, batch: _Batch) -> None:
-        """One replica handles an event."""
+    def _dispatch(self, shard: ShardId, event: ReplicaEvent, batch: _Batch) -> None:
+        """Pass an event to one replica, and cache its new deadline."""
         replica = self._replicas[shard]
         batch.take(replica.handle(event, self._now))
         self._deadlines[shard] = replica.deadline()
@@ -198,12 +197,12 @@ class WorkerMachine:
     def _on_messages(self, event: MessagesReceived, batch: _Batch) -> None:
         by_shard: dict[ShardId, list[PeerMessage]] = {}
         zones = len(self._zones.reports())
-        news: list[ZoneReport] = []
+        new_reports: list[ZoneReport] = []
         for message in event.messages:
             match message:
                 case ZoneReport():
                     if self._zones.note_report(message):
-                        news.append(message)
+                        new_reports.append(message)
                 case Beat():
                     self._on_beat(event.sender, message, by_shard, batch)
                 case (
@@ -221,14 +220,14 @@ class WorkerMachine:
                         batch.take([Send(name_of(event.sender), [detached])])
                 case _:
                     pass  # Meant for a gateway.
-        if news:
-            self._spread(news, event.sender, batch)
+        if new_reports:
+            self._forward_reports(new_reports, event.sender, batch)
             if len(self._zones.reports()) > zones:
-                # Of whom came at the same moment its zone has not heard when we greeted it.
+                # The new zone may lack zones that joined after we first sent it our reports.
                 batch.take([Send(name_of(event.sender), list(self._zones.reports()))])
             self._on_cluster(self._now, batch)
         for shard, messages in by_shard.items():
-            self._hand(shard, MessagesReceived(event.sender, messages), batch)
+            self._dispatch(shard, MessagesReceived(event.sender, messages), batch)
 
     def _on_beat(
         self,
@@ -250,7 +249,7 @@ class WorkerMachine:
 
 
 class _Batch:
-    """Messages of one turn by destination, in order, and what is to be told to others."""
+    """The effects of one event: messages by destination, in order, then all other effects."""
 
     __slots__ = ("_messages", "_reports")
 
@@ -266,9 +265,9 @@ class _Batch:
                 self._reports.append(effect)
 
     def effects(self, has_room: Callable[[NodeName, PeerMessage], bool]) -> list[WorkerEffect]:
-        going = {
+        outgoing = {
             to: [message for message in messages if has_room(to, message)]
             for to, messages in self._messages.items()
         }
-        sends = [Send(to, messages) for to, messages in going.items() if messages]
+        sends = [Send(to, messages) for to, messages in outgoing.items() if messages]
         return [*sends, *self._reports]

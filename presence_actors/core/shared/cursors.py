@@ -1,17 +1,17 @@
-"""Cursors: what a subscriber has seen, opaque to it, good at any gateway.
+"""Encodes and compares cursors: opaque records of what a subscriber has seen, valid at any gateway.
 
-A cursor is a version vector per shard, in URL-safe base64 of MessagePack: a table of origins, each
-with the newest of its stamps; then every different vector, as places in that table with how much
-older each stamp is, and the shards that have it. A worker promises for all its shards at once, so
-that quiet ones have the same, and add a byte or three.
+A cursor is one version vector per shard, as MessagePack in URL-safe base64. It starts with a table
+of origins and the newest stamp of each. Every distinct vector follows, with its shards and with
+pairs of a table index and an offset from that stamp. A worker promises for all its shards at once,
+so idle shards share a vector and add one to three bytes each.
 
-It is a hint about what need not be sent again, never a proof of anything: an unreadable one means a
-snapshot. So does one from before the horizon: the ends of what its holder still knows may be
-forgotten (`is_stale`).
+A cursor is only a hint about what need not be resent, and proves nothing. An unreadable cursor
+leads to a snapshot. So does one older than the horizon, because tombstones that the subscriber
+needs may have been dropped (`is_stale`).
 
-Behind a tilde it may carry a mark: a digest of what no vector tells, such as whom a view could not
-hear. Whoever comes with another mark than the present one has missed something. Who has seen a part
-of a room only has that part for a mark, and the cursor is good for no other.
+A *mark* may follow after a tilde. It is a digest of state that vectors do not cover, such as which
+nodes were unreachable. A subscriber with an outdated mark has missed a change. For a subscription
+to a key range of a room, the mark identifies the range, and the cursor is valid for no other.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ from presence_actors.core.vocabulary import KeyRange
 
 __all__ = [
     "after_news",
+    "has_other_incarnation",
     "is_stale",
-    "lives_on",
     "mark_of",
     "mark_of_range",
     "outlived",
@@ -48,33 +48,33 @@ __all__ = [
     "write_cursor",
 ]
 
-#: Origins, the newest stamp of each, and vectors: their shards, and places with ages.
+#: The origins, the newest stamp of each, and per vector its shards and (index, offset) pairs.
 _Plain: TypeAlias = tuple[list[bytes], list[int], list[tuple[list[int], list[tuple[int, int]]]]]
 _DECODER = msgspec.msgpack.Decoder(_Plain)
 _ENCODER = msgspec.msgpack.Encoder()
 _CHARACTERS_MAX = 64 * 1024
-#: Digits and bytes of a life that `mint_node_id` made.
-_LIFE_DIGITS, _LIFE_BYTES = 28, 14
-#: Begins an origin that is spelt out; names begin with a letter.
-_SPELT_OUT = b"\0"
+#: The length of an incarnation from `mint_node_id`, in hex digits and in bytes.
+_INCARNATION_DIGITS, _INCARNATION_BYTES = 28, 14
+#: The prefix of an origin stored as plain text. Node names begin with a letter.
+_PLAIN_TEXT = b"\0"
 _HEX = "0123456789abcdef"
 _MARK = "~"
-#: Begins the marks of ranges; those of other things are hexadecimal.
+#: The prefix of the mark of a key range. Other marks are hexadecimal.
 _RANGE = "k"
 
 
 def mark_of(*seen: msgspec.Struct) -> str:
-    """A mark that is the same wherever the same is seen."""
+    """Return a digest of these values that is the same in every process."""
     return hashlib.blake2b(_ENCODER.encode(seen), digest_size=6).hexdigest()
 
 
 def mark_of_range(keys: KeyRange | None) -> str:
-    """The mark of a cursor that is good for a part of a room only; none for all of it."""
+    """Return the mark that restricts a cursor to a key range, or "" for the whole room."""
     return "" if keys is None else _RANGE + mark_of(keys)
 
 
 def read_mark(cursor: str | None) -> str:
-    """The mark of a cursor; empty if it has none.
+    """Return the mark of a cursor, or "" if it has none.
 
     >>> read_mark(write_cursor({}, mark="a0")), read_mark(write_cursor({})), read_mark(None)
     ('a0', '', '')
@@ -83,7 +83,7 @@ def read_mark(cursor: str | None) -> str:
 
 
 def write_cursor(vectors: Mapping[ShardId, VersionVector], *, mark: str = "") -> str:
-    """The cursor of somebody who has seen this of these shards.
+    """Encode the vectors that a subscriber has seen as a cursor.
 
     >>> read_cursor(write_cursor({ShardId(3): VersionVector({"a/w0/1": 5})}))
     {3: VersionVector({'a/w0/1': 5})}
@@ -96,20 +96,20 @@ def write_cursor(vectors: Mapping[ShardId, VersionVector], *, mark: str = "") ->
         for origin, stamp in vector.items():
             if stamp > newest.get(origin, 0):
                 newest[origin] = stamp
-    places = {origin: place for place, origin in enumerate(newest)}
-    told = [
-        (shards, [(places[origin], newest[origin] - stamp) for origin, stamp in vector.items()])
+    indexes = {origin: index for index, origin in enumerate(newest)}
+    encoded = [
+        (shards, [(indexes[origin], newest[origin] - stamp) for origin, stamp in vector.items()])
         for vector, shards in groups.items()
     ]
-    plain: _Plain = [_packed(origin) for origin in newest], list(newest.values()), told
+    plain: _Plain = [_packed(origin) for origin in newest], list(newest.values()), encoded
     text = base64.urlsafe_b64encode(_ENCODER.encode(plain)).rstrip(b"=").decode()
     return f"{text}{_MARK}{mark}" if mark else text
 
 
 def read_cursor(cursor: str | None, keys: KeyRange | None = None) -> dict[ShardId, VersionVector]:
-    """What the subscriber says it has seen of these; nothing if that cannot be read.
+    """Decode a cursor into a vector per shard.
 
-    Nor if it has seen only a part of a room, and now wants to see another one, or all.
+    The result is empty if the cursor is unreadable, or restricted to a key range other than `keys`.
     """
     if cursor is None or len(cursor) > _CHARACTERS_MAX:
         return {}
@@ -119,11 +119,11 @@ def read_cursor(cursor: str | None, keys: KeyRange | None = None) -> dict[ShardI
     try:
         text = cursor.partition(_MARK)[0]
         raw = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
-        names, newest, told = _DECODER.decode(raw)
+        names, newest, encoded = _DECODER.decode(raw)
         table = list(zip(map(_unpacked, names), newest, strict=True))
         found: dict[ShardId, VersionVector] = {}
-        for shards, ages in told:
-            seen = {table[place][0]: Stamp(table[place][1] - age) for place, age in ages}
+        for shards, ages in encoded:
+            seen = {table[index][0]: Stamp(table[index][1] - age) for index, age in ages}
             found.update(dict.fromkeys(map(ShardId, shards), VersionVector(seen)))
     except (binascii.Error, ValueError, IndexError, msgspec.DecodeError, CrdtError):
         return {}
@@ -132,28 +132,28 @@ def read_cursor(cursor: str | None, keys: KeyRange | None = None) -> dict[ShardI
 
 @lru_cache(maxsize=4096)
 def _packed(origin: Origin) -> bytes:
-    name, _, life = origin.rpartition("/")
-    if name and len(life) == _LIFE_DIGITS and not life.strip(_HEX):
-        return name.encode() + bytes.fromhex(life)
-    return _SPELT_OUT + origin.encode()
+    name, _, incarnation = origin.rpartition("/")
+    if name and len(incarnation) == _INCARNATION_DIGITS and not incarnation.strip(_HEX):
+        return name.encode() + bytes.fromhex(incarnation)
+    return _PLAIN_TEXT + origin.encode()
 
 
 def _unpacked(packed: bytes) -> Origin:
-    if packed.startswith(_SPELT_OUT):
+    if packed.startswith(_PLAIN_TEXT):
         return Origin(packed[1:].decode())
-    return Origin(f"{packed[:-_LIFE_BYTES].decode()}/{packed[-_LIFE_BYTES:].hex()}")
+    return Origin(f"{packed[:-_INCARNATION_BYTES].decode()}/{packed[-_INCARNATION_BYTES:].hex()}")
 
 
-def lives_on(origin: Origin, vector: VersionVector) -> bool:
-    """Whether a vector knows another life of the same worker."""
+def has_other_incarnation(origin: Origin, vector: VersionVector) -> bool:
+    """Return whether the vector has another incarnation of the origin's worker."""
     name = name_of(origin)
     return any(other != origin and name_of(other) == name for other, _ in vector.items())
 
 
 def without_dead(vector: VersionVector, ours: VersionVector) -> VersionVector:
-    """A vector without lives that we have forgotten, since a newer life of the worker came.
+    """Return `vector` without the incarnations that `ours` has dropped for a newer one.
 
-    A life that is newer than any that we know is one that we have yet to hear of.
+    An incarnation newer than all of ours is kept, because we have yet to see it.
     """
     dead = [
         origin
@@ -164,7 +164,7 @@ def without_dead(vector: VersionVector, ours: VersionVector) -> VersionVector:
 
 
 def outlived(vector: VersionVector, before: WallMs) -> list[Origin]:
-    """Lives that have said nothing since then, of whose workers the vector knows newer ones."""
+    """Return the origins silent since `before` that have a newer incarnation in the vector."""
     return [
         origin
         for origin, stamp in vector.items()
@@ -173,24 +173,26 @@ def outlived(vector: VersionVector, before: WallMs) -> list[Origin]:
 
 
 def with_forgotten(cursor: VersionVector, ours: VersionVector, before: WallMs) -> VersionVector:
-    """A cursor that also covers the lives that its writer has forgotten, and we have yet to.
+    """Extend a cursor by the dead incarnations that its writer has forgotten and we still have.
 
-    Those are dead, and said nothing since `before`. What they wrote last was gone or written anew
-    where the cursor comes from, so its bearer lacks nothing of theirs.
+    These have been silent since `before`. Where the cursor was written, their rows had been dropped
+    or rewritten, so the subscriber lacks none of them.
     """
     forgotten = {
         origin: stamp
         for origin, stamp in ours.items()
-        if stamp_wall(stamp) <= before and origin not in cursor and lives_on(origin, cursor)
+        if stamp_wall(stamp) <= before
+        and origin not in cursor
+        and has_other_incarnation(origin, cursor)
     }
     return cursor.merge(VersionVector(forgotten)) if forgotten else cursor
 
 
 def after_news(seen: VersionVector, ours: VersionVector, oldest: Stamp) -> VersionVector:
-    """What somebody has seen who is now told news that we have, the oldest of them from then.
+    """Return a subscriber's vector after it receives our changes, stamped `oldest` or later.
 
-    It may have had a newer version of the same elsewhere, which we have yet to hear of, and shows
-    the older one now. So of what we lack only that counts as seen which is older still.
+    The subscriber may have had a newer version of a row from another gateway, and our change
+    overwrites that. So of the stamps that we lack, only those before `oldest` still count as seen.
 
     >>> seen, ours = VersionVector({"a/w0/1": 9, "a/w1/1": 3}), VersionVector({"a/w1/1": 7})
     >>> after_news(seen, ours, 5)
@@ -205,15 +207,15 @@ def after_news(seen: VersionVector, ours: VersionVector, oldest: Stamp) -> Versi
 
 
 def superseded_since(row: Row, outlasts_ms: int) -> Stamp:
-    """From when on there may be a version that beats this row.
+    """Return the earliest stamp that a version which supersedes this row can have.
 
-    Who is cut off ends somebody up to `outlasts_ms` after that device went on elsewhere.
+    A partitioned node may write a tombstone up to `outlasts_ms` after the device resumed elsewhere.
     """
     return row.stamp if row.live else Stamp(max(1, row.stamp - pack_stamp(outlasts_ms, 0)))
 
 
 def whole_until(vector: VersionVector) -> WallMs:
-    """Up to when a vector lacks nothing of any place: the oldest of their newest words."""
+    """Return the time up to which a vector covers the newest incarnation of each worker."""
     newest = {name_of(origin): stamp for origin, stamp in vector.items()}
     return WallMs(min((stamp_wall(stamp) for stamp in newest.values()), default=0))
 
@@ -226,27 +228,28 @@ def is_stale(
     horizon_ms: int,
     checked: bool = False,
 ) -> bool:
-    """Whether the difference between a cursor and what we have seen cannot be told any more.
+    """Return whether the diff from `cursor` to `ours` cannot be computed.
 
-    It can for all that was written within the horizon, since ends are kept for longer. Of an
-    origin that the cursor has never seen, nothing is older than the origin itself. What a cursor
-    says of zones that we have never heard of, or of origins from before the horizon that we do not
-    know, we would wait for in vain.
+    A diff is possible for all writes within the horizon, because tombstones are kept for longer.
+    For an origin missing from the cursor, no write is older than the origin's start. A cursor is
+    also stale if we could never catch up with it: it has an unknown zone, or an unknown origin from
+    before the horizon.
 
-    What went here with a dead life that the cursor knows would not be told. With `checked` that may
-    wait, since what its bearer has is checked once we have caught up: if we are behind the rest of
-    the cursor, to begin anew would take back what the bearer has seen since.
+    If the cursor has a dead incarnation that we have forgotten, a diff would omit the rows dropped
+    with it. With `checked`, the subscriber's state is verified once we have caught up, so this is
+    tolerated while we are behind the rest of the cursor. A snapshot would then undo newer changes
+    that the subscriber has seen.
     """
     limit = wall - horizon_ms
     if not cursor:
         return False
-    known = without_dead(cursor, ours)
-    if len(known) < len(cursor) and (not checked or ours.dominates(known)):
+    remaining = without_dead(cursor, ours)
+    if len(remaining) < len(cursor) and (not checked or ours.dominates(remaining)):
         return True
     zones = {zone_of(origin) for origin in ours.origins()}
     if any(
         zone_of(origin) not in zones or (origin not in ours and stamp_wall(stamp) <= limit)
-        for origin, stamp in known.pairs()
+        for origin, stamp in remaining.pairs()
     ):
         return True
     return any(

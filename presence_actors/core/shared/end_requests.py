@@ -1,22 +1,22 @@
-"""Dismissals: ends of sessions that others than their holder want.
+"""Encodes and matches end requests, which ask the holder of a session to end it.
 
-Only its holder ends an entry, since only it knows whether the device is still there. So whoever
-wants a session ended (an app server that kicks, a device that says goodbye at another gateway) asks
-its holder, wherever that is, and it may be behind a cut. The request therefore travels as data: a
-removed row in the topic of the user, under a key that no session can have, with the reason. Every
-gateway that holds a session of the user watches that topic; it ends those that the dismissal means.
+Only its holder ends an entry, because only the holder knows whether the device is connected. A kick
+by an app server, or a goodbye at another gateway, must therefore reach the holder, possibly after a
+partition. So the request is replicated as data: a tombstone with the reason, in the user's topic,
+under a key that no session can have. Every gateway with a session of the user watches that topic
+and ends the matching sessions.
 
 ::
 
     app server --DELETE--> g0 --row--> w0 --gossip--> w1 --row--> g1: ends the session, with reason
                           <----- ok, when w0 has it
 
-It means sessions that began until a certain time, so it cannot hit whoever comes back later,
-however late it arrives. That time is the wall clock of the gateway that was asked, or the newest
-beginning of a session that it saw, if a faster clock gave that one. Sessions that it did not see
-are judged by two clocks, so one that began within `drift_ms_max` of the act may be spared, or hit.
+A request matches only sessions that began by `until`, so a late request cannot end a later session.
+`until` is the wall time of the gateway that received the command, or the newest session start that
+it has seen, if that is later. Other sessions are compared across two clocks, so one that began
+within `drift_ms_max` of the command may or may not match.
 
-As a removed row it is forgotten with other ends, after the horizon.
+Like any tombstone, the request is dropped after the horizon.
 """
 
 from __future__ import annotations
@@ -42,20 +42,20 @@ __all__ = [
     "matching_end_request",
 ]
 
-#: No id of a session has a control character (`wire.identifiers`).
+#: Session ids cannot contain control characters (`wire.identifiers`).
 _MARK: Final = "\x1fdismissed"
 
 
 class EndRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The value of such a row; its beginning is that of an `EndValue`."""
+    """The value of an end request's row. Its first fields are those of `EndValue`."""
 
     reason: str
     unsure: bool
-    #: Sessions that began later are not meant.
+    #: Sessions that began later do not match.
     until: WallMs
-    #: The public name of one entry of the session; None: all sessions.
+    #: The public ref of one of the session's entries, or None for all sessions.
     ref: str | None = None
-    #: Why, in words for the user.
+    #: An explanation for the user.
     text: str = ""
 
 
@@ -72,7 +72,7 @@ def end_request_row(
     ref: str | None = None,
     text: str = "",
 ) -> Row:
-    """The dismissal as an unstamped row."""
+    """Return an end request as an unstamped row."""
     key = _MARK if ref is None else f"{_MARK}/{ref}"
     value = EndRequest(reason, unsure=False, until=until, ref=ref, text=text)
     return Row(
@@ -87,22 +87,22 @@ def end_request_row(
 
 
 def is_end_request(row: Row) -> bool:
-    """Whether this is one."""
+    """Return whether a row is an end request."""
     return row.key[2].startswith(_MARK)
 
 
 def end_requests_in(rows: Iterable[Row]) -> list[EndRequest]:
-    """Those among the rows of a user's topic."""
+    """Return the end requests among the rows of a user's topic."""
     return [_DECODER.decode(row.value) for row in rows if is_end_request(row)]
 
 
 def end_request_of(
     get: Callable[[tuple[str, str, str]], Row | None], row: Row, *, since: WallMs
 ) -> EndRequest | None:
-    """The one that means the session of an entry in its user's own topic.
+    """Return the end request that matches an entry in its user's own topic, if any.
 
     Args:
-        get: Finds a row by its key.
+        get: Looks up a row by its key.
         row: The entry.
         since: When the session began.
     """
@@ -110,32 +110,32 @@ def end_request_of(
     if not topic.endswith(f"/user:{user}"):
         return None
     for name in (_MARK, f"{_MARK}/{entry_ref(row.key)}"):
-        held = get((topic, user, name))
-        if held is not None and since <= (found := _DECODER.decode(held.value)).until:
+        stored = get((topic, user, name))
+        if stored is not None and since <= (found := _DECODER.decode(stored.value)).until:
             return found
     return None
 
 
 def matching_end_request(
-    dismissals: Iterable[EndRequest],
+    requests: Iterable[EndRequest],
     topics: Iterable[Topic],
     user: UserId,
     session: SessionId,
     *,
     since: WallMs,
 ) -> EndRequest | None:
-    """The first of these that means a session which began then and is in these topics."""
+    """Return the first request that matches a session in `topics` that began at `since`."""
     refs: set[str] | None = None
-    for dismissal in dismissals:
-        if since > dismissal.until:
+    for request in requests:
+        if since > request.until:
             continue
         if refs is None:
             refs = {entry_ref((topic, user, session)) for topic in topics}
-        if dismissal.ref is None or dismissal.ref in refs:
-            return dismissal
+        if request.ref is None or request.ref in refs:
+            return request
     return None
 
 
 def is_goodbye(row: Row) -> bool:
-    """Whether the session said that it left."""
+    """Return whether a row is a tombstone with the reason `left`."""
     return not row.live and decode_end(row.value).reason == LeaveReason.LEFT

@@ -1,9 +1,9 @@
-"""Leases: beliefs with an end.
+"""Tracks when leases expire.
 
-A `LeaseTable` holds, per key, the instant at which the belief ends. Renewing is one dictionary
-write, because it happens with every heartbeat; a heap remembers *some* instant at or before the
-true end of each key and is put right only when that comes. So the cost of sorting follows the
-number of keys and their lease time, not the number of heartbeats.
+A `LeaseTable` stores one expiry per key. Renewing is one dictionary write, because it happens on
+every heartbeat. A heap stores *some* instant at or before each key's expiry, and is corrected only
+when that instant is reached. The cost of sorting therefore depends on the number of keys and their
+lease time, not on the number of heartbeats.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ class LeaseTable(Generic[K]):
     __slots__ = ("_ends", "_heap")
 
     def __init__(self) -> None:
-        #: {key: end}. All and only live leases.
+        #: {key: expiry}. All and only live leases.
         self._ends: dict[K, Instant] = {}
-        #: For each live key at least one item at or before its end; others are leftovers.
+        #: At least one item per live key, at or before its expiry. Other items are stale.
         self._heap: list[tuple[Instant, K]] = []
 
     def __len__(self) -> int:
@@ -45,47 +45,47 @@ class LeaseTable(Generic[K]):
         return key in self._ends
 
     def keys(self) -> list[K]:
-        """Who has a lease."""
+        """Return the keys that have a lease."""
         return list(self._ends)
 
     def end_of(self, key: K) -> Instant | None:
-        """When the lease of `key` ends, or None if there is none."""
+        """Return when the lease of `key` expires, or None if it has none."""
         return self._ends.get(key)
 
     def renew(self, key: K, until: Instant) -> None:
-        """Grants or moves a lease."""
-        known = self._ends.get(key)
+        """Grant a lease, or change its expiry."""
+        previous = self._ends.get(key)
         self._ends[key] = until
-        if known is None or until < known:
+        if previous is None or until < previous:
             heapq.heappush(self._heap, (until, key))
 
     def prolong(self, keys: Iterable[K], until: Instant) -> None:
-        """Moves the leases of those keys that have one; none of them ends later than `until`."""
+        """Extend the existing leases of these keys. None of them may expire after `until`."""
         self._ends.update(dict.fromkeys(filter(self._ends.__contains__, keys), until))
 
     def release(self, key: K) -> None:
-        """Ends a lease without ceremony."""
+        """Remove a lease without reporting it as expired."""
         self._ends.pop(key, None)
         if len(self._heap) > 2 * len(self._ends) + 64:
             self._heap = [(end, key) for key, end in self._ends.items()]
             heapq.heapify(self._heap)
 
     def take_expired(self, now: Instant, *, at_most: int = sys.maxsize) -> list[K]:
-        """The keys whose lease has run out, earliest first; they are no longer in the table.
+        """Remove and return the keys of expired leases, earliest first.
 
-        Of more than `at_most` the others stay, and are due still.
+        Leases beyond `at_most` stay in the table and remain due.
         """
         expired: list[K] = []
-        # Most tables have nothing most of the time.
+        # Fast path: usually nothing is due.
         if not self._heap or self._heap[0][0] > now:
             return expired
         while self._heap and self._heap[0][0] <= now and len(expired) < at_most:
-            known, key = heapq.heappop(self._heap)
+            scheduled, key = heapq.heappop(self._heap)
             end = self._ends.get(key)
             if end is None:
                 continue
-            if end > known:
-                # Even one that is over goes back, to its place among the others that are.
+            if end > scheduled:
+                # Requeue even an expired lease, to keep the result in order of expiry.
                 heapq.heappush(self._heap, (end, key))
             else:
                 del self._ends[key]
@@ -93,32 +93,32 @@ class LeaseTable(Generic[K]):
         return expired
 
     def prune(self, now: Instant) -> None:
-        """Lets nothing stand at or before `now` that was renewed to later."""
+        """Correct stale heap items up to `now`, so that they cause no early wake-up."""
         heap = self._heap
         while heap and heap[0][0] <= now:
-            known, key = heap[0]
+            scheduled, key = heap[0]
             end = self._ends.get(key)
             if end is None:
                 heapq.heappop(heap)
-            elif end > known:
+            elif end > scheduled:
                 heapq.heapreplace(heap, (end, key))
             else:
                 return
 
     def deadline(self) -> Instant | None:
-        """An instant at or before the next end; None if there is no lease."""
+        """Return an instant at or before the next expiry, or None if there is no lease."""
         heap = self._heap
         while heap and heap[0][1] not in self._ends:
             heapq.heappop(heap)
         return heap[0][0] if heap else None
 
 
-class _Ending(Protocol):
+class _HasDeadline(Protocol):
     def deadline(self) -> Instant | None: ...
 
 
-def first_end(*tables: _Ending) -> Instant | None:
-    """An instant at or before the next end in any of these; None if there is no lease."""
+def first_end(*tables: _HasDeadline) -> Instant | None:
+    """Return the earliest deadline of these tables, or None if they have none."""
     earliest: Instant | None = None
     for table in tables:
         instant = table.deadline()

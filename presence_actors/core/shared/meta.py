@@ -10,12 +10,12 @@ __all__ = ["merge_patch", "meta_size"]
 
 
 def meta_size(meta: Meta) -> int:
-    """Bytes of a meta as JSON: single patches that are small enough can add up."""
+    """Return the size of `meta` as JSON, in bytes. Small patches can add up to a large one."""
     return len(msgspec.json.encode(meta))
 
 
 def merge_patch(target: Meta, patch: Meta) -> Meta:
-    """RFC 7396: null removes, objects merge, everything else replaces.
+    """Apply an RFC 7396 patch: null removes, objects merge, everything else replaces.
 
     >>> merge_patch({"a": 1, "b": {"c": 2}}, {"a": None, "b": {"d": 3}})
     {'b': {'c': 2, 'd': 3}}

@@ -1,8 +1,8 @@
-"""Rows that wait to be told, the newest version of each, and parts of them that mislead nobody.
+"""Buffers the newest version of each unsent row, and releases the rows in a safe order.
 
-Who hears much in parts sees a moment between two of them. Whoever left one device for another must
-not look gone then. So live rows go first, in the order in which they changed, and no end is told
-while a live row waits.
+The receiver of a large update sees the state between its parts. A user who switched devices must
+not appear offline there. So live rows go first, in the order in which they changed, and tombstones
+wait until no live row is left.
 """
 
 from __future__ import annotations
@@ -16,57 +16,57 @@ __all__ = ["Outbox"]
 
 
 class Outbox:
-    """The newest version of each row that waits."""
+    """Buffers the newest version of each unsent row."""
 
-    __slots__ = ("_ends", "_lives")
+    __slots__ = ("_live", "_tombstones")
 
     def __init__(self) -> None:
-        self._lives: dict[Key, Row] = {}
-        self._ends: dict[Key, Row] = {}
+        self._live: dict[Key, Row] = {}
+        self._tombstones: dict[Key, Row] = {}
 
     def __len__(self) -> int:
-        return len(self._lives) + len(self._ends)
+        return len(self._live) + len(self._tombstones)
 
     def __iter__(self) -> Iterator[Row]:
-        yield from self._lives.values()
-        yield from self._ends.values()
+        yield from self._live.values()
+        yield from self._tombstones.values()
 
     def get(self, key: Key) -> Row | None:
-        """The version that waits, if one does."""
-        return self._lives.get(key) or self._ends.get(key)
+        """Return the buffered row of a key, if any."""
+        return self._live.get(key) or self._tombstones.get(key)
 
     def put(self, row: Row) -> None:
-        """A newer version came up: it goes behind the others."""
-        self._lives.pop(row.key, None)
-        self._ends.pop(row.key, None)
-        (self._lives if row.live else self._ends)[row.key] = row
+        """Append a row, replacing any buffered version."""
+        self._live.pop(row.key, None)
+        self._tombstones.pop(row.key, None)
+        (self._live if row.live else self._tombstones)[row.key] = row
 
     def put_back(self, row: Row) -> None:
-        """It was not heard, and may be older than what waits."""
-        if row.key not in self._lives and row.key not in self._ends:
+        """Requeue an undelivered row, unless a version that may be newer is buffered."""
+        if row.key not in self._live and row.key not in self._tombstones:
             self.put(row)
 
     def discard(self, key: Key) -> None:
-        """Nothing of it waits any more."""
-        self._lives.pop(key, None)
-        self._ends.pop(key, None)
+        """Remove the buffered row of a key, if any."""
+        self._live.pop(key, None)
+        self._tombstones.pop(key, None)
 
-    def take_lives(self, most: int) -> list[Row]:
-        """Live rows that go next."""
-        return _take(self._lives, most)
+    def take_lives(self, limit: int) -> list[Row]:
+        """Remove and return up to `limit` live rows."""
+        return _take(self._live, limit)
 
-    def take(self, most: int) -> list[Row]:
-        """What goes next: live rows, then ends."""
-        taken = _take(self._lives, most)
-        return taken if self._lives else taken + _take(self._ends, most - len(taken))
+    def take(self, limit: int) -> list[Row]:
+        """Remove and return up to `limit` rows: live rows first, then tombstones."""
+        taken = _take(self._live, limit)
+        return taken if self._live else taken + _take(self._tombstones, limit - len(taken))
 
 
-def _take(rows: dict[Key, Row], most: int) -> list[Row]:
-    if len(rows) <= most:
+def _take(rows: dict[Key, Row], limit: int) -> list[Row]:
+    if len(rows) <= limit:
         taken = list(rows.values())
         rows.clear()
         return taken
-    taken = list(islice(rows.values(), max(0, most)))
+    taken = list(islice(rows.values(), max(0, limit)))
     for row in taken:
         del rows[row.key]
     return taken

@@ -1,11 +1,11 @@
-"""Where things go: topic -> shard by a stable hash, shard -> workers by rendezvous hashing.
+"""Maps topics to shards by a stable hash, and shards to workers by rendezvous hashing.
 
-Both are pure functions of names, the same in every process of every zone and for ever: the built-in
-``hash`` changes with each process and must not be used. Rendezvous hashing (Thaler and Ravishankar,
-1998) moves only the shards of a worker that comes or goes.
+Both are pure functions of names, and must give the same result in every process, zone and release.
+The built-in ``hash`` differs between processes and must not be used. Rendezvous hashing (Thaler and
+Ravishankar, 1998) moves only the shards of a worker that joins or leaves.
 
-Within the life of a cluster no shard moves: workers are placed by the names and machines that the
-cluster began with (`machines_at_start`), whoever is late, silent or somewhere else since.
+No shard moves while a cluster runs. Placement uses the names and hosts that the cluster started
+with (`machines_at_start`), even if a worker is late, silent or has moved since.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 __all__ = ["machines_at_start", "rank", "replicas_of", "shard_of"]
 
 
-#: So many hashes are kept: each message asks for those of a few topics.
+#: The size of the hash cache. Every message needs the hashes of a few topics.
 _HASHES_KEPT: Final = 1 << 15
 
 
@@ -34,7 +34,7 @@ def _hash(text: str) -> int:
 
 
 def shard_of(topic: Topic, *, shards: int) -> ShardId:
-    """The shard that owns a topic, for the life of the cluster.
+    """Return the shard that owns a topic for the lifetime of the cluster.
 
     >>> shard_of(Topic("default/room:lobby"), shards=16)
     8
@@ -43,19 +43,19 @@ def shard_of(topic: Topic, *, shards: int) -> ShardId:
 
 
 def rank(seed: str, name: NodeName) -> int:
-    """How well `name` suits `seed`, less being better: spreads choices without agreement."""
+    """Return the rendezvous rank of `name` for `seed`. The lowest rank is preferred."""
     return _hash(f"{seed}|{name}")
 
 
 def machines_at_start(
     names: Iterable[NodeName], before: Mapping[NodeName, str], present: Mapping[NodeName, str]
 ) -> dict[NodeName, str]:
-    """The machine that counts for the placement of each worker, empty if it is late.
+    """Return the host that placement uses for each worker, or "" for a late worker.
 
     Args:
-        names: All workers that the cluster is to have.
-        before: What this said last, if it was asked before.
-        present: Where those run that have come.
+        names: All configured workers.
+        before: The previous result, or empty on the first call.
+        present: The hosts of the workers that have started.
 
     >>> w0, w1 = NodeName("a/w0"), NodeName("a/w1")
     >>> first = machines_at_start([w0, w1], {}, {w0: "x"})
@@ -66,11 +66,10 @@ def machines_at_start(
 
 
 def replicas_of(shard: ShardId, workers: Sequence[Worker], *, replicas: int) -> list[NodeName]:
-    """The workers that hold a replica of the shard, best first.
+    """Return the workers that have a replica of the shard, best first.
 
-    Workers on hosts that have no replica yet come before others, so that the loss of one machine
-    takes one replica; only where there are fewer hosts than replicas does a host get two. A worker
-    that is late counts as being on a host of its own.
+    Hosts without a replica are preferred, so that losing one host loses one replica. A host gets
+    two only if there are fewer hosts than replicas. A late worker counts as being on its own host.
     """
     ranked = sorted(workers, key=lambda worker: (rank(str(shard), worker.name), worker.name))
     chosen: list[Worker] = []

@@ -1,11 +1,11 @@
-"""One direction of an attachment: numbered bodies, repeated until acknowledged, in order, once.
+"""Delivers the bodies of one direction of an attachment in order and exactly once.
 
-Links lose what was in flight when they break, so the machines repeat (go-back-N, the simplest
-sliding window). A sender whose window is full makes no new segment: its owner keeps gathering, the
-newest version of each row, so a slow or silent peer costs the rows in question and not a backlog.
+A link that breaks loses what was in flight, so the machines retransmit (go-back-N, the simplest
+sliding window). While the window is full, the owner buffers the newest version of each row instead
+of sending. A slow or silent peer therefore costs only the affected rows, not a growing backlog.
 
-What is repeated again and again is so at uneven intervals: a network that comes and goes as often
-as we try would let nothing through, while beats at another pace say that all is well.
+Repeated retransmissions use uneven intervals. Otherwise a network that flaps with the same period
+could drop all of them, while beats with another period keep the link looking healthy.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Body = TypeVar("Body")
 
 
 class SendStream(Generic[Body]):
-    """What was sent and not yet acknowledged."""
+    """Numbers outgoing bodies and keeps them until they are acknowledged."""
 
     __slots__ = ("_repeat_at", "_repeated", "_unacknowledged", "last")
 
@@ -31,17 +31,17 @@ class SendStream(Generic[Body]):
         self.last = 0
         self._unacknowledged: deque[tuple[int, Body]] = deque()
         self._repeat_at: Instant | None = None
-        #: How often we have repeated ourselves since the peer acknowledged anything new.
+        #: The number of retransmissions since the peer last acknowledged a new body.
         self._repeated = 0
 
     @property
     def is_full(self) -> bool:
-        """Whether the window is full: gather instead of sending."""
+        """Whether the window is full, so that the owner must buffer instead of sending."""
         return len(self._unacknowledged) >= SEGMENTS_UNACKNOWLEDGED_MAX
 
     @property
     def has_turn(self) -> bool:
-        """Whether the next part of something long may go: the other side works on the last ones."""
+        """Whether the next part of a large update may be sent. Parts have a smaller window."""
         return len(self._unacknowledged) < PARTS_UNACKNOWLEDGED_MAX
 
     @property
@@ -50,7 +50,7 @@ class SendStream(Generic[Body]):
         return not self._unacknowledged
 
     def push(self, body: Body, *, repeat_at: Instant) -> int:
-        """The number under which to send `body`."""
+        """Store `body` for retransmission, and return its sequence number."""
         self.last += 1
         self._unacknowledged.append((self.last, body))
         if self._repeat_at is None:
@@ -58,46 +58,46 @@ class SendStream(Generic[Body]):
         return self.last
 
     def acknowledge(self, upto: int, *, repeat_at: Instant) -> bool:
-        """Forgets what the peer has; whether anything was news."""
-        news = False
+        """Drop the bodies up to `upto`, and return whether there were any."""
+        advanced = False
         while self._unacknowledged and self._unacknowledged[0][0] <= upto:
             self._unacknowledged.popleft()
-            news = True
-        if news:
+            advanced = True
+        if advanced:
             self._repeat_at = repeat_at if self._unacknowledged else None
             self._repeated = 0
-        return news
+        return advanced
 
     def take_due(self, now: Instant, *, repeat_at: Instant) -> list[tuple[int, Body]]:
-        """Everything unacknowledged if its time has come, to be sent again.
+        """Return all unacknowledged bodies if a retransmission is due.
 
-        From the second time on the next one comes up to half an interval before `repeat_at`.
+        From the second retransmission on, the next is up to half an interval before `repeat_at`.
         """
         if self._repeat_at is None or now < self._repeat_at:
             return []
-        # Multiples of the golden ratio fall nowhere twice.
+        # Multiples of the golden ratio spread evenly over the interval.
         early = (repeat_at - now) * (self._repeated * 618 % 1_000) // 2_000
         self._repeat_at = Instant(repeat_at - early)
         self._repeated += 1
         return list(self._unacknowledged)
 
     def deadline(self) -> Instant | None:
-        """When `take_due` has something next."""
+        """Return when the next retransmission is due."""
         return self._repeat_at
 
 
 class ReceiveStream:
-    """What has come in, without gaps."""
+    """Accepts sequence numbers in order, without gaps."""
 
     __slots__ = ("last", "owes_acknowledgement")
 
     def __init__(self) -> None:
         self.last = 0
-        #: Whether something came in that the peer does not know we have.
+        #: Set when the next body or a duplicate arrives. Cleared by `take_acknowledgement`.
         self.owes_acknowledgement = False
 
     def accept(self, sequence: int) -> bool:
-        """Whether this is the next one. A repeated one owes an acknowledgement, too."""
+        """Return whether `sequence` is the next number. A duplicate is acknowledged again."""
         if sequence == self.last + 1:
             self.last = sequence
             self.owes_acknowledgement = True
@@ -107,6 +107,6 @@ class ReceiveStream:
         return False
 
     def take_acknowledgement(self) -> int:
-        """The number to acknowledge; nothing is owed afterwards."""
+        """Return the number to acknowledge, and clear `owes_acknowledgement`."""
         self.owes_acknowledgement = False
         return self.last

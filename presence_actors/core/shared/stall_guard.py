@@ -1,8 +1,8 @@
-"""After a pause a machine reads its input first, then judges others.
+"""Keeps a machine from expiring leases right after a stall.
 
-A process that was suspended, or whose loop was blocked, finds every lease run out, while the beats
-that would have renewed them wait unread. So whoever wakes up far too late suspects itself: for a
-while it takes everything in, speaks, and ends nothing.
+After a process was suspended or its event loop blocked, every lease looks expired while the
+heartbeats that would renew it are still unread. So a machine that runs `stall_ms` late expires
+nothing for `span_ms`. It still handles input and sends.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ __all__ = ["StallGuard"]
 
 
 class StallGuard:
-    """Whether this machine has just woken up.
+    """Tracks whether a machine has just resumed from a stall.
 
     >>> guard = StallGuard(Instant(0), stall_ms=1_000, span_ms=500)
     >>> guard.note(due=Instant(100), now=Instant(1_100))
@@ -26,13 +26,13 @@ class StallGuard:
     def __init__(self, now: Instant, *, stall_ms: int, span_ms: int) -> None:
         self._stall_ms = stall_ms
         self._span_ms = span_ms
-        #: Nobody is judged before.
+        #: Nothing expires before this instant.
         self.until = now
         #: When the machine last ran, and when it last ran before the latest stall.
         self._ran_at = self._stalled_at = now
 
     def note(self, *, due: Instant | None, now: Instant) -> None:
-        """The machine runs now and was to run at `due`."""
+        """Record that the machine runs at `now` and was scheduled for `due`."""
         if due is not None and now - due >= self._stall_ms:
             self.until = Instant(now + self._span_ms)
             self._stalled_at = self._ran_at
@@ -43,5 +43,5 @@ class StallGuard:
         return self._stalled_at if self.is_active(now) else now
 
     def is_active(self, now: Instant) -> bool:
-        """Whether it is too early to judge."""
+        """Return whether expiry is suspended."""
         return now < self.until

@@ -1,8 +1,7 @@
-"""So much in a second, and so much at once, and no more: a token bucket, without a timer.
+"""Limits rates and bursts with a token bucket that needs no timer.
 
-What clients say to each other goes over the same sockets and links as presence. It is bounded where
-it comes in, for each client, and where it goes out, for each node, so that presence has room
-whatever is said.
+Broadcasts share sockets and links with presence. They are limited per client on the way in and per
+node on the way out, so that they cannot crowd out presence.
 """
 
 from __future__ import annotations
@@ -14,22 +13,24 @@ from presence_actors.core.messages import Said
 
 __all__ = ["TokenBucket", "size_of"]
 
-#: What one broadcast costs besides its texts: a frame, an entry in a list.
+#: The size of a broadcast beyond its strings: a frame and a list item.
 _OVERHEAD_BYTES = 32
 
 
-def size_of(said: Iterable[Said]) -> int:
-    """About how many bytes these take on a link."""
-    return sum(_OVERHEAD_BYTES + len(one.topic) + len(one.event) + len(one.payload) for one in said)
+def size_of(broadcasts: Iterable[Said]) -> int:
+    """Return the approximate size of these broadcasts on a link, in bytes."""
+    return sum(
+        _OVERHEAD_BYTES + len(one.topic) + len(one.event) + len(one.payload) for one in broadcasts
+    )
 
 
 class TokenBucket:
-    """What may still be spent.
+    """Limits the amount that can be taken per second.
 
     Args:
-        per_second: What comes back in a second, and may be spent at once after a pause.
-        rest_ms: Who wanted more than there was gets nothing for so long. So what is refused and
-            asked for again after that has kept its order.
+        per_second: The refill rate, which is also the largest burst.
+        rest_ms: How long to refuse everything after a refusal. Refused requests that are retried
+            after this time keep their order.
     """
 
     __slots__ = ("_at", "_per_second", "_rest_ms", "_rests_until", "_spent")
@@ -38,12 +39,12 @@ class TokenBucket:
         self._per_second = per_second
         self._rest_ms = rest_ms
         self._rests_until = Instant(0)
-        #: In thousandths, and when that was so.
+        #: The tokens spent, in thousandths, as of `_at`.
         self._spent = 0
         self._at = Instant(0)
 
     def take(self, amount: int, now: Instant) -> bool:
-        """Spend it, if there is so much; nothing otherwise."""
+        """Take `amount` tokens if all are available, and return whether they were."""
         if now < self._rests_until:
             return False
         spent = max(0, self._spent - (now - self._at) * self._per_second)

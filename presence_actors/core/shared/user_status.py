@@ -1,15 +1,15 @@
-"""The fold: what a user shows, from the live entries of `user:alice` and two durable records.
+"""Folds the live entries of a user's topic and two durable records into the user's status.
 
-Computed on read, never stored; deterministic. In this order:
+The status is deterministic, computed on read and never stored. The first matching rule applies:
 
-1. `invisible` shows what an orderly goodbye at that moment would: the choice's record has it.
-   The user's entries say it, too, for where the choice is not known.
-2. An entry whose home and holder can be heard makes the user present: with the chosen status
-   (away, dnd) if there is a choice, else that of the most available device (dnd > online > away).
-3. Only entries in doubt: `unreachable`, with the newest `as_of`.
-4. No entry: offline with the last-seen time.
+1. An `invisible` user appears to have said goodbye when choosing it. The intent's record stores
+   that goodbye. The user's entries are marked too, for nodes that lack the record.
+2. An entry with a reachable origin and holder makes the user present. The status is the intent
+   (away, dnd) if there is one, otherwise the highest among the devices (dnd > online > away).
+3. If all entries are unreachable, the status is `unreachable`, with the newest `as_of`.
+4. Without entries, the status is `offline`, with the last-seen time.
 
-Where the replica may not vouch for absence, `unknown` takes the place of `offline`.
+If the replica is not synced, `unknown` replaces `offline`.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _NO_INTENT = IntentValue("", "", "", None)
 
 
 def intent_of(durable: Iterable[Row], wall: WallMs) -> IntentValue:
-    """The user's choice that holds now; the empty one if there is none or it has ended."""
+    """Return the user's current intent, or an empty one if it is missing or has expired."""
     for row in durable:
         if row.key[2] == INTENT_KEY and row.live:
             intent = decode_intent(row.value)
@@ -53,16 +53,16 @@ def intent_of(durable: Iterable[Row], wall: WallMs) -> IntentValue:
 
 
 def intent_expiry(durable: Iterable[Row], wall: WallMs) -> WallMs | None:
-    """When the next part of what the user chose ends by itself, if any does."""
+    """Return when the user's intent, or the text shown in its place, next expires."""
     intent = intent_of(durable, wall)
     ends = [intent.until, None if intent.instead is None else intent.instead.until]
     return min((end for end in ends if end is not None and end > wall), default=None)
 
 
 def has_expiry(durable: Iterable[Row]) -> bool:
-    """Whether the user's choice has an end, be it over or not."""
-    choices = (row for row in durable if row.key[2] == INTENT_KEY and row.live)
-    return any(decode_intent(row.value).until is not None for row in choices)
+    """Return whether the user's intent has an expiry, past or future."""
+    intents = (row for row in durable if row.key[2] == INTENT_KEY and row.live)
+    return any(decode_intent(row.value).until is not None for row in intents)
 
 
 def fold_user(
@@ -75,61 +75,62 @@ def fold_user(
     wall: WallMs,
     silent_since: WallMs | None = None,
 ) -> StatusFrame:
-    """What `user` shows.
+    """Return the status that subscribers see for a user.
 
     Args:
-        user: Whom it is about.
-        entries: The rows of the user's topic, removed ones among them.
+        user: The user's id.
+        entries: The rows of the user's topic, which may include tombstones.
         durable: The user's intent and last-seen records.
-        doubt: For a row whose home or holder cannot be heard, the time of the last sign.
-        is_synced: Whether absence of entries means absence of the user.
-        wall: Now, for choices that end.
-        silent_since: If a whole zone cannot be heard, since when: the user may be there.
+        doubt: Returns the last contact if a row's origin or holder is unreachable, otherwise None.
+        is_synced: Whether a missing entry means that the user is absent.
+        wall: The current time, for the expiry of intents.
+        silent_since: Since when a whole zone has been unreachable, if one is. The user may be
+            there.
     """
     records = list(durable)
     intent = intent_of(records, wall)
-    hides = intent.status == IntentStatus.INVISIBLE
+    is_invisible = intent.status == IntentStatus.INVISIBLE
     visible = [
         row
         for row in entries
-        if row.live and not hides and entry_intent(row.status) != IntentStatus.INVISIBLE
+        if row.live and not is_invisible and entry_intent(row.status) != IntentStatus.INVISIBLE
     ]
     doubts = [doubt(row) for row in visible]
-    heard = [row for row, as_of in zip(visible, doubts, strict=True) if as_of is None]
-    if heard:
-        best = max(entry_status(row.status) for row in heard)
-        word = intent.status or best.word
-        return _present(user, UserStatus(word), heard, intent)
+    reachable = [row for row, as_of in zip(visible, doubts, strict=True) if as_of is None]
+    if reachable:
+        best = max(entry_status(row.status) for row in reachable)
+        status = intent.status or best.word
+        return _present(user, UserStatus(status), reachable, intent)
     if visible:
         as_of = max(as_of for as_of in doubts if as_of is not None)
         return _present(user, UserStatus.UNREACHABLE, visible, intent, as_of=as_of)
     if not is_synced:
         return StatusFrame(user=user, status=UserStatus.UNKNOWN)
-    shown = _gone(records, intent)
-    is_over = shown.until is not None and shown.until <= wall
+    goodbye = _gone(records, intent)
+    is_expired = goodbye.until is not None and goodbye.until <= wall
     return StatusFrame(
         user=user,
         status=UserStatus.OFFLINE,
-        text="" if is_over else shown.text,
-        emoji="" if is_over else shown.emoji,
+        text="" if is_expired else goodbye.text,
+        emoji="" if is_expired else goodbye.emoji,
         as_of=silent_since,
-        last_seen=shown.last_seen,
-        reason=shown.reason,
+        last_seen=goodbye.last_seen,
+        reason=goodbye.reason,
     )
 
 
 def goodbye_of(entries: Iterable[Row], durable: Iterable[Row], wall: WallMs) -> Goodbye:
-    """What a user shows from now on who says goodbye on all devices now, or did so before."""
+    """Return what subscribers would see if all of the user's remaining devices left at `wall`."""
     records = list(durable)
     intent = intent_of(records, wall)
-    shown = _gone(records, intent)
+    goodbye = _gone(records, intent)
     if intent.status == IntentStatus.INVISIBLE or not any(row.live for row in entries):
-        return shown
-    return msgspec.structs.replace(shown, last_seen=wall, reason=LeaveReason.LEFT)
+        return goodbye
+    return msgspec.structs.replace(goodbye, last_seen=wall, reason=LeaveReason.LEFT)
 
 
 def _gone(records: list[Row], intent: IntentValue) -> Goodbye:
-    """What a user shows of whom no entry is seen."""
+    """Return what subscribers see of a user without visible entries."""
     if intent.status == IntentStatus.INVISIBLE:
         return intent.instead or Goodbye()
     last = _last_seen(records)

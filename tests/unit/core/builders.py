@@ -1,4 +1,4 @@
-"""Small things that transcripts of the core are made of."""
+"""Builds ids, times, rows, deltas and maps for the tests of the core."""
 
 from __future__ import annotations
 
@@ -66,12 +66,12 @@ WALL: Final = 1_000_000
 SHARD: Final = ShardId(0)
 LOBBY: Final = Topic("default/room:lobby")
 NOTHING: Final = VersionVector()
-#: That of the cluster.
+#: The hasher that the whole test cluster shares.
 HASHER: Final = KeyHasher(b"of the cluster")
 
 
 def life(name: str, number: int = 1) -> NodeId:
-    """The numbered life of a process."""
+    """Return the id of a numbered incarnation of a process."""
     return NodeId(f"{name}/{number:028x}")
 
 
@@ -83,21 +83,21 @@ G1: Final = life("a/g1")
 
 
 def name(node: NodeId) -> NodeName:
-    """The place of a node."""
+    """Return the name of a node, without its incarnation."""
     return NodeName(node.rpartition("/")[0])
 
 
 def at(instant: int, *, wall: int | None = None) -> Now:
-    """A moment, `instant` milliseconds after the start."""
+    """Return the time `instant` milliseconds after the start."""
     return Now(Instant(instant), WallMs(WALL + instant if wall is None else wall))
 
 
 def stamp(instant: int, counter: int = 0) -> Stamp:
-    """The stamp of a moment."""
+    """Return the stamp of an instant."""
     return pack_stamp(WALL + instant, counter)
 
 
-def entry(  # noqa: PLR0913 - a row has that many parts, and each test names those it is about
+def entry(  # noqa: PLR0913 - one parameter per field, so that a test sets only those it needs
     user: str = "alice",
     *,
     topic: str = LOBBY,
@@ -113,7 +113,7 @@ def entry(  # noqa: PLR0913 - a row has that many parts, and each test names tho
     since: int = 0,
     meta: dict[str, object] | None = None,
 ) -> Row:
-    """A live row as a replica holds it."""
+    """Return a live row as a replica stores it."""
     return Row(
         key=(topic, user, session),
         stamp=stamp(written),
@@ -126,7 +126,7 @@ def entry(  # noqa: PLR0913 - a row has that many parts, and each test names tho
 
 
 def end(of: Row, *, written: int, reason: str = "left", origin: NodeId | None = None) -> Row:
-    """The tombstone of a row, under the same epoch."""
+    """Return the tombstone of a row, with the same epoch."""
     return of._replace(
         stamp=stamp(written),
         origin=of.origin if origin is None else Origin(origin),
@@ -136,11 +136,11 @@ def end(of: Row, *, written: int, reason: str = "left", origin: NodeId | None = 
 
 
 def unstamped(row: Row) -> Row:
-    """The row as a gateway writes it."""
+    """Return the row as a gateway sends it, without stamp and origin."""
     return row._replace(stamp=Stamp(0), origin=Origin(""))
 
 
-def intent(  # noqa: PLR0913 - a choice has that many parts
+def intent(  # noqa: PLR0913 - one parameter per field
     user: str = "alice",
     *,
     status: str = "",
@@ -152,7 +152,7 @@ def intent(  # noqa: PLR0913 - a choice has that many parts
     origin: NodeId = W0,
     epoch: int = 0,
 ) -> Row:
-    """What a user chose."""
+    """Return the record of a user's intent."""
     ends = None if until is None else WallMs(WALL + until)
     value = IntentValue(status, text, "", ends, instead, restated)
     key = (f"default/user:{user}", user, INTENT_KEY)
@@ -167,7 +167,7 @@ def last_seen(
     written: int = 1,
     origin: NodeId = W0,
 ) -> Row:
-    """When the last device of a user went, and why."""
+    """Return the record of when and why a user's last device left."""
     key = (f"default/user:{user}", user, LAST_SEEN_KEY)
     value = encode_value(LastSeenValue(WallMs(WALL + when), reason))
     return Row(key, stamp(written), Origin(origin), 0, 1, "", value)
@@ -179,7 +179,7 @@ def delta_of(
     new: VersionVector | None = None,
     clock: Stamp | None = None,
 ) -> Delta:
-    """A delta that leads from `base` to what the rows are stamped with."""
+    """Return a delta that leads from `base` to the stamps of the rows."""
     reached = base
     for row in rows:
         reached = reached.with_component(row.origin, row.stamp)
@@ -195,18 +195,18 @@ def packed_of(
     new: VersionVector | None = None,
     clock: Stamp | None = None,
 ) -> PackedDelta:
-    """The same as it goes from replica to replica, with the full keys."""
+    """Return `delta_of` packed for gossip, with full keys."""
     return map_of().pack(delta_of(*rows, base=base, new=new, clock=clock))
 
 
 def keys_of(delta: PackedDelta) -> list[Key | None]:
-    """The full keys of its rows, None where they are left out."""
+    """Return the full key of each row, or None where it is omitted."""
     ids = delta.rows.ids
     return [None] * len(delta.rows) if ids is None else ids.tolist()
 
 
 def map_of(*rows: Row, drift_ms_max: int = 1_000_000) -> LWWMap:
-    """A map that has seen these rows."""
+    """Return a map that has merged these rows."""
     found = LWWMap(drift_ms_max=drift_ms_max, hasher=HASHER)
     if rows:
         found.apply(delta_of(*rows), wall_ms=WALL)
@@ -214,10 +214,10 @@ def map_of(*rows: Row, drift_ms_max: int = 1_000_000) -> LWWMap:
 
 
 def user(text: str) -> UserId:
-    """A user's id."""
+    """Return a user id."""
     return UserId(text)
 
 
 def session(text: str) -> SessionId:
-    """A session's id."""
+    """Return a session id."""
     return SessionId(text)

@@ -1,4 +1,4 @@
-"""One replica under test, with a peer and gateways that a transcript speaks for."""
+"""Drives one replica under test. The test plays its peers and gateways."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ from tests.unit.core.builders import G0, HASHER, NOTHING, SHARD, W0, W1, at, pac
 __all__ = ["KNOBS", "Said", "Stage", "attach", "bodies", "detached", "gossip", "operations"]
 
 KNOBS: Final = Knobs()
-#: What a replica says: to whom, and what.
+#: The messages that a replica sends, each with its destination.
 Said = list[tuple[NodeName, PeerMessage]]
 
 
 class Stage:
-    """A replica of W0, a clock that goes where a test wants it, and the numbers of segments."""
+    """A replica of W0 with a manual clock and the sequence numbers of its gateways."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class Stage:
         speaks: bool = False,
     ) -> None:
         self.at = 0
-        #: What the operator was told.
+        #: Reports to the operator.
         self.reports: list[Report] = []
         self.node = node
         self.machine = ReplicaMachine(
@@ -64,13 +64,13 @@ class Stage:
             speaks=speaks,
         )
         self._sequences: dict[NodeId, int] = {}
-        #: What app servers were told.
+        #: Notifications sent to app servers.
         self.told: list[Notify] = []
         names = [name_of(node), *map(name_of, peers)]
         self.happens(ClusterChanged([Worker(name, f"host of {name}") for name in names]))
 
     def happens(self, event: ReplicaEvent, *, wall: int | None = None) -> Said:
-        """One event, now."""
+        """Handle one event at the current time, and return the messages sent."""
         effects = self.machine.handle(event, at(self.at, wall=wall))
         self.machine.check()
         self.reports += [effect for effect in effects if isinstance(effect, Report)]
@@ -79,13 +79,13 @@ class Stage:
         return [(send.to, message) for send in sends for message in send.messages]
 
     def hears(self, sender: NodeId, *messages: PeerMessage, wall: int | None = None) -> Said:
-        """One frame."""
+        """Deliver one frame to the replica."""
         return self.happens(MessagesReceived(sender, list(messages)), wall=wall)
 
     def passes(self, instant: int, *, beating: Sequence[NodeId] = ()) -> Said:
-        """Time passes, and the replica is woken whenever it wants to be.
+        """Advance the clock to `instant`, waking the replica at each deadline.
 
-        Gateways that beat are attached for the first time; they beat before each wake-up.
+        Before each wake-up, the gateways in `beating` send a beat for attachment 1.
         """
         said: Said = []
         while self.machine.deadline() <= instant:
@@ -97,7 +97,7 @@ class Stage:
         return said
 
     def flushes(self) -> list[Changed]:
-        """What gateways are told until everything has been flushed."""
+        """Advance by one flush interval, and return the bodies sent to gateways."""
         return bodies(self.passes(self.at + KNOBS.flush_ms))
 
     def operates(
@@ -109,24 +109,24 @@ class Stage:
         gateway: NodeId = G0,
         whole: bool = False,
     ) -> Said:
-        """The next segment of a gateway's first attachment; it has all that was sent to it."""
+        """Deliver the next segment of a gateway's first attachment, acknowledging everything."""
         self._sequences[gateway] = sequence = self._sequences.get(gateway, 0) + 1
         body = operations(*rows, durable=durable, watch=watch, unwatch=unwatch, whole=whole)
         return self.hears(gateway, Segment(SHARD, gateway, self.node, 1, sequence, 99, body))
 
     def entry(self, row: Row) -> Row | None:
-        """What the presence map holds of the key of a row."""
+        """Return the presence map's row for the key of `row`."""
         return self.machine.maps()[0].get(row.key)
 
     def record(self, row: Row) -> Row | None:
-        """What the durable map holds of the key of a row."""
+        """Return the durable map's row for the key of `row`."""
         return self.machine.maps()[1].get(row.key)
 
     def ended(self, row: Row) -> bool:
-        """Whether the entry is known and over."""
-        held = self.entry(row)
-        assert held is not None
-        return not held.live
+        """Return whether the entry, which must be stored, is a tombstone."""
+        stored = self.entry(row)
+        assert stored is not None
+        return not stored.live
 
 
 def operations(
@@ -136,7 +136,7 @@ def operations(
     unwatch: Sequence[Topic] = (),
     whole: bool = False,
 ) -> Operations:
-    """What a gateway asks for; it stamps nothing."""
+    """Return a gateway's operations, with unstamped rows."""
     return Operations(
         Rows.of(map(unstamped, rows)),
         Rows.of(map(unstamped, durable)),
@@ -151,10 +151,10 @@ def attach(
     gateway: NodeId = G0,
     number: int = 1,
     topics: Sequence[Topic] = (),
-    beaten: Sequence[Row] = (),
+    superseded: Sequence[Row] = (),
     more: bool = False,
 ) -> Attach:
-    """A gateway announces everything that it holds, or the first of it."""
+    """Return a gateway's announcement, or with `more` its first part."""
     return Attach(
         SHARD,
         gateway,
@@ -162,13 +162,13 @@ def attach(
         Rows.of(map(unstamped, rows)),
         list(topics),
         (NOTHING, NOTHING),
-        superseded=Rows.of(beaten),
+        superseded=Rows.of(superseded),
         more=more,
     )
 
 
 def detached(gateway: NodeId = G0, *, number: int = 1) -> tuple[NodeName, PeerMessage]:
-    """The replica of W0 does not have this attachment."""
+    """Return the answer of W0 for an attachment that it does not have."""
     return name_of(gateway), Detached(SHARD, W0, gateway, number)
 
 
@@ -183,7 +183,7 @@ def gossip(
     ready: bool = True,
     holders: Sequence[GatewayReport] = (),
 ) -> GossipDelta:
-    """What a peer sends."""
+    """Return a delta from a peer."""
     return GossipDelta(
         shard=SHARD,
         sender=sender,
@@ -198,7 +198,7 @@ def gossip(
 
 
 def bodies(said: Said) -> list[Changed]:
-    """What gateways are told."""
+    """Return the bodies that these messages carry to gateways."""
     return [
         message.body
         for _, message in said

@@ -1,4 +1,4 @@
-"""From one change to the gateways that care."""
+"""Tests the fan-out of changes to attached gateways, and their leases."""
 
 from __future__ import annotations
 
@@ -41,12 +41,12 @@ REACH = Reach(ready=True, origins={}, holders={}, zones={})
 
 
 def attachment() -> AttachedGateway:
-    """The third attachment of a gateway that was heard at 0."""
+    """Return attachment 3 of a gateway with its last message at instant 0."""
     return AttachedGateway(G0, 3, Instant(0))
 
 
 def take(attached: AttachedGateway, now: int) -> list[Segment]:
-    """What is sent now; unacknowledged segments are repeated after 500 ms."""
+    """Return the segments that are due, with a resend interval of 500 ms."""
     return attached.take_segments(SHARD, W0, VECTORS, Instant(now), repeat_ms=500)
 
 
@@ -54,180 +54,187 @@ def changed(
     *rows: Row,
     durable: tuple[Row, ...] = (),
     loaded: tuple[Topic, ...] = (),
-    defeats: tuple[Row, ...] = (),
+    superseding: tuple[Row, ...] = (),
     reach: Reach | None = None,
 ) -> Changed:
-    """A body with these."""
-    return Changed(Rows.of(rows), Rows.of(durable), VECTORS, list(loaded), Rows.of(defeats), reach)
+    """Return a body with these contents."""
+    return Changed(
+        Rows.of(rows), Rows.of(durable), VECTORS, list(loaded), Rows.of(superseding), reach
+    )
 
 
 def segment(sequence: int, body: Changed | None, *, ack: int = 0) -> Segment:
-    """A segment of the third attachment."""
+    """Return a segment of attachment 3."""
     return Segment(SHARD, W0, G0, 3, sequence, ack, body)
 
 
 # --- one attachment: its stream
 
 
-def test_changes_are_gathered_until_they_are_due() -> None:
-    """The first change sets the time; then all go in one segment, and nothing is due any more."""
-    told = attachment()
+def test_changes_are_buffered_until_they_are_due() -> None:
+    """The first change sets the deadline, and all go in one segment."""
+    attached = attachment()
     one, two = entry(session="s1"), entry(session="s2")
-    told.gather(PRESENCE, one, Instant(5))
-    told.gather(PRESENCE, two, Instant(9))
-    assert told.deadline() == 5
-    assert take(told, 4) == []
-    assert take(told, 5) == [segment(1, changed(one, two))]
-    assert take(told, 6) == []
+    attached.gather(PRESENCE, one, Instant(5))
+    attached.gather(PRESENCE, two, Instant(9))
+    assert attached.deadline() == 5
+    assert take(attached, 4) == []
+    assert take(attached, 5) == [segment(1, changed(one, two))]
+    assert take(attached, 6) == []
 
 
-def test_only_the_newest_version_of_a_row_is_told() -> None:
-    """In the place of its last change."""
-    told = attachment()
+def test_only_the_newest_version_of_a_row_is_sent() -> None:
+    """The row takes the position of its last change."""
+    attached = attachment()
     one, two = entry(session="s1"), entry(session="s2")
     gone = end(one, written=2)
     for row in (one, two, gone):
-        told.gather(PRESENCE, row, Instant(0))
-    assert take(told, 0) == [segment(1, changed(two, gone))]
+        attached.gather(PRESENCE, row, Instant(0))
+    assert take(attached, 0) == [segment(1, changed(two, gone))]
 
 
-def test_entries_records_defeats_topics_and_reach_go_together() -> None:
-    """One segment has everything that has gathered; afterwards nothing of it is left."""
-    told = attachment()
-    told.gather(DURABLE, intent(), Instant(0))
-    told.gather_defeat(entry(resume=2), Instant(0))
-    told.gather_topic(LOBBY, (map_of(), map_of()), (NOTHING, NOTHING), Instant(0))
-    told.gather_reach(REACH, Instant(0))
-    body = changed(durable=(intent(),), loaded=(LOBBY,), defeats=(entry(resume=2),), reach=REACH)
-    assert take(told, 0) == [segment(1, body)]
-    told.gather(PRESENCE, entry(), Instant(0))
-    assert take(told, 0) == [segment(2, changed(entry()))]
+def test_one_segment_carries_everything_that_is_buffered() -> None:
+    """None of it is repeated in the next segment."""
+    attached = attachment()
+    attached.gather(DURABLE, intent(), Instant(0))
+    attached.gather_superseding(entry(resume=2), Instant(0))
+    attached.gather_topic(LOBBY, (map_of(), map_of()), (NOTHING, NOTHING), Instant(0))
+    attached.gather_reach(REACH, Instant(0))
+    body = changed(
+        durable=(intent(),), loaded=(LOBBY,), superseding=(entry(resume=2),), reach=REACH
+    )
+    assert take(attached, 0) == [segment(1, body)]
+    attached.gather(PRESENCE, entry(), Instant(0))
+    assert take(attached, 0) == [segment(2, changed(entry()))]
 
 
-def test_of_a_topic_only_what_lies_beyond_the_cursor_is_told() -> None:
-    """Tombstones among it: somebody who was away hears of ends, too."""
+def test_only_rows_beyond_the_cursor_are_sent_for_a_topic() -> None:
+    """Tombstones are included, so that a returning gateway removes ended entries."""
     old = entry(session="s1", written=1)
     gone = end(entry(session="s2"), written=2)
     maps = (map_of(old, gone), map_of(intent(written=1)))
-    told = attachment()
-    told.gather_topic(LOBBY, maps, (VersionVector({old.origin: old.stamp}), NOTHING), Instant(0))
-    told.gather_topic(ALICE, maps, (NOTHING, NOTHING), Instant(0))
-    assert take(told, 0) == [segment(1, changed(gone, durable=(intent(),), loaded=(LOBBY, ALICE)))]
+    attached = attachment()
+    attached.gather_topic(
+        LOBBY, maps, (VersionVector({old.origin: old.stamp}), NOTHING), Instant(0)
+    )
+    attached.gather_topic(ALICE, maps, (NOTHING, NOTHING), Instant(0))
+    assert take(attached, 0) == [
+        segment(1, changed(gone, durable=(intent(),), loaded=(LOBBY, ALICE)))
+    ]
 
 
-def test_an_acknowledgement_goes_alone_where_there_is_no_news() -> None:
-    """Under the number of the last segment, which it does not use up."""
-    told = attachment()
-    told.incoming.accept(1)
-    told.want_acknowledgement(Instant(5))
-    assert take(told, 5) == [segment(0, None, ack=1)]
-    assert told.deadline() is None
+def test_an_acknowledgement_is_sent_alone_if_there_are_no_changes() -> None:
+    """It repeats the last sequence number instead of taking a new one."""
+    attached = attachment()
+    attached.incoming.accept(1)
+    attached.want_acknowledgement(Instant(5))
+    assert take(attached, 5) == [segment(0, None, ack=1)]
+    assert attached.deadline() is None
 
 
-def test_an_acknowledgement_travels_with_news() -> None:
-    """And is not sent again by itself."""
-    told = attachment()
-    told.incoming.accept(1)
-    told.want_acknowledgement(Instant(5))
-    told.gather(PRESENCE, entry(), Instant(5))
-    assert take(told, 5) == [segment(1, changed(entry()), ack=1)]
-    told.want_acknowledgement(Instant(6))
-    assert take(told, 6) == []
+def test_an_acknowledgement_is_piggybacked_on_changes() -> None:
+    """It is not sent again separately."""
+    attached = attachment()
+    attached.incoming.accept(1)
+    attached.want_acknowledgement(Instant(5))
+    attached.gather(PRESENCE, entry(), Instant(5))
+    assert take(attached, 5) == [segment(1, changed(entry()), ack=1)]
+    attached.want_acknowledgement(Instant(6))
+    assert take(attached, 6) == []
 
 
-def test_a_full_window_gathers_on_and_wakes_nobody_before_a_repetition() -> None:
-    """A gateway that is slow costs the rows of its topics, and hears the net."""
-    told = attachment()
+def test_a_full_window_buffers_and_sets_no_deadline_before_the_resend() -> None:
+    """A slow gateway costs at most the rows of its topics, and receives the net change."""
+    attached = attachment()
     for number in range(SEGMENTS_UNACKNOWLEDGED_MAX):
-        told.gather(PRESENCE, entry(written=number + 1), Instant(0))
-        take(told, 0)
+        attached.gather(PRESENCE, entry(written=number + 1), Instant(0))
+        take(attached, 0)
     latest = entry(session="s2", written=99)
-    told.gather(PRESENCE, entry(session="s2", written=98), Instant(1))
-    told.gather(PRESENCE, latest, Instant(2))
-    assert told.deadline() == 500
-    assert take(told, 1) == []
-    told.incoming.accept(1)
-    assert take(told, 2) == [segment(SEGMENTS_UNACKNOWLEDGED_MAX, None, ack=1)]
-    told.outgoing.acknowledge(SEGMENTS_UNACKNOWLEDGED_MAX, repeat_at=Instant(600))
-    assert told.deadline() == 1
-    assert take(told, 3) == [segment(SEGMENTS_UNACKNOWLEDGED_MAX + 1, changed(latest), ack=1)]
+    attached.gather(PRESENCE, entry(session="s2", written=98), Instant(1))
+    attached.gather(PRESENCE, latest, Instant(2))
+    assert attached.deadline() == 500
+    assert take(attached, 1) == []
+    attached.incoming.accept(1)
+    assert take(attached, 2) == [segment(SEGMENTS_UNACKNOWLEDGED_MAX, None, ack=1)]
+    attached.outgoing.acknowledge(SEGMENTS_UNACKNOWLEDGED_MAX, repeat_at=Instant(600))
+    assert attached.deadline() == 1
+    assert take(attached, 3) == [segment(SEGMENTS_UNACKNOWLEDGED_MAX + 1, changed(latest), ack=1)]
 
 
-def test_what_is_not_acknowledged_is_repeated_to_a_gateway_that_beats() -> None:
-    """To a silent one nothing is repeated until it is heard again."""
-    told = attachment()
-    told.gather(PRESENCE, entry(), Instant(0))
-    first = take(told, 0)
-    assert told.deadline() == 500
-    assert take(told, 500) == first
-    told.note_silence(at(LEASE_MS), lease_ms=LEASE_MS)
-    assert told.deadline() is None
-    assert take(told, LEASE_MS) == []
-    told.renew(at(LEASE_MS + 1))
-    assert take(told, LEASE_MS + 1) == first
+def test_unacknowledged_segments_are_resent_only_while_the_gateway_beats() -> None:
+    attached = attachment()
+    attached.gather(PRESENCE, entry(), Instant(0))
+    first = take(attached, 0)
+    assert attached.deadline() == 500
+    assert take(attached, 500) == first
+    attached.note_silence(at(LEASE_MS), lease_ms=LEASE_MS)
+    assert attached.deadline() is None
+    assert take(attached, LEASE_MS) == []
+    attached.renew(at(LEASE_MS + 1))
+    assert take(attached, LEASE_MS + 1) == first
 
 
-# --- one attachment: much in parts
+# --- one attachment: large updates in parts
 
 
-def parts(told: AttachedGateway) -> list[Changed]:
-    """Everything that is due at once, the gateway being quick."""
+def parts(attached: AttachedGateway) -> list[Changed]:
+    """Return all parts that are due, acknowledging each immediately."""
     found: list[Changed] = []
-    while (due := told.deadline()) is not None and due <= 0:
-        for one in take(told, 0):
+    while (due := attached.deadline()) is not None and due <= 0:
+        for one in take(attached, 0):
             assert isinstance(one.body, Changed)
             found.append(one.body)
-            told.outgoing.acknowledge(one.sequence, repeat_at=Instant(500))
+            attached.outgoing.acknowledge(one.sequence, repeat_at=Instant(500))
     return found
 
 
 @pytest.fixture
 def short(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Three rows fill a segment."""
+    """Limit a segment to three rows."""
     monkeypatch.setattr(attached_gateways, "ROWS_PER_SEGMENT_MAX", 3)
 
 
 def room(name: str, *users: str) -> tuple[Topic, list[Row]]:
-    """A room and who is in it."""
+    """Return a room's topic and the entries of its users."""
     topic = Topic(f"default/room:{name}")
     return topic, [entry(user, topic=topic) for user in users]
 
 
 @pytest.mark.usefixtures("short")
-def test_changes_go_before_a_large_topic_that_was_asked_for_and_small_ones_pass_it() -> None:
-    """Who opens a room of thousands does not keep others waiting."""
+def test_changes_and_small_topics_overtake_a_large_topic() -> None:
+    """Loading a room of thousands does not delay other subscribers."""
     large, crowd = room("large", *"abcdefg")
     small, few = room("small", "x", "y")
     maps = (map_of(*crowd, *few), map_of())
-    told = attachment()
-    told.gather_topic(large, maps, (NOTHING, NOTHING), Instant(0))
-    told.gather_topic(small, maps, (NOTHING, NOTHING), Instant(0))
-    (first,) = (segment.body for segment in take(told, 0))
+    attached = attachment()
+    attached.gather_topic(large, maps, (NOTHING, NOTHING), Instant(0))
+    attached.gather_topic(small, maps, (NOTHING, NOTHING), Instant(0))
+    (first,) = (segment.body for segment in take(attached, 0))
     assert isinstance(first, Changed)
     assert (list(first.rows), first.loaded) == ([*few, crowd[0]], [small])
-    told.gather(PRESENCE, entry("bob"), Instant(0))
+    attached.gather(PRESENCE, entry("bob"), Instant(0))
     left = end(crowd[1], written=2)
-    told.gather(PRESENCE, left, Instant(0))
-    second, third, last = parts(told)
+    attached.gather(PRESENCE, left, Instant(0))
+    second, third, last = parts(attached)
     assert (list(second.rows), second.loaded) == ([entry("bob"), *crowd[2:4]], [])
     assert (list(third.rows), third.loaded) == (crowd[4:], [])
     assert (list(last.rows), last.loaded) == ([left], [large])
 
 
 @pytest.mark.usefixtures("short")
-def test_what_holds_for_all_that_changed_goes_with_the_last_part() -> None:
-    """Vectors among it: the gateway takes none for its own while there is more."""
-    told = attachment()
+def test_fields_for_the_whole_update_go_with_the_last_part() -> None:
+    """The gateway also ignores the vectors while `more` is set."""
+    attached = attachment()
     topic, crowd = room("lobby", *"abcd")
-    told.gather_topic(
+    attached.gather_topic(
         topic,
         (map_of(*crowd), map_of()),
         (VersionVector({crowd[0].origin: stamp(0)}), NOTHING),
         Instant(0),
     )
-    told.gather_reach(REACH, Instant(0))
-    told.gather_gone(entry("bob"), Instant(0))
-    first, second = parts(told)
+    attached.gather_reach(REACH, Instant(0))
+    attached.gather_gone(entry("bob"), Instant(0))
+    first, second = parts(attached)
     assert (list(first.rows), first.more) == (crowd[:3], True)
     assert (first.loaded, first.reach, len(first.gone)) == ([], None, 0)
     assert (list(second.rows), second.more) == (crowd[3:], False)
@@ -237,30 +244,32 @@ def test_what_holds_for_all_that_changed_goes_with_the_last_part() -> None:
 # --- one attachment: its lease
 
 
-def test_the_lease_ends_when_it_ran_out_however_late_that_is_noticed() -> None:
-    """What is told is the wall time at which the gateway was last heard."""
-    told = attachment()
-    told.renew(at(100))
-    told.note_silence(at(100 + LEASE_MS - 1), lease_ms=LEASE_MS)
-    before = told.silent_at
-    told.note_silence(at(9_000), lease_ms=LEASE_MS)
-    told.note_silence(at(9_999), lease_ms=LEASE_MS)
-    assert (before, told.silent_at, told.silent_since) == (None, 100 + LEASE_MS, WALL + 100)
+def test_the_expiry_of_a_lease_does_not_depend_on_when_it_is_detected() -> None:
+    """`silent_since` is the wall time of the gateway's last message."""
+    attached = attachment()
+    attached.renew(at(100))
+    attached.note_silence(at(100 + LEASE_MS - 1), lease_ms=LEASE_MS)
+    before = attached.silent_at
+    attached.note_silence(at(9_000), lease_ms=LEASE_MS)
+    attached.note_silence(at(9_999), lease_ms=LEASE_MS)
+    assert (before, attached.silent_at, attached.silent_since) == (None, 100 + LEASE_MS, WALL + 100)
 
 
-def test_a_gateway_that_is_heard_again_is_silent_no_more() -> None:
-    """Its silence begins anew."""
-    told = attachment()
-    told.note_silence(at(LEASE_MS), lease_ms=LEASE_MS)
-    told.renew(at(LEASE_MS))
-    assert (told.silent_at, told.silent_since, told.last_message_at) == (None, None, LEASE_MS)
+def test_a_message_from_a_silent_gateway_renews_its_lease() -> None:
+    attached = attachment()
+    attached.note_silence(at(LEASE_MS), lease_ms=LEASE_MS)
+    attached.renew(at(LEASE_MS))
+    assert (attached.silent_at, attached.silent_since, attached.last_message_at) == (
+        None,
+        None,
+        LEASE_MS,
+    )
 
 
 # --- interest
 
 
-def test_watchers_come_in_the_order_in_which_they_came() -> None:
-    """Each once, however often it asks."""
+def test_watchers_are_listed_once_in_insertion_order() -> None:
     interest = TopicWatchers()
     for gateway in (G1, G0, G1):
         interest.add(LOBBY, gateway)
@@ -269,7 +278,7 @@ def test_watchers_come_in_the_order_in_which_they_came() -> None:
 
 
 def test_a_topic_without_watchers_is_forgotten() -> None:
-    """Rooms come and go; to discard what is not there does no harm."""
+    """Discarding an unknown watcher is harmless."""
     interest = TopicWatchers()
     interest.add(LOBBY, G0)
     interest.add(LOBBY, G1)
@@ -283,8 +292,7 @@ def test_a_topic_without_watchers_is_forgotten() -> None:
 # --- all attachments
 
 
-def test_a_change_concerns_those_that_watch_its_topic() -> None:
-    """Until they no longer do."""
+def test_the_watchers_of_a_topic_follow_watch_and_unwatch() -> None:
     attached = AttachedGateways(KNOBS)
     first, second = attached.add(G0, 1, at(0)), attached.add(G1, 1, at(0))
     attached.watch(first, LOBBY)
@@ -298,8 +306,8 @@ def test_a_change_concerns_those_that_watch_its_topic() -> None:
     assert list(second.topics) == [ALICE]
 
 
-def test_a_new_attachment_inherits_nothing_of_the_one_in_whose_place_it_comes() -> None:
-    """It announces again what it holds and watches."""
+def test_a_new_attachment_inherits_nothing_from_the_one_it_replaces() -> None:
+    """The gateway announces its entries and topics again."""
     attached = AttachedGateways(KNOBS)
     old = attached.add(G0, 1, at(0))
     attached.watch(old, LOBBY)
@@ -310,7 +318,7 @@ def test_a_new_attachment_inherits_nothing_of_the_one_in_whose_place_it_comes() 
 
 
 def test_a_gateway_that_is_removed_watches_nothing() -> None:
-    """One that is not attached may be removed, too."""
+    """Removing a gateway that is not attached is harmless."""
     attached = AttachedGateways(KNOBS)
     attached.watch(attached.add(G0, 1, at(0)), LOBBY)
     attached.remove(G0)
@@ -319,50 +327,49 @@ def test_a_gateway_that_is_removed_watches_nothing() -> None:
     assert attached.topics_watched == 0
 
 
-def test_reports_say_of_each_gateway_since_when_it_is_silent() -> None:
-    """Sorted, and None for those that beat."""
+def test_reports_give_the_start_of_silence_for_each_gateway() -> None:
+    """They are sorted, and have None for a gateway that beats."""
     attached = AttachedGateways(KNOBS)
     attached.add(G1, 1, at(LEASE_MS))
     attached.add(G0, 1, at(0))
-    attached.take_given_up(at(LEASE_MS), lives=_gone)
+    attached.take_given_up(at(LEASE_MS), has_moved=_gone)
     assert attached.reports() == [GatewayReport(G0, at(0).wall), GatewayReport(G1, None)]
 
 
 def _gone(_gateway: NodeId) -> bool:
-    """Nobody hears it."""
+    """Report that the gateway beats at no other replica."""
     return False
 
 
-def test_a_silent_gateway_that_beats_elsewhere_has_its_time_again() -> None:
-    """Unless a newer life of it was heard of: then what beats there is an old word."""
+def test_the_timeout_restarts_for_a_silent_gateway_that_beats_elsewhere() -> None:
+    """It does not restart once a newer incarnation is seen, since the report is then outdated."""
     attached = AttachedGateways(KNOBS)
     attached.add(G0, 1, at(0))
     span, elsewhere = KNOBS.unreachable_ms_max, {G0}
     lives = elsewhere.__contains__
     for now in (LEASE_MS, LEASE_MS + span, LEASE_MS + 2 * span - 1):
-        assert attached.take_given_up(at(now), lives=lives) == []
+        assert attached.take_given_up(at(now), has_moved=lives) == []
     elsewhere.clear()
-    assert attached.take_given_up(at(LEASE_MS + 2 * span - 1), lives=lives) == []
+    assert attached.take_given_up(at(LEASE_MS + 2 * span - 1), has_moved=lives) == []
     elsewhere.add(G0)
     attached.note_incarnation(life("a/g0", 2), at(0))
-    assert attached.take_given_up(at(LEASE_MS + 2 * span), lives=lives) == [G0]
+    assert attached.take_given_up(at(LEASE_MS + 2 * span), has_moved=lives) == [G0]
 
 
-def test_a_silent_gateway_is_given_up_only_after_the_longest_wait() -> None:
-    """Counted from the end of its lease, and once; it is no longer attached then."""
+def test_a_silent_gateway_is_detached_after_the_unreachable_timeout() -> None:
+    """The timeout starts when the lease expires, and the gateway is returned only once."""
     attached = AttachedGateways(KNOBS)
     attached.add(G0, 1, at(0))
     until = LEASE_MS + KNOBS.unreachable_ms_max
     given_up = [
-        attached.take_given_up(at(now), lives=_gone)
+        attached.take_given_up(at(now), has_moved=_gone)
         for now in (LEASE_MS, until - 1, until, until + 1)
     ]
     assert given_up == [[], [], [G0], []]
     assert attached.get(G0) is None
 
 
-def test_a_gateway_of_which_a_newer_life_was_heard_is_given_up_after_its_grace() -> None:
-    """It is known to be dead; its sessions have had their grace by then."""
+def test_a_gateway_with_a_newer_incarnation_is_detached_after_its_grace_period() -> None:
     attached = AttachedGateways(KNOBS)
     attached.add(G0, 1, at(0))
     attached.note_incarnation(G0, at(0))
@@ -370,7 +377,7 @@ def test_a_gateway_of_which_a_newer_life_was_heard_is_given_up_after_its_grace()
     until = LEASE_MS + KNOBS.grace_gateway_ms
     assert attached.is_dead(G0, at(0))
     assert [
-        attached.take_given_up(at(now), lives=_gone) for now in (LEASE_MS, until - 1, until)
+        attached.take_given_up(at(now), has_moved=_gone) for now in (LEASE_MS, until - 1, until)
     ] == [
         [],
         [],
@@ -378,18 +385,18 @@ def test_a_gateway_of_which_a_newer_life_was_heard_is_given_up_after_its_grace()
     ]
 
 
-def test_a_gateway_that_beats_is_not_given_up_even_if_a_newer_life_was_heard() -> None:
-    """Its clock may be behind; its own word counts for more."""
+def test_a_beating_gateway_stays_attached_despite_a_newer_incarnation() -> None:
+    """Its clock may be behind, so its beats outweigh the order of incarnations."""
     attached = AttachedGateways(KNOBS)
     beating = attached.add(G0, 1, at(0))
     attached.note_incarnation(life("a/g0", 2), at(0))
     for now in range(0, 200_000, LEASE_MS - 1):
         beating.renew(at(now))
-        assert attached.take_given_up(at(now), lives=_gone) == []
+        assert attached.take_given_up(at(now), has_moved=_gone) == []
 
 
-def test_a_choice_for_all_gateways_comes_once_with_the_topic_that_is_asked_for() -> None:
-    """Otherwise the gateway could read nothing of this segment, nor any later one."""
+def test_an_intent_for_all_gateways_is_sent_once_with_a_requested_topic() -> None:
+    """With a duplicate key the gateway could decode neither this segment nor a later one."""
     attached = attachment()
     choice = intent()
     attached.gather(DURABLE, choice, Instant(0))

@@ -1,4 +1,4 @@
-"""Who speaks for a zone, to whom, and of whose gateways."""
+"""Tests which replica bridges to another zone, and which gateway reports it relays."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ OF_THREE_ZONES = ("a/w0", "a/w1", "a/w2", "b/w0", "b/w1", "c/w0")
 
 
 def between_zones(own: str, *heard: str) -> Gossip:
-    """A replica in the middle of three zones, which has just heard these."""
+    """Return the gossip of a replica in one of three zones, after a message from these peers."""
     gossip = Gossip(NodeId(f"{own}/01"), SHARD, KNOBS, at(0))
     gossip.note_peers((NodeName(peer) for peer in OF_THREE_ZONES if peer != own), at(0))
     for peer in heard:
@@ -34,7 +34,7 @@ def between_zones(own: str, *heard: str) -> Gossip:
 
 
 def hear(gossip: Gossip, peer: str, ms: int, *bridges: str, greets: bool = False) -> None:
-    """A peer says something; to these zones it speaks for its own."""
+    """Deliver gossip from a peer that is a bridge to these zones."""
     zones = tuple(ZoneId(zone) for zone in bridges)
     heeded = gossip.heed(NodeId(f"{peer}/01"), at(ms), ready=True, greets=greets, bridges=zones)
     assert heeded is not None
@@ -45,12 +45,12 @@ def idle_round(
     ms: int,
     *rows: Row,
     holders: Sequence[GatewayReport] = (),
-    book: GatewayReports | None = None,
+    reports: GatewayReports | None = None,
     idle: bool = True,
 ) -> list[tuple[NodeName, GossipDelta | GossipPromise]]:
-    """What an idle round says, and to whom."""
+    """Return the messages of a round, by default an idle one."""
     maps = (map_of(*rows), map_of())
-    known = book or GatewayReports()
+    known = reports or GatewayReports()
     return gossip.round(
         maps,
         (VersionVector(), VersionVector()),
@@ -63,39 +63,40 @@ def idle_round(
     )
 
 
-def spoken_to(gossip: Gossip, ms: int = 0) -> list[str]:
-    """Whom an idle round reaches."""
+def recipients(gossip: Gossip, ms: int = 0) -> list[str]:
+    """Return the recipients of an idle round."""
     return sorted({str(to) for to, _ in idle_round(gossip, ms)})
 
 
-def test_a_bridge_speaks_of_the_gateways_of_its_whole_zone_and_at_home_of_those_it_hears() -> None:
-    """What is silent here may beat at a neighbour, whom no other zone hears.
+def test_a_bridge_relays_gateway_reports_in_both_directions() -> None:
+    """A gateway that is silent here may beat at a local peer, which other zones do not see.
 
-    At home nobody else hears what the other zone says of its gateways.
+    Likewise, local peers get the other zone's reports only from the bridge.
     """
     gossip = between_zones("a/w0", "a/w1", "a/w2", "b/w0", "c/w0")
     ours = [GatewayReport(G0, WallMs(10))]
-    book = GatewayReports()
-    book.note(NodeName("a/w0"), ours)
-    book.note(NodeName("a/w1"), [GatewayReport(G0, None), GatewayReport(G1, WallMs(20))])
+    reports = GatewayReports()
+    reports.note(NodeName("a/w0"), ours)
+    reports.note(NodeName("a/w1"), [GatewayReport(G0, None), GatewayReport(G1, WallMs(20))])
     theirs = [GatewayReport(NodeId("b/g0/01"), None)]
-    book.note(NodeName("b/w0"), theirs)
-    said = {str(to): one.holders for to, one in idle_round(gossip, 0, holders=ours, book=book)}
+    reports.note(NodeName("b/w0"), theirs)
+    said = {
+        str(to): one.holders for to, one in idle_round(gossip, 0, holders=ours, reports=reports)
+    }
     assert said["a/w1"] == said["a/w2"] == [*ours, *theirs]
     assert said["b/w0"] == said["c/w0"] == [GatewayReport(G0, None), GatewayReport(G1, WallMs(20))]
 
 
-def test_what_another_zone_refused_is_made_anew_at_once() -> None:
-    """It built on a dead life that had just lapsed there.
+def test_a_delta_refused_by_another_zone_is_rebuilt_immediately() -> None:
+    """Its base has a dead incarnation that the peer has just stopped trusting.
 
-    Before, it came an idle round later, and after a rolling restart the next life had lapsed by
-    then (seed 303 with other timings).
+    After a rolling restart, another incarnation would lapse by the next idle round.
     """
     here, there = NodeId("a/w0/01"), NodeId("b/w0/01")
     gossip = between_zones("a/w0", "b/w0")
     (peer,) = [peer for _, peer in gossip if peer.node == there]
-    for flow in peer.transfers:
-        flow.note_seen(VersionVector.at(Origin(W2), stamp(3)), Origin(there))
+    for transfer in peer.transfers:
+        transfer.note_seen(VersionVector.at(Origin(W2), stamp(3)), Origin(there))
     news = entry(origin=W1, written=5)
     first = next(delta for to, delta in idle_round(gossip, 0, news) if to == "b/w0")
     assert isinstance(first, GossipDelta)
@@ -110,14 +111,14 @@ def test_what_another_zone_refused_is_made_anew_at_once() -> None:
     ]
 
 
-def test_the_smallest_name_that_lives_speaks_for_its_zone() -> None:
-    """Where that is all there is to decide, as of whom a hook tells."""
+def test_the_live_replica_with_the_smallest_name_acts_for_its_zone() -> None:
+    """This decides, for example, which replica sends webhooks."""
     assert between_zones("a/w0", "a/w1", "a/w2").is_bridge(at(0))
     assert not between_zones("a/w1", "a/w0", "a/w2").is_bridge(at(0))
 
 
-def test_the_smallest_name_that_hears_a_zone_speaks_to_it() -> None:
-    """Each says so at home, and the others hear of that zone there."""
+def test_the_smallest_name_that_receives_from_a_zone_is_its_bridge() -> None:
+    """Each bridge announces its role to its local peers, which get the zone's changes from it."""
     gossip = between_zones("a/w1", "a/w0", "a/w2")
     assert gossip.bridges(at(0)) == ()
     hear(gossip, "b/w1", 0)
@@ -126,31 +127,31 @@ def test_the_smallest_name_that_hears_a_zone_speaks_to_it() -> None:
     assert gossip.bridges(at(0)) == ("b",)
     hear(gossip, "a/w0", 0, "b", "c")
     assert gossip.bridges(at(0)) == ()
-    assert spoken_to(gossip) == ["a/w0", "a/w2"]
+    assert recipients(gossip) == ["a/w0", "a/w2"]
 
 
-def test_while_nobody_speaks_to_a_zone_everybody_looks_for_a_way() -> None:
-    """Also if the one who does at home has fallen silent: what it said counts no more."""
+def test_every_replica_probes_a_zone_without_a_bridge() -> None:
+    """A bridge that has fallen silent does not count."""
     gossip = between_zones("a/w1", "a/w2")
     hear(gossip, "a/w0", 0, "c")
-    assert spoken_to(gossip) == ["a/w0", "a/w2", "b/w0", "b/w1"]
-    assert "c/w0" in spoken_to(gossip, KNOBS.peer_silence_ms)
+    assert recipients(gossip) == ["a/w0", "a/w2", "b/w0", "b/w1"]
+    assert "c/w0" in recipients(gossip, KNOBS.peer_silence_ms)
 
 
-def test_who_is_no_bridge_answers_one_and_whoever_looks_for_a_way() -> None:
-    """And nobody else, or two that are none would keep each other talking."""
+def test_a_non_bridge_answers_only_remote_bridges_and_probes() -> None:
+    """Otherwise two non-bridges would gossip with each other forever."""
     gossip = between_zones("a/w1", "b/w0")
     hear(gossip, "a/w0", 0, "b", "c")
     hear(gossip, "b/w1", 0, greets=True)
-    assert spoken_to(gossip) == ["a/w0", "a/w2", "b/w1"]
+    assert recipients(gossip) == ["a/w0", "a/w2", "b/w1"]
     hear(gossip, "b/w1", 1, "a")
-    assert spoken_to(gossip, 1) == ["a/w0", "a/w2", "b/w1"]
+    assert recipients(gossip, 1) == ["a/w0", "a/w2", "b/w1"]
     hear(gossip, "b/w1", 2, "c")
-    assert spoken_to(gossip, 2) == ["a/w0", "a/w2"]
+    assert recipients(gossip, 2) == ["a/w0", "a/w2"]
 
 
-def test_who_only_answers_has_not_asked() -> None:
-    """After a cut two that are no bridges any more would keep each other talking for ever."""
+def test_an_acknowledgement_does_not_request_gossip() -> None:
+    """Otherwise two former bridges would gossip with each other forever after a partition."""
     gossip = between_zones("a/w1", "b/w0")
     hear(gossip, "b/w1", 0, "a")
     later = KNOBS.peer_silence_ms
@@ -166,11 +167,10 @@ def test_who_only_answers_has_not_asked() -> None:
     )
     gossip.note_ack(answer, at(later))
     assert "b/w1" not in gossip.silent_peers(at(later))
-    assert spoken_to(gossip, later) == ["a/w0", "a/w2"]
+    assert recipients(gossip, later) == ["a/w0", "a/w2"]
 
 
-def test_when_the_bridge_falls_silent_the_next_one_speaks() -> None:
-    """Until it is heard again."""
+def test_the_next_replica_takes_over_while_the_bridge_is_silent() -> None:
     gossip = between_zones("a/w1", "a/w0", "a/w2")
     silent = KNOBS.peer_silence_ms
     assert gossip.is_bridge(at(silent))
@@ -178,18 +178,18 @@ def test_when_the_bridge_falls_silent_the_next_one_speaks() -> None:
     assert not gossip.is_bridge(at(silent + 1))
 
 
-def test_a_bridge_speaks_to_the_first_that_it_hears_of_each_other_zone() -> None:
-    """One link carries it all. It greets those before, so that the first ones meet after a cut."""
+def test_a_bridge_gossips_with_the_first_connected_peer_of_each_zone() -> None:
+    """It also greets smaller names, so that the preferred bridges reconnect after a partition."""
     gossip = between_zones("a/w0", "a/w1", "a/w2", "b/w0", "b/w1", "c/w0")
-    assert spoken_to(gossip) == ["a/w1", "a/w2", "b/w0", "c/w0"]
+    assert recipients(gossip) == ["a/w1", "a/w2", "b/w0", "c/w0"]
     gossip = between_zones("a/w0", "a/w1", "a/w2", "b/w1", "c/w0")
-    assert spoken_to(gossip) == ["a/w1", "a/w2", "b/w0", "b/w1", "c/w0"]
+    assert recipients(gossip) == ["a/w1", "a/w2", "b/w0", "b/w1", "c/w0"]
     hear(gossip, "b/w0", 1)
-    assert spoken_to(gossip, 1) == ["a/w1", "a/w2", "b/w0", "c/w0"]
+    assert recipients(gossip, 1) == ["a/w1", "a/w2", "b/w0", "c/w0"]
 
 
 def test_peers_of_other_zones_do_not_decide_whether_all_have_started_together() -> None:
-    """A zone that is cut off from all others must be able to start."""
+    """A zone that is partitioned from all others must be able to start."""
     gossip = between_zones("a/w0")
     assert not gossip.all_restarted()
     for peer in ("a/w1", "a/w2"):

@@ -1,4 +1,4 @@
-"""Who can be heard."""
+"""Tests how the reports of replicas determine which gateways are alive."""
 
 from __future__ import annotations
 
@@ -10,74 +10,74 @@ from tests.unit.core.builders import G0, G1, W0, W1, W2, life, name
 
 
 def silent(gateway: NodeId, since: int) -> GatewayReport:
-    """This gateway has been silent since then."""
+    """Return a report that the gateway has been silent since this time."""
     return GatewayReport(gateway, WallMs(since))
 
 
-def test_a_gateway_is_silent_only_if_nobody_hears_it() -> None:
-    """It may have moved; the newest sign of all counts."""
-    book = GatewayReports()
-    book.note(name(W0), [silent(G0, 10), GatewayReport(G1, None)])
-    book.note(name(W1), [silent(G0, 30), silent(G1, 5)])
-    assert book.silent() == {G0: 30}
-    assert book.is_beating(G1)
-    assert not book.is_beating(G0)
-    assert book.gateways() == [G0, G1]
+def test_a_gateway_is_silent_only_if_it_beats_at_no_replica() -> None:
+    """It may have moved. The latest contact at any replica counts."""
+    reports = GatewayReports()
+    reports.note(name(W0), [silent(G0, 10), GatewayReport(G1, None)])
+    reports.note(name(W1), [silent(G0, 30), silent(G1, 5)])
+    assert reports.silent() == {G0: 30}
+    assert reports.is_beating(G1)
+    assert not reports.is_beating(G0)
+    assert reports.gateways() == [G0, G1]
 
 
-def test_a_report_replaces_what_the_same_replica_said_before() -> None:
-    """Also by leaving a gateway out."""
-    book = GatewayReports()
-    book.note(name(W0), [silent(G0, 10)])
-    book.note(name(W0), [GatewayReport(G1, None)])
-    assert book.silent() == {}
-    assert book.gateways() == [G1]
+def test_a_report_replaces_the_previous_one_of_the_same_replica() -> None:
+    """A gateway that the new report omits is removed."""
+    reports = GatewayReports()
+    reports.note(name(W0), [silent(G0, 10)])
+    reports.note(name(W0), [GatewayReport(G1, None)])
+    assert reports.silent() == {}
+    assert reports.gateways() == [G1]
 
 
-def test_several_replicas_speak_of_their_gateways_in_one_voice() -> None:
-    """A gateway beats if one of them hears it; else its newest sign counts."""
-    book = GatewayReports()
-    book.note(name(W0), [silent(G0, 10), silent(G1, 40)])
-    book.note(name(W1), [silent(G0, 30), GatewayReport(G1, None)])
-    book.note(name(W2), [GatewayReport(G0, None)])
-    assert book.summary([name(W0), name(W1)]) == [silent(G0, 30), GatewayReport(G1, None)]
-    assert book.summary([name(W1), name(W0)]) == book.summary([name(W0), name(W1)])
-    assert book.summary([name(W0)]) == [silent(G0, 10), silent(G1, 40)]
-    assert book.summary([]) == []
+def test_a_summary_merges_the_reports_of_several_replicas() -> None:
+    """A gateway beats if it beats at any of them. Otherwise its latest contact counts."""
+    reports = GatewayReports()
+    reports.note(name(W0), [silent(G0, 10), silent(G1, 40)])
+    reports.note(name(W1), [silent(G0, 30), GatewayReport(G1, None)])
+    reports.note(name(W2), [GatewayReport(G0, None)])
+    assert reports.summary([name(W0), name(W1)]) == [silent(G0, 30), GatewayReport(G1, None)]
+    assert reports.summary([name(W1), name(W0)]) == reports.summary([name(W0), name(W1)])
+    assert reports.summary([name(W0)]) == [silent(G0, 10), silent(G1, 40)]
+    assert reports.summary([]) == []
 
 
-def test_a_report_says_whether_it_is_news() -> None:
-    """Most say the same again; not to somebody who has forgotten it."""
-    book = GatewayReports()
-    assert book.note(name(W0), [silent(G0, 10)])
-    assert not book.note(name(W0), [silent(G0, 10)])
-    assert book.note(name(W0), [silent(G0, 20)])
-    book.forget(name(W0))
-    assert book.note(name(W0), [silent(G0, 20)])
-    assert book.silent() == {G0: 20}
+def test_note_returns_whether_a_report_changed() -> None:
+    """An identical report counts as changed once the previous one was discarded."""
+    reports = GatewayReports()
+    assert reports.note(name(W0), [silent(G0, 10)])
+    assert not reports.note(name(W0), [silent(G0, 10)])
+    assert reports.note(name(W0), [silent(G0, 20)])
+    reports.forget(name(W0))
+    assert reports.note(name(W0), [silent(G0, 20)])
+    assert reports.silent() == {G0: 20}
 
 
-def test_what_a_silent_replica_said_is_no_longer_known() -> None:
-    """Neither that a gateway beats nor that it does not."""
-    book = GatewayReports()
-    book.note(name(W0), [GatewayReport(G0, None), silent(G1, 5)])
-    book.forget(name(W0))
-    book.forget(name(W1))
-    assert not book.is_beating(G0)
-    assert book.silent() == {}
+def test_the_report_of_a_silent_replica_is_discarded() -> None:
+    """Its gateways count as neither beating nor silent."""
+    reports = GatewayReports()
+    reports.note(name(W0), [GatewayReport(G0, None), silent(G1, 5)])
+    reports.forget(name(W0))
+    reports.forget(name(W1))
+    assert not reports.is_beating(G0)
+    assert reports.silent() == {}
 
 
-def test_who_is_no_replica_any_more_has_no_say() -> None:
+def test_the_report_of_a_former_replica_is_discarded() -> None:
     """A worker that left the cluster cannot keep a gateway alive by its last report."""
-    book = GatewayReports()
-    book.note(name(W0), [GatewayReport(G0, None)])
-    book.note(name(W1), [silent(G0, 5)])
-    book.keep_only([name(W1), name(W2)])
-    assert book.silent() == {G0: 5}
+    reports = GatewayReports()
+    reports.note(name(W0), [GatewayReport(G0, None)])
+    reports.note(name(W1), [silent(G0, 5)])
+    reports.keep_only([name(W1), name(W2)])
+    assert reports.silent() == {G0: 5}
 
 
-def test_an_older_life_of_a_gateway_is_dead() -> None:
-    """The newest is not, nor is one of another place."""
+def test_an_older_incarnation_of_a_gateway_is_dead() -> None:
+    """The newest incarnation and other gateways are not."""
     lives = GatewayIncarnations()
     old, new = life("a/g0", 1), life("a/g0", 2)
     for gateway, now, died in ((old, 3, None), (new, 5, 5), (old, 7, 5), (new, 9, 5)):
@@ -87,30 +87,30 @@ def test_an_older_life_of_a_gateway_is_dead() -> None:
     assert lives.died(G1) is None
 
 
-def test_nobody_is_silent_where_a_replica_lives_that_has_no_say() -> None:
-    """It is heard by way of others, and may hear the gateway."""
-    book, far = GatewayReports(), life("b/g0")
-    book.note(name(W0), [silent(G0, 10), GatewayReport(G1, None)])
-    book.note(NodeName("b/w0"), [silent(far, 30)])
-    book.expect([name(W0)], strange=[])
-    assert book.silent() == {G0: 10, far: 30}
-    book.expect([name(W0), name(W1)], strange=[])
-    assert book.silent() == {far: 30}
-    assert book.summary([name(W0)]) == [GatewayReport(G1, None)]
-    book.note(name(W1), [])
-    assert book.silent() == {G0: 10, far: 30}
-    book.expect([name(W0)], strange=[ZoneId("b")])
-    assert book.silent() == {G0: 10}
+def test_no_gateway_is_silent_until_every_live_replica_has_reported() -> None:
+    """The gateway may beat at a replica that is reachable only through others."""
+    reports, far = GatewayReports(), life("b/g0")
+    reports.note(name(W0), [silent(G0, 10), GatewayReport(G1, None)])
+    reports.note(NodeName("b/w0"), [silent(far, 30)])
+    reports.expect([name(W0)], unbridged=[])
+    assert reports.silent() == {G0: 10, far: 30}
+    reports.expect([name(W0), name(W1)], unbridged=[])
+    assert reports.silent() == {far: 30}
+    assert reports.summary([name(W0)]) == [GatewayReport(G1, None)]
+    reports.note(name(W1), [])
+    assert reports.silent() == {G0: 10, far: 30}
+    reports.expect([name(W0)], unbridged=[ZoneId("b")])
+    assert reports.silent() == {G0: 10}
 
 
-def test_of_gateways_of_another_zone_whoever_speaks_to_it_is_believed() -> None:
-    """What that zone once said to us is chance, and others have it from hearsay."""
-    book, far, other = GatewayReports(), life("b/g0"), life("b/g1")
-    book.note(NodeName("b/w0"), [GatewayReport(far, None), silent(other, 5)])
-    book.note(name(W1), [silent(far, 30), GatewayReport(other, None)])
-    book.expect([], strange=[])
-    assert (book.silent(), book.is_beating(far)) == ({other: 5}, True)
-    assert book.passed_on([ZoneId("b")]) == [GatewayReport(far, None), silent(other, 5)]
-    book.expect([], strange=[], relays={ZoneId("b"): name(W1)})
-    assert (book.silent(), book.is_beating(far)) == ({far: 30}, False)
-    assert book.summary([name(W1)]) == []
+def test_only_the_report_of_the_bridge_counts_for_gateways_of_another_zone() -> None:
+    """A direct report from that zone may be outdated. Relayed reports are not forwarded."""
+    reports, far, other = GatewayReports(), life("b/g0"), life("b/g1")
+    reports.note(NodeName("b/w0"), [GatewayReport(far, None), silent(other, 5)])
+    reports.note(name(W1), [silent(far, 30), GatewayReport(other, None)])
+    reports.expect([], unbridged=[])
+    assert (reports.silent(), reports.is_beating(far)) == ({other: 5}, True)
+    assert reports.relayed([ZoneId("b")]) == [GatewayReport(far, None), silent(other, 5)]
+    reports.expect([], unbridged=[], relays={ZoneId("b"): name(W1)})
+    assert (reports.silent(), reports.is_beating(far)) == ({far: 30}, False)
+    assert reports.summary([name(W1)]) == []

@@ -1,4 +1,4 @@
-"""When and with whom: the rounds of a replica."""
+"""Tests the timing, recipients and messages of gossip rounds."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ from tests.unit.core.builders import (
 KNOBS = Knobs()
 CLOCK = stamp(0)
 PEER = Origin(W1)
-PEOPLE = [entry(f"user{number}", written=number + 1) for number in range(5)]
+USERS = [entry(f"user{number}", written=number + 1) for number in range(5)]
 
 
-def test_a_new_life_of_a_peer_knows_nothing_of_what_the_old_one_was_told() -> None:
-    """Echoes of its own rows among it."""
+def test_a_new_incarnation_of_a_peer_starts_with_fresh_transfers() -> None:
+    """It lacks even the rows that its old incarnation wrote."""
     peer = Peer()
     peer.note(W1, Instant(5), ready=True)
     peer.transfers[PRESENCE].note_seen(VersionVector({Origin(W1): Stamp(9)}), PEER)
@@ -51,15 +51,14 @@ def test_a_new_life_of_a_peer_knows_nothing_of_what_the_old_one_was_told() -> No
 
 
 def test_a_late_answer_to_what_was_told_before_another_life_spoke_counts_nothing() -> None:
-    """The old life of a worker and the new one take turns, as where links are narrow.
+    """Messages of a worker's old and new incarnations can alternate on slow links.
 
-    Before, the new one was thought to have what it was told the first time, and lacked it for good
-    (seed 2298).
+    Otherwise the answer would count for the second delta, and the peer could lack its rows forever.
     """
-    peer, source = Peer(), map_of(*PEOPLE)
+    peer, source = Peer(), map_of(*USERS)
 
     def tell() -> tuple[int, int]:
-        """Tells the new life, of which we have just heard; the number, and how many rows."""
+        """Build a delta for the new incarnation, and return its number and row count."""
         peer.note(life("a/w1", 2), Instant(5), ready=True)
         peer.transfers[PRESENCE].note_seen(VersionVector({PEER: Stamp(9)}), PEER)
         told = peer.transfers[PRESENCE].next_delta(
@@ -83,8 +82,7 @@ def test_a_late_answer_to_what_was_told_before_another_life_spoke_counts_nothing
     assert peer.transfers[PRESENCE].note_answer(again[0], accepted=True)
 
 
-def test_a_peer_is_silent_before_it_was_heard_and_after_a_while() -> None:
-    """At the very instant, not before."""
+def test_a_peer_is_silent_before_its_first_message_and_after_the_timeout() -> None:
     peer = Peer()
     silent = [peer.is_silent(Instant(0), 1_000)]
     peer.note(W1, Instant(5), ready=True)
@@ -96,15 +94,15 @@ def test_a_peer_is_silent_before_it_was_heard_and_after_a_while() -> None:
 
 
 class Replica:
-    """The gossip of W0, with a map that everybody lacks."""
+    """The gossip of W0, with rows that all peers lack."""
 
     def __init__(self) -> None:
         self.gossip = Gossip(W0, SHARD, KNOBS, at(0))
         self.gossip.note_peers([name(W1), name(W2)], at(0))
-        self.maps = (map_of(*PEOPLE), map_of())
+        self.maps = (map_of(*USERS), map_of())
 
     def round(self, now: int, *, idle: bool = False) -> list[tuple[str, PeerMessage]]:
-        """One round."""
+        """Run one round and return its messages."""
         return [
             (str(to), message)
             for to, message in self.gossip.round(
@@ -120,16 +118,16 @@ class Replica:
         ]
 
     def hear(self, node: NodeId, now: int) -> Peer:
-        """The peer speaks, and knows nothing."""
+        """Deliver gossip from a peer with empty vectors."""
         peer = self.gossip.heed(node, at(now), ready=True)
         assert peer is not None
-        for flow in peer.transfers:
-            flow.note_seen(NOTHING, PEER)
+        for transfer in peer.transfers:
+            transfer.note_seen(NOTHING, PEER)
         return peer
 
 
 def test_silent_peers_are_only_greeted_and_only_when_idle() -> None:
-    """A greeting names no life and has no rows."""
+    """A greeting names no receiver and has no rows."""
     replica = Replica()
     assert replica.round(0) == []
     greeting = GossipPromise(
@@ -149,8 +147,8 @@ def test_silent_peers_are_only_greeted_and_only_when_idle() -> None:
     ] * 2
 
 
-def test_two_maps_that_only_promise_do_so_in_one_message() -> None:
-    """From what the peer has seen of each to what we have seen of it."""
+def test_promises_for_both_maps_share_one_message() -> None:
+    """Each promise leads from the peer's vector to ours."""
     replica = Replica()
     vector = replica.maps[PRESENCE].vector
     peer = replica.hear(W1, 0)
@@ -177,8 +175,8 @@ def test_two_maps_that_only_promise_do_so_in_one_message() -> None:
     assert promise.of(DURABLE).map == DURABLE
 
 
-def test_a_map_that_has_rows_to_send_goes_apart_from_the_other() -> None:
-    """What wants an answer does, and what waits for one says nothing meanwhile."""
+def test_a_map_with_rows_to_send_gets_its_own_message() -> None:
+    """Nothing more is sent for that map while the answer is outstanding."""
     replica = Replica()
     replica.hear(W1, 0)
     first = [one for to, one in replica.round(0, idle=True) if to == "a/w1"]
@@ -192,8 +190,8 @@ def test_a_map_that_has_rows_to_send_goes_apart_from_the_other() -> None:
     assert [one.map for one in second if isinstance(one, GossipDelta)] == [DURABLE]
 
 
-def test_a_greeting_of_one_map_goes_apart_from_a_promise_of_the_other() -> None:
-    """The peer has told what it has seen of one of them only."""
+def test_a_greeting_and_a_promise_are_sent_separately() -> None:
+    """The peer has reported its vector for only one map."""
     replica = Replica()
     peer = replica.gossip.heed(W1, at(0), ready=True)
     assert peer is not None
@@ -205,8 +203,8 @@ def test_a_greeting_of_one_map_goes_apart_from_a_promise_of_the_other() -> None:
     ]
 
 
-def test_a_peer_that_was_heard_gets_what_it_lacks_at_once() -> None:
-    """The map that has nothing for it waits for an idle round."""
+def test_a_connected_peer_gets_missing_rows_immediately() -> None:
+    """A map without missing rows waits for an idle round."""
     replica = Replica()
     replica.hear(W1, 0)
     ((to, message),) = replica.round(0)
@@ -221,10 +219,7 @@ def test_a_peer_that_was_heard_gets_what_it_lacks_at_once() -> None:
 
 
 def test_who_was_silent_gets_at_once_only_what_it_still_lacks() -> None:
-    """Others may have told it since. What it has of a map comes with its next word about that one.
-
-    Before, it was sent again what it had lacked before a cut (seed 1766).
-    """
+    """Other replicas may have sent it the rows in the meantime. Each map is reported separately."""
     replica = Replica()
     peer = replica.hear(W1, 0)
     silent = KNOBS.peer_silence_ms
@@ -239,15 +234,15 @@ def test_who_was_silent_gets_at_once_only_what_it_still_lacks() -> None:
 
 
 def test_an_old_life_of_a_peer_and_a_stranger_are_not_heeded() -> None:
-    """A late word of the past must not undo the present."""
+    """A late message must not reset the state of the current incarnation."""
     replica = Replica()
     replica.hear(life("a/w1", 2), 0)
     assert replica.gossip.heed(W1, at(1), ready=True) is None
     assert replica.gossip.heed(life("a/w9"), at(1), ready=True) is None
 
 
-def test_a_life_that_sorts_before_a_silent_one_is_the_new_one() -> None:
-    """The clock of its machine is behind."""
+def test_an_incarnation_that_sorts_before_a_silent_one_replaces_it() -> None:
+    """The clock of its host is behind."""
     replica = Replica()
     replica.hear(life("a/w1", 2), 0)
     later = at(KNOBS.peer_silence_ms)
@@ -257,7 +252,7 @@ def test_a_life_that_sorts_before_a_silent_one_is_the_new_one() -> None:
 
 
 def ack(sender: NodeId, receiver: NodeId, *, accepted: bool = True) -> GossipAck:
-    """An answer to the first transfer."""
+    """Return an answer to the first delta."""
     return GossipAck(
         shard=SHARD,
         sender=sender,
@@ -272,8 +267,7 @@ def ack(sender: NodeId, receiver: NodeId, *, accepted: bool = True) -> GossipAck
 @pytest.mark.parametrize(
     "message", [ack(life("a/w1", 9), W0), ack(W1, life("a/w0", 9)), ack(life("a/w9"), W0)]
 )
-def test_answers_of_other_lives_count_nothing(message: GossipAck) -> None:
-    """Neither of another sender nor to another receiver."""
+def test_answers_from_or_to_other_incarnations_are_ignored(message: GossipAck) -> None:
     replica = Replica()
     replica.hear(W1, 0)
     replica.round(0)
@@ -284,7 +278,7 @@ def test_answers_of_other_lives_count_nothing(message: GossipAck) -> None:
 
 
 def test_rounds_come_soon_after_a_change_and_slowly_without() -> None:
-    """Each idle round sets the next one."""
+    """Each idle round schedules the next one."""
     gossip = Gossip(W0, SHARD, KNOBS, at(0))
     assert gossip.is_idle_round(at(0))
     assert gossip.next_round == KNOBS.gossip_idle_ms
@@ -295,15 +289,14 @@ def test_rounds_come_soon_after_a_change_and_slowly_without() -> None:
 
 
 def test_who_is_no_replica_any_more_is_forgotten_and_who_stays_is_kept() -> None:
-    """With what is known of it."""
     replica = Replica()
     peer = replica.hear(W1, 0)
     replica.gossip.note_peers([name(W1)], at(1))
     assert list(replica.gossip) == [(name(W1), peer)]
 
 
-def test_all_started_anew_only_if_each_was_heard_and_none_may_vouch() -> None:
-    """Or if there is nobody else."""
+def test_all_restarted_requires_every_peer_to_report_that_it_is_unsynced() -> None:
+    """It is also true without peers."""
     replica = Replica()
     assert not replica.gossip.all_restarted()
     replica.gossip.heed(W1, at(0), ready=False)
@@ -316,8 +309,8 @@ def test_all_started_anew_only_if_each_was_heard_and_none_may_vouch() -> None:
     assert anew == [True, False, True]
 
 
-def test_who_does_not_hear_us_speaks_for_us_to_nobody() -> None:
-    """A greeting says so: the link from us to that peer may be cut, and the other way not."""
+def test_a_peer_that_does_not_receive_from_us_cannot_be_our_bridge() -> None:
+    """Its greeting shows that the link from us may be down, even if the other direction works."""
     gossip = Gossip(W1, SHARD, KNOBS, at(0))
     gossip.note_peers([name(W0)], at(0))
     speaks = [gossip.is_bridge(at(0))]
@@ -327,8 +320,7 @@ def test_who_does_not_hear_us_speaks_for_us_to_nobody() -> None:
     assert speaks == [True, False, True]
 
 
-def test_peers_are_silent_by_name() -> None:
-    """Also those that were never heard."""
+def test_silent_peers_include_those_never_seen() -> None:
     replica = Replica()
     replica.hear(W1, 0)
     assert replica.gossip.silent_peers(at(10)) == [name(W2)]

@@ -1,4 +1,4 @@
-"""One replica of one shard, as transcripts: what it hears, and what it keeps and says then."""
+"""Tests what one replica stores and sends in response to its gateways."""
 
 from __future__ import annotations
 
@@ -65,40 +65,40 @@ G0_LATER = life("a/g0", 2)
 
 
 def attached(gateway: NodeId = G0, number: int = 1) -> tuple[str, PeerMessage]:
-    """The attachment stands."""
+    """Return the confirmation of an attachment."""
     return name_of(gateway), Attached(SHARD, W0, gateway, number)
 
 
 def segment(number: int, sequence: int, *, ack: int = 0) -> Segment:
-    """A segment of G0 without a body."""
+    """Return a segment of G0 without a body."""
     return Segment(SHARD, G0, W0, number, sequence, ack, None)
 
 
 def reason_of(stage: Stage) -> str:
-    """Why the entry of HOME's key ended."""
-    held = stage.entry(HOME)
-    assert held is not None
-    return decode_end(held.value).reason
+    """Return the reason in the tombstone of HOME."""
+    stored = stage.entry(HOME)
+    assert stored is not None
+    return decode_end(stored.value).reason
 
 
 # --- attaching
 
 
-def test_an_announcement_is_written_and_answered_with_what_is_there() -> None:
-    """The attachment stands at once; the topics follow complete, with whom nobody can hear."""
+def test_an_announcement_is_written_and_answered_with_the_requested_topics() -> None:
+    """The confirmation is immediate. The topics and the reachability follow with the flush."""
     stage = Stage()
     assert stage.hears(G0, attach(entry(), topics=[LOBBY])) == [attached()]
-    held = stage.entry(entry())
-    assert held is not None
-    assert (held.origin, held.holder) == (Origin(W0), G0)
+    stored = stage.entry(entry())
+    assert stored is not None
+    assert (stored.origin, stored.holder) == (Origin(W0), G0)
     (told,) = stage.flushes()
-    assert (list(told.rows), told.loaded) == ([held], [LOBBY])
+    assert (list(told.rows), told.loaded) == ([stored], [LOBBY])
     assert told.reach == Reach(ready=True, origins={}, holders={}, zones={})
     assert told.vectors == tuple(source.vector for source in stage.machine.maps())
 
 
 def test_an_announcement_that_is_repeated_is_answered_again_and_changes_nothing() -> None:
-    """Its answer was lost; what was gathered since counts."""
+    """The first answer was lost. Operations since then stay in effect."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
     stage.operates(end(HOME, written=2))
@@ -106,16 +106,15 @@ def test_an_announcement_that_is_repeated_is_answered_again_and_changes_nothing(
     assert stage.ended(HOME)
 
 
-def test_an_announcement_older_than_the_attachment_is_passed_over() -> None:
-    """It was under way too long."""
+def test_an_announcement_older_than_the_attachment_is_ignored() -> None:
     stage = Stage()
     stage.hears(G0, attach(HOME, number=2))
     assert stage.hears(G0, attach(number=1)) == []
     assert not stage.ended(HOME)
 
 
-def test_what_an_announcement_does_not_hold_any_more_ends_as_left() -> None:
-    """The gateway ended it while it could not tell us."""
+def test_an_entry_missing_from_an_announcement_ends_as_left() -> None:
+    """The gateway ended it while disconnected from us."""
     stage = Stage()
     stage.hears(G0, attach(HOME, entry(session="s2")))
     stage.hears(G0, attach(entry(session="s2"), number=2))
@@ -124,7 +123,7 @@ def test_what_an_announcement_does_not_hold_any_more_ends_as_left() -> None:
     assert not stage.ended(entry(session="s2"))
 
 
-def test_an_end_that_an_announcement_tells_is_written_with_its_reason() -> None:
+def test_an_announced_tombstone_is_written_with_its_reason() -> None:
     """Tombstones are announced, too, until the replica has them."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
@@ -134,7 +133,7 @@ def test_an_end_that_an_announcement_tells_is_written_with_its_reason() -> None:
 
 
 def test_an_announcement_that_the_gateway_has_moved_on_from_is_refused() -> None:
-    """Its set is old: what is missing from it must not end."""
+    """It is outdated, so the entries missing from it must not end."""
     stage = Stage(peers=[W1])
     stage.hears(W1, gossip(entry(attachment=2, origin=W1, topic=ALICE)))
     assert stage.hears(G0, attach(number=1)) == [detached()]
@@ -145,7 +144,7 @@ def test_an_announcement_that_the_gateway_has_moved_on_from_is_refused() -> None
 
 
 def test_operations_are_written_in_order_once_and_acknowledged() -> None:
-    """A repeated segment is acknowledged again and not carried out."""
+    """A repeated segment is acknowledged again but not applied."""
     stage = Stage()
     stage.hears(G0, attach())
     stage.flushes()
@@ -153,15 +152,15 @@ def test_operations_are_written_in_order_once_and_acknowledged() -> None:
     assert said == []
     acknowledged = Segment(SHARD, W0, G0, 1, 1, 1, None)
     assert stage.passes(stage.at + KNOBS.flush_ms) == [(name_of(G0), acknowledged)]
-    held = stage.entry(entry())
+    stored = stage.entry(entry())
     again = Segment(SHARD, G0, W0, 1, 1, 0, operations(entry()))
     stage.hears(G0, again)
     assert (name_of(G0), acknowledged) in stage.passes(stage.at + KNOBS.flush_ms)
-    assert stage.entry(entry()) == held
+    assert stage.entry(entry()) == stored
 
 
-def test_a_segment_beyond_a_gap_is_neither_carried_out_nor_acknowledged() -> None:
-    """What is missing before it comes again, and then it does."""
+def test_a_segment_after_a_gap_is_neither_applied_nor_acknowledged() -> None:
+    """The gateway resends it after the missing one."""
     stage = Stage()
     stage.hears(G0, attach())
     stage.flushes()
@@ -170,8 +169,8 @@ def test_a_segment_beyond_a_gap_is_neither_carried_out_nor_acknowledged() -> Non
     assert stage.passes(stage.at + KNOBS.flush_ms) == []
 
 
-def test_a_segment_of_an_attachment_that_is_not_there_is_answered_with_its_end() -> None:
-    """One of an older attachment than ours is only late."""
+def test_a_segment_of_an_unknown_attachment_is_answered_with_detached() -> None:
+    """A segment of an older attachment is merely late, and is ignored."""
     stage = Stage()
     assert stage.hears(G0, segment(1, 0)) == [detached()]
     stage.hears(G0, attach(number=2))
@@ -179,8 +178,7 @@ def test_a_segment_of_an_attachment_that_is_not_there_is_answered_with_its_end()
     assert stage.hears(G0, segment(3, 0)) == [detached(number=3)]
 
 
-def test_an_acknowledgement_alone_ends_the_repetition() -> None:
-    """Without one, the segment comes again and again."""
+def test_a_bare_acknowledgement_stops_retransmission() -> None:
     stage = Stage()
     stage.hears(G0, attach(topics=[LOBBY]))
     later = KNOBS.flush_ms + 2 * KNOBS.resend_ms
@@ -190,7 +188,7 @@ def test_an_acknowledgement_alone_ends_the_repetition() -> None:
 
 
 def test_changes_reach_a_gateway_while_it_watches_their_topic() -> None:
-    """From the whole topic on, until it does not watch it any more."""
+    """The gateway first receives the whole topic."""
     stage = Stage()
     stage.hears(G0, attach(entry()))
     stage.hears(G1, attach(gateway=G1))
@@ -221,24 +219,21 @@ def test_changes_reach_a_gateway_while_it_watches_their_topic() -> None:
     ],
     ids=["ours", "another shard", "late", "unknown number", "another life", "not attached"],
 )
-def test_a_beat_is_answered_only_if_it_speaks_of_an_attachment_that_is_not_there(
-    beat: Beat, answer: Said
-) -> None:
-    """So either side notices when the other has forgotten; the attachment here is number 2."""
+def test_a_replica_answers_a_beat_only_for_an_unknown_attachment(beat: Beat, answer: Said) -> None:
+    """The gateway thereby detects a lost attachment. The replica has attachment 2."""
     stage = Stage()
     stage.hears(G0, attach(number=2))
     assert stage.hears(beat.gateway, beat) == answer
 
 
 def test_messages_for_a_gateway_do_no_harm() -> None:
-    """A peer of another mind is passed over."""
     assert Stage().hears(W1, BeatAck(W1, [])) == []
 
 
-# --- who has the right to a key
+# --- ownership of keys
 
 
-def test_a_row_that_comes_too_late_is_refused_and_told_what_beat_it() -> None:
+def test_an_outdated_row_is_refused_and_answered_with_the_superseding_row() -> None:
     """The client has resumed at another gateway since."""
     stage = Stage()
     newer = entry(resume=1, holder=G1, topic=ALICE)
@@ -250,7 +245,7 @@ def test_a_row_that_comes_too_late_is_refused_and_told_what_beat_it() -> None:
 
 
 def test_a_row_of_the_same_epoch_does_not_bring_back_what_has_ended() -> None:
-    """Only a greater move refutes an end; the end is told."""
+    """Only a greater epoch refutes a tombstone. The gateway is sent the tombstone."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
     stage.operates(end(HOME, written=2))
@@ -262,8 +257,8 @@ def test_a_row_of_the_same_epoch_does_not_bring_back_what_has_ended() -> None:
     assert not stage.ended(HOME)
 
 
-def test_an_end_that_comes_too_late_ends_nothing_and_needs_no_word() -> None:
-    """Its gateway no longer holds the session anyway."""
+def test_an_outdated_tombstone_is_ignored_without_an_answer() -> None:
+    """Its gateway has already dropped the session."""
     stage = Stage()
     stage.hears(G1, attach(entry(resume=1, holder=G1, topic=ALICE), gateway=G1))
     stage.hears(G0, attach())
@@ -274,7 +269,7 @@ def test_an_end_that_comes_too_late_ends_nothing_and_needs_no_word() -> None:
 
 
 def test_a_second_end_of_an_entry_leaves_the_first() -> None:
-    """Subscribers hear one reason."""
+    """Subscribers see one reason."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
     stage.operates(end(HOME, written=2, reason="timeout"))
@@ -283,39 +278,39 @@ def test_a_second_end_of_an_entry_leaves_the_first() -> None:
 
 
 def test_an_end_is_written_once_more_if_the_client_had_come_back_in_between() -> None:
-    """Others may know of that, though this replica does not, and would show the entry for good."""
+    """Other replicas may have seen the resume, and would otherwise show the entry forever."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
     stage.operates(end(HOME, written=2, reason="timeout"))
     again = HOME._replace(epoch=pack_epoch(epoch_resume(HOME.epoch) + 1, 0))
     stage.operates(end(again, written=3, reason="left"))
-    held = stage.entry(HOME)
-    assert held is not None
-    assert held.epoch == again.epoch
+    stored = stage.entry(HOME)
+    assert stored is not None
+    assert stored.epoch == again.epoch
 
 
 def test_an_end_is_written_once_more_if_the_device_had_joined_the_room_again() -> None:
-    """Only the worker before this one may have heard of that, and died (seed 8141)."""
+    """The rejoin may have reached only the gateway's previous worker, which then died."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
     stage.operates(end(HOME, written=2))
     later = end(HOME._replace(epoch=HOME.epoch + 1), written=3)
     stage.operates(later)
-    held = stage.entry(HOME)
-    assert held is not None
-    assert held.epoch == later.epoch
+    stored = stage.entry(HOME)
+    assert stored is not None
+    assert stored.epoch == later.epoch
 
 
-def test_an_end_of_what_was_never_heard_of_is_kept() -> None:
-    """The row it ends may come later, by another way."""
+def test_the_tombstone_of_an_unknown_entry_is_stored() -> None:
+    """The live row may arrive later by another path."""
     stage = Stage()
     stage.hears(G0, attach())
     stage.operates(end(HOME, written=2))
     assert stage.ended(HOME)
 
 
-def test_a_gateway_whose_session_another_one_takes_over_is_told() -> None:
-    """Once: it no longer holds the key then."""
+def test_a_gateway_is_notified_when_another_takes_over_its_session() -> None:
+    """It is notified once, because it does not hold the key afterwards."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
     stage.hears(G1, attach(gateway=G1))
@@ -328,7 +323,7 @@ def test_a_gateway_whose_session_another_one_takes_over_is_told() -> None:
 
 
 def test_an_entry_that_comes_back_to_a_gateway_that_had_lost_it_ends_as_left() -> None:
-    """The gateway no longer holds it here, and has not announced it again."""
+    """The gateway has not announced the entry again."""
     stage = Stage(peers=[W1])
     stage.hears(G0, attach(HOME))
     stage.hears(W1, gossip(entry(resume=1, holder=G1, origin=W1, topic=ALICE)))
@@ -338,8 +333,8 @@ def test_an_entry_that_comes_back_to_a_gateway_that_had_lost_it_ends_as_left() -
     assert reason_of(stage) == "left"
 
 
-def test_a_holder_is_told_of_an_end_that_a_peer_wrote_in_its_place() -> None:
-    """It lives, so it will refute it."""
+def test_a_holder_is_sent_a_tombstone_that_a_peer_wrote_on_its_behalf() -> None:
+    """The holder is alive and will refute it."""
     stage = Stage(peers=[W1])
     stage.hears(G0, attach(HOME))
     stage.flushes()
@@ -350,10 +345,10 @@ def test_a_holder_is_told_of_an_end_that_a_peer_wrote_in_its_place() -> None:
     assert list(told.superseding) == [lost]
 
 
-def test_all_entries_of_a_gateway_that_is_given_up_end_in_one_batch(
+def test_all_entries_of_a_lost_gateway_end_in_one_batch(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Thousands of them: a write for each would hold everything else up for as many."""
+    """There may be thousands, and one write per entry would block other work."""
     stage = Stage()
     rows = [entry(f"u{number}") for number in range(40)]
     stage.hears(G0, attach(*rows))
@@ -380,8 +375,8 @@ def test_an_entry_that_its_attached_gateway_does_not_know_ends_as_left() -> None
     assert reason_of(stage) == "left"
 
 
-def test_an_entry_written_under_a_later_attachment_ends_our_own() -> None:
-    """The gateway has attached elsewhere since: what it holds we no longer know."""
+def test_an_entry_written_under_a_later_attachment_detaches_its_gateway() -> None:
+    """The gateway has attached elsewhere, so our set of its keys is outdated."""
     stage = Stage(peers=[W1])
     stage.hears(G0, attach())
     stage.hears(W1, gossip(entry(attachment=2, origin=W1, topic=ALICE)))
@@ -389,8 +384,8 @@ def test_an_entry_written_under_a_later_attachment_ends_our_own() -> None:
     assert stage.hears(G0, Beat(G0, W0, {SHARD: 1})) == [detached()]
 
 
-def test_an_entry_whose_gateway_does_not_know_the_choice_only_replaces_a_live_one() -> None:
-    """It keeps the choice of that one, and shows nobody who may be invisible."""
+def test_an_unsure_entry_only_replaces_a_live_one() -> None:
+    """It keeps the stored intent, and never reveals a user that may be invisible."""
     unsure = pack_status(EntryStatus.AWAY, unsure=True)
     busy = HOME._replace(status=pack_status(EntryStatus.ONLINE, choice="dnd"))
     stage = Stage()
@@ -398,8 +393,8 @@ def test_an_entry_whose_gateway_does_not_know_the_choice_only_replaces_a_live_on
     stage.hears(G0, attach(busy, over, unheard._replace(status=unsure)))
     stage.operates(HOME._replace(status=unsure), end(over, written=2))
     stage.operates(over._replace(status=unsure, epoch=over.epoch + 1))
-    held = [stage.entry(row) for row in (HOME, unheard, over)]
-    assert [None if row is None else row.status for row in held] == [
+    stored = [stage.entry(row) for row in (HOME, unheard, over)]
+    assert [None if row is None else row.status for row in stored] == [
         pack_status(EntryStatus.AWAY, choice="dnd"),
         None,
         0,
@@ -409,35 +404,35 @@ def test_an_entry_whose_gateway_does_not_know_the_choice_only_replaces_a_live_on
 # --- the durable map
 
 
-def test_of_two_choices_the_private_one_takes_the_greater_epoch() -> None:
-    """`invisible` takes the epoch it saw + 1, all others the epoch they saw."""
+def test_only_an_invisible_intent_advances_the_turn() -> None:
+    """`invisible` takes the stored turn + 1. Other intents take the stored turn."""
     stage = Stage()
     stage.hears(G0, attach())
     turns: list[int] = []
     for made, status in enumerate(("dnd", "invisible", "", "invisible")):
         stage.operates(durable=[intent(status=status, epoch=made)])
-        held = stage.record(intent())
-        assert held is not None
-        turns.append(turn_of(held))
-        assert made_at(held) == made
+        stored = stage.record(intent())
+        assert stored is not None
+        turns.append(turn_of(stored))
+        assert made_at(stored) == made
     assert turns == [0, 1, 1, 2]
 
 
-def test_when_a_device_goes_it_is_remembered_when() -> None:
-    """In the user's own topic only: leaving a room is no going away."""
+def test_a_device_that_leaves_updates_the_last_seen_time() -> None:
+    """Only the user's own topic counts, so leaving a room does not."""
     stage = Stage()
     stage.hears(G0, attach(HOME, entry()))
     stage.passes(1_000)
     stage.operates(end(entry(), written=2))
     assert len(stage.machine.maps()[DURABLE]) == 0
     stage.operates(end(HOME, written=2))
-    held = stage.machine.maps()[DURABLE].get((ALICE, "alice", LAST_SEEN_KEY))
-    assert held is not None
-    assert decode_last_seen(held.value).at == WALL + 1_000
+    stored = stage.machine.maps()[DURABLE].get((ALICE, "alice", LAST_SEEN_KEY))
+    assert stored is not None
+    assert decode_last_seen(stored.value).at == WALL + 1_000
 
 
-def test_hiding_leaves_the_record_of_a_goodbye() -> None:
-    """The real goodbye leaves none: it would tell, once the choice has ended."""
+def test_becoming_invisible_records_a_goodbye() -> None:
+    """The real goodbye is not recorded, since that would reveal the user once the intent ends."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
     stage.passes(1_000)
@@ -451,8 +446,8 @@ def test_hiding_leaves_the_record_of_a_goodbye() -> None:
     assert decode_intent(chosen.value).instead == Goodbye(WallMs(WALL + 1_000), "left")
 
 
-def test_every_gateway_hears_who_hides_whatever_it_watches() -> None:
-    """And of the later choices of that user. A gateway that comes later hears of the last one."""
+def test_an_invisible_intent_reaches_every_gateway_regardless_of_its_topics() -> None:
+    """So do that user's later intents. A gateway that attaches later receives the last one."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
     stage.flushes()
@@ -466,8 +461,8 @@ def test_every_gateway_hears_who_hides_whatever_it_watches() -> None:
     assert [row.key for told in stage.flushes() for row in told.durable] == [intent().key]
 
 
-def test_a_gateway_that_asks_is_told_what_the_replica_has_seen() -> None:
-    """Though nothing that it watches has changed."""
+def test_a_gateway_receives_the_vectors_on_request() -> None:
+    """They are sent even if none of its topics has changed."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
     stage.passes(100)
@@ -481,8 +476,8 @@ def test_a_gateway_that_asks_is_told_what_the_replica_has_seen() -> None:
 # --- silent gateways
 
 
-def test_entries_of_a_silent_gateway_end_only_after_the_longest_wait() -> None:
-    """Until then nobody knows whether it is gone or cut off."""
+def test_entries_of_a_silent_gateway_end_after_the_unreachable_timeout() -> None:
+    """Until then the gateway may be partitioned rather than dead."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
     until = KNOBS.gateway_lease_ms + KNOBS.unreachable_ms_max
@@ -494,8 +489,8 @@ def test_entries_of_a_silent_gateway_end_only_after_the_longest_wait() -> None:
     assert stage.machine.maps()[DURABLE].get((ALICE, "alice", LAST_SEEN_KEY)) is not None
 
 
-def test_entries_of_a_gateway_that_has_started_anew_end_after_its_grace() -> None:
-    """Whoever had resumed by then is held by somebody else."""
+def test_entries_of_a_restarted_gateway_end_after_its_grace_period() -> None:
+    """Sessions that have resumed by then have another holder."""
     stage = Stage()
     stage.hears(G0, attach(HOME, entry(session="s2")))
     stage.hears(G1, attach(gateway=G1))
@@ -510,7 +505,7 @@ def test_entries_of_a_gateway_that_has_started_anew_end_after_its_grace() -> Non
 
 
 def test_entries_that_another_replica_stamped_are_not_ours_to_end() -> None:
-    """Their gateway has attached there, and its replica there will judge."""
+    """Their gateway has attached to that replica, which is responsible for them."""
     stage = Stage(peers=[W1])
     theirs = entry(session="s2", origin=W1)
     stage.hears(G0, attach(HOME, theirs))
@@ -521,15 +516,15 @@ def test_entries_that_another_replica_stamped_are_not_ours_to_end() -> None:
 
 
 def test_a_gateway_that_beats_keeps_its_entries_for_ever() -> None:
-    """However long it says nothing else."""
+    """Beats alone are enough."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
     stage.passes(2 * KNOBS.unreachable_ms_max, beating=[G0])
     assert not stage.ended(HOME)
 
 
-def test_a_replica_that_wakes_up_late_judges_nobody_at_once() -> None:
-    """The beats of its gateways wait unread."""
+def test_a_replica_expires_no_lease_right_after_a_stall() -> None:
+    """The beats of its gateways are still unread."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
     stage.passes(1_000, beating=[G0])

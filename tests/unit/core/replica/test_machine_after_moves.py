@@ -1,4 +1,4 @@
-"""One replica, and gateways whose sessions went on elsewhere."""
+"""Tests a replica with sessions that have moved to another gateway."""
 
 from __future__ import annotations
 
@@ -11,52 +11,52 @@ OURS = entry(origin=W1)
 THERE = entry(origin=W1, holder=G1, resume=1, written=2)
 
 
-def test_who_went_on_elsewhere_has_not_left() -> None:
-    """The gateway does not hold the entry any more, and says what beat it."""
+def test_an_entry_that_moved_is_not_ended() -> None:
+    """The old gateway announces the superseding row instead of the entry."""
     stage = Stage(peers=[W1])
     stage.hears(G0, attach(OURS))
-    stage.hears(G0, attach(number=2, beaten=[THERE]))
+    stage.hears(G0, attach(number=2, superseded=[THERE]))
     assert stage.entry(OURS) == THERE
 
 
-def test_nor_if_the_old_entry_comes_after_the_gateway() -> None:
-    """A peer that is behind has it still."""
+def test_a_moved_entry_is_not_ended_if_its_old_row_arrives_after_the_announcement() -> None:
+    """A lagging peer still has the old row."""
     stage = Stage(peers=[W1])
-    stage.hears(G0, attach(beaten=[THERE]))
+    stage.hears(G0, attach(superseded=[THERE]))
     stage.hears(W1, gossip(OURS))
     assert stage.entry(OURS) == THERE
 
 
-def test_of_an_entry_that_is_not_known_what_beat_it_does_not_count() -> None:
-    """It may be long over (seed 6555)."""
+def test_a_superseding_row_is_ignored_for_an_unknown_entry() -> None:
+    """The session may have ended long ago."""
     stage = Stage(peers=[W1])
-    stage.hears(G0, attach(beaten=[THERE]))
+    stage.hears(G0, attach(superseded=[THERE]))
     assert stage.entry(THERE) is None
 
 
-def test_what_beat_an_entry_does_not_count_where_the_entry_is_newer() -> None:
+def test_a_superseding_row_is_ignored_if_the_entry_is_newer() -> None:
     """The session had come back to the gateway, and ended there."""
     stage = Stage(peers=[W1])
-    stage.hears(G0, attach(beaten=[THERE]))
+    stage.hears(G0, attach(superseded=[THERE]))
     stage.hears(W1, gossip(entry(origin=W1, resume=2, written=3)))
     assert stage.ended(OURS)
 
 
-def test_nor_where_its_own_end_may_be_forgotten() -> None:
-    """It is older than the horizon."""
+def test_a_superseding_row_older_than_the_horizon_is_ignored() -> None:
+    """Its tombstone may have been dropped."""
     stage = Stage(peers=[W1])
     stage.hears(G0, attach(OURS))
     later = WALL + KNOBS.horizon_ms + 10
-    stage.hears(G0, attach(number=2, beaten=[THERE]), wall=later)
-    held = stage.entry(OURS)
-    assert held is not None
-    assert (held.origin, decode_end(held.value).reason) == (Origin(W0), "left")
+    stage.hears(G0, attach(number=2, superseded=[THERE]), wall=later)
+    stored = stage.entry(OURS)
+    assert stored is not None
+    assert (stored.origin, decode_end(stored.value).reason) == (Origin(W0), "left")
 
 
-def test_nor_if_it_is_refused() -> None:
-    """Its home had a clock that was far ahead."""
+def test_an_entry_ends_if_its_superseding_row_is_refused() -> None:
+    """The clock of that row's origin was far ahead."""
     stage = Stage(peers=[W1])
     stage.hears(G0, attach(OURS))
     ahead = THERE._replace(stamp=stamp(2 * KNOBS.horizon_ms))
-    stage.hears(G0, attach(number=2, beaten=[ahead]))
+    stage.hears(G0, attach(number=2, superseded=[ahead]))
     assert stage.ended(OURS)

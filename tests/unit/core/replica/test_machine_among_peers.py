@@ -1,4 +1,4 @@
-"""One replica among its peers: gossip, readiness, what was left behind, whom it can hear."""
+"""Tests a replica among its peers: gossip, readiness, orphans and reachability."""
 
 from __future__ import annotations
 
@@ -53,21 +53,21 @@ G0_LATER = life("a/g0", 2)
 
 
 def deltas(said: Said, which: int = PRESENCE) -> list[GossipDelta]:
-    """What goes to peers of one map."""
+    """Return the deltas sent to peers for one map."""
     return [
         message for _, message in said if isinstance(message, GossipDelta) and message.map == which
     ]
 
 
 def acks(said: Said) -> list[GossipAck]:
-    """Answers to peers."""
+    """Return the acknowledgements sent to peers."""
     return [message for _, message in said if isinstance(message, GossipAck)]
 
 
 def reaches(stage: Stage, instant: int) -> dict[int, Reach]:
-    """What G0, which beats, hears of whom nobody hears until an instant, by number of segment.
+    """Advance to `instant`, and return each `Reach` sent to G0, by sequence number.
 
-    It acknowledges nothing, so that it hears all of it again and again.
+    G0 beats but acknowledges nothing, so earlier segments are resent.
     """
     return {
         message.sequence: message.body.reach
@@ -82,8 +82,7 @@ def reaches(stage: Stage, instant: int) -> dict[int, Reach]:
 # --- gossip
 
 
-def test_a_delta_is_answered_with_what_has_been_seen() -> None:
-    """The rows are here then."""
+def test_a_delta_is_merged_and_acknowledged_with_the_vector() -> None:
     stage = Stage(peers=[W1])
     theirs = entry(origin=W1)
     said = stage.hears(W1, gossip(theirs, transfer=4))
@@ -93,8 +92,8 @@ def test_a_delta_is_answered_with_what_has_been_seen() -> None:
     assert stage.entry(theirs) == theirs
 
 
-def test_a_promise_that_is_accepted_wants_no_answer_and_one_that_is_not_gets_one() -> None:
-    """The peer must learn that it builds on what we have not seen."""
+def test_a_promise_is_answered_only_if_it_is_refused() -> None:
+    """The peer must learn that our vector does not cover its base."""
     stage = Stage(peers=[W1])
     assert acks(stage.hears(W1, gossip(transfer=0))) == []
     base = VersionVector({Origin(W1): stamp(5)})
@@ -103,8 +102,8 @@ def test_a_promise_that_is_accepted_wants_no_answer_and_one_that_is_not_gets_one
     assert Origin(W1) not in answer.seen
 
 
-def test_what_is_not_for_this_life_or_not_from_a_peer_changes_nothing() -> None:
-    """A late last part must not count at a life that lacks the parts before it."""
+def test_a_delta_for_another_incarnation_or_from_an_unknown_node_is_ignored() -> None:
+    """An incarnation must not accept a late final part without the earlier parts."""
     stage = Stage(peers=[W1])
     stranger = gossip(entry(origin=W2), sender=W2)
     assert stage.hears(W2, stranger) == []
@@ -114,7 +113,7 @@ def test_what_is_not_for_this_life_or_not_from_a_peer_changes_nothing() -> None:
 
 
 def test_a_write_reaches_the_peers_within_the_gossip_interval_and_once() -> None:
-    """As soon as it is answered, nothing more is sent."""
+    """No rows are sent after the acknowledgement."""
     stage = Stage(peers=[W1])
     stage.hears(W1, gossip(transfer=0))
     stage.passes(100)
@@ -127,7 +126,7 @@ def test_a_write_reaches_the_peers_within_the_gossip_interval_and_once() -> None
 
 
 def test_what_a_peer_tells_is_not_told_back_but_to_the_others() -> None:
-    """That part of our log goes with the next rows: a peer wants all again that misses one."""
+    """The next delta covers the skipped range of our log, because a gap can force a restart."""
     stage = Stage(peers=[W1, W2])
     stage.hears(W1, gossip(transfer=0))
     stage.hears(W2, gossip(sender=W2, transfer=0))
@@ -141,8 +140,8 @@ def test_what_a_peer_tells_is_not_told_back_but_to_the_others() -> None:
     assert (sent.receiver, sent.stretch[0]) == (W1, ends.get(name_of(W1), 0))
 
 
-def test_a_change_that_a_peer_tells_reaches_those_that_watch() -> None:
-    """Entries and choices alike."""
+def test_a_change_from_a_peer_reaches_the_watching_gateways() -> None:
+    """This applies to both entries and intents."""
     stage = Stage(peers=[W1])
     stage.hears(G0, attach(topics=[LOBBY, ALICE]))
     stage.flushes()
@@ -153,13 +152,13 @@ def test_a_change_that_a_peer_tells_reaches_those_that_watch() -> None:
 
 
 def without_keys(message: GossipDelta) -> GossipDelta:
-    """As a peer sends it that takes the entries for known here."""
+    """Remove the full keys, as a peer does for entries that it expects us to have."""
     message.delta.rows.ids = None
     return message
 
 
-def test_an_entry_that_is_not_known_is_asked_for_and_never_guessed() -> None:
-    """The refusal makes the sender begin again, with full keys; it is no fault to report."""
+def test_an_unknown_entry_without_its_full_key_is_refused() -> None:
+    """The sender then restarts with full keys. This is not reported as an error."""
     stage = Stage(peers=[W1])
     theirs = entry(origin=W1, holder=life("a/g7"))
     (answer,) = acks(stage.hears(W1, without_keys(gossip(theirs))))
@@ -174,8 +173,8 @@ def test_an_entry_that_is_not_known_is_asked_for_and_never_guessed() -> None:
     assert (stage.reports, stage.machine.inspect().deltas_refused) == ([], 0)
 
 
-def test_of_a_crowd_that_comes_at_once_watchers_hear_of_theirs() -> None:
-    """And a gateway that has lost entries to it hears who beat them; all of it is held."""
+def test_a_gateway_receives_only_its_topics_from_a_large_batch() -> None:
+    """It also receives the rows that superseded its entries. The replica stores the whole batch."""
     stage = Stage(peers=[W1])
     stage.hears(G0, attach(HOME, topics=[LOBBY]))
     stage.flushes()
@@ -195,8 +194,7 @@ def test_of_a_crowd_that_comes_at_once_watchers_hear_of_theirs() -> None:
     assert len(stage.machine.maps()[PRESENCE]) == 102
 
 
-def test_a_crowd_that_names_a_gateway_which_knows_nothing_of_it_ends() -> None:
-    """Whatever merge brings it, be it of many rows at once."""
+def test_a_large_batch_of_entries_that_their_gateway_did_not_announce_is_ended() -> None:
     stage = Stage(peers=[W1])
     stage.hears(G0, attach())
     crowd = [
@@ -208,7 +206,7 @@ def test_a_crowd_that_names_a_gateway_which_knows_nothing_of_it_ends() -> None:
 
 
 def test_hashes_under_another_secret_are_refused_and_reported_once() -> None:
-    """By name, with what to do; nothing has changed, and the next good delta is taken."""
+    """The report names the peer and the remedy. Nothing changes, and a valid delta is accepted."""
     stage = Stage(peers=[W1])
     foreign = LWWMap(drift_ms_max=0, hasher=KeyHasher(b"of another cluster"))
     bad = msgspec.structs.replace(
@@ -231,7 +229,7 @@ def test_hashes_under_another_secret_are_refused_and_reported_once() -> None:
 
 
 def ready_after(*messages: GossipDelta) -> bool:
-    """Whether a newcomer may vouch for absence when it has got these."""
+    """Return whether a new replica is synced after these messages."""
     stage = Stage(first=False, peers=[W1])
     for message in messages:
         stage.hears(message.sender, message)
@@ -257,15 +255,15 @@ def test_a_newcomer_is_ready_when_it_has_both_maps_of_a_ready_peer() -> None:
     ],
     ids=["a greeting", "of an unready peer", "with parts to come", "refused"],
 )
-def test_what_a_newcomer_may_lack_something_after_does_not_make_it_ready(
+def test_an_incomplete_sync_does_not_make_a_new_replica_ready(
     entries: GossipDelta,
 ) -> None:
-    """Absence of data is never an offline."""
+    """Missing data must never appear as offline."""
     assert not ready_after(entries, gossip(which=DURABLE))
 
 
-def test_replicas_that_have_all_started_anew_are_ready_after_their_grace() -> None:
-    """There is nobody who knows more; the gateways have announced what they hold."""
+def test_replicas_that_all_restarted_are_ready_after_the_startup_grace_period() -> None:
+    """No replica has more data, and the gateways have announced their entries."""
     stage = Stage(first=False, peers=[W1])
     stage.hears(W1, gossip(ready=False))
     stage.passes(KNOBS.startup_grace_ms - 1)
@@ -274,41 +272,41 @@ def test_replicas_that_have_all_started_anew_are_ready_after_their_grace() -> No
     assert (early, stage.machine.is_ready) == (False, True)
 
 
-def test_a_newcomer_that_hears_no_peer_is_never_ready() -> None:
-    """The peer may live behind a cut, and know what we do not."""
+def test_a_new_replica_that_reaches_no_peer_is_never_ready() -> None:
+    """The peer may be alive behind a partition, with rows that we lack."""
     stage = Stage(first=False, peers=[W1])
     stage.passes(10 * KNOBS.startup_grace_ms)
     assert not stage.machine.is_ready
 
 
-def test_gateways_hear_when_their_replica_may_vouch() -> None:
-    """What was unknown becomes offline then, or online."""
+def test_gateways_are_notified_when_their_replica_is_synced() -> None:
+    """Unknown users then become offline or online."""
     stage = Stage(first=False, peers=[W1])
     stage.hears(G0, attach())
     stage.hears(W1, gossip(), gossip(which=DURABLE))
     assert [reach.ready for reach in reaches(stage, 600).values()] == [False, True]
 
 
-# --- entries of old lives
+# --- entries of old incarnations
 
 
 def left_behind(*, first: bool = True, origin: NodeId = W0) -> Stage:
-    """The second life of W0, which gets from W1 an entry that nobody announced again."""
+    """Return W0's second incarnation, with an entry from W1 that no gateway has announced."""
     stage = Stage(node=W0_LATER, first=first, peers=[W1])
     stage.hears(W1, gossip(HOME._replace(origin=Origin(origin)), receiver=W0_LATER))
     return stage
 
 
 def hear_of(stage: Stage, instant: int, *, silent_since: int | None = None) -> None:
-    """Time passes, and every half second W1 says that G0 beats, or since when it is silent."""
+    """Advance the clock while W1 reports every 500 ms that G0 is beating or silent."""
     report = GatewayReport(G0, None if silent_since is None else at(silent_since).wall)
     while stage.at < instant:
         stage.hears(W1, gossip(receiver=W0_LATER, transfer=0, holders=[report]))
         stage.passes(min(stage.at + 500, instant))
 
 
-def test_an_entry_of_an_old_life_ends_after_the_grace_if_its_gateway_started_anew() -> None:
-    """Whoever had it has had the time to come back."""
+def test_an_orphan_ends_after_the_grace_period_if_its_gateway_restarted() -> None:
+    """Its client has had time to resume."""
     stage = left_behind()
     stage.hears(G0_LATER, Beat(G0_LATER, W0_LATER, {}))
     stage.passes(KNOBS.grace_gateway_ms - 1)
@@ -320,8 +318,7 @@ def test_an_entry_of_an_old_life_ends_after_the_grace_if_its_gateway_started_ane
     assert decode_end(held.value).reason == "gateway_lost"
 
 
-def test_a_newer_life_of_a_gateway_may_be_known_by_hearsay() -> None:
-    """A peer reports it, and it never came here."""
+def test_a_newer_gateway_incarnation_counts_if_only_a_peer_reports_it() -> None:
     stage = left_behind()
     report = GatewayReport(G0_LATER, None)
     stage.hears(W1, gossip(receiver=W0_LATER, transfer=0, holders=[report]))
@@ -329,8 +326,8 @@ def test_a_newer_life_of_a_gateway_may_be_known_by_hearsay() -> None:
     assert stage.ended(HOME)
 
 
-def test_an_entry_of_an_old_life_ends_after_the_longest_wait_if_nobody_hears_its_gateway() -> None:
-    """Not after the grace: the gateway may be cut off."""
+def test_an_orphan_ends_after_the_unreachable_timeout_if_its_gateway_is_silent() -> None:
+    """The grace period is not enough, because the gateway may be partitioned."""
     stage = left_behind()
     hear_of(stage, KNOBS.unreachable_ms_max - 1, silent_since=0)
     assert not stage.ended(HOME)
@@ -338,28 +335,28 @@ def test_an_entry_of_an_old_life_ends_after_the_longest_wait_if_nobody_hears_its
     assert stage.ended(HOME)
 
 
-def test_an_entry_of_an_old_life_stays_while_somebody_hears_its_gateway() -> None:
-    """It will be announced again, or end by its holder's word."""
+def test_an_orphan_stays_while_its_gateway_beats_at_any_replica() -> None:
+    """Its holder will announce it again or end it."""
     stage = left_behind()
     hear_of(stage, KNOBS.unreachable_ms_max + 5_000)
     assert not stage.ended(HOME)
 
 
-def test_an_old_life_whose_clock_was_ahead_is_known_by_its_silence() -> None:
+def test_an_old_incarnation_with_a_fast_clock_is_recognised_by_its_silence() -> None:
     """Its incarnation compares greater than ours."""
     stage = left_behind(origin=life("a/w0", 9))
     hear_of(stage, KNOBS.unreachable_ms_max + KNOBS.gossip_idle_ms, silent_since=0)
     assert stage.ended(HOME)
 
 
-def test_entries_of_other_workers_are_not_ours_to_clear_away() -> None:
-    """They come back and do it themselves."""
+def test_orphans_of_other_workers_are_not_ended() -> None:
+    """Those workers end them after their restart."""
     stage = left_behind(origin=W1)
     hear_of(stage, KNOBS.unreachable_ms_max + 5_000, silent_since=0)
     assert not stage.ended(HOME)
 
 
-def test_a_replica_that_may_not_vouch_clears_nothing_away() -> None:
+def test_an_unsynced_replica_ends_no_orphans() -> None:
     """It does not know yet what was announced elsewhere."""
     stage = left_behind(first=False)
     stage.hears(G0_LATER, Beat(G0_LATER, W0_LATER, {}))
@@ -368,11 +365,11 @@ def test_a_replica_that_may_not_vouch_clears_nothing_away() -> None:
     assert not stage.ended(HOME)
 
 
-# --- whom nobody can hear
+# --- reachability
 
 
-def test_gateways_hear_which_peers_are_silent_and_when_they_are_back() -> None:
-    """With the wall time of the last word, which bounds how old what they show may be."""
+def test_gateways_are_notified_when_a_peer_falls_silent_and_returns() -> None:
+    """The time of its last activity bounds how outdated their data may be."""
     stage = Stage(peers=[W1])
     stage.hears(G0, attach())
     stage.hears(W1, gossip(entry(origin=W1, written=100)))
@@ -383,8 +380,8 @@ def test_gateways_hear_which_peers_are_silent_and_when_they_are_back() -> None:
     assert [reach.origins for reach in found.values()] == [{}, silent, {}]
 
 
-def test_gateways_hear_of_a_silent_gateway_after_lease_and_grace() -> None:
-    """A short silence is nobody's business."""
+def test_gateways_are_notified_of_a_silent_gateway_after_lease_and_grace_period() -> None:
+    """A short silence has no effect."""
     stage = Stage(node=W0_LATER, peers=[W1])
     stage.hears(G0, attach(gateway=G0))
     other = life("a/g1")
@@ -397,8 +394,8 @@ def test_gateways_hear_of_a_silent_gateway_after_lease_and_grace() -> None:
 
 
 @pytest.mark.parametrize("leaves", [False, True], ids=["falls silent", "leaves the cluster"])
-def test_a_peer_that_is_not_there_vouches_for_no_gateway(*, leaves: bool) -> None:
-    """Its last report said that the gateway beats, and nobody would ever correct it."""
+def test_the_report_of_an_absent_peer_keeps_no_gateway_alive(*, leaves: bool) -> None:
+    """Its last report has the gateway beating, and would never be corrected."""
     stage = Stage(peers=[W1])
     other = life("a/g1")
     stage.hears(G0, attach())
@@ -414,12 +411,12 @@ def test_a_peer_that_is_not_there_vouches_for_no_gateway(*, leaves: bool) -> Non
 
 
 def clock_ahead(written: int) -> GossipDelta:
-    """A peer's entry with a stamp of that instant."""
+    """Return a peer's delta with an entry stamped at this instant."""
     return gossip(entry(session="s9", origin=W1, written=written, holder=life("a/g7")))
 
 
-def test_a_replica_whose_clock_is_far_behind_takes_no_gateway_in() -> None:
-    """The gateway repeats itself, and is heard when the clock is right."""
+def test_a_replica_with_its_clock_far_behind_accepts_no_attachment() -> None:
+    """The gateway retries, and succeeds once the clock is correct."""
     stage = Stage(peers=[W1])
     stage.hears(W1, clock_ahead(1_500))
     behind = WALL - 600
@@ -429,8 +426,8 @@ def test_a_replica_whose_clock_is_far_behind_takes_no_gateway_in() -> None:
     assert stage.hears(G0, attach(HOME)) == [(name_of(G0), Attached(SHARD, W0, G0, 1))]
 
 
-def test_a_replica_whose_clock_is_far_behind_acknowledges_no_operations() -> None:
-    """They would be lost; so they are carried out when they come again."""
+def test_a_replica_with_its_clock_far_behind_acknowledges_no_operations() -> None:
+    """Otherwise they would be lost. They are applied when the gateway resends them."""
     stage = Stage(peers=[W1])
     stage.hears(W1, clock_ahead(1_500))
     stage.hears(G0, attach())
@@ -443,8 +440,7 @@ def test_a_replica_whose_clock_is_far_behind_acknowledges_no_operations() -> Non
     assert not stage.ended(HOME)
 
 
-def test_a_replica_whose_clock_is_far_behind_ends_nothing() -> None:
-    """What it cannot stamp it leaves for later, and forgets nothing of it."""
+def test_a_replica_with_its_clock_far_behind_defers_tombstones() -> None:
     stage = Stage(peers=[W1])
     stage.hears(G0, attach(HOME))
     until = KNOBS.gateway_lease_ms + KNOBS.unreachable_ms_max
@@ -457,11 +453,10 @@ def test_a_replica_whose_clock_is_far_behind_ends_nothing() -> None:
     assert stage.ended(HOME)
 
 
-# --- pictures and invariants
+# --- inspection and invariants
 
 
-def test_a_picture_shows_what_is_here_and_who_was_heard() -> None:
-    """For people and metrics; nothing decides by it."""
+def test_inspect_reports_rows_gateways_and_peers() -> None:
     stage = Stage(peers=[W1, W2])
     stage.hears(G0, attach(HOME, entry(session="s2"), topics=[LOBBY]))
     stage.operates(end(HOME, written=2))
@@ -482,15 +477,15 @@ def test_a_picture_shows_what_is_here_and_who_was_heard() -> None:
 
 
 def test_equal_histories_give_equal_digests_on_different_replicas() -> None:
-    """That is how agreement is seen."""
+    """Digests show whether replicas have converged."""
     one, other = Stage(peers=[W2]), Stage(node=W1, peers=[W2])
     for stage in (one, other):
         stage.hears(W2, gossip(entry(origin=W2), sender=W2, receiver=stage.node))
     assert one.machine.inspect().digest == other.machine.inspect().digest
 
 
-def test_a_key_that_is_announced_and_not_in_the_map_is_found() -> None:
-    """It could never be told nor ended."""
+def test_check_detects_an_announced_key_that_is_not_in_the_map() -> None:
+    """Such an entry could be neither published nor ended."""
     stage = Stage()
     stage.hears(G0, attach())
     attachment = stage.machine._attached.get(G0)
@@ -500,44 +495,44 @@ def test_a_key_that_is_announced_and_not_in_the_map_is_found() -> None:
         stage.machine.check()
 
 
-# --- what clients say to each other
+# --- broadcasts
 
-SAYING = Broadcasts(
+BROADCASTS = Broadcasts(
     SHARD, [Word(LOBBY, "hello", b"1"), Word(Topic("default/room:den"), "ho", b"2")]
 )
 
 
-def test_what_a_gateway_says_goes_to_the_peers_whole_and_to_the_gateways_that_watch() -> None:
-    """Each of those hears what was said in rooms of its own; the one that said it, nothing."""
+def test_broadcasts_from_a_gateway_go_to_all_peers_and_to_watching_gateways() -> None:
+    """A gateway receives only those for its rooms, and the sender receives none."""
     stage = Stage(peers=[W1, W2])
     stage.hears(G0, attach(topics=[LOBBY]))
     stage.hears(G1, attach(gateway=G1, topics=[LOBBY]))
     before = stage.machine.maps()[PRESENCE].log_position
-    assert stage.hears(G0, SAYING) == [
-        (name_of(W1), SAYING),
-        (name_of(W2), SAYING),
-        (name_of(G1), Broadcasts(SHARD, SAYING.said[:1])),
+    assert stage.hears(G0, BROADCASTS) == [
+        (name_of(W1), BROADCASTS),
+        (name_of(W2), BROADCASTS),
+        (name_of(G1), Broadcasts(SHARD, BROADCASTS.said[:1])),
     ]
     assert stage.machine.maps()[PRESENCE].log_position == before
 
 
-def test_what_a_peer_passes_on_goes_to_gateways_and_no_further() -> None:
-    """Else it would go round for ever."""
+def test_broadcasts_from_a_peer_go_only_to_gateways() -> None:
+    """Otherwise they would circulate forever."""
     stage = Stage(peers=[W1, W2])
     stage.hears(G0, attach(topics=[LOBBY]))
-    assert stage.hears(W1, SAYING) == [(name_of(G0), Broadcasts(SHARD, SAYING.said[:1]))]
+    assert stage.hears(W1, BROADCASTS) == [(name_of(G0), Broadcasts(SHARD, BROADCASTS.said[:1]))]
 
 
-def test_what_a_stranger_says_is_passed_over() -> None:
-    """A gateway that is not attached here, say: its own replica sees to it."""
+def test_broadcasts_from_an_unattached_gateway_are_ignored() -> None:
+    """Its own replica forwards them."""
     stage = Stage(peers=[W1])
     stage.hears(G0, attach(topics=[LOBBY]))
-    assert stage.hears(G1, SAYING) == []
+    assert stage.hears(G1, BROADCASTS) == []
 
 
-def test_a_silent_gateway_is_not_talked_to() -> None:
-    """Nobody would hear it, and it is not repeated."""
+def test_broadcasts_are_not_sent_to_a_silent_gateway() -> None:
+    """They would be lost, since broadcasts are not resent."""
     stage = Stage(peers=[W1])
     stage.hears(G0, attach(topics=[LOBBY]))
     stage.passes(KNOBS.gateway_lease_ms + 500)
-    assert stage.hears(W1, SAYING) == []
+    assert stage.hears(W1, BROADCASTS) == []

@@ -1,4 +1,4 @@
-"""Notices: when app servers are told of a user, by whom, how often, and under which name."""
+"""Tests the debouncing, numbering and retrying of webhook notifications."""
 
 from __future__ import annotations
 
@@ -27,26 +27,26 @@ DEBOUNCE = KNOBS.webhook_debounce_ms
 ALICE = unstamped(entry("alice", topic=OWN))
 
 
-class Speaker(Stage):
-    """The only replica of its shard, and what it tells app servers."""
+class Notifier(Stage):
+    """The only replica of its shard, with webhooks enabled."""
 
     def __init__(self) -> None:
-        #: How far its wall clock is wrong.
+        #: How far its wall clock is ahead.
         self.ahead_ms = 0
         super().__init__(speaks=True)
         self.hears(G0, attach())
 
     def happens(self, event: ReplicaEvent, *, wall: int | None = None) -> Said:
-        """One event, now."""
+        """Handle one event with the shifted wall clock."""
         assert wall is None
         return super().happens(event, wall=WALL + self.at + self.ahead_ms)
 
     def writes(self, *rows: Row) -> None:
-        """A gateway writes; the time of gathering passes."""
+        """Deliver rows from a gateway."""
         self.operates(*rows)
 
     def waits(self, span_ms: int) -> list[Notify]:
-        """What is told within this time, while the gateway beats."""
+        """Advance the clock while the gateway beats, and return the notifications sent."""
         before = len(self.told)
         end_at = self.at + span_ms
         while self.at < end_at:
@@ -55,38 +55,41 @@ class Speaker(Stage):
         return self.told[before:]
 
     def answers(self, notify: Notify, *, taken: bool = True, reason: str = "") -> None:
-        """The receiver answers."""
+        """Deliver the receiver's answer."""
         self.happens(NoticeAnswered(SHARD, notify.id, taken=taken, reason=reason))
 
 
-def test_a_user_who_comes_and_stays_is_told_of_once() -> None:
-    """After the time of debouncing; the answer settles it."""
-    stage = Speaker()
+def test_a_lasting_status_is_notified_once_after_the_debounce() -> None:
+    stage = Notifier()
     stage.writes(ALICE)
     assert stage.waits(DEBOUNCE - 100) == []
-    (notice,) = stage.waits(200)
-    assert (notice.user, notice.namespace, notice.status, notice.previous) == (
+    (notification,) = stage.waits(200)
+    assert (
+        notification.user,
+        notification.namespace,
+        notification.status,
+        notification.previous,
+    ) == (
         "alice",
         "default",
         "online",
         "offline",
     )
-    assert notice.number == notice.at // 1_000
-    stage.answers(notice)
+    assert notification.number == notification.at // 1_000
+    stage.answers(notification)
     assert stage.waits(60_000) == []
 
 
 def test_who_flickers_is_not_told_of() -> None:
-    """A return within the time of debouncing never happened; nor what does not change the fold."""
-    stage = Speaker()
+    stage = Notifier()
     stage.writes(ALICE)
     stage.writes(unstamped(end(ALICE, written=2)))
     assert stage.waits(3 * DEBOUNCE) == []
 
 
 def test_each_change_that_lasts_has_a_number_of_its_own() -> None:
-    """And says what was told before."""
-    stage = Speaker()
+    """Each notification also carries the previous status."""
+    stage = Notifier()
     stage.writes(ALICE)
     (first,) = stage.waits(DEBOUNCE + 100)
     stage.answers(first)
@@ -100,9 +103,9 @@ def test_each_change_that_lasts_has_a_number_of_its_own() -> None:
 
 
 @pytest.mark.parametrize("ahead_ms", [0, -1_500, 1_500])
-def test_a_choice_that_ends_by_itself_is_told_of(ahead_ms: int) -> None:
-    """Nobody writes anything then. It ends when the clock says so, also if that was set."""
-    stage = Speaker()
+def test_the_expiry_of_an_intent_is_notified(ahead_ms: int) -> None:
+    """No row is written at expiry. It follows the wall clock, even if that was set."""
+    stage = Notifier()
     stage.writes(ALICE)
     until = stage.at + 20_000
     stage.operates(durable=[unstamped(intent("alice", status="dnd", until=until))])
@@ -114,27 +117,27 @@ def test_a_choice_that_ends_by_itself_is_told_of(ahead_ms: int) -> None:
     assert (first.status, second.status) == ("dnd", "online")
 
 
-def test_what_is_not_taken_is_tried_again_later_and_later() -> None:
-    """Under the same id, with distances that double up to a limit."""
-    stage = Speaker()
+def test_a_failed_notification_is_retried_with_backoff() -> None:
+    """The id stays the same, and the delay doubles up to a limit."""
+    stage = Notifier()
     stage.writes(ALICE)
     (first,) = stage.waits(DEBOUNCE + 100)
     times = []
-    notice = first
+    notification = first
     for _ in range(6):
-        stage.answers(notice, taken=False, reason="503")
+        stage.answers(notification, taken=False, reason="503")
         began = stage.at
         while not (again := stage.waits(250)):
             pass
-        (notice,) = again
+        (notification,) = again
         times.append(stage.at - began)
-        assert notice.id == first.id
+        assert notification.id == first.id
     assert all(later > 1.5 * earlier for earlier, later in pairwise(times))
 
 
-def test_what_changed_meanwhile_is_told_in_its_place() -> None:
-    """The old is not told any more, and the receiver can see by the number that it is one."""
-    stage = Speaker()
+def test_a_retry_carries_the_current_status() -> None:
+    """The old notification is not resent, and the receiver can order the two by number."""
+    stage = Notifier()
     stage.writes(ALICE)
     (first,) = stage.waits(DEBOUNCE + 100)
     stage.answers(first, taken=False, reason="503")
@@ -150,8 +153,8 @@ def test_what_changed_meanwhile_is_told_in_its_place() -> None:
 
 
 def test_an_answer_that_never_comes_counts_as_a_failure() -> None:
-    """Whoever carries notices may lose one; a late answer to it changes nothing."""
-    stage = Speaker()
+    """The driver may lose a notification. A late failure changes nothing."""
+    stage = Notifier()
     stage.writes(ALICE)
     (first,) = stage.waits(DEBOUNCE + 100)
     (again,) = stage.waits(NOTICE_ANSWER_MS_MAX + 2_000)
@@ -161,9 +164,9 @@ def test_an_answer_that_never_comes_counts_as_a_failure() -> None:
     assert stage.waits(60_000) == []
 
 
-def test_a_receiver_that_is_slow_has_taken_it_all_the_same() -> None:
-    """Its answer comes when the notice counts as lost, and is to be sent again a moment later."""
-    stage = Speaker()
+def test_a_late_acceptance_cancels_the_retry() -> None:
+    """The answer arrives after the timeout, but before the retry."""
+    stage = Notifier()
     stage.writes(ALICE)
     (first,) = stage.waits(DEBOUNCE + 100)
     assert stage.waits(NOTICE_ANSWER_MS_MAX + 100) == []
@@ -171,15 +174,15 @@ def test_a_receiver_that_is_slow_has_taken_it_all_the_same() -> None:
     assert stage.waits(60_000) == []
 
 
-def test_what_is_never_taken_dies_after_days_and_is_kept_for_people_to_see() -> None:
-    stage = Speaker()
+def test_a_notification_that_keeps_failing_is_kept_as_dead() -> None:
+    stage = Notifier()
     stage.writes(ALICE)
-    (notice,) = stage.waits(DEBOUNCE + 100)
+    (notification,) = stage.waits(DEBOUNCE + 100)
     attempts = 0
     first_at = stage.at
     while stage.machine.inspect().notices.dead_total == 0:
         attempts += 1
-        stage.answers(notice, taken=False, reason="503")
+        stage.answers(notification, taken=False, reason="503")
         stage.at += 2 * NOTICE_RETRY_MS_MAX
         stage.happens(DeadlineReached())
     assert stage.at - first_at >= NOTICE_SPAN_MS_MAX
@@ -190,28 +193,27 @@ def test_what_is_never_taken_dies_after_days_and_is_kept_for_people_to_see() -> 
     assert len(view.dead) <= DEAD_NOTICES_MAX
 
 
-def test_a_receiver_that_asks_for_time_is_left_alone_for_so_long() -> None:
-    stage = Speaker()
+def test_retry_after_pauses_all_notifications() -> None:
+    stage = Notifier()
     stage.writes(ALICE)
-    (notice,) = stage.waits(DEBOUNCE + 100)
-    stage.happens(NoticeAnswered(SHARD, notice.id, taken=False, retry_after_ms=60_000))
+    (notification,) = stage.waits(DEBOUNCE + 100)
+    stage.happens(NoticeAnswered(SHARD, notification.id, taken=False, retry_after_ms=60_000))
     stage.writes(unstamped(entry("bob", topic="default/user:bob")))
     assert stage.waits(59_000) == []
     assert {one.user for one in stage.waits(5_000)} == {"alice", "bob"}
 
 
-def test_a_receiver_that_is_gone_hears_nothing_more() -> None:
-    stage = Speaker()
+def test_a_receiver_that_is_gone_gets_no_more_notifications() -> None:
+    stage = Notifier()
     stage.writes(ALICE)
-    (notice,) = stage.waits(DEBOUNCE + 100)
-    stage.happens(NoticeAnswered(SHARD, notice.id, taken=False, reason="410", is_gone=True))
+    (notification,) = stage.waits(DEBOUNCE + 100)
+    stage.happens(NoticeAnswered(SHARD, notification.id, taken=False, reason="410", is_gone=True))
     stage.writes(unstamped(end(ALICE, written=2)))
     assert stage.waits(10 * NOTICE_ANSWER_MS_MAX) == []
     assert [dead.reason for dead in stage.machine.inspect().notices.dead] == ["410"]
 
 
-def test_a_replica_that_is_not_asked_to_tells_nobody() -> None:
-    """Nor writes any record."""
+def test_a_replica_without_webhooks_sends_no_notifications() -> None:
     stage = Stage()
     stage.hears(G0, attach())
     stage.operates(ALICE)

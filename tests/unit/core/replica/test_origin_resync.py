@@ -1,4 +1,4 @@
-"""All rows of an origin anew, in as many parts as it takes."""
+"""Tests a full resync of an origin that arrives in several parts."""
 
 from __future__ import annotations
 
@@ -9,99 +9,99 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.replica.origin_resync import OriginResync
 from tests.unit.core.builders import HASHER, W0, W1, entry
 
-HERS = Origin(W1)
+ORIGIN = Origin(W1)
 HOUR = 3_600_000
 ONE, TWO, THREE = (entry(f"user{number}", origin=W1, written=number + 1) for number in range(3))
 
 
 def note(
-    renewal: OriginResync,
+    resync: OriginResync,
     after: int,
     reached: int,
     *rows: Row,
     lost: tuple[Row, ...] = (),
     at_ms: int = 0,
 ) -> None:
-    """A part with these rows of which some lost."""
+    """Record a part with these rows, of which `lost` lost the merge."""
     packed = PackedRows.of(Rows.of(rows), HASHER)
     places = np.array([rows.index(row) for row in lost], dtype=np.int64)
-    renewal.note(after, reached, [HERS], packed, places, Instant(at_ms))
+    resync.note(after, reached, [ORIGIN], packed, places, Instant(at_ms))
 
 
-def kept(renewal: OriginResync, after: int) -> list[Key]:
-    """Whose rows count as come before a part that begins there."""
-    words = renewal.kept(after, [HERS]).tolist()
+def kept(resync: OriginResync, after: int) -> list[Key]:
+    """Return the keys that count as received before a part that starts at `after`."""
+    words = resync.kept(after, [ORIGIN]).tolist()
     return [row.key for row in (ONE, TWO, THREE) for word in words if word == hashed(row)]
 
 
 def hashed(row: Row) -> list[int]:
-    """The hash of its key."""
+    """Return the hash of a row's key."""
     return list(HASHER.words_of(row.key))
 
 
-def continues(renewal: OriginResync, after: int, *origins: Origin, at_ms: int = 0) -> bool:
-    """Whether a part may begin there."""
-    return renewal.continues(after, origins or [HERS], Instant(at_ms), expires_ms=HOUR)
+def continues(resync: OriginResync, after: int, *origins: Origin, at_ms: int = 0) -> bool:
+    """Return whether a part may start at `after`."""
+    return resync.continues(after, origins or [ORIGIN], Instant(at_ms), expires_ms=HOUR)
 
 
 def test_rows_of_parts_without_a_gap_are_kept() -> None:
-    """Each part goes on where one before it ended, or earlier: parts may come again."""
-    renewal = OriginResync()
-    note(renewal, 0, 5, ONE)
-    assert continues(renewal, 5)
-    note(renewal, 5, 9, TWO)
-    note(renewal, 5, 9, TWO)
-    assert kept(renewal, 9) == [ONE.key, TWO.key]
+    """A part starts at or before the end of an earlier one, since parts may be resent."""
+    resync = OriginResync()
+    note(resync, 0, 5, ONE)
+    assert continues(resync, 5)
+    note(resync, 5, 9, TWO)
+    note(resync, 5, 9, TWO)
+    assert kept(resync, 9) == [ONE.key, TWO.key]
 
 
-def test_a_part_is_missing_where_one_begins_beyond_what_came() -> None:
-    """Nothing may be dropped then; from 0 it can always begin again."""
-    renewal = OriginResync()
-    note(renewal, 0, 5, ONE)
-    assert not continues(renewal, 6)
-    note(renewal, 6, 9, TWO)
-    assert not continues(renewal, 9)
-    assert continues(renewal, 0)
-    note(renewal, 0, 2, THREE)
-    assert kept(renewal, 9) == [THREE.key]
+def test_a_part_that_starts_beyond_the_received_range_is_a_gap() -> None:
+    """No rows may be dropped after a gap. A restart from 0 is always accepted."""
+    resync = OriginResync()
+    note(resync, 0, 5, ONE)
+    assert not continues(resync, 6)
+    note(resync, 6, 9, TWO)
+    assert not continues(resync, 9)
+    assert continues(resync, 0)
+    note(resync, 0, 2, THREE)
+    assert kept(resync, 9) == [THREE.key]
 
 
 def test_a_late_copy_of_the_first_part_makes_no_gap_where_nothing_is_replaced() -> None:
-    """What is left out of a part its receiver has, unless it has to have it anew."""
-    renewal = OriginResync()
-    note(renewal, 0, 9, ONE)
-    note(renewal, 0, 5, ONE)
-    assert renewal.continues(9, [], Instant(0), expires_ms=HOUR)
-    assert not continues(renewal, 9)
+    """The receiver already has the rows in between. They matter only for a full resync."""
+    resync = OriginResync()
+    note(resync, 0, 9, ONE)
+    note(resync, 0, 5, ONE)
+    assert resync.continues(9, [], Instant(0), expires_ms=HOUR)
+    assert not continues(resync, 9)
 
 
-def test_an_origin_that_was_not_to_be_replaced_from_the_start_is_not_whole() -> None:
-    """What came of it before was not noted."""
-    renewal = OriginResync()
-    note(renewal, 0, 5, ONE)
-    assert not continues(renewal, 5, HERS, Origin(W0))
+def test_an_origin_cannot_join_a_resync_after_the_first_part() -> None:
+    """Its rows in earlier parts were not recorded."""
+    resync = OriginResync()
+    note(resync, 0, 5, ONE)
+    assert not continues(resync, 5, ORIGIN, Origin(W0))
 
 
-def test_only_what_stands_of_the_right_origin_counts_as_come() -> None:
-    """A row that lost says nothing of the one that is held; a row of others is none of it."""
-    renewal = OriginResync()
-    note(renewal, 0, 5, ONE, TWO, entry("other", origin=W0), lost=(TWO,))
-    assert kept(renewal, 9) == [ONE.key]
+def test_only_winning_rows_of_the_resynced_origin_count_as_received() -> None:
+    """A row that lost the merge does not confirm the stored row."""
+    resync = OriginResync()
+    note(resync, 0, 5, ONE, TWO, entry("other", origin=W0), lost=(TWO,))
+    assert kept(resync, 9) == [ONE.key]
 
 
-def test_what_came_in_a_transfer_that_broke_off_is_not_spared_by_the_next_one() -> None:
-    """One that begins again brings all that stands; what it does not bring has ended."""
-    renewal = OriginResync()
-    note(renewal, 0, 5, ONE)
-    assert kept(renewal, 0) == []
+def test_a_restarted_transfer_keeps_no_rows_of_the_interrupted_one() -> None:
+    """The new transfer has every current row, so any other row has ended."""
+    resync = OriginResync()
+    note(resync, 0, 5, ONE)
+    assert kept(resync, 0) == []
 
 
-def test_a_transfer_does_not_go_on_after_the_horizon() -> None:
-    """Ends of rows that came with its first part may be forgotten; others may go on for ever."""
-    renewal = OriginResync()
-    note(renewal, 0, 5, ONE, at_ms=100)
-    note(renewal, 5, 9, TWO, at_ms=200)
-    assert continues(renewal, 9, at_ms=99 + HOUR)
-    assert not continues(renewal, 9, at_ms=100 + HOUR)
-    assert renewal.continues(9, [], Instant(100 + HOUR), expires_ms=HOUR)
-    assert continues(renewal, 0, at_ms=100 + HOUR)
+def test_a_resync_does_not_resume_after_the_horizon() -> None:
+    """Tombstones for its first rows may have been dropped. Ordinary transfers have no limit."""
+    resync = OriginResync()
+    note(resync, 0, 5, ONE, at_ms=100)
+    note(resync, 5, 9, TWO, at_ms=200)
+    assert continues(resync, 9, at_ms=99 + HOUR)
+    assert not continues(resync, 9, at_ms=100 + HOUR)
+    assert resync.continues(9, [], Instant(100 + HOUR), expires_ms=HOUR)
+    assert continues(resync, 0, at_ms=100 + HOUR)

@@ -1,4 +1,4 @@
-"""What outlived who it belongs to."""
+"""Tests the search for orphaned entries and unreachable nodes."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ OURS, OLD, THEIRS, ABROAD = (
 
 
 class Scene:
-    """A later life of W0, which knows entries of four origins."""
+    """A later incarnation of W0 that stores entries of four origins."""
 
     def __init__(self) -> None:
         self.store = ShardStore(LATER, horizon=KNOBS.horizon, hasher=HASHER)
         self.store.merge(PRESENCE, packed_of(OURS, OLD, THEIRS, ABROAD), at(10))
         self.attached, self.holders = AttachedGateways(KNOBS), GatewayReports()
-        self.leftovers = Orphans(
+        self.orphans = Orphans(
             LATER,
             self.store,
             attached=self.attached,
@@ -40,19 +40,19 @@ class Scene:
         )
 
     def old(self, ready_for_ms: int) -> list[Row]:
-        """What is left of old lives, so long after the readiness of this one."""
-        return self.leftovers.of_old_incarnations(at(10), ready_for_ms=ready_for_ms)
+        """Return the orphans of old incarnations after being ready for this long."""
+        return self.orphans.of_old_incarnations(at(10), ready_for_ms=ready_for_ms)
 
 
-def test_of_a_gateway_that_is_given_up_only_our_own_entries_are_ours_to_end() -> None:
-    """The others have replicas of their own."""
+def test_only_entries_with_our_origin_are_ended_for_a_lost_gateway() -> None:
+    """Other replicas are responsible for the rest."""
     scene = Scene()
-    assert scene.leftovers.of_gateway(G0) == [OURS]
-    assert scene.leftovers.of_gateway(G1) == []
+    assert scene.orphans.of_gateway(G0) == [OURS]
+    assert scene.orphans.of_gateway(G1) == []
 
 
-def test_what_an_old_life_left_ends_when_its_gateway_is_known_dead_and_the_grace_is_over() -> None:
-    """Or, if nobody hears the gateway, when that has lasted as long as can be waited."""
+def test_an_orphan_of_a_dead_gateway_ends_after_the_grace_period() -> None:
+    """If the gateway is merely silent, the orphan ends after `unreachable_ms_max`."""
     scene = Scene()
     assert scene.old(KNOBS.unreachable_ms_max - 1) == []
     assert scene.old(KNOBS.unreachable_ms_max) == [OLD]
@@ -62,20 +62,20 @@ def test_what_an_old_life_left_ends_when_its_gateway_is_known_dead_and_the_grace
 
 
 def test_clients_of_a_gateway_that_has_just_died_have_their_grace() -> None:
-    """An old life of the worker may have served it until then, unheard by this one (seed 8359)."""
+    """An old incarnation of the worker may have served the gateway until then, unseen by us."""
     scene = Scene()
     scene.attached.note_incarnation(NodeId(life("a/g0", 2)), at(11 - KNOBS.grace_gateway_ms))
     assert scene.old(KNOBS.unreachable_ms_max - 1) == []
 
 
 def test_what_a_later_life_left_counts_from_its_own_end() -> None:
-    """An old life that runs on beside it has been ready for long, and may hear of that end only."""
+    """An old incarnation that keeps running has long been ready, so readiness is no measure."""
     scene = Scene()
     later = entry("erin", origin=life("a/w0", 3), holder=G0, written=9)
     scene.store.merge(PRESENCE, packed_of(later), at(10))
 
     def ended(now: int) -> list[Row]:
-        return scene.leftovers.of_old_incarnations(at(now), ready_for_ms=KNOBS.horizon_ms)
+        return scene.orphans.of_old_incarnations(at(now), ready_for_ms=KNOBS.horizon_ms)
 
     most_ms = KNOBS.unreachable_ms_max
     assert [ended(now) for now in (10, 9 + most_ms, 10 + most_ms)] == [[OLD], [OLD], [OLD, later]]
@@ -85,46 +85,45 @@ def test_what_a_later_life_left_counts_from_its_own_end() -> None:
 
 
 def test_a_later_life_of_which_a_gateway_has_told_is_not_over_since_it_was_never_heard() -> None:
-    """Its gateway has turned to the old life that runs on, and shows what it has (seed 827)."""
+    """Its gateway has attached to the old incarnation, which still runs, and forwards the rows."""
     scene = Scene()
     later = entry("erin", origin=life("a/w0", 3), holder=G0, written=9)
     scene.store.merge_forwarded(PRESENCE, Rows.of([later]), at(10))
 
     def ended(now: int) -> list[Row]:
-        return scene.leftovers.of_old_incarnations(at(now), ready_for_ms=KNOBS.horizon_ms)
+        return scene.orphans.of_old_incarnations(at(now), ready_for_ms=KNOBS.horizon_ms)
 
     most_ms = KNOBS.unreachable_ms_max
     assert [ended(now) for now in (10, 8 + most_ms, 9 + most_ms)] == [[OLD], [OLD], [OLD, later]]
 
 
-def test_what_an_old_life_left_stays_while_anybody_hears_its_gateway() -> None:
-    """It may be attached there."""
+def test_an_orphan_stays_while_its_gateway_beats_elsewhere() -> None:
     scene = Scene()
     scene.holders.note(name_of(W1), [GatewayReport(G0, None)])
     assert scene.old(KNOBS.unreachable_ms_max) == []
 
 
-def test_entries_of_zones_are_found_by_their_home() -> None:
-    """Whoever holds them; but not while that home is heard, by whatever way."""
+def test_entries_of_retired_zones_are_found_by_their_origin() -> None:
+    """The holder is irrelevant, but the origin must be silent."""
     scene = Scene()
     silent = at(10 + KNOBS.unreachable_after_ms)
-    assert scene.leftovers.of_zones([ZoneId("b")], silent) == [ABROAD]
-    assert scene.leftovers.of_zones([ZoneId("b")], at(10)) == []
-    assert scene.leftovers.of_zones([], silent) == []
+    assert scene.orphans.of_zones([ZoneId("b")], silent) == [ABROAD]
+    assert scene.orphans.of_zones([ZoneId("b")], at(10)) == []
+    assert scene.orphans.of_zones([], silent) == []
 
 
-def test_who_cannot_be_heard_is_told_apart_from_who_can() -> None:
-    """Homes, holders and zones, each after a silence of its own."""
+def test_reach_lists_silent_origins_holders_and_zones() -> None:
+    """Each kind has its own timeout."""
     scene = Scene()
-    assert scene.leftovers.living([W1, FAR], at(10)) == [name_of(W1)]
-    first = scene.leftovers.reach(at(10), ready=True, peers=[W1], zones=[ZoneId("b")])
+    assert scene.orphans.living([W1, FAR], at(10)) == [name_of(W1)]
+    first = scene.orphans.reach(at(10), ready=True, peers=[W1], zones=[ZoneId("b")])
     assert (first.ready, first.origins, first.holders, first.zones) == (True, {}, {}, {})
     scene.holders.note(name_of(W1), [GatewayReport(G1, WallMs(WALL))])
     silent = at(
         10 + max(KNOBS.unreachable_after_ms, KNOBS.gateway_lease_ms + KNOBS.grace_gateway_ms)
     )
-    assert scene.leftovers.living([W1, FAR], silent) == []
-    found = scene.leftovers.reach(silent, ready=False, peers=[W1], zones=[ZoneId("b")])
+    assert scene.orphans.living([W1, FAR], silent) == []
+    found = scene.orphans.reach(silent, ready=False, peers=[W1], zones=[ZoneId("b")])
     assert not found.ready
     assert set(found.origins) == {W0, W1, FAR}
     assert set(found.holders) == {G1}

@@ -1,4 +1,4 @@
-"""A gateway that holds a crowd, and what it and a replica tell each other in parts."""
+"""Tests large updates that a gateway and a replica exchange in parts."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ HOME = entry(topic=user_topic("default", "alice"))
 
 
 def crowd(count: int) -> list[Row]:
-    """So many people of this gateway."""
+    """Return `count` entries of this gateway."""
     return [unstamped(entry(f"user-{number:04}")) for number in range(count)]
 
 
 def parts(link: Upstream, instant: int) -> list[Operations]:
-    """Everything that follows an announcement, the replica being quick."""
+    """Return the parts that follow an announcement, acknowledging each immediately."""
     found: list[Operations] = []
     while (due := link.deadline()) is not None and due <= instant:
         segments = sent(link, instant)
@@ -47,8 +47,8 @@ def parts(link: Upstream, instant: int) -> list[Operations]:
     return found
 
 
-def test_of_a_crowd_the_first_are_announced_and_the_others_follow() -> None:
-    """Rows are made when it is their turn; the last segment says that this is all."""
+def test_a_large_announcement_continues_in_segments() -> None:
+    """Rows are built lazily, and the last segment marks the announcement as complete."""
     link = lost_link()
     link.choose(name(W0), W0)
     held = iter(crowd(2 * ROWS_PER_SEGMENT_MAX + 1))
@@ -61,8 +61,8 @@ def test_of_a_crowd_the_first_are_announced_and_the_others_follow() -> None:
     assert [second.whole, third.whole] == [False, True]
 
 
-def test_what_changed_goes_before_the_rest_of_an_announcement_and_ends_behind_it() -> None:
-    """Whoever left one device for another of this gateway never looks gone."""
+def test_changes_precede_the_rest_of_an_announcement_and_tombstones_follow_it() -> None:
+    """A user that switched devices on this gateway never appears offline."""
     link = lost_link()
     people = crowd(2 * ROWS_PER_SEGMENT_MAX)
     left = end(unstamped(entry("alice")), written=0)
@@ -78,7 +78,7 @@ def test_what_changed_goes_before_the_rest_of_an_announcement_and_ends_behind_it
 
 
 def test_parts_wait_for_the_replica_and_acknowledgements_do_not() -> None:
-    """It has a turn for others between two of them; what we owe it is said meanwhile."""
+    """The replica can do other work between two parts."""
     link = attached_link()
     for row in crowd(4 * ROWS_PER_SEGMENT_MAX):
         link.write(row, Instant(5))
@@ -94,8 +94,8 @@ def test_parts_wait_for_the_replica_and_acknowledgements_do_not() -> None:
     assert len(operations(sent(link, 5))) == 1
 
 
-def test_a_crowd_that_was_not_told_to_the_end_is_announced_anew() -> None:
-    """The next replica may know nothing of it; ends that waited are not lost."""
+def test_an_interrupted_announcement_starts_again_at_the_next_replica() -> None:
+    """That replica may have none of the entries. Buffered tombstones are kept."""
     link = lost_link()
     left = end(unstamped(entry("alice")), written=0)
     link.write(left, Instant(0))
@@ -111,8 +111,8 @@ def test_a_crowd_that_was_not_told_to_the_end_is_announced_anew() -> None:
 # --- a replica's side
 
 
-def test_nothing_ends_before_a_gateway_has_told_all_that_it_holds() -> None:
-    """What has not come yet is still to come; only the last part says that the rest has left."""
+def test_no_entry_ends_before_the_announcement_is_complete() -> None:
+    """A missing entry may still arrive in a later part."""
     stage = Stage(peers=[W1])
     stage.hears(W1, gossip(HOME._replace(origin=Origin(W1)), entry(session="s2", origin=W1)))
     stage.hears(G0, attach(entry("bob"), more=True))
@@ -123,8 +123,8 @@ def test_nothing_ends_before_a_gateway_has_told_all_that_it_holds() -> None:
     assert stage.ended(entry(session="s2"))
 
 
-def test_what_a_peer_tells_of_a_gateway_that_is_still_telling_does_not_end_either() -> None:
-    """The peer had it from the gateway itself, before that came here."""
+def test_an_entry_from_a_peer_does_not_end_during_an_announcement() -> None:
+    """The peer received it before the gateway attached here."""
     stage = Stage(peers=[W1])
     stage.hears(G0, attach(entry("bob"), more=True))
     stage.hears(W1, gossip(HOME._replace(origin=Origin(W1))))
@@ -133,10 +133,10 @@ def test_what_a_peer_tells_of_a_gateway_that_is_still_telling_does_not_end_eithe
     assert stage.ended(HOME)
 
 
-def test_topics_that_a_gateway_knows_are_looked_up_some_at_a_time(
+def test_resumed_topics_are_looked_up_in_batches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It hears of each of them once, complete, whatever changes before its turn."""
+    """Each topic is sent once and complete, even if it changes before its batch."""
     monkeypatch.setattr(attached_gateways, "TOPICS_PER_SEGMENT_MAX", 1)
     topics = [Topic(f"default/room:{number}") for number in range(3)]
     stage = Stage()
@@ -157,8 +157,8 @@ def test_topics_that_a_gateway_knows_are_looked_up_some_at_a_time(
     assert [row.key[1] for row in last.rows] == ["carol"]
 
 
-def test_they_wait_for_a_gateway_that_is_still_telling_what_it_holds() -> None:
-    """Who has not been told yet must not be called offline."""
+def test_readiness_waits_for_an_incomplete_announcement() -> None:
+    """A user that is not yet announced must not appear offline."""
     stage = Stage(first=False, peers=[W1])
     stage.hears(W1, gossip(ready=False))
     stage.hears(G0, attach(entry(), more=True))
@@ -170,11 +170,11 @@ def test_they_wait_for_a_gateway_that_is_still_telling_what_it_holds() -> None:
     assert (early, stage.machine.is_ready) == (False, True)
 
 
-# --- who watches there
+# --- a subscriber's side
 
 
-def test_of_news_in_parts_nothing_is_told_before_the_last_one() -> None:
-    """A cursor that came in between would not cover them, and who brought it would hear twice."""
+def test_an_update_in_parts_is_published_after_the_last_part() -> None:
+    """A cursor issued in between would not cover the rows, so a resume would repeat them."""
     stage = gateway_stage.Stage()
     carol = stage.enters("carol")
     stage.says(carol, Sub(topics=["room:lobby"]))

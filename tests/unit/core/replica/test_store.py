@@ -1,4 +1,4 @@
-"""What a replica knows: two maps, one clock that stamps both, and who was heard."""
+"""Tests the store of a shard: its maps, its clock, the liveness of origins and the horizon."""
 
 from __future__ import annotations
 
@@ -47,14 +47,14 @@ DRIFT_MS = HORIZON.drift_ms_max
 
 
 def store() -> ShardStore:
-    """The store of W0, with nothing in it."""
+    """Return an empty store of W0."""
     return ShardStore(W0, horizon=HORIZON, hasher=HASHER)
 
 
 # --- writing
 
 
-def test_what_is_written_is_stamped_as_ours_in_order() -> None:
+def test_written_rows_get_our_origin_and_ascending_stamps() -> None:
     """The gateway's rows come without a stamp and without an origin."""
     mine = store()
     rows = [unstamped(entry(session=session)) for session in ("s1", "s2")]
@@ -69,7 +69,7 @@ def test_what_is_written_is_stamped_as_ours_in_order() -> None:
 
 
 def test_of_rows_of_one_key_the_last_is_written() -> None:
-    """One batch has one version of each key, in the place of the last."""
+    """A batch has one version of each key, at the position of the last."""
     mine = store()
     early, late = entry(device="phone"), entry(device="web")
     other = entry(session="s2")
@@ -98,7 +98,7 @@ def test_both_maps_are_stamped_by_one_clock() -> None:
 
 
 def test_a_clock_far_behind_what_was_seen_does_not_stamp() -> None:
-    """Its stamps would be refused by those whose clocks are right; it stamps when it is near."""
+    """Replicas with correct clocks would refuse its stamps. It stamps again once close enough."""
     mine = store()
     mine.merge(PRESENCE, packed_of(entry(written=10_000, origin=W1)), at(10_000))
     assert not mine.is_clock_usable(at(10_000, wall=WALL + 7_999))
@@ -125,7 +125,7 @@ def test_a_clock_at_the_edge_of_the_drift_bound_does_not_stamp() -> None:
 
 
 def test_a_merged_delta_moves_vector_and_clock() -> None:
-    """Whatever is stamped next comes after what was seen."""
+    """The next stamp is greater than every observed one."""
     mine = store()
     theirs = entry(origin=W1, written=500)
     changes = mine.merge(PRESENCE, packed_of(theirs), at(0))
@@ -136,7 +136,7 @@ def test_a_merged_delta_moves_vector_and_clock() -> None:
 
 
 def test_a_delta_on_a_base_that_was_not_seen_changes_nothing() -> None:
-    """The peer is to send from another base; it is no fault of its clock."""
+    """The peer must retry from another base. This is not counted as a refusal."""
     mine = store()
     base = VersionVector({Origin(W1): stamp(3)})
     assert mine.merge(PRESENCE, packed_of(entry(origin=W1, written=4), base=base), at(10)) is None
@@ -144,7 +144,7 @@ def test_a_delta_on_a_base_that_was_not_seen_changes_nothing() -> None:
     assert mine.deltas_refused == 0
 
 
-def test_a_packed_of_a_clock_too_far_ahead_is_refused_and_counted() -> None:
+def test_a_delta_with_a_clock_too_far_ahead_is_refused_and_counted() -> None:
     """One clock far ahead would win every race, and drag all others along."""
     mine = store()
     ahead = pack_stamp(WALL + DRIFT_MS + 1, 0)
@@ -154,11 +154,11 @@ def test_a_packed_of_a_clock_too_far_ahead_is_refused_and_counted() -> None:
     assert mine.deltas_refused == 1
 
 
-# --- who is there
+# --- liveness of origins
 
 
 def test_origins_are_those_of_live_entries_only() -> None:
-    """Sorted; with the end of its last entry an origin goes."""
+    """They are sorted, and an origin is removed with its last live entry."""
     mine = store()
     first, second = entry(origin=W2, session="s1"), entry(origin=W1, session="s2")
     mine.merge(PRESENCE, packed_of(first, second), at(10))
@@ -169,15 +169,15 @@ def test_origins_are_those_of_live_entries_only() -> None:
 
 
 def test_an_entry_that_another_origin_takes_over_counts_for_that_one() -> None:
-    """A session that moved has one home."""
+    """A session that moved has only one origin."""
     mine = store()
     mine.merge(PRESENCE, packed_of(entry(origin=W1)), at(10))
     mine.merge(PRESENCE, packed_of(entry(origin=W2, written=2, resume=1)), at(10))
     assert mine.origins() == [Origin(W2)]
 
 
-def test_silent_origins_come_with_their_last_word_and_without_ourselves() -> None:
-    """A peer counts even without an entry here: it may have taken some in since."""
+def test_silent_origins_have_their_last_activity_and_exclude_ours() -> None:
+    """A peer counts even without entries here, because it may have accepted some since."""
     mine = store()
     mine.merge(PRESENCE, packed_of(entry(origin=W1, written=100)), at(100))
     mine.write(PRESENCE, [unstamped(entry(session="s2"))], at(100))
@@ -187,9 +187,9 @@ def test_silent_origins_come_with_their_last_word_and_without_ourselves() -> Non
 
 
 def test_an_old_life_of_a_peer_is_not_waited_for_once_a_new_one_is_heard_through_others() -> None:
-    """Between zones only bridges speak, so the others never hear from a new life itself.
+    """Only bridges gossip between zones, so other replicas see a new incarnation only indirectly.
 
-    Found by seed 102 of `presence sim`, 2026-11-24: rooms stayed `partial` for good.
+    Otherwise rooms would stay `partial` forever.
     """
     mine = store()
     old, new = life("a/w2"), life("a/w2", 9)
@@ -199,11 +199,8 @@ def test_an_old_life_of_a_peer_is_not_waited_for_once_a_new_one_is_heard_through
     assert mine.silent_origins([old], at(4_000), after_ms=3_000) == {}
 
 
-def test_nobody_of_another_zone_is_silent_before_it_is_known_that_the_zone_is_not() -> None:
-    """Behind a cut all fall silent together; one who died does so at the next word of others.
-
-    Found by a test of the page: the first of two workers behind a cut was told of alone.
-    """
+def test_the_origins_of_a_partitioned_zone_fall_silent_together() -> None:
+    """A single dead origin becomes silent when another origin of its zone is next active."""
     mine = store()
     first, second = life("b/w0"), life("b/w1")
     rows = [entry(origin=first, written=300), entry(origin=second, session="s2", written=100)]
@@ -216,8 +213,8 @@ def test_nobody_of_another_zone_is_silent_before_it_is_known_that_the_zone_is_no
     assert mine.silent_origins([], at(3_350), after_ms=3_000) == {second: WALL + 100}
 
 
-def test_a_promise_makes_silence_tell() -> None:
-    """An idle origin is heard by its promises: rows or not, in both maps."""
+def test_a_promise_keeps_an_idle_origin_active() -> None:
+    """It advances the component in both maps, without rows."""
     theirs = ShardStore(W1, horizon=HORIZON, hasher=HASHER)
     theirs.promise(at(5_000))
     mine = store()
@@ -228,8 +225,8 @@ def test_a_promise_makes_silence_tell() -> None:
     assert theirs.durable.vector == theirs.presence.vector
 
 
-def test_the_age_of_a_word_is_counted_by_wall_clocks_and_never_negative() -> None:
-    """Nobody was heard: no age. A word from a clock ahead of ours has age 0."""
+def test_the_age_of_the_last_message_uses_wall_clocks_and_is_never_negative() -> None:
+    """It is None before the first message, and 0 for a clock ahead of ours."""
     mine = store()
     assert mine.last_message_age_ms(name_of(W1), at(0)) is None
     mine.merge(PRESENCE, packed_of(entry(origin=W1, written=100)), at(0))
@@ -240,8 +237,8 @@ def test_the_age_of_a_word_is_counted_by_wall_clocks_and_never_negative() -> Non
 # --- invariants
 
 
-def test_a_count_that_has_gone_wrong_is_found() -> None:
-    """Origins would be asked for that have nothing, or not asked for."""
+def test_check_detects_a_wrong_count_of_live_rows() -> None:
+    """The list of origins with live entries would be wrong."""
     mine = store()
     mine.write(PRESENCE, [unstamped(entry())], at(0))
     mine._live_by_origin["a/w9/1"] += 1
@@ -249,8 +246,8 @@ def test_a_count_that_has_gone_wrong_is_found() -> None:
         mine.check()
 
 
-def test_a_clock_behind_its_own_stamps_is_found() -> None:
-    """It would give out a stamp twice."""
+def test_check_detects_a_clock_behind_its_own_stamps() -> None:
+    """Such a clock would issue a stamp twice."""
     mine = store()
     mine.write(PRESENCE, [unstamped(entry())], at(0))
     mine.clock = HybridClock(drift_ms_max=DRIFT_MS, last=Stamp(1))
@@ -263,8 +260,7 @@ def test_a_clock_behind_its_own_stamps_is_found() -> None:
 HOUR = HORIZON.horizon_ms
 
 
-def test_an_end_is_forgotten_after_its_retention_and_what_lives_is_not() -> None:
-    """A little before it is still there."""
+def test_a_tombstone_is_dropped_after_its_retention_and_a_live_row_is_kept() -> None:
     mine = store()
     mine.write(PRESENCE, [unstamped(entry()), unstamped(entry(session="s2"))], at(0))
     mine.write(PRESENCE, [unstamped(end(entry(), written=1))], at(1))
@@ -275,7 +271,7 @@ def test_an_end_is_forgotten_after_its_retention_and_what_lives_is_not() -> None
     mine.check()
 
 
-def test_of_an_origin_that_was_not_heard_within_the_horizon_nothing_is_told() -> None:
+def test_an_origin_beyond_the_horizon_is_not_reported_to_peers() -> None:
     """Its rows stay; our own component always counts."""
     mine = store()
     mine.write(PRESENCE, [unstamped(entry(session="s2"))], at(0))
@@ -285,8 +281,8 @@ def test_of_an_origin_that_was_not_heard_within_the_horizon_nothing_is_told() ->
     assert len(mine.presence) == 2
 
 
-def test_what_builds_on_an_origin_beyond_the_horizon_is_refused() -> None:
-    """Ends between may be forgotten; nothing changes."""
+def test_a_delta_based_on_an_origin_beyond_the_horizon_is_refused() -> None:
+    """Tombstones written since that base may have been dropped."""
     mine = store()
     row = entry(origin=W1, written=100)
     mine.merge(PRESENCE, packed_of(row), at(100))
@@ -295,8 +291,8 @@ def test_what_builds_on_an_origin_beyond_the_horizon_is_refused() -> None:
     assert mine.presence.get(row.key) == row
 
 
-def test_rows_that_went_with_an_origin_beyond_the_horizon_are_replaced_by_those_that_came() -> None:
-    """Whoever has heard it tells all of it; what is missing has ended."""
+def test_the_rows_of_an_origin_beyond_the_horizon_are_replaced() -> None:
+    """A peer that trusts the origin sends all its rows, so a missing row has ended."""
     mine = store()
     mine.merge(PRESENCE, packed_of(entry(origin=W1, written=100)), at(100))
     new = packed_of(entry("bob", origin=W1, written=101 + HOUR))
@@ -307,8 +303,8 @@ def test_rows_that_went_with_an_origin_beyond_the_horizon_are_replaced_by_those_
     mine.check()
 
 
-def test_a_dead_life_goes_with_its_rows_and_is_not_learnt_again() -> None:
-    """Once another life of its worker was heard, and it was not for the horizon."""
+def test_a_dead_incarnation_is_dropped_with_its_rows_and_not_reintroduced() -> None:
+    """It is dead once it is beyond the horizon and its worker has another incarnation."""
     mine = store()
     old = packed_of(entry(origin=W1, written=100))
     mine.merge(PRESENCE, old, at(100))
@@ -326,7 +322,7 @@ def test_a_dead_life_goes_with_its_rows_and_is_not_learnt_again() -> None:
 
 
 def test_an_end_that_a_dead_life_wrote_unheard_is_forgotten_by_its_own_stamp() -> None:
-    """A gateway showed it; a replica that was away for less than the horizon may lack it."""
+    """A replica that was away for less than the horizon may still lack it."""
     mine, late = store(), 50
     mine.merge(PRESENCE, packed_of(entry(origin=W1, written=0)), at(0))
     mine.merge_forwarded(PRESENCE, Rows.of([end(entry(origin=W1), written=late)]), at(late))
@@ -337,8 +333,8 @@ def test_an_end_that_a_dead_life_wrote_unheard_is_forgotten_by_its_own_stamp() -
         assert (mine.presence.rows_total, Origin(W1) in mine.presence.vector) == (rows, rows == 2)
 
 
-def test_who_has_yet_to_forget_a_dead_life_is_not_refused_for_it() -> None:
-    """Its delta builds on our having seen that life, as we have; the answer says that we forgot."""
+def test_a_delta_based_on_a_forgotten_incarnation_is_accepted() -> None:
+    """We did see that incarnation. Our answer shows the peer that we have forgotten it."""
     mine = store()
     old = packed_of(entry(origin=W1, written=100))
     mine.merge(PRESENCE, old, at(100))
@@ -346,14 +342,13 @@ def test_who_has_yet_to_forget_a_dead_life_is_not_refused_for_it() -> None:
     mine.merge(PRESENCE, packed_of(entry("bob", origin=newer, written=200 + HOUR)), late)
     mine.forget(late, peers=[], retired=[])
     carol = entry("carol", origin=newer, written=201 + HOUR)
-    news = packed_of(carol, base=old.new.merge(mine.presence.vector))
-    assert mine.merge(PRESENCE, news, at(201 + HOUR)) is not None
+    delta = packed_of(carol, base=old.new.merge(mine.presence.vector))
+    assert mine.merge(PRESENCE, delta, at(201 + HOUR)) is not None
     assert [row.key[1] for row in mine.presence.live_rows()] == ["bob", "carol"]
     assert Origin(W1) not in mine.presence.vector
 
 
-def test_so_many_ends_go_in_one_step_and_the_rest_in_the_next() -> None:
-    """A step is short, however much there is to forget."""
+def test_tombstones_are_dropped_in_bounded_batches() -> None:
     mine = store()
     count = DROPPED_ROWS_MAX + 10
     rows = [entry(session=f"s{number}") for number in range(count)]
@@ -366,8 +361,8 @@ def test_so_many_ends_go_in_one_step_and_the_rest_in_the_next() -> None:
     assert mine.presence.rows_total == 0
 
 
-def test_choices_are_never_forgotten() -> None:
-    """The durable map has no horizon, whoever wrote it."""
+def test_intents_are_never_dropped() -> None:
+    """The durable map has no horizon."""
     mine = store()
     mine.merge(DURABLE, packed_of(intent()), at(0))
     for number in (1, 2):
@@ -375,57 +370,57 @@ def test_choices_are_never_forgotten() -> None:
     assert len(mine.durable) == 1
 
 
-# --- origins of which only rows are held
+# --- bare origins: rows without a component
 
 
 def part_of(*rows: Row) -> PackedDelta:
-    """A part that claims nothing yet: its last one may never come."""
+    """Return a non-final part, which does not advance the vector."""
     return packed_of(*rows, new=NOTHING)
 
 
-HERS = Origin(W1)
+ORIGIN = Origin(W1)
 OLD_ROW, NEW_ROW = entry("alice", origin=W1, written=0), entry("bob", origin=W1, written=5)
 
 
 def with_a_part() -> ShardStore:
-    """It has the first part of what a peer had that heard W1 at 100."""
+    """Return a store with the first part from a peer that saw W1 active at 100."""
     mine = store()
-    mine.merge(PRESENCE, part_of(OLD_ROW), at(100), told=VersionVector({HERS: stamp(100)}))
+    mine.merge(PRESENCE, part_of(OLD_ROW), at(100), told=VersionVector({ORIGIN: stamp(100)}))
     return mine
 
 
-def test_an_origin_without_a_component_counts_from_what_its_first_teller_had_heard() -> None:
-    """Later parts bring the first rows no news; and once it is heard, it is as any other."""
+def test_a_bare_origin_is_dated_by_the_sender_of_its_first_rows() -> None:
+    """Later parts do not refresh the first rows. With a component it is like any other origin."""
     mine = with_a_part()
-    assert mine.bare_origins() == [HERS]
-    mine.merge(PRESENCE, part_of(NEW_ROW), at(900), told=VersionVector({HERS: stamp(900)}))
+    assert mine.bare_origins() == [ORIGIN]
+    mine.merge(PRESENCE, part_of(NEW_ROW), at(900), told=VersionVector({ORIGIN: stamp(900)}))
     assert mine.beyond(PRESENCE, at(99 + HOUR)) == []
-    assert mine.beyond(PRESENCE, at(100 + HOUR)) == [HERS]
-    mine.merge(PRESENCE, packed_of(NEW_ROW, new=VersionVector({HERS: stamp(1_000)})), at(1_000))
+    assert mine.beyond(PRESENCE, at(100 + HOUR)) == [ORIGIN]
+    mine.merge(PRESENCE, packed_of(NEW_ROW, new=VersionVector({ORIGIN: stamp(1_000)})), at(1_000))
     assert (mine.bare_origins(), mine.beyond(PRESENCE, at(999 + HOUR))) == ([], [])
 
 
-def test_what_a_gateway_shows_of_an_origin_counts_from_its_stamp() -> None:
-    """Nobody has said that he heard it later."""
+def test_a_bare_origin_of_forwarded_rows_is_dated_by_their_stamps() -> None:
+    """There is no evidence of later activity."""
     mine = store()
     mine.merge_forwarded(PRESENCE, Rows.of([NEW_ROW]), at(50))
     assert mine.beyond(PRESENCE, at(4 + HOUR)) == []
-    assert mine.beyond(PRESENCE, at(5 + HOUR)) == [HERS]
+    assert mine.beyond(PRESENCE, at(5 + HOUR)) == [ORIGIN]
 
 
-def test_of_who_was_shown_by_gateways_peers_are_told_what_is_within_the_horizon() -> None:
-    """One old row does not hold back those who came of late; of who was heard all waits."""
+def test_forwarded_rows_within_the_horizon_are_not_withheld() -> None:
+    """An old row does not hold back newer ones. An origin dated by a peer is withheld entirely."""
     mine, late = store(), at(10 + HOUR)
     mine.merge_forwarded(PRESENCE, Rows.of([OLD_ROW, NEW_ROW]), at(50))
     assert mine.withheld(PRESENCE, at(60)) == VersionVector()
     withheld = mine.withheld(PRESENCE, late)
-    assert [withheld.covers(HERS, stamp(ms)) for ms in (10, 11)] == [True, False]
-    assert with_a_part().withheld(PRESENCE, at(100 + HOUR)).covers(HERS, stamp(10 * HOUR))
+    assert [withheld.covers(ORIGIN, stamp(ms)) for ms in (10, 11)] == [True, False]
+    assert with_a_part().withheld(PRESENCE, at(100 + HOUR)).covers(ORIGIN, stamp(10 * HOUR))
     assert mine.withheld(DURABLE, late) == VersionVector()
 
 
 def test_of_a_dead_origin_that_gateways_showed_each_row_is_forgotten_by_its_own_stamp() -> None:
-    """Who came a moment ago does not leave because somebody else has been there for long."""
+    """A recent entry is not dropped because another entry is old."""
     mine = store()
     mine.merge_forwarded(PRESENCE, Rows.of([OLD_ROW, NEW_ROW]), at(50))
     newer = packed_of(entry("carol", origin=life(name_of(W1), 9), written=60))
@@ -437,49 +432,49 @@ def test_of_a_dead_origin_that_gateways_showed_each_row_is_forgotten_by_its_own_
 
 
 def test_rows_without_a_component_are_replaced_after_the_horizon_and_not_before() -> None:
-    """Ends that came meanwhile are remembered by whoever tells the rest for that long."""
+    """Until then, the peer that sends the rest still has the tombstones."""
     for late, left in ((99 + HOUR, ["alice", "bob"]), (100 + HOUR, ["bob"])):
         mine = with_a_part()
-        new = packed_of(NEW_ROW, new=VersionVector({HERS: stamp(late)}))
+        new = packed_of(NEW_ROW, new=VersionVector({ORIGIN: stamp(late)}))
         changes = mine.merge(PRESENCE, new, at(late), told=new.new)
         assert isinstance(changes, Changes)
         assert [row.key[1] for row in mine.presence.live_rows()] == left
         mine.check()
 
 
-def test_a_first_part_of_what_is_to_be_replaced_drops_nothing() -> None:
-    """What is missing from it may come with the next one."""
+def test_the_first_part_of_a_full_resync_drops_nothing() -> None:
+    """Missing rows may arrive in the next part."""
     mine = with_a_part()
     late = 100 + HOUR
-    told = VersionVector({HERS: stamp(late)})
-    changes = mine.merge(PRESENCE, part_of(NEW_ROW), at(late), told=told, renewal=OriginResync())
+    told = VersionVector({ORIGIN: stamp(late)})
+    changes = mine.merge(PRESENCE, part_of(NEW_ROW), at(late), told=told, resync=OriginResync())
     assert isinstance(changes, Changes)
     assert len(changes.dropped) == 0
     assert [row.key[1] for row in mine.presence.live_rows()] == ["alice", "bob"]
 
 
 @pytest.mark.parametrize("per_part", [5, 40])
-def test_who_was_away_for_longer_than_the_horizon_gets_all_in_parts_few_or_many_rows_each(
+def test_a_full_resync_works_with_small_and_large_parts(
     per_part: int,
 ) -> None:
-    """What ended meanwhile goes with the last part and is told as gone, and the counts are right.
+    """The last part drops the ended entries and reports them as gone. The counts stay correct.
 
-    W0 was cut off from W1 with 120 people there. A hundred and ten of them left, and ten came, and
-    the ends are forgotten. W2 has heard all of it.
+    W0 is partitioned from W1, which has 120 users. Of those, 109 leave and one moves to W2. Another
+    100 join, and the tombstones are dropped. W2 has seen all of it.
     """
     mine = store()
     people = [entry(f"user{number}", origin=W1, written=number) for number in range(120)]
     mine.merge(PRESENCE, packed_of(*people), at(200))
     late = at(200 + HOUR)
-    assert mine.beyond(PRESENCE, late) == [HERS]
+    assert mine.beyond(PRESENCE, late) == [ORIGIN]
     theirs = [
         *people[:10],
         *(entry(f"guest{n}", origin=W1, written=300 + n) for n in range(100)),
-        # Somebody went on at another worker, with what is held here still in his name.
+        # This user resumed at another worker, while our row still has the old origin.
         entry("user50", origin=W2, written=500, resume=1),
     ]
-    told = VersionVector({HERS: stamp(HOUR), Origin(W2): stamp(HOUR)})
-    renewal = OriginResync()
+    told = VersionVector({ORIGIN: stamp(HOUR), Origin(W2): stamp(HOUR)})
+    resync = OriginResync()
     gone: list[str] = []
     for after in range(0, len(theirs), per_part):
         rows = theirs[after : after + per_part]
@@ -487,19 +482,19 @@ def test_who_was_away_for_longer_than_the_horizon_gets_all_in_parts_few_or_many_
         part = packed_of(*rows, new=told if is_last else NOTHING)
         for _ in range(2):
             stretch = (after, after + len(rows))
-            changes = mine.merge(PRESENCE, part, late, told=told, stretch=stretch, renewal=renewal)
+            changes = mine.merge(PRESENCE, part, late, told=told, stretch=stretch, resync=resync)
             assert isinstance(changes, MergedBatch if len(rows) > PLAIN_ROWS_MAX else Changes)
-            news = merge_result_of(changes, Interest(np.empty(0, dtype=np.uint64), frozenset()))
-            gone += [row.key[1] for row in news.gone]
+            result = merge_result_of(changes, Interest(np.empty(0, dtype=np.uint64), frozenset()))
+            gone += [row.key[1] for row in result.gone]
             assert is_last or not gone
             mine.check()
     assert sorted(gone) == sorted(row.key[1] for row in people[10:] if row.key[1] != "user50")
     assert sorted(mine.presence.live_rows()) == sorted(theirs)
-    assert mine.origins() == [HERS, Origin(W2)]
+    assert mine.origins() == [ORIGIN, Origin(W2)]
 
 
 def test_a_dead_origin_without_a_component_is_forgotten_after_the_horizon() -> None:
-    """Its worker and its gateway died before anybody told the rest."""
+    """Its worker and its gateway died before the remaining parts were sent."""
     mine = with_a_part()
     newer = packed_of(entry("bob", origin=life(name_of(W1), 9), written=99 + HOUR))
     mine.merge(PRESENCE, newer, at(99 + HOUR))
@@ -511,15 +506,15 @@ def test_a_dead_origin_without_a_component_is_forgotten_after_the_horizon() -> N
 
 
 def test_a_life_that_was_taken_for_dead_by_its_clock_is_told_anew_once_that_is_right() -> None:
-    """Its rows were left out, and nobody would send them again; found by seed 8836."""
-    mine, renewal, late = store(), OriginResync(), at(2 * HOUR)
+    """Its rows were skipped, and without a refusal no peer would send them again."""
+    mine, resync, late = store(), OriginResync(), at(2 * HOUR)
     newer = VersionVector({Origin(life(name_of(W1), 9)): stamp(2 * HOUR)})
     mine.merge(PRESENCE, packed_of(new=newer), late)
 
     def hears(told_ms: int, *rows: Row, after: int) -> bool:
-        new = VersionVector({HERS: stamp(told_ms)})
+        new = VersionVector({ORIGIN: stamp(told_ms)})
         part = packed_of(*rows, new=new)
-        return mine.merge(PRESENCE, part, late, stretch=(after, 1), renewal=renewal) is not None
+        return mine.merge(PRESENCE, part, late, stretch=(after, 1), resync=resync) is not None
 
     assert hears(6, NEW_ROW, after=0)
     assert len(mine.presence) == 0
@@ -529,7 +524,7 @@ def test_a_life_that_was_taken_for_dead_by_its_clock_is_told_anew_once_that_is_r
     assert [row.key[1] for row in mine.presence.live_rows()] == ["bob"]
 
 
-def test_the_last_word_of_an_origin_without_a_component_is_that_of_whoever_told_of_it() -> None:
-    """Not the beginning of all clocks."""
+def test_the_last_activity_of_a_bare_origin_comes_from_its_sender() -> None:
+    """The missing component would give time 0."""
     mine = with_a_part()
     assert mine.silent_origins([], at(9_000), after_ms=1_000) == {W1: WALL + 100}

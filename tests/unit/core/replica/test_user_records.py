@@ -1,4 +1,4 @@
-"""What a replica writes into the durable map."""
+"""Tests the records that a replica writes to the durable map."""
 
 from __future__ import annotations
 
@@ -38,8 +38,8 @@ def test_an_intent_from_the_future_gets_the_time_of_its_arrival():
     assert written([], 2 * DRIFT_MS_MAX + 1) == [0]
 
 
-def test_when_a_device_goes_it_is_noted_for_its_user() -> None:
-    """Once, if several go; rooms have nothing to remember."""
+def test_devices_that_leave_produce_one_last_seen_record_per_user() -> None:
+    """Tombstones in rooms produce none."""
     topic = "default/user:alice"
     rows = [end(entry(topic=topic, session=session), written=2) for session in ("s1", "s2")]
     (record,) = records_of_last_seen(

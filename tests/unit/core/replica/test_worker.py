@@ -1,4 +1,4 @@
-"""A worker: the replicas of several shards in one process, behind one door."""
+"""Tests how a worker hosts replicas, routes messages and discovers zones."""
 
 from __future__ import annotations
 
@@ -57,12 +57,12 @@ EMPTY = Rows.of([])
 
 
 def cluster(*nodes: NodeId) -> ClusterChanged:
-    """The cluster has these workers, each on a host of its own."""
+    """Return a cluster of these workers, each on its own host."""
     return ClusterChanged([Worker(name_of(node), f"host of {node}") for node in nodes])
 
 
 def worker(*, replicas: int = 1, first: bool = True) -> WorkerMachine:
-    """The worker W0, before it knows of the cluster."""
+    """Return the worker W0 before its first `ClusterChanged`."""
     return WorkerMachine(
         W0,
         shards=SHARDS,
@@ -75,7 +75,7 @@ def worker(*, replicas: int = 1, first: bool = True) -> WorkerMachine:
 
 
 def alone(*, first: bool = True) -> WorkerMachine:
-    """The worker W0 with all shards, in a cluster of its own."""
+    """Return the worker W0 with all shards, in a cluster of its own."""
     machine = worker(first=first)
     machine.handle(cluster(W0), at(0))
     return machine
@@ -84,14 +84,14 @@ def alone(*, first: bool = True) -> WorkerMachine:
 def hear(
     machine: WorkerMachine, sender: NodeId, *messages: PeerMessage, now: int = 0
 ) -> list[Send]:
-    """What the worker does about a frame."""
+    """Deliver a frame and return the worker's sends."""
     sends = act(machine, MessagesReceived(sender, list(messages)), now)
     machine.check()
     return sends
 
 
 def act(machine: WorkerMachine, event: WorkerEvent, now: int = 0) -> list[Send]:
-    """What the worker sends; there is no other zone, so that it dials nobody."""
+    """Handle an event and return its effects, which must all be sends."""
     effects = machine.handle(event, at(now))
     sends = [effect for effect in effects if isinstance(effect, Send)]
     assert sends == effects
@@ -99,12 +99,12 @@ def act(machine: WorkerMachine, event: WorkerEvent, now: int = 0) -> list[Send]:
 
 
 def attach(shard: ShardId, number: int = 1, *, rows: Rows = EMPTY) -> Attach:
-    """G0 attaches."""
+    """Return an announcement of G0."""
     return Attach(shard, G0, number, rows, [], (NOTHING, NOTHING))
 
 
 def greeting(shard: ShardId, *, transfer: int = 0) -> GossipDelta:
-    """W1 greets the replica of a shard."""
+    """Return a greeting from W1 to the replica of a shard."""
     return GossipDelta(
         shard=shard,
         sender=W1,
@@ -119,7 +119,7 @@ def greeting(shard: ShardId, *, transfer: int = 0) -> GossipDelta:
 
 
 def test_a_worker_without_a_cluster_has_nothing_to_wait_for() -> None:
-    """It has no replica, and none that anybody could ask."""
+    """It has no replicas."""
     machine = worker()
     assert machine.deadline() is None
     assert machine.inspect().replicas == []
@@ -128,7 +128,7 @@ def test_a_worker_without_a_cluster_has_nothing_to_wait_for() -> None:
 
 
 def test_a_worker_has_exactly_the_shards_that_are_placed_on_it() -> None:
-    """All workers of a cluster compute the same places."""
+    """All workers of a cluster compute the same placement."""
     event = cluster(W0, W1, W2)
     machine = worker()
     machine.handle(event, at(0))
@@ -139,15 +139,14 @@ def test_a_worker_has_exactly_the_shards_that_are_placed_on_it() -> None:
 
 
 def test_a_shard_that_stays_keeps_its_replica() -> None:
-    """A change of the cluster does not empty anything."""
+    """A change of the cluster loses no state."""
     machine = alone()
     before = machine.replica(ALL[0])
     machine.handle(cluster(W0), at(5))
     assert machine.replica(ALL[0]) is before
 
 
-def test_the_first_workers_of_a_cluster_may_vouch_and_later_replicas_may_not() -> None:
-    """What comes to be here later has to synchronise like any newcomer."""
+def test_only_the_initial_replicas_of_a_cluster_start_synced() -> None:
     machine = worker()
     machine.handle(cluster(W0, W1, W2), at(0))
     first = [view.shard for view in machine.inspect().replicas]
@@ -160,7 +159,7 @@ def test_the_first_workers_of_a_cluster_may_vouch_and_later_replicas_may_not() -
 
 
 def test_a_worker_that_comes_late_has_everything_to_learn_and_is_not_missed_before() -> None:
-    """It is the first of its name, and others have taken people in without it."""
+    """It is the first incarnation, but other workers have already accepted sessions."""
     early, late = Worker(name_of(W0), "x"), Worker(name_of(W1), "")
     served = worker(replicas=2)
     served.handle(ClusterChanged([early, late]), at(0))
@@ -174,8 +173,8 @@ def test_a_worker_that_comes_late_has_everything_to_learn_and_is_not_missed_befo
     assert not newcomer.inspect().ready
 
 
-def test_a_beat_is_answered_with_the_life_and_the_shards_that_may_vouch() -> None:
-    """Whatever is attached."""
+def test_a_beat_is_answered_with_the_incarnation_and_the_synced_shards() -> None:
+    """The answer does not depend on attachments."""
     assert hear(alone(), G0, Beat(G0, W0, {})) == [Send(name_of(G0), [BeatAck(W0, ALL, wall=WALL)])]
     assert hear(alone(first=False), G0, Beat(G0, W0, {})) == [
         Send(name_of(G0), [BeatAck(W0, [], wall=WALL)])
@@ -183,7 +182,7 @@ def test_a_beat_is_answered_with_the_life_and_the_shards_that_may_vouch() -> Non
 
 
 def test_a_beat_reaches_each_replica_that_it_names() -> None:
-    """One that does not know the attachment says so, in the frame of the answer."""
+    """A replica without the attachment adds `Detached` to the frame of the answer."""
     machine = alone()
     (sent,) = hear(machine, G0, Beat(G0, W0, {ALL[0]: 1, ALL[2]: 3, ShardId(99): 1}))
     assert sent == Send(
@@ -193,7 +192,7 @@ def test_a_beat_reaches_each_replica_that_it_names() -> None:
 
 
 def test_each_message_reaches_the_replica_of_its_shard() -> None:
-    """All that they send to one node in one turn goes in one frame, in order."""
+    """All messages to one node from one event go in one frame, in order."""
     machine = alone()
     rows = Rows.of([unstamped(entry())])
     sends = hear(machine, G0, attach(ALL[1], rows=rows), attach(ALL[3]))
@@ -201,27 +200,27 @@ def test_each_message_reaches_the_replica_of_its_shard() -> None:
     assert [view.entries for view in machine.inspect().replicas] == [0, 1, 0, 0]
 
 
-def test_a_gateway_that_speaks_to_a_shard_that_is_not_here_is_told_so() -> None:
+def test_a_gateway_is_detached_from_a_shard_that_is_not_hosted_here() -> None:
     """It attaches elsewhere then."""
     far = ShardId(99)
     sends = hear(alone(), G0, attach(far, 4), Segment(far, G0, W0, 5, 1, 0, None))
     assert sends == [Send(name_of(G0), [Detached(far, W0, G0, 4), Detached(far, W0, G0, 5)])]
 
 
-def test_gossip_of_a_shard_that_is_not_here_is_passed_over() -> None:
-    """The peer has another picture of the cluster; that will pass."""
+def test_gossip_for_a_shard_that_is_not_hosted_here_is_ignored() -> None:
+    """The peer temporarily has a different view of the cluster."""
     far = ShardId(99)
     answer = GossipAck(far, W1, W0, 0, 1, accepted=True, seen=NOTHING)
     assert hear(alone(), W1, greeting(far, transfer=1), answer) == []
 
 
 def test_messages_for_a_gateway_do_no_harm() -> None:
-    """A frame may have gone astray."""
+    """A frame may have been misrouted."""
     assert hear(alone(), W1, BeatAck(W1, ALL), Attached(ALL[0], W1, G0, 1)) == []
 
 
-def test_what_one_replica_has_to_say_goes_out_at_its_deadline_and_once() -> None:
-    """One of thousands of shards has something to flush; the others say nothing."""
+def test_a_replica_flushes_once_at_its_deadline() -> None:
+    """The other shards send nothing."""
     machine = alone()
     hear(machine, G0, attach(ALL[2]), now=10)
     due = 10 + KNOBS.flush_ms
@@ -233,7 +232,6 @@ def test_what_one_replica_has_to_say_goes_out_at_its_deadline_and_once() -> None
 
 
 def test_greetings_of_all_shards_to_one_peer_go_in_one_frame() -> None:
-    """However many shards two workers share."""
     machine = worker(replicas=2)
     (sent,) = act(machine, cluster(W0, W1))
     assert sent.to == name_of(W1)
@@ -244,8 +242,8 @@ def test_greetings_of_all_shards_to_one_peer_go_in_one_frame() -> None:
     ] == [(shard, None) for shard in ALL]
 
 
-def test_a_replica_that_finds_itself_wrong_is_found_by_its_worker() -> None:
-    """The process ends then, and a new life takes its place."""
+def test_the_check_of_a_worker_covers_its_replicas() -> None:
+    """The process then exits, and a new incarnation replaces it."""
     machine = alone()
     hear(machine, G0, attach(ALL[0], rows=Rows.of([unstamped(entry())])))
     replica = machine.replica(ALL[0])
@@ -261,8 +259,8 @@ FAR = NodeId("b/w0/01")
 OF_B = ZoneReport(ZoneId("b"), 3, [Worker(name_of(FAR), "far host", ("127.0.0.1", 7))])
 
 
-def test_two_workers_that_are_linked_tell_each_other_which_zones_they_know() -> None:
-    """Everything: the other one may be a new life, or of a zone that has just come."""
+def test_linked_workers_exchange_all_zone_reports() -> None:
+    """The other worker may be a new incarnation, or belong to a new zone."""
     machine = worker()
     machine.handle(cluster(W0, W1), at(0))
     machine.handle(MessagesReceived(FAR, [OF_B]), at(0))
@@ -274,8 +272,8 @@ def test_two_workers_that_are_linked_tell_each_other_which_zones_they_know() -> 
     ]
 
 
-def test_news_of_a_zone_are_passed_on_and_its_workers_are_dialled() -> None:
-    """Once: what is known already is neither passed on nor dialled again."""
+def test_a_new_zone_report_is_forwarded_and_its_workers_are_dialled() -> None:
+    """A repeated report has no effect."""
     machine = worker()
     machine.handle(cluster(W0, W1), at(0))
     effects = machine.handle(MessagesReceived(FAR, [OF_B]), at(0))
@@ -284,8 +282,8 @@ def test_news_of_a_zone_are_passed_on_and_its_workers_are_dialled() -> None:
     assert hear(machine, W1, OF_B) == []
 
 
-def test_two_zones_that_come_at_one_moment_learn_of_each_other() -> None:
-    """We greeted both before either had said who it is."""
+def test_two_zones_that_join_simultaneously_learn_of_each_other() -> None:
+    """We linked to both before either had sent its report."""
     machine, other = alone(), NodeId("c/w0/01")
     of_c = ZoneReport(ZoneId("c"), 3, [Worker(name_of(other), "third host", ("127.0.0.1", 8))])
     for node in (FAR, other):
@@ -317,7 +315,7 @@ def test_a_worker_greets_the_replicas_of_another_zone() -> None:
 
 
 def test_the_workers_of_a_retired_zone_are_dialled_no_more() -> None:
-    """Until it is restored."""
+    """They are dialled again when the zone is restored."""
     machine = alone()
     machine.handle(MessagesReceived(FAR, [OF_B]), at(0))
     retired = msgspec.structs.replace(cluster(W0), version=1, retired=[ZoneId("b")])
@@ -326,8 +324,8 @@ def test_the_workers_of_a_retired_zone_are_dialled_no_more() -> None:
     assert machine.handle(restored, at(2))[-1] == Dial({name_of(FAR): ("127.0.0.1", 7)})
 
 
-def test_what_a_replica_reports_goes_on_to_the_operator() -> None:
-    """Behind what is to be sent."""
+def test_the_reports_of_a_replica_reach_the_operator() -> None:
+    """They follow the sends in the list of effects."""
     machine = worker(replicas=2)
     machine.handle(cluster(W0, W1), at(0))
     far_ahead = msgspec.structs.replace(
@@ -342,14 +340,14 @@ def test_what_a_replica_reports_goes_on_to_the_operator() -> None:
     assert "synchronise the clocks" in report.reason
 
 
-def test_what_clients_say_takes_no_more_than_its_part_of_a_link() -> None:
-    """Beyond it is dropped; a second later there is room again. Presence goes in any case."""
+def test_broadcasts_are_rate_limited_per_link() -> None:
+    """The excess is dropped, and the budget refills in a second. Presence is not limited."""
     machine = worker(replicas=2)
     machine.handle(cluster(W0, W1), at(0))
     hear(machine, G0, attach(ALL[0]))
     large = Broadcasts(ALL[0], [Said(Topic("default/room:a"), "e", b"x" * 65_536)])
 
-    def passed_on(now: int) -> int:
+    def relayed(now: int) -> int:
         effects = machine.handle(MessagesReceived(G0, [large] * 200), at(now))
         return sum(
             isinstance(message, Broadcasts)
@@ -359,6 +357,6 @@ def test_what_clients_say_takes_no_more_than_its_part_of_a_link() -> None:
         )
 
     most = PASSED_ON_BYTES_PER_SECOND_MAX // 65_536
-    assert most * 0.9 < passed_on(1) <= most
-    assert passed_on(1) == 0
-    assert most * 0.9 < passed_on(1_001) <= most
+    assert most * 0.9 < relayed(1) <= most
+    assert relayed(1) == 0
+    assert most * 0.9 < relayed(1_001) <= most

@@ -1,4 +1,4 @@
-"""Cursors: good at any gateway, and only ever a hint."""
+"""Tests the encoding of cursors, and when they are stale."""
 
 from __future__ import annotations
 
@@ -35,18 +35,17 @@ SEEN = {
 NAME = b"\0a/w0/01"
 
 
-def spelt(plain: object) -> str:
-    """Any value in the spelling of a cursor."""
+def encoded(plain: object) -> str:
+    """Encode an arbitrary value like a cursor."""
     return base64.urlsafe_b64encode(msgspec.msgpack.encode(plain)).rstrip(b"=").decode()
 
 
-def test_a_cursor_says_of_each_shard_what_was_seen() -> None:
-    """What is written is read again."""
+def test_a_cursor_round_trips() -> None:
     assert read_cursor(write_cursor(SEEN)) == SEEN
 
 
-def test_who_is_told_older_news_has_not_seen_what_we_may_lack_from_then_on() -> None:
-    """What we have ourselves it is not told again, and nothing is told if nothing can be newer."""
+def test_older_changes_lower_the_components_in_which_a_subscriber_is_ahead() -> None:
+    """A component never falls below ours, and stays unchanged if the changes are newer."""
     here, there = Origin("a/w0/01"), Origin("a/w1/01")
     seen = VersionVector({here: Stamp(9), there: Stamp(9)})
     assert after_news(seen, seen, Stamp(1)) is seen
@@ -57,37 +56,41 @@ def test_who_is_told_older_news_has_not_seen_what_we_may_lack_from_then_on() -> 
         assert after_news(seen, ours, Stamp(oldest)) == expected
 
 
-def test_a_cursor_is_read_as_it_is_spelt() -> None:
-    """What the bad ones below have in common is right."""
+def test_a_cursor_has_the_documented_layout() -> None:
+    """The malformed cursors below are variations of this valid one."""
     vector = VersionVector({Origin("a/w0/01"): Stamp(5)})
     older = VersionVector({Origin("a/w0/01"): Stamp(3)})
-    cursor = spelt([[NAME], [5], [[[3, 5], [[0, 0]]], [[4], [[0, 2]]], [[7], []]]])
+    cursor = encoded([[NAME], [5], [[[3, 5], [[0, 0]]], [[4], [[0, 2]]], [[7], []]]])
     expected = {3: vector, 5: vector, 4: older, 7: VersionVector()}
     assert read_cursor(cursor) == expected
     assert write_cursor({ShardId(shard): seen for shard, seen in expected.items()}) == cursor
 
 
 def test_a_cursor_of_a_thousand_shards_fits_into_a_header() -> None:
-    """Three replicas of each, that promise for all their shards at once; one has just written."""
+    """Three workers promise for all shards at once, and one shard has an extra write."""
     seen = {
-        life(f"a/w{index}", 1_764_000_000_000 + index): pack_stamp(1_764_000_999_000 + index, 0)
+        incarnation(f"a/w{index}", 1_764_000_000_000 + index): pack_stamp(
+            1_764_000_999_000 + index, 0
+        )
         for index in range(3)
     }
     vectors = {ShardId(shard): VersionVector(seen) for shard in range(1_000)}
-    written = VersionVector({life("a/w7", 1_764_000_000_000): pack_stamp(1_764_000_999_007, 1)})
+    written = VersionVector(
+        {incarnation("a/w7", 1_764_000_000_000): pack_stamp(1_764_000_999_007, 1)}
+    )
     vectors[ShardId(7)] = VersionVector(seen).merge(written)
     cursor = write_cursor(vectors)
     assert read_cursor(cursor) == vectors
     assert len(cursor) <= EVENT_ID_CHARACTERS_MAX
 
 
-def test_equal_knowledge_has_equal_cursors() -> None:
-    """The order in which shards were put together does not show."""
+def test_equal_vectors_give_equal_cursors() -> None:
+    """The order of the shards is irrelevant."""
     assert write_cursor(SEEN) == write_cursor(dict(reversed(SEEN.items())))
 
 
 def test_a_cursor_goes_into_a_url_as_it_is() -> None:
-    """Letters, digits, minus and underscore."""
+    """It has only letters, digits, hyphens and underscores."""
     cursor = write_cursor(SEEN)
     assert cursor.replace("-", "").replace("_", "").isalnum()
 
@@ -104,18 +107,18 @@ def test_no_cursor_means_that_nothing_was_seen() -> None:
         "a",
         "kein cursor",
         "\N{SNOWMAN}",
-        spelt([1, 2]),
-        spelt({3: {"a/w0/01": 5}}),
-        spelt([["a/w0/01"], [5], [[[3], [[0, 0]]]]]),
-        spelt([[NAME], [], [[[3], [[0, 0]]]]]),
-        spelt([[NAME], [-5], [[[3], [[0, 0]]]]]),
-        spelt([[NAME], [1.5], [[[3], [[0, 0]]]]]),
-        spelt([[b"\0\xff"], [5], [[[3], [[0, 0]]]]]),
-        spelt([[NAME], [5], [[["3"], [[0, 0]]]]]),
-        spelt([[NAME], [5], [[[3], [[0]]]]]),
-        spelt([[NAME], [5], [[[3], [[1, 0]]]]]),
-        spelt([[NAME], [5], [[[3], [[0, 6]]]]]),
-        spelt([[b"\0" + b"a" * 64 * 1024], [5], [[[3], [[0, 0]]]]]),
+        encoded([1, 2]),
+        encoded({3: {"a/w0/01": 5}}),
+        encoded([["a/w0/01"], [5], [[[3], [[0, 0]]]]]),
+        encoded([[NAME], [], [[[3], [[0, 0]]]]]),
+        encoded([[NAME], [-5], [[[3], [[0, 0]]]]]),
+        encoded([[NAME], [1.5], [[[3], [[0, 0]]]]]),
+        encoded([[b"\0\xff"], [5], [[[3], [[0, 0]]]]]),
+        encoded([[NAME], [5], [[["3"], [[0, 0]]]]]),
+        encoded([[NAME], [5], [[[3], [[0]]]]]),
+        encoded([[NAME], [5], [[[3], [[1, 0]]]]]),
+        encoded([[NAME], [5], [[[3], [[0, 6]]]]]),
+        encoded([[b"\0" + b"a" * 64 * 1024], [5], [[[3], [[0, 0]]]]]),
     ],
 )
 def test_a_cursor_that_cannot_be_read_means_that_nothing_was_seen(cursor: str) -> None:
@@ -123,8 +126,7 @@ def test_a_cursor_that_cannot_be_read_means_that_nothing_was_seen(cursor: str) -
     assert read_cursor(cursor) == {}
 
 
-def test_a_mark_goes_with_a_cursor_and_changes_nothing_of_it() -> None:
-    """Who reads only the vectors need not know of it."""
+def test_a_mark_does_not_affect_the_vectors_of_a_cursor() -> None:
     cursor = write_cursor(SEEN, mark="c0ffee")
     assert read_cursor(cursor) == read_cursor(write_cursor(SEEN)) == SEEN
     assert read_mark(cursor) == "c0ffee"
@@ -132,7 +134,7 @@ def test_a_mark_goes_with_a_cursor_and_changes_nothing_of_it() -> None:
 
 
 def test_a_cursor_of_a_part_of_a_room_is_good_for_that_part_alone() -> None:
-    """One of the whole room is good for every part; so is one of a poll, whose mark differs."""
+    """A cursor for the whole room is valid for every range, even with the mark of a poll."""
     part, other = KeyRange(start="a", end="m"), KeyRange(start="m")
     cursor = write_cursor(SEEN, mark=mark_of_range(part))
     assert read_cursor(cursor, part) == SEEN
@@ -141,56 +143,56 @@ def test_a_cursor_of_a_part_of_a_room_is_good_for_that_part_alone() -> None:
         assert read_cursor(whole, part) == read_cursor(whole) == SEEN
 
 
-def life(name: str, started: int) -> Origin:
-    """A life of a worker that started then."""
+def incarnation(name: str, started: int) -> Origin:
+    """Return the incarnation of a worker that started at this time."""
     return Origin(mint_node_id(NodeName(name), start_wall_ms=started, random_64=1))
 
 
 def seen(**heard: int) -> VersionVector:
-    """A vector of workers that started at 0, by when each was heard last."""
+    """Return a vector of workers that started at 0, from the last activity of each."""
     return VersionVector(
-        {life(f"a/{name}", 0): pack_stamp(wall, 0) for name, wall in heard.items()}
+        {incarnation(f"a/{name}", 0): pack_stamp(wall, 0) for name, wall in heard.items()}
     )
 
 
 def stale(cursor: VersionVector, ours: VersionVector) -> bool:
-    """Whether it is at 10 000, with a horizon of 1 000."""
+    """Return whether the cursor is stale at time 10,000, with a horizon of 1,000."""
     return is_stale(cursor, ours, wall=WallMs(10_000), horizon_ms=1_000)
 
 
 def test_a_cursor_is_too_old_if_it_lacks_what_was_written_before_the_horizon() -> None:
-    """Ends are kept for longer than the horizon, so all that is lacked since can be told."""
+    """Tombstones outlast the horizon, so a diff can cover every later write."""
     assert not stale(seen(w0=9_001), seen(w0=9_990))
     assert stale(seen(w0=9_000), seen(w0=9_990))
 
 
-def test_a_cursor_that_has_seen_all_is_good_however_old_that_is() -> None:
-    """A worker that nobody has heard since wrote nothing that it lacks."""
+def test_a_cursor_that_lacks_nothing_old_is_valid_despite_an_old_component() -> None:
+    """A worker that has been silent since has no writes that the cursor lacks."""
     assert not stale(seen(w0=9_990, w1=50), seen(w0=9_995, w1=50))
     assert not stale(VersionVector(), seen(w0=9_995))
 
 
-def test_of_a_worker_that_has_just_started_no_cursor_lacks_anything_old() -> None:
-    """But one that never heard of an old worker may know what that one has ended."""
+def test_a_cursor_may_lack_a_recently_started_worker_but_not_an_old_one() -> None:
+    """An old worker may have ended entries that the subscriber still has."""
     ours = seen(w0=9_990)
-    young = ours.merge(VersionVector({life("a/w1", 9_500): pack_stamp(9_990, 0)}))
-    old = ours.merge(VersionVector({life("a/w1", 100): pack_stamp(9_990, 0)}))
+    young = ours.merge(VersionVector({incarnation("a/w1", 9_500): pack_stamp(9_990, 0)}))
+    old = ours.merge(VersionVector({incarnation("a/w1", 100): pack_stamp(9_990, 0)}))
     assert not stale(seen(w0=9_980), young)
     assert stale(seen(w0=9_980), old)
 
 
-def test_a_cursor_that_knows_a_life_which_was_forgotten_here_is_too_old() -> None:
-    """The rows of that life went without an end. A worker that was never heard here is no such."""
-    ours = VersionVector({life("a/w1", 9_000): pack_stamp(9_990, 0)})
-    dead = VersionVector({life("a/w1", 100): pack_stamp(9_980, 0)})
-    strange = VersionVector({life("a/w2", 100): pack_stamp(9_980, 0)})
+def test_a_cursor_with_a_forgotten_incarnation_is_stale() -> None:
+    """Its rows were dropped without tombstones. An unknown worker does not count as forgotten."""
+    ours = VersionVector({incarnation("a/w1", 9_000): pack_stamp(9_990, 0)})
+    dead = VersionVector({incarnation("a/w1", 100): pack_stamp(9_980, 0)})
+    strange = VersionVector({incarnation("a/w2", 100): pack_stamp(9_980, 0)})
     assert stale(ours.merge(dead), ours)
     assert not stale(ours.merge(strange), ours)
     assert without_dead(dead.merge(strange), ours) == strange
 
 
-def test_a_cursor_from_a_zone_that_was_never_heard_of_is_stale() -> None:
-    """It would be waited for in vain; of a zone that is known a new worker may just have begun."""
+def test_a_cursor_with_an_unknown_zone_is_stale() -> None:
+    """We would never catch up. In a known zone, a new worker may just have started."""
     ours = VersionVector({Origin("a/w0/01"): pack_stamp(9_900, 0)})
     for name, verdict in (("b/w0/01", True), ("a/w1/01", False)):
         cursor = ours.with_component(Origin(name), pack_stamp(9_950, 0))
@@ -198,8 +200,8 @@ def test_a_cursor_from_a_zone_that_was_never_heard_of_is_stale() -> None:
 
 
 def test_lives_are_outlived_once_they_say_nothing_beside_a_newer_one() -> None:
-    """An old one may run on for a while, and those who hear it go on."""
-    old, new, other = life("a/w0", 100), life("a/w0", 9_000), life("a/w1", 100)
+    """An old incarnation may keep running for a while."""
+    old, new, other = incarnation("a/w0", 100), incarnation("a/w0", 9_000), incarnation("a/w1", 100)
     vector = VersionVector(
         {old: pack_stamp(9_100, 0), new: pack_stamp(9_900, 0), other: pack_stamp(200, 0)}
     )
@@ -208,39 +210,39 @@ def test_lives_are_outlived_once_they_say_nothing_beside_a_newer_one() -> None:
 
 
 def test_a_life_that_is_newer_than_all_we_know_is_not_forgotten_but_yet_to_be_heard_of() -> None:
-    """The old life may run on beside it, and only some may hear the new one (seed 2759)."""
-    ours = VersionVector({life("a/w0", 100): pack_stamp(9_990, 0)})
-    newer = ours.merge(VersionVector({life("a/w0", 9_900): pack_stamp(9_980, 0)}))
+    """The old one may still be running, and only some nodes may have seen the new one."""
+    ours = VersionVector({incarnation("a/w0", 100): pack_stamp(9_990, 0)})
+    newer = ours.merge(VersionVector({incarnation("a/w0", 9_900): pack_stamp(9_980, 0)}))
     assert without_dead(newer, ours) == newer
     assert not stale(newer, ours)
 
 
-def test_a_dead_life_makes_nobody_begin_anew_where_less_is_known_if_a_check_follows() -> None:
-    """Who begins anew there loses what it has seen since (seed 10752)."""
-    ours = VersionVector({life("a/w0", 9_000): pack_stamp(9_900, 0)})
-    dead = VersionVector({life("a/w0", 100): pack_stamp(8_000, 0)})
+def test_a_checked_cursor_that_is_ahead_may_have_a_dead_incarnation() -> None:
+    """A snapshot from a lagging gateway would undo changes that the subscriber has seen."""
+    ours = VersionVector({incarnation("a/w0", 9_000): pack_stamp(9_900, 0)})
+    dead = VersionVector({incarnation("a/w0", 100): pack_stamp(8_000, 0)})
     for seen, verdict in ((9_900, True), (9_950, False)):
-        cursor = dead.merge(VersionVector({life("a/w0", 9_000): pack_stamp(seen, 0)}))
+        cursor = dead.merge(VersionVector({incarnation("a/w0", 9_000): pack_stamp(seen, 0)}))
         now = WallMs(10_000)
         assert is_stale(cursor, ours, wall=now, horizon_ms=1_000, checked=True) is verdict
         assert is_stale(cursor, ours, wall=now, horizon_ms=1_000)
 
 
-def test_an_origin_from_before_the_horizon_that_is_not_known_here_is_waited_for_in_vain() -> None:
-    """Whatever became of it, nobody will tell us of it any more."""
-    ours = VersionVector({life("a/w0", 100): pack_stamp(9_990, 0)})
+def test_a_cursor_with_an_unknown_origin_from_before_the_horizon_is_stale() -> None:
+    """No replica will send us that origin."""
+    ours = VersionVector({incarnation("a/w0", 100): pack_stamp(9_990, 0)})
     limit = 10_000 - 1_000
     for wall, verdict in ((limit, True), (limit + 1, False)):
-        cursor = ours.with_component(life("a/w1", 100), pack_stamp(wall, 0))
+        cursor = ours.with_component(incarnation("a/w1", 100), pack_stamp(wall, 0))
         assert is_stale(cursor, ours, wall=WallMs(10_000), horizon_ms=1_000) is verdict
 
 
-def test_a_cursor_covers_the_lives_that_its_writer_has_forgotten() -> None:
-    """But not one that may be heard of yet, nor one of a worker that the cursor does not know."""
-    new = VersionVector({life("a/w1", 9_000): pack_stamp(9_990, 0)})
-    old = VersionVector({life("a/w1", 100): pack_stamp(8_000, 0)})
-    young = VersionVector({life("a/w1", 200): pack_stamp(9_500, 0)})
-    strange = VersionVector({life("a/w2", 100): pack_stamp(8_000, 0)})
+def test_a_cursor_covers_the_incarnations_that_its_writer_has_forgotten() -> None:
+    """This excludes recently active incarnations, and workers that the cursor lacks."""
+    new = VersionVector({incarnation("a/w1", 9_000): pack_stamp(9_990, 0)})
+    old = VersionVector({incarnation("a/w1", 100): pack_stamp(8_000, 0)})
+    young = VersionVector({incarnation("a/w1", 200): pack_stamp(9_500, 0)})
+    strange = VersionVector({incarnation("a/w2", 100): pack_stamp(8_000, 0)})
     ours = new.merge(old).merge(young).merge(strange)
     assert with_forgotten(new, ours, WallMs(9_000)) == new.merge(old)
     assert with_forgotten(old, ours, WallMs(9_000)) == old

@@ -1,4 +1,4 @@
-"""Dismissals: whom they mean, and that they are ends like others."""
+"""Tests the encoding of end requests, and which sessions they match."""
 
 from __future__ import annotations
 
@@ -25,20 +25,20 @@ DESK = SessionId("desk")
 
 
 def row_until(until: int, *, ref: str | None = None) -> object:
-    """A kick of what began until then."""
+    """Return a kick of the sessions that began by `until`."""
     return end_request_row(
         OWN, ALICE, reason=LeaveReason.KICKED, until=WallMs(until), ref=ref, text="why"
     )
 
 
-def means(row: object, *, since: int, topics: tuple[Topic, ...] = (OWN, LOBBY)) -> bool:
-    """Whether alice's desk is meant by it."""
+def matches(row: object, *, since: int, topics: tuple[Topic, ...] = (OWN, LOBBY)) -> bool:
+    """Return whether the request matches alice's desk session."""
     found = end_requests_in([row])  # type: ignore[list-item]
     return matching_end_request(found, topics, ALICE, DESK, since=WallMs(since)) is not None
 
 
-def test_a_dismissal_is_an_end_that_nobody_holds() -> None:
-    """Whoever reads ends can read it; it has no stamp yet, and carries the words for the user."""
+def test_an_end_request_is_a_tombstone_without_a_holder() -> None:
+    """It decodes like any tombstone, is unstamped, and carries the text for the user."""
     row = end_request_row(OWN, ALICE, reason=LeaveReason.KICKED, until=WallMs(7), text="why")
     assert (row.live, row.holder, row.stamp, row.epoch) == (False, "", 0, 0)
     assert decode_end(row.value).reason == "kicked"
@@ -46,8 +46,8 @@ def test_a_dismissal_is_an_end_that_nobody_holds() -> None:
     assert (found.until, found.ref, found.text) == (7, None, "why")
 
 
-def test_no_session_can_have_the_key_of_a_dismissal() -> None:
-    """Else a client could keep kicks away from itself by its choice of an id."""
+def test_no_session_can_have_the_key_of_an_end_request() -> None:
+    """Otherwise a client could evade kicks by choosing its session id."""
     for ref in (None, "0011223344556677"):
         key = end_request_row(OWN, ALICE, reason=LeaveReason.LEFT, until=WallMs(7), ref=ref).key[2]
         try:
@@ -57,8 +57,7 @@ def test_no_session_can_have_the_key_of_a_dismissal() -> None:
         raise AssertionError(key)
 
 
-def test_other_rows_are_none() -> None:
-    """An entry, live or ended, dismisses nobody."""
+def test_an_entry_is_not_an_end_request() -> None:
     row = end_request_row(OWN, ALICE, reason=LeaveReason.LEFT, until=WallMs(7))
     entry = row._replace(key=(OWN, ALICE, DESK))
     assert is_end_request(row)
@@ -67,35 +66,34 @@ def test_other_rows_are_none() -> None:
 
 
 def test_who_was_named_by_an_entry_that_has_just_ended_is_meant() -> None:
-    """Whoever named it had not heard yet that alice left the room; found by seed 8366."""
+    """The caller had not yet seen that alice left the room."""
     stage = Stage()
     alice = stage.enters()
     stage.says(alice, Set(topic="room:lobby"))
     stage.ticks()
     stage.says(alice, Unset(topic="room:lobby"))
     stage.ticks()
-    assert meets_a_kick(stage, ref=entry_ref((LOBBY, ALICE, SessionId("s1")))) == [alice]
+    assert deliver_kick(stage, ref=entry_ref((LOBBY, ALICE, SessionId("s1")))) == [alice]
 
 
-def meets_a_kick(stage: Stage, *, ref: str) -> list[ConnectionId]:
-    """Whose connections are closed when the kick arrives."""
+def deliver_kick(stage: Stage, *, ref: str) -> list[ConnectionId]:
+    """Deliver a kick, and return the connections that it closes."""
     row = end_request_row(OWN, ALICE, reason=LeaveReason.KICKED, until=WallMs(1 << 50), ref=ref)
     effects = stage.hears(stage.replica.says(stage.replica.stamped(row)))
     return [effect.connection for effect in effects if isinstance(effect, CloseClient)]
 
 
-def test_it_means_what_had_begun_and_nothing_that_begins_later() -> None:
-    """However late it arrives."""
-    assert means(row_until(100), since=99)
-    assert means(row_until(100), since=100)
-    assert not means(row_until(100), since=101)
+def test_a_request_matches_no_session_that_began_later() -> None:
+    assert matches(row_until(100), since=99)
+    assert matches(row_until(100), since=100)
+    assert not matches(row_until(100), since=101)
 
 
-def test_with_a_ref_it_means_one_session_by_any_of_its_entries() -> None:
-    """In a room, or in the user's own topic."""
+def test_a_ref_matches_one_session_by_any_of_its_entries() -> None:
+    """The entry may be in a room or in the user's own topic."""
     for topic in (OWN, LOBBY):
-        assert means(row_until(100, ref=entry_ref((topic, ALICE, DESK))), since=1)
+        assert matches(row_until(100, ref=entry_ref((topic, ALICE, DESK))), since=1)
     other = row_until(100, ref=entry_ref((LOBBY, ALICE, "phone")))
-    assert not means(other, since=1)
+    assert not matches(other, since=1)
     lobby = row_until(100, ref=entry_ref((LOBBY, ALICE, DESK)))
-    assert not means(lobby, since=1, topics=(OWN,))
+    assert not matches(lobby, since=1, topics=(OWN,))

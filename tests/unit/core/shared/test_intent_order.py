@@ -1,4 +1,4 @@
-"""Which of two intents of a user holds."""
+"""Tests the order of two intents of a user."""
 
 import pytest
 

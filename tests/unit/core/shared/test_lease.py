@@ -1,4 +1,4 @@
-"""Leases: beliefs with an end."""
+"""Tests the expiry of leases."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from presence_actors.core.shared.lease import LeaseTable
 
 
 def table_of(**ends: int) -> LeaseTable[str]:
-    """A table with these leases."""
+    """Return a table with these leases."""
     table: LeaseTable[str] = LeaseTable()
     for key, end in ends.items():
         table.renew(key, Instant(end))
@@ -18,7 +18,6 @@ def table_of(**ends: int) -> LeaseTable[str]:
 
 
 def test_a_lease_ends_at_its_instant_and_not_before() -> None:
-    """One millisecond earlier it is still believed."""
     table = table_of(alice=100)
     assert table.take_expired(Instant(99)) == []
     assert "alice" in table
@@ -27,14 +26,14 @@ def test_a_lease_ends_at_its_instant_and_not_before() -> None:
 
 
 def test_leases_end_in_the_order_of_their_ends_and_of_their_keys() -> None:
-    """Two runs of one history end sessions in one order."""
+    """Two runs with the same input end sessions in the same order."""
     table = table_of(carol=50, bob=70, dave=50)
     assert table.take_expired(Instant(80), at_most=2) == ["carol", "dave"]
     assert table.take_expired(Instant(80)) == ["bob"]
 
 
 def test_a_renewed_lease_does_not_end_at_its_old_instant() -> None:
-    """The old place in the heap is only a hint."""
+    """The old heap item is only a hint."""
     table = table_of(alice=100)
     table.renew("alice", Instant(200))
     assert table.end_of("alice") == 200
@@ -43,14 +42,13 @@ def test_a_renewed_lease_does_not_end_at_its_old_instant() -> None:
 
 
 def test_a_renewed_lease_ends_in_the_order_of_its_new_end() -> None:
-    """Found on 2026-11-24: it came before one that had ended earlier."""
     table = table_of(alice=1, bob=1)
     table.renew("alice", Instant(2))
     assert table.take_expired(Instant(2)) == ["bob", "alice"]
 
 
 def test_a_shortened_lease_ends_at_its_new_instant() -> None:
-    """And only once, although the old end lies ahead still."""
+    """It does not expire again at its old instant."""
     table = table_of(alice=100)
     table.renew("alice", Instant(10))
     assert table.deadline() == 10
@@ -58,8 +56,8 @@ def test_a_shortened_lease_ends_at_its_new_instant() -> None:
     assert table.take_expired(Instant(100)) == []
 
 
-def test_leases_are_prolonged_together_and_none_begins_by_it() -> None:
-    """The others end when they did."""
+def test_prolong_extends_existing_leases_and_grants_none() -> None:
+    """Other leases keep their expiry."""
     table = table_of(alice=10, bob=20, carol=30)
     table.prolong(["carol", "alice", "dave"], Instant(40))
     assert len(table) == 3
@@ -68,7 +66,7 @@ def test_leases_are_prolonged_together_and_none_begins_by_it() -> None:
 
 
 def test_a_released_lease_never_ends() -> None:
-    """It is gone, not over; a key that is not known may be released, too."""
+    """Releasing an unknown key is harmless."""
     table = table_of(alice=100)
     table.release("alice")
     table.release("nobody")
@@ -78,7 +76,7 @@ def test_a_released_lease_never_ends() -> None:
 
 
 def test_the_deadline_does_not_wake_for_leases_that_were_released() -> None:
-    """What is left over in the heap is passed by."""
+    """Stale heap items are skipped."""
     table = table_of(alice=100, bob=300)
     table.release("alice")
     assert table.deadline() == 300
@@ -106,7 +104,7 @@ STEPS = st.lists(
 def test_a_table_ends_exactly_what_a_plain_dictionary_would(
     steps: list[tuple[str, int | None, int]],
 ) -> None:
-    """Whatever is granted, moved and released; and the deadline never comes after a true end."""
+    """The deadline is also never later than the earliest expiry."""
     table: LeaseTable[str] = LeaseTable()
     ends: dict[str, int] = {}
     now = 0
@@ -128,8 +126,7 @@ def test_a_table_ends_exactly_what_a_plain_dictionary_would(
         assert len(table) == len(ends)
 
 
-def test_what_was_renewed_in_time_wakes_nobody_at_its_old_end() -> None:
-    """A machine that puts its table right finds the true end, and loses nobody who is over."""
+def test_prune_moves_the_deadline_of_a_renewed_lease_to_its_real_expiry() -> None:
     table = table_of(alice=100, bob=100, carol=100)
     table.renew("alice", Instant(200))
     table.release("carol")

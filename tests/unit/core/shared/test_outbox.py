@@ -1,4 +1,4 @@
-"""Rows that wait to be told, and parts of them that mislead nobody."""
+"""Tests the buffering and order of unsent rows."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ALICE, BOB, CAROL = (entry(user) for user in ("alice", "bob", "carol"))
 
 
 def gathered(*rows: Row) -> Outbox:
-    """These changed, in this order."""
+    """Return an outbox with these rows, added in order."""
     found = Outbox()
     for row in rows:
         found.put(row)
@@ -21,14 +21,14 @@ def gathered(*rows: Row) -> Outbox:
 
 
 def test_the_newest_version_of_a_row_waits_in_the_place_of_its_last_change() -> None:
-    """Whatever it was before: live rows and ends stand apart."""
+    """This also holds when a row alternates between live and tombstone."""
     gone, back = end(ALICE, written=2), entry("alice", written=3)
     rows = gathered(ALICE, BOB, gone, back)
     assert (list(rows), len(rows), rows.get(ALICE.key)) == ([BOB, back], 2, back)
 
 
-def test_ends_go_when_no_live_row_waits() -> None:
-    """Whoever left one device for another is never seen to be gone in between."""
+def test_tombstones_are_taken_after_all_live_rows() -> None:
+    """A user that switched devices never appears offline in between."""
     left, moved = end(ALICE, written=2), entry("alice", session="s2", written=3)
     rows = gathered(left, moved, BOB)
     assert [rows.take(1), rows.take(1), rows.take(1)] == [[moved], [BOB], [left]]
@@ -37,14 +37,13 @@ def test_ends_go_when_no_live_row_waits() -> None:
 
 
 def test_live_rows_can_be_taken_alone() -> None:
-    """Ends stay until it is their turn."""
+    """Tombstones stay in the outbox."""
     left = end(ALICE, written=2)
     rows = gathered(left, BOB, CAROL)
     assert (rows.take_lives(1), rows.take_lives(9), list(rows)) == ([BOB], [CAROL], [left])
 
 
-def test_what_was_not_heard_comes_back_unless_something_newer_waits() -> None:
-    """So that an old version never replaces a new one."""
+def test_an_undelivered_row_is_requeued_unless_a_newer_one_is_buffered() -> None:
     newer = end(ALICE, written=2)
     rows = gathered(newer)
     for row in (ALICE, BOB):
@@ -52,8 +51,8 @@ def test_what_was_not_heard_comes_back_unless_something_newer_waits() -> None:
     assert list(rows) == [BOB, newer]
 
 
-def test_a_row_can_be_given_up() -> None:
-    """Live or not; one that does not wait, too."""
+def test_a_row_can_be_discarded() -> None:
+    """It may be live, a tombstone, or not buffered at all."""
     rows = gathered(ALICE, end(BOB, written=2), CAROL)
     for row in (ALICE, BOB, ALICE):
         rows.discard(row.key)
@@ -67,7 +66,7 @@ def test_a_row_can_be_given_up() -> None:
 def test_all_parts_together_are_the_newest_version_of_each(
     changes: list[tuple[int, bool]], most: int
 ) -> None:
-    """Each row once, none of them too long, live ones before ends."""
+    """Each row occurs once, no part exceeds the limit, and live rows precede tombstones."""
     newest: dict[tuple[str, str, str], Row] = {}
     rows = Outbox()
     for written, (user, live) in enumerate(changes):

@@ -1,4 +1,4 @@
-"""Where things go."""
+"""Tests the placement of topics on shards, and of shards on workers."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ SHARDS = 64
 
 
 def workers(*hosts: str) -> list[Worker]:
-    """Workers a/w0, a/w1, ... on these hosts."""
+    """Return the workers a/w0, a/w1, ... on these hosts."""
     return [Worker(NodeName(f"a/w{index}"), host) for index, host in enumerate(hosts)]
 
 
 def placed(found: list[Worker], replicas: int) -> dict[int, list[NodeName]]:
-    """Who holds what."""
+    """Return the workers of each shard."""
     return {shard: replicas_of(ShardId(shard), found, replicas=replicas) for shard in range(SHARDS)}
 
 
 def test_a_topic_stays_where_it_is_for_ever() -> None:
-    """These values are part of each running cluster: another hash would lose every topic."""
+    """Running clusters depend on these values. Another hash would misplace every topic."""
     topics = [Topic(f"default/room:{number}") for number in range(8)]
     assert [shard_of(topic, shards=16) for topic in topics] == [
         shard_of(topic, shards=16) for topic in topics
@@ -33,21 +33,21 @@ def test_a_topic_stays_where_it_is_for_ever() -> None:
 
 
 def test_topics_spread_over_all_shards() -> None:
-    """Within what chance allows."""
+    """The spread is even, up to random variation."""
     counts = Counter(shard_of(Topic(f"default/user:{n}"), shards=16) for n in range(16_000))
     assert len(counts) == 16
     assert max(counts.values()) < 1.2 * 1_000
 
 
 def test_the_order_of_workers_makes_no_difference() -> None:
-    """Each process lists them as it likes."""
+    """Processes may list them in different orders."""
     found = workers("x", "y", "z", "x")
     assert placed(found, 2) == placed(found[::-1], 2)
 
 
 @pytest.mark.parametrize("replicas", [1, 2, 3])
 def test_replicas_are_on_different_hosts_where_there_are_so_many(replicas: int) -> None:
-    """The loss of one machine takes one replica."""
+    """Losing one host loses only one replica."""
     found = workers("x", "x", "y", "y", "z", "z")
     hosts = {worker.name: worker.host for worker in found}
     for names in placed(found, replicas).values():
@@ -64,20 +64,19 @@ def test_one_host_gets_two_replicas_only_if_it_must() -> None:
 
 
 def test_late_workers_count_as_being_on_hosts_of_their_own() -> None:
-    """Where they will run nobody knows."""
+    """Their hosts are not yet known."""
     found = workers("x", "x", "", "")
     for names in placed(found, 3).values():
         assert {"a/w2", "a/w3"} <= set(names)
 
 
 def test_with_too_few_workers_each_has_all() -> None:
-    """And nobody twice."""
+    """No worker gets two replicas of a shard."""
     assert placed(workers("x"), 3)[0] == ["a/w0"]
     assert placed([], 2)[0] == []
 
 
 def test_only_the_shards_of_a_worker_that_comes_or_goes_move() -> None:
-    """Nobody else has to move anything."""
     many = workers("x", "y", "z", "v")
     before, after = placed(many, 1), placed(many[:-1], 1)
     for shard in range(SHARDS):
@@ -88,7 +87,7 @@ def test_only_the_shards_of_a_worker_that_comes_or_goes_move() -> None:
 
 
 def test_ranks_of_different_seeds_are_unrelated() -> None:
-    """Gateways spread over replicas without agreeing."""
+    """Gateways spread over replicas without coordination."""
     first = sum(
         rank(f"a/g{n}|0", NodeName("a/w0")) < rank(f"a/g{n}|0", NodeName("a/w1"))
         for n in range(400)

@@ -1,4 +1,4 @@
-"""One direction of an attachment: numbered, repeated until acknowledged, in order, once."""
+"""Tests the ordered, exactly-once delivery in one direction of an attachment."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from presence_actors.core.shared.reliable_stream import ReceiveStream, SendStrea
 
 
 def sent(*bodies: str, repeat_at: int = 500) -> SendStream[str]:
-    """A stream in which these were sent."""
+    """Return a stream that has sent these bodies."""
     stream: SendStream[str] = SendStream()
     for body in bodies:
         stream.push(body, repeat_at=Instant(repeat_at))
@@ -27,8 +27,8 @@ def test_bodies_are_numbered_from_one() -> None:
     assert stream.push("b", repeat_at=Instant(6)) == 2
 
 
-def test_what_is_not_acknowledged_is_sent_again_in_its_order() -> None:
-    """Everything, once per interval, beginning when the oldest is due."""
+def test_unacknowledged_bodies_are_resent_in_order() -> None:
+    """All are resent once per interval, starting when the oldest is due."""
     stream = sent("a", "b")
     assert stream.deadline() == 500
     assert stream.take_due(Instant(499), repeat_at=Instant(999)) == []
@@ -42,7 +42,7 @@ def test_what_is_not_acknowledged_is_sent_again_in_its_order() -> None:
 def test_a_network_that_comes_and_goes_lets_something_through_soon(
     period: int, begins: int
 ) -> None:
-    """Whatever its pace: seed 7100 had one that was down whenever a gateway repeated itself."""
+    """With even intervals, the network could be down at every retransmission."""
     stream = sent("a")
     tries = []
     for _ in range(8):
@@ -62,8 +62,7 @@ def test_an_acknowledgement_counts_for_everything_before_it() -> None:
     assert stream.take_due(Instant(700), repeat_at=Instant(1_200)) == [(3, "c")]
 
 
-def test_an_acknowledgement_that_is_old_puts_nothing_off() -> None:
-    """A peer that repeats itself must not keep us from repeating."""
+def test_an_old_acknowledgement_does_not_delay_the_resend() -> None:
     stream = sent("a", "b")
     stream.acknowledge(1, repeat_at=Instant(600))
     assert not stream.acknowledge(1, repeat_at=Instant(9_000))
@@ -71,7 +70,7 @@ def test_an_acknowledgement_that_is_old_puts_nothing_off() -> None:
     assert stream.deadline() == 600
 
 
-def test_a_stream_whose_bodies_are_all_acknowledged_is_idle() -> None:
+def test_a_fully_acknowledged_stream_is_idle() -> None:
     """Nothing is due, and the next body gets an interval of its own."""
     stream = sent("a")
     idle = [stream.is_idle]
@@ -85,7 +84,7 @@ def test_a_stream_whose_bodies_are_all_acknowledged_is_idle() -> None:
 
 
 def test_a_window_is_full_at_its_limit_and_opens_with_an_acknowledgement() -> None:
-    """Beyond it the owner gathers instead of sending."""
+    """With a full window, the owner buffers instead of sending."""
     stream = sent(*map(str, range(SEGMENTS_UNACKNOWLEDGED_MAX - 1)))
     full = [stream.is_full]
     stream.push("last", repeat_at=Instant(1))
@@ -96,7 +95,7 @@ def test_a_window_is_full_at_its_limit_and_opens_with_an_acknowledgement() -> No
 
 
 def test_only_the_next_number_is_accepted() -> None:
-    """A gap waits for the repetition; nothing is owed for it."""
+    """A number after a gap is not acknowledged, and must be resent."""
     stream = ReceiveStream()
     assert not stream.accept(2)
     assert not stream.owes_acknowledgement
@@ -116,10 +115,10 @@ def test_a_repeated_number_is_not_accepted_but_acknowledged_again() -> None:
 
 
 @given(st.lists(st.tuples(st.booleans(), st.booleans(), st.booleans()), max_size=60))
-def test_whatever_is_lost_the_receiver_gets_a_beginning_of_what_was_sent(
+def test_the_receiver_gets_a_prefix_of_the_bodies_despite_losses(
     steps: list[tuple[bool, bool, bool]],
 ) -> None:
-    """Each body once and in order; and after one round without loss, all of them."""
+    """Each arrives once and in order. After one round without loss, all have arrived."""
     sender: SendStream[int] = SendStream()
     receiver = ReceiveStream()
     got: list[int] = []
@@ -143,8 +142,7 @@ def test_whatever_is_lost_the_receiver_gets_a_beginning_of_what_was_sent(
     assert sender.is_idle
 
 
-def test_the_next_part_of_something_long_waits_for_the_other_side() -> None:
-    """Longer than changes do, which come one at a time."""
+def test_parts_of_a_large_update_have_a_smaller_window() -> None:
     stream = sent(*"ab"[:PARTS_UNACKNOWLEDGED_MAX])
     assert (stream.has_turn, stream.is_full) == (False, False)
     stream.acknowledge(1, repeat_at=Instant(700))

@@ -1,4 +1,4 @@
-"""So much in a second, and so much at once."""
+"""Tests the limits on rates and bursts."""
 
 from __future__ import annotations
 
@@ -11,40 +11,40 @@ from presence_actors.core.vocabulary import Ok, Patch, Ping, Pong, Set
 from tests.unit.core.gateway.gateway_stage import Stage, only
 
 
-def test_what_is_spent_comes_back_with_time() -> None:
+def test_tokens_refill_over_time() -> None:
     """Ten at once, then one every tenth of a second, and never more than ten at once."""
-    allowance = TokenBucket(10)
-    assert [allowance.take(1, Instant(5_000)) for _ in range(11)] == [True] * 10 + [False]
-    assert not allowance.take(1, Instant(5_099))
-    assert allowance.take(1, Instant(5_100))
-    assert not allowance.take(1, Instant(5_100))
-    assert [allowance.take(1, Instant(99_000)) for _ in range(11)] == [True] * 10 + [False]
+    bucket = TokenBucket(10)
+    assert [bucket.take(1, Instant(5_000)) for _ in range(11)] == [True] * 10 + [False]
+    assert not bucket.take(1, Instant(5_099))
+    assert bucket.take(1, Instant(5_100))
+    assert not bucket.take(1, Instant(5_100))
+    assert [bucket.take(1, Instant(99_000)) for _ in range(11)] == [True] * 10 + [False]
 
 
-def test_what_is_refused_costs_nothing() -> None:
+def test_a_refusal_costs_no_tokens() -> None:
     """A large amount that is refused leaves room for a small one."""
-    allowance = TokenBucket(10)
-    assert not allowance.take(11, Instant(0))
-    assert allowance.take(10, Instant(0))
+    bucket = TokenBucket(10)
+    assert not bucket.take(11, Instant(0))
+    assert bucket.take(10, Instant(0))
 
 
-def test_who_wanted_too_much_gets_nothing_for_a_while() -> None:
-    """So that what was refused first can be asked for first."""
-    allowance = TokenBucket(10, rest_ms=500)
-    assert [allowance.take(1, Instant(0)) for _ in range(11)] == [True] * 10 + [False]
-    assert not allowance.take(1, Instant(499))
-    assert [allowance.take(1, Instant(500)) for _ in range(6)] == [True] * 5 + [False]
+def test_everything_is_refused_for_a_while_after_a_refusal() -> None:
+    """Refused requests can then be retried in their original order."""
+    bucket = TokenBucket(10, rest_ms=500)
+    assert [bucket.take(1, Instant(0)) for _ in range(11)] == [True] * 10 + [False]
+    assert not bucket.take(1, Instant(499))
+    assert [bucket.take(1, Instant(500)) for _ in range(6)] == [True] * 5 + [False]
 
 
 def test_a_broadcast_costs_its_texts_and_a_little_more() -> None:
-    """So that empty ones are not free."""
+    """Empty broadcasts are not free."""
     small, large = Said(Topic("d/room:a"), "e", b""), Said(Topic("d/room:a"), "e", b"x" * 100)
     assert size_of([large]) - size_of([small]) == 100
     assert size_of([small, small]) == 2 * size_of([small]) > 2 * len("d/room:ae")
 
 
-def test_a_client_that_asks_for_too_much_is_told_to_slow_down() -> None:
-    """It stays connected, and is heard again after a while. Signs of life are always heard."""
+def test_a_client_that_sends_too_many_requests_is_rate_limited() -> None:
+    """It stays connected and is served again later. Pings are always answered."""
     stage = Stage()
     alice = stage.enters("alice")
     words = [Set(id=n, topic="room:lobby", meta={"n": n}) for n in range(REQUESTS_PER_SECOND_MAX)]

@@ -1,4 +1,4 @@
-"""The fold: what a user shows, as a table of cases."""
+"""Tests how entries and durable records fold into a user's status."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ALICE = "default/user:alice"
 
 
 def own(device: str = "desktop", **parts: object) -> Row:
-    """An entry of alice in her own topic; one session for each device."""
+    """Return an entry of alice in her own topic, with one session per device."""
     return entry(topic=ALICE, session=device, device=device, **parts)  # type: ignore[arg-type]
 
 
@@ -29,7 +29,7 @@ def fold(
     is_synced: bool = True,
     wall: int = 100,
 ) -> StatusFrame:
-    """What alice shows."""
+    """Return alice's status."""
 
     def doubt(row: Row) -> WallMs | None:
         since = (doubts or {}).get(row.key[2])
@@ -55,14 +55,14 @@ def fold(
     ],
 )
 def test_the_most_available_device_decides(statuses: list[str], shown: UserStatus) -> None:
-    """In any order of the devices."""
+    """The order of the devices is irrelevant."""
     rows = [own(f"d{index}", status=EntryStatus[word]) for index, word in enumerate(statuses)]
     assert fold(rows).status == shown
     assert fold(rows[::-1]).status == shown
 
 
 def test_a_present_user_has_devices_and_the_earliest_start() -> None:
-    """Each device once, sorted; no time of a last sign."""
+    """Devices are unique and sorted, and `as_of` is unset."""
     rows = [own("web", since=7), own("mobile", since=3)]
     frame = fold(rows, [intent(text="hello")])
     assert frame == StatusFrame(
@@ -75,22 +75,21 @@ def test_a_present_user_has_devices_and_the_earliest_start() -> None:
 
 
 @pytest.mark.parametrize("chosen", ["away", "dnd"])
-def test_a_choice_beats_what_devices_show(chosen: str) -> None:
-    """As long as it holds."""
+def test_an_intent_overrides_the_devices_until_it_expires(chosen: str) -> None:
     assert fold([own(status=EntryStatus.ONLINE)], [intent(status=chosen)]).status == chosen
     assert (
         fold([own()], [intent(status=chosen, until=100)]).status == UserStatus.ONLINE
-    )  # It ends at its end.
+    )  # The intent expires exactly at `until`.
 
 
-def test_a_choice_does_not_make_an_absent_user_present() -> None:
-    """Do not disturb with no device is offline, with the text."""
+def test_an_intent_does_not_make_an_absent_user_present() -> None:
+    """Without a device, dnd appears as offline with the intent's text."""
     frame = fold([], [intent(status="dnd", text="gone fishing")])
     assert (frame.status, frame.text) == (UserStatus.OFFLINE, "gone fishing")
 
 
-def test_the_invisible_show_what_a_goodbye_would() -> None:
-    """The record has it; nothing that is known besides counts."""
+def test_an_invisible_user_appears_to_have_said_goodbye() -> None:
+    """Only the goodbye in the intent's record counts."""
     goodbye = Goodbye(WallMs(WALL + 3), "left", "at lunch", "", until=WallMs(WALL + 50))
     chosen = intent(status="invisible", text="secret", instead=goodbye)
     over = end(own("web"), written=60, reason="timeout")
@@ -124,39 +123,38 @@ def test_the_invisible_show_what_a_goodbye_would() -> None:
             Goodbye(WallMs(1), "left"),
         ),
     ],
-    ids=["here", "without a choice", "gone", "never seen", "hidden already"],
+    ids=["here", "without an intent", "gone", "never seen", "already invisible"],
 )
-def test_a_goodbye_now_changes_nothing_for_a_user_who_is_gone(
+def test_a_goodbye_now_changes_nothing_for_an_absent_user(
     entries: list[Row], records: list[Row], expected: Goodbye
 ) -> None:
     assert goodbye_of(entries, records, WallMs(WALL + 9)) == expected
 
 
-def test_one_device_that_can_be_heard_is_enough() -> None:
-    """The others do not count, neither for the status nor as devices."""
+def test_one_reachable_device_is_enough() -> None:
+    """Unreachable devices affect neither the status nor the list of devices."""
     rows = [own("web", status=EntryStatus.DND, holder=G1), own("mobile")]
     frame = fold(rows, doubts={"web": 10})
     assert (frame.status, frame.devices, frame.as_of) == (UserStatus.ONLINE, ["mobile"], None)
 
 
-def test_a_user_of_whom_nothing_can_be_heard_is_unreachable_since_the_newest_sign() -> None:
-    """Neither online nor offline."""
+def test_a_user_without_reachable_devices_is_unreachable_since_the_last_contact() -> None:
     frame = fold([own("web"), own("mobile")], doubts={"web": 10, "mobile": 20})
     assert frame.status == UserStatus.UNREACHABLE
     assert frame.as_of == WALL + 20
     assert frame.devices == ["mobile", "web"]
 
 
-def test_absence_is_unknown_where_nobody_may_vouch_for_it() -> None:
-    """Absence of data is never an offline; presence is presence."""
+def test_an_absent_user_is_unknown_while_the_replica_is_not_synced() -> None:
+    """Missing data never appears as offline, but a live entry still counts."""
     assert fold([], [last_seen(when=1)], is_synced=False) == StatusFrame(
         user=user("alice"), status=UserStatus.UNKNOWN
     )
     assert fold([own()], is_synced=False).status == UserStatus.ONLINE
 
 
-def test_the_offline_show_when_and_why_the_last_device_went() -> None:
-    """The record has both; the ends of entries are forgotten sooner."""
+def test_an_offline_user_has_the_time_and_reason_of_the_last_departure() -> None:
+    """Both come from the record, which outlasts tombstones."""
     frame = fold([end(own("mobile"), written=4)], [last_seen(when=9, reason="timeout")])
     assert frame == StatusFrame(
         user=user("alice"),
@@ -166,8 +164,8 @@ def test_the_offline_show_when_and_why_the_last_device_went() -> None:
     )
 
 
-def test_without_a_record_there_is_no_choice() -> None:
-    """Nor with a record that was removed, nor with one of another kind."""
+def test_there_is_no_intent_without_a_record() -> None:
+    """Removed records and records of another kind do not count."""
     nothing = intent_of([], WallMs(WALL))
     assert (nothing.status, nothing.text, nothing.until) == ("", "", None)
     removed = intent(status="dnd")._replace(status=0)
@@ -175,7 +173,7 @@ def test_without_a_record_there_is_no_choice() -> None:
 
 
 def test_what_a_replica_that_may_not_vouch_has_told_is_asked_for_again_at_the_next_one() -> None:
-    """It may know nobody, and then alice would be offline for a moment; found by seed 7945."""
+    """The unsynced replica may have been empty, so alice would briefly appear offline."""
     stage = Stage(ready=False)
     stage.says(stage.enters("bob"), Sub(users=["alice"]))
     stage.ticks()
