@@ -1,29 +1,29 @@
-/** A value of JSON, such as an application shows in its meta. */
+/** A JSON value, as used in a meta. */
 export type Json = null | boolean | number | string | Json[] | { [key: string]: Json }
 export type Meta = { [key: string]: Json }
 
-/** One device of one user in one room. `ref` is the same at every gateway and on every return. */
+/** One device of one user in one room. `ref` is the same at every gateway and across reconnects. */
 export interface Entry {
   ref: string
   key: string
-  /** What the device shows. */
+  /** The status of the device. */
   status: "online" | "away" | "dnd"
-  /** What the user chose to show on all devices; if there is one, it goes before `status`. */
+  /** The status that the user chose for all devices. If set, it overrides `status`. */
   intent?: "away" | "dnd"
   device: string
   since: number
   meta: Meta
 }
 
-/** Users from `start` on and before `end`, in the order of code points; all, where one is left out. */
+/** The user ids in [`start`, `end`), in code point order. Either bound may be omitted. */
 export interface KeyRange {
   start?: string
   end?: string
 }
 
 /**
- * How much of a room's truth can be seen now; entries named in `unreachable` are in doubt. While no
- * gateway confirms the picture it is `partial`, and of the time `as_of`.
+ * The completeness of a room's state. The entries in `unreachable` may be out of date. While no
+ * gateway confirms the state, it is `partial`, and `as_of` gives its time.
  */
 export interface View {
   quality: "complete" | "partial" | "starting"
@@ -32,7 +32,7 @@ export interface View {
   unreachable?: string[]
 }
 
-/** What a user shows, on all devices together. */
+/** The status of a user, combined over all devices. */
 export interface Status {
   user: string
   status: "online" | "away" | "dnd" | "offline" | "unreachable" | "unknown"
@@ -52,7 +52,7 @@ export interface JoinEvent {
 export interface UpdateEvent extends JoinEvent {
   previous: Entry
 }
-/** `reason` is empty if the entry went while this client was not connected. */
+/** `reason` is empty if the entry ended while this client was disconnected. */
 export interface LeaveEvent extends JoinEvent {
   reason: "" | "left" | "timeout" | "replaced" | "kicked" | "gateway_lost" | "retired" | "erased"
 }
@@ -66,10 +66,10 @@ export type LinkEvent =
   | { state: "lost"; reason: string; retryMs: number }
   | { state: "ended"; code: number; reason: string }
 
-/** Call it to hear no more. */
+/** Removes the handler. */
 export type Stop = () => void
 
-/** Why a request was refused; nothing of it has happened. */
+/** A refusal. The request had no effect. */
 export class PresenceError extends Error {
   readonly name: "PresenceError"
   /** As in docs/protocol.md; `left` if a room was left before it was ready. */
@@ -77,42 +77,42 @@ export class PresenceError extends Error {
   readonly retryAfterMs?: number
 }
 
-/** A room that this client is in, or only observes. Handlers are told net changes only. */
+/** A room that this client has joined or only observes. Handlers receive only net changes. */
 export interface Room {
   readonly topic: string
   /** Every device in the room, by its `ref`. */
   readonly entries: ReadonlyMap<string, Entry>
   readonly view: View
-  /** Of which users alone the room is watched; undefined if of all. */
+  /** The range of users that is watched; undefined for all users. */
   readonly keys: KeyRange | undefined
-  /** Whether the picture was confirmed on the present connection. */
+  /** Whether the room's state was confirmed on the current connection. */
   readonly synced: boolean
-  /** What this device shows here; undefined if it is not in the room. */
+  /** This device's meta; undefined if it has not joined the room. */
   readonly meta: Meta | undefined
   /**
-   * Settled once it is known who is here, or that it will not be told. It is another one after each
-   * `observe` with other keys.
+   * Resolves once the room is synced, and rejects if it never will be. Each `observe` with other
+   * keys replaces the promise.
    */
   readonly ready: Promise<Room>
-  /** The users in the room, each with their devices, the oldest first. */
+  /** Return the users in the room, each with their devices, oldest first. */
   who(): Map<string, Entry[]>
   onJoin(handler: (event: JoinEvent) => void): Stop
   onUpdate(handler: (event: UpdateEvent) => void): Stop
   onLeave(handler: (event: LeaveEvent) => void): Stop
-  /** When the room is first known, and after each batch of changes: the moment to draw it. */
+  /** Fires after the first sync and after each batch of changes. Use it to render the room. */
   onSync(handler: (room: Room) => void): Stop
   onView(handler: (view: View) => void): Stop
-  /** Be in the room and show this, and nothing of what was shown before. */
+  /** Join the room with this meta, or replace the whole meta. */
   set(meta?: Meta): Promise<void>
-  /** Change some fields of what is shown (a JSON merge patch); null removes. */
+  /** Change some fields of the meta (a JSON merge patch). null removes a field. */
   patch(fields: Meta): Promise<void>
-  /** Be in the room no more, at once, and go on observing it. */
+  /** Leave the room at once, but keep observing it. */
   unset(): Promise<void>
-  /** Be in the room no more, and watch it no more; done as well if the client is closed first. */
+  /** Leave the room and stop observing it. Also resolves if the client is closed first. */
   leave(): Promise<void>
 }
 
-/** Users that are watched, wherever they are; those whom the gateway refuses are taken out. */
+/** A set of users, watched regardless of rooms. Users that the gateway refuses are removed. */
 export interface Watch {
   readonly users: ReadonlySet<string>
   readonly statuses: Map<string, Status>
@@ -122,36 +122,36 @@ export interface Watch {
 }
 
 export interface Options {
-  /** Names the user; a function is asked for each connection, and before a token ends. */
+  /** Identifies the user. A function is called for each connection, and before a token expires. */
   token: string | (() => string | Promise<string>)
-  /** What it runs on: `web` unless said otherwise. */
+  /** The kind of device. Default: `web`. */
   device?: string
-  /** What the device shows at first: `online` unless said otherwise. */
+  /** The initial status of the device. Default: `online`. */
   status?: "online" | "away" | "dnd"
-  /** The platform's, unless handed in: Node.js below 22 has none. */
+  /** The WebSocket class. Default: the global one, which Node.js before 22 lacks. */
   WebSocket?: unknown
-  /** Spreads waits; for tests. */
+  /** The source of jitter, for tests. */
   random?: () => number
 }
 
 export interface Client {
   readonly connected: boolean
   readonly user: string | undefined
-  /** What the gateway said at the last greeting. */
+  /** The last welcome from a gateway. */
   readonly welcome: { session: string; gateway: string; server_ms: number } | null
-  /** Why the session is over; null while it is not. */
+  /** Why the session ended; null until it ends. */
   readonly ended: { code: number; message: string } | null
-  /** Be in a room and watch it, or these users of it alone. */
+  /** Join a room and watch it. With `keys`, watch only that range of users. */
   join(room: string, meta?: Meta, keys?: KeyRange): Room
   /**
-   * Watch a room without being in it, or these users of it alone. To look at others, observe it
-   * again: it is the same `Room`, and who is not among them leaves without a reason.
+   * Watch a room without joining it, or only the users in `keys`. Call it again to change the
+   * range: it returns the same `Room`, and users outside the range leave with an empty reason.
    */
   observe(room: string, keys?: KeyRange): Room
   watch(users: string | string[]): Watch
-  /** What this device shows, in all rooms. */
+  /** Set the status of this device, in all rooms. */
   setStatus(status: "online" | "away" | "dnd"): Promise<void>
-  /** What the user shows on all devices; `online` takes the choice back. */
+  /** Set the status that the user shows on all devices. `online` clears it. */
   setIntent(intent?: {
     status?: "" | "online" | "away" | "dnd" | "invisible"
     text?: string
@@ -159,11 +159,11 @@ export interface Client {
     until?: number
   }): Promise<void>
   onLink(handler: (event: LinkEvent) => void): Stop
-  /** What is refused and has no promise: a `join`, a `watch`, what was granted before a return. */
+  /** Fires for refusals without a promise: of a `join`, a `watch`, or state resent on reconnect. */
   onRefused(handler: (error: PresenceError) => void): Stop
-  /** Say goodbye: others see this device leave now. */
+  /** End the session. Subscribers see this device leave at once. */
   close(): void
 }
 
-/** A client of these gateways; it connects at once, and for as long as it is not closed. */
+/** Return a client of these gateways. It connects at once, and reconnects until it is closed. */
 export function connect(urls: string | string[], options: Options): Client

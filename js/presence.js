@@ -1,21 +1,21 @@
-// Who is here right now: a client of the native protocol of presence-actors.
+// A client for the native protocol of presence-actors.
 //
-// The application's wishes (rooms joined, what is watched, the status) outlive connections and are
-// said again on each new one; what was asked and not answered is asked again. A room's picture
-// outlives them, too: whatever comes after a return, only its difference to the picture is told.
+// The desired state (joined rooms, subscriptions, status) outlives connections and is restated on
+// each new one, along with unanswered requests. A room's local state outlives connections too:
+// after a reconnect, only the net difference produces events.
 
 const COMPLETE = { quality: "complete" }
-/** Milliseconds of a clock that nobody can set. */
+/** Milliseconds of a monotonic clock. */
 const now = () => Math.round(performance.now())
 const SUBPROTOCOL = "presence.v1.json"
 const QUICK_MS = 1_000
 const RETRY_MS_MAX = 60_000
 const GREETING_MS = 5_000
 const GREETING_MS_MAX = 20_000
-const AGAIN_MS = 1_000
+const RESEND_MS_MIN = 1_000
 const ANSWER_MS = 5_000
-const RENEWAL_MS_MIN = 500
-/** A timer for longer fires at once. */
+const REFRESH_MS_MIN = 500
+/** A timer with a longer delay fires at once. */
 const TIMER_MS_MAX = 2 ** 31 - 1
 const NAMES_PER_FRAME = 50
 const WAITING_MAX = 1_000
@@ -33,7 +33,7 @@ export class PresenceError extends Error {
   }
 }
 
-/** A JSON merge patch (RFC 7396). */
+/** Apply a JSON merge patch (RFC 7396). */
 const merged = (target, patch) => {
   const fields = new Map(isObject(target) ? Object.entries(target) : [])
   for (const [key, value] of Object.entries(patch)) {
@@ -43,22 +43,22 @@ const merged = (target, patch) => {
   return Object.fromEntries(fields)
 }
 
-/** Whether it is one in JSON. */
+/** Return whether the value serialises as a JSON object. */
 const isObject = (value) => JSON.stringify(value)?.[0] === "{"
 
-/** What something says to people: a time of doubt moves, and a reason may be unknown. */
-const shown = ({ type, scope, as_of, reason, ...rest } = {}) => JSON.stringify(rest)
+/** Serialise the fields that count as a change. `as_of` advances, and `reason` may be unknown. */
+const visibleFields = ({ type, scope, as_of, reason, ...rest } = {}) => JSON.stringify(rest)
 
-// All gateways spell an entry's fields in one order, and a meta's in the order of its author.
-const isSame = (one, other) => shown(one) === shown(other)
+// All gateways send an entry's fields in the same order, and a meta's in the order of its author.
+const isSame = (one, other) => visibleFields(one) === visibleFields(other)
 
-/** JSON has no word for these, and null would remove a field. */
-const sound = (_, value) => {
+/** Reject NaN and infinities. JSON would turn them into null, which removes a field. */
+const finiteOnly = (_, value) => {
   if (typeof value !== "number" || Number.isFinite(value)) return value
   throw new PresenceError({ code: "bad_frame", message: "a number is NaN or infinite" })
 }
 
-/** Users are found by each spelling of their name that Unicode takes for the same. */
+/** Extend a collection to find a user by any Unicode-equivalent spelling of the name. */
 const byName = (Kind) =>
   class extends Kind {
     has(name) {
@@ -77,7 +77,7 @@ const addressOf = (given) => {
   return url.href
 }
 
-class Source {
+class Emitter {
   #listeners = new Set()
 
   _on = (kind) => (handler) => {
@@ -86,11 +86,11 @@ class Source {
     return () => this.#listeners.delete(listener)
   }
 
-  /** What a handler throws is the application's: reported as such, no harm to others. */
+  /** Call the handlers. An exception is rethrown in a microtask, so the others still run. */
   _fire(kind, event) {
-    for (const [heard, handler] of this.#listeners) {
+    for (const [listenerKind, handler] of this.#listeners) {
       try {
-        if (heard === kind) handler(event)
+        if (listenerKind === kind) handler(event)
       } catch (error) {
         queueMicrotask(() => {
           throw error
@@ -100,15 +100,15 @@ class Source {
   }
 }
 
-class Room extends Source {
+class Room extends Emitter {
   #client
-  #isKnown
-  #isViewed
+  #wasSynced
+  #viewReceived
   #parts
   #view = COMPLETE
-  /** What holds in place of `#view` while no gateway confirms the picture. */
-  #old
-  #told = COMPLETE
+  /** Overrides `#view` while no gateway confirms the local state. */
+  #staleView
+  #publishedView = COMPLETE
   entries = new Map()
 
   constructor(client, topic) {
@@ -128,8 +128,8 @@ class Room extends Source {
   }
 
   get view() {
-    const isTold = this.#isKnown || this.#isViewed
-    return this.#old ?? (isTold ? this.#view : { quality: "starting" })
+    const hasView = this.#wasSynced || this.#viewReceived
+    return this.#staleView ?? (hasView ? this.#view : { quality: "starting" })
   }
 
   who() {
@@ -140,15 +140,15 @@ class Room extends Source {
   }
 
   set(meta = {}) {
-    return this.#client._ask({ type: "set", topic: this.topic, meta, since: this.#client._now })
+    return this.#client._request({ type: "set", topic: this.topic, meta, since: this.#client._now })
   }
 
   patch(meta) {
-    return this.#client._ask({ type: "patch", topic: this.topic, meta })
+    return this.#client._request({ type: "patch", topic: this.topic, meta })
   }
 
   unset() {
-    return this.#client._ask({ type: "unset", topic: this.topic })
+    return this.#client._request({ type: "unset", topic: this.topic })
   }
 
   async leave() {
@@ -156,27 +156,27 @@ class Room extends Source {
     if (this.meta) await this.unset()
   }
 
-  /** Nothing continues what was known of other users. */
-  _look(keys) {
+  /** Subscribe to a range of users from scratch, without the cursor of the previous range. */
+  _resubscribe(keys) {
     const before = this._resolve
     this.ready = new Promise((resolve, reject) => {
       this._resolve = resolve
       this._reject = reject
     })
     this.ready.catch(() => {})
-    // Who waits for those who were looked at before waits for these.
+    // The previous `ready` promise, if still pending, follows the new one.
     before?.(this.ready)
-    this._lapse()
+    this._unsync()
     this.cursor = undefined
     this.keys = keys
     this.#client._sub(this)
   }
 
-  _lapse() {
-    this.synced = this.#isViewed = false
+  _unsync() {
+    this.synced = this.#viewReceived = false
   }
 
-  /** Whether a part is missing. */
+  /** Collect a part of a snapshot. Return true if an earlier part is missing. */
   _snap({ state, part = 0, last = true, cursor }) {
     if (!part) this.#parts = []
     if (part !== this.#parts?.length) return true
@@ -188,41 +188,41 @@ class Room extends Source {
     this.#change(gone, whole.values(), true)
   }
 
-  /** A picture that turns out to be wrong is asked for anew. */
+  /** Apply a diff. Request a snapshot if the checksum does not match. */
   _diff({ joins = [], updates = [], leaves = [], resumed, cursor, check }) {
-    // Until it is known what it continues, a difference says nothing.
+    // Until the room is synced, an ordinary diff has no base.
     if (!this.synced && !resumed) return
     this.cursor = cursor ?? this.cursor
     this.#change(leaves, [...joins, ...updates], resumed)
     if (!check) return
     const sum = [...this.entries.keys()].reduce((all, ref) => all ^ BigInt(`0x${ref}`), 0n)
-    if (sum.toString(16) !== check) this._look(this.keys)
+    if (sum.toString(16) !== check) this._resubscribe(this.keys)
   }
 
   _view(view) {
-    this.#isViewed = true
+    this.#viewReceived = true
     this.#view = view
-    this._renew()
+    this._clearStale()
   }
 
-  /** The picture is of that time, or older. The handlers are not told of a short interruption. */
-  _age(silent, as_of) {
+  /** Mark the state as stale. Fires no event, so that a short interruption goes unnoticed. */
+  _markStale(silent, as_of) {
     const { unreachable } = this.view
-    this.#old ??= { quality: "partial", silent: [silent], as_of, unreachable }
+    this.#staleView ??= { quality: "partial", silent: [silent], as_of, unreachable }
   }
 
-  _renew() {
-    this.#old = undefined
-    this._tellView()
+  _clearStale() {
+    this.#staleView = undefined
+    this._publishView()
   }
 
-  _tellView() {
-    const before = this.#told
-    this.#told = this.view
+  _publishView() {
+    const before = this.#publishedView
+    this.#publishedView = this.view
     if (!isSame(before, this.view)) this._fire("view", this.view)
   }
 
-  /** The handlers see the picture as it is when all of the frame has been taken in. */
+  /** Apply a whole frame before firing its events, so that handlers see the final state. */
   #change(leaves, entries, isWhole) {
     const events = []
     for (const { ref, reason = "" } of leaves) {
@@ -237,21 +237,21 @@ class Room extends Source {
         events.push(["update", { user: entry.key, entry, previous }])
       }
     }
-    if (events.length || (isWhole && !this.#isKnown)) events.push(["sync", this])
+    if (events.length || (isWhole && !this.#wasSynced)) events.push(["sync", this])
     if (isWhole) {
-      this.#isKnown = this.synced = true
+      this.#wasSynced = this.synced = true
       this._resolve(this)
-      // A gateway that sees less than all would have said so before.
-      if (this.#isViewed) this._renew()
+      // A gateway with a partial view would have sent that view first.
+      if (this.#viewReceived) this._clearStale()
       else this._view(COMPLETE)
     }
     for (const event of events) this._fire(...event)
   }
 }
 
-class Watch extends Source {
+class Watch extends Emitter {
   #client
-  /** The statuses without the time since when they are old, while `statuses` has it. */
+  /** The original statuses, while `statuses` has stale copies with `as_of`. */
   #fresh = new Map()
   users = new Names()
   statuses = new ByName()
@@ -267,8 +267,8 @@ class Watch extends Source {
     const fresh = users.map((user) => user.normalize()).filter((user) => !this.users.has(user))
     for (const user of fresh) this.users.add(user)
     const asked = inParts(fresh).map((part) =>
-      this.#client._ask({ type: "sub", users: part }).catch((error) => {
-        // Said again, they would have those refused who are said beside them.
+      this.#client._request({ type: "sub", users: part }).catch((error) => {
+        // Drop them. Otherwise a restated `sub` would also fail for the other users in it.
         for (const user of part) this.users.delete(user)
         throw error
       }),
@@ -289,7 +289,7 @@ class Watch extends Source {
     if (!isSame(previous, status)) this._fire("status", { user, status, previous })
   }
 
-  _age(as_of) {
+  _markStale(as_of) {
     for (const [user, status] of this.statuses) {
       if (this.#fresh.has(user)) continue
       this.#fresh.set(user, status)
@@ -297,47 +297,47 @@ class Watch extends Source {
     }
   }
 
-  _renew() {
+  _clearStale() {
     for (const [user, status] of this.#fresh) this.statuses.set(user, status)
     this.#fresh.clear()
   }
 }
 
-class Client extends Source {
+class Client extends Emitter {
   #given
   #urls
   #url
   #options
   /** The connection that was welcomed last, while it is open. */
-  #line
-  /** The attempt at another one. */
+  #socket
+  /** The connection that is being established. */
   #attempt
-  /** When to dial, to ask, or to give up waiting. */
+  /** The timer for the next dial, ping or timeout. */
   #timer
-  /** When to show a newer token. */
-  #renewal
-  /** Attempts since a connection stood. */
+  /** The timer for the next token refresh. */
+  #refreshTimer
+  /** Attempts since the last established connection. */
   #attempts = 0
   #resume = 0
   /** The attempt that the welcome answered. */
   #welcomedAs = 0
   #since = 0
-  /** When the gateway spoke last. */
-  #heardAt = 0
+  /** When the last frame arrived. */
+  #receivedAt = 0
   #usedAt = now()
-  /** What the user chose last here. */
+  /** The last intent from this device that a gateway accepted. */
   #intent
-  /** What the gateway said last before it closes. */
-  #farewell = {}
+  /** The last `err` or `goaway` that the gateway sent before closing. */
+  #closeHint = {}
   #ids = 0
-  /** What was granted: {topic: {meta, since}}. */
+  /** The joins that a gateway accepted: {topic: {meta, since}}. */
   #rooms = new Map()
   /**
-   * What has no answer yet, in the order of asking: {id: {frame, waiting, instead}}. If nobody
-   * waits it is a standing wish; what is to hold `instead`, if it is refused, was granted before.
+   * Unanswered frames, in request order: {id: {frame, waiting, instead}}. A frame without `waiting`
+   * callbacks is standing state. `instead` is the last accepted state, sent after a refusal.
    */
   #flights = new Map()
-  #held = new Map()
+  #observed = new Map()
   #watches = new Set()
   connected = false
   welcome = null
@@ -355,7 +355,7 @@ class Client extends Source {
       random: Math.random,
       ...options,
     }
-    if (!this.#options.WebSocket) throw new TypeError("no WebSocket: hand one in")
+    if (!this.#options.WebSocket) throw new TypeError("no WebSocket: pass one in the options")
     this.#dial()
   }
 
@@ -377,10 +377,10 @@ class Client extends Source {
 
   observe(name, keys) {
     const topic = `room:${name.replace(/^room:/, "")}`.normalize()
-    const room = this.#held.get(topic) ?? new Room(this, topic)
+    const room = this.#observed.get(topic) ?? new Room(this, topic)
     if (!room.ready || !isSame(room.keys, keys)) {
-      this.#held.set(topic, room)
-      room._look(keys)
+      this.#observed.set(topic, room)
+      room._resubscribe(keys)
     }
     return room
   }
@@ -393,32 +393,32 @@ class Client extends Source {
   }
 
   setStatus(status) {
-    return this._ask({ type: "set", status })
+    return this._request({ type: "set", status })
   }
 
   setIntent(intent) {
-    return this._ask({ type: "intent", ...intent, made: this._now })
+    return this._request({ type: "intent", ...intent, made: this._now })
   }
 
   close() {
-    // Also while the welcome is under way: the gateway may know this device already.
-    for (const socket of [this.#attempt, this.#line]) {
+    // Also send it before the welcome, since the session may already be visible.
+    for (const socket of [this.#attempt, this.#socket]) {
       if (socket?.readyState === OPEN) socket.send('{"type":"bye"}')
     }
     this.#end(1000, "closed")
   }
 
-  // What rooms and watches need.
+  // Internal interface for rooms and watches.
 
   /** The time of the server's clock. */
   get _now() {
     return this.welcome && this.#wallAt(now())
   }
 
-  /** What is to be shown in a room when all of these are granted. */
+  /** Return the meta that a room will have once all of `flights` are accepted. */
   _meta(topic, flights = [...this.#flights.values()]) {
     return flights.reduce(
-      (meta, { frame }) => (frame.topic === topic ? wished(meta, frame) : meta),
+      (meta, { frame }) => (frame.topic === topic ? metaAfter(meta, frame) : meta),
       this.#rooms.get(topic)?.meta,
     )
   }
@@ -431,73 +431,73 @@ class Client extends Source {
     this.#watches.delete(watch)
     const others = this.#watched()
     const users = [...watch.users].filter((user) => !others.includes(user))
-    for (const part of inParts(users)) this.#say({ type: "unsub", users: part })
+    for (const part of inParts(users)) this.#send({ type: "unsub", users: part })
   }
 
   _forget(topic) {
     const error = new PresenceError({ code: "left", message: "left" })
-    if (this.#drop(topic, error)) this.#say({ type: "unsub", topics: [topic] })
+    if (this.#drop(topic, error)) this.#send({ type: "unsub", topics: [topic] })
   }
 
-  _ask(frame) {
+  _request(frame) {
     if (frame.type !== "sub") frame.at = this.#usedAt = now()
     const answer = new Promise((resolve, reject) => {
-      JSON.stringify(frame, sound)
+      JSON.stringify(frame, finiteOnly)
       const done = (error) => {
-        // Of the end everybody is told by `onLink`, also who waits for no answer.
+        // `onLink` reports the end of the session, so avoid an unhandled rejection here.
         if (error?.code > 0) queueMicrotask(() => answer.catch(() => {}))
         error ? reject(error) : resolve()
       }
-      if (this.#flights.size < WAITING_MAX) this.#launch(frame, [done])
+      if (this.#flights.size < WAITING_MAX) this.#enqueue(frame, [done])
       else done(new PresenceError({ code: "too_many", message: "too many" }))
     })
     return answer
   }
 
-  /** Watch a room, from its cursor on if it has one; only the newest wish for it counts. */
+  /** Subscribe to a room, from its cursor if it has one. Replaces a pending `sub` of the room. */
   _sub(room) {
     const { topic, keys, cursor } = room
-    this.#flights.delete(room._asked)
-    room._asked = this.#launch({ type: "sub", topics: [topic], keys, cursor })
+    this.#flights.delete(room._subId)
+    room._subId = this.#enqueue({ type: "sub", topics: [topic], keys, cursor })
   }
 
   #drop(topic, error) {
-    const room = this.#held.get(topic)
+    const room = this.#observed.get(topic)
     room?._reject(error)
-    this.#flights.delete(room?._asked)
-    return this.#held.delete(topic)
+    this.#flights.delete(room?._subId)
+    return this.#observed.delete(topic)
   }
 
   #watched() {
     return [...new Set([...this.#watches].flatMap(({ users }) => [...users]))]
   }
 
-  #launch(frame, waiting = [], instead) {
+  #enqueue(frame, waiting = [], instead) {
     const id = ++this.#ids
     this.#flights.set(id, { frame, waiting, instead })
     if (this.ended) this.#answered(id, this.ended)
-    else this.#say({ ...frame, id })
+    else this.#send({ ...frame, id })
     return id
   }
 
-  /** Also to a gateway that does not answer: it may be slow. */
-  #say(frame) {
-    if (!this.#line) return
-    // Said is as good as done: after a return it is not to be taken over again.
+  /** Send a frame, even to an unresponsive gateway, which may only be slow. */
+  #send(frame) {
+    if (!this.#socket) return
+    // Treat a sent `unset` as done. Otherwise a reconnect would take the entry over again.
     if (frame.type === "unset") this.#rooms.delete(frame.topic)
-    this.#line.send(textOf(aged(frame)))
+    this.#socket.send(textOf(aged(frame)))
   }
 
   // Connections.
 
   #learn(urls = []) {
-    // Never from an encrypted connection to a plain one: the token could be read.
+    // Never downgrade to an unencrypted connection, which would expose the token.
     const isSecure = this.#given[0].startsWith("wss:")
     const learnt = urls.map(addressOf).filter((url) => url.startsWith("wss:") || !isSecure)
     this.#urls = [...new Set([...this.#given, ...learnt])]
   }
 
-  /** So long at most that each known gateway can be tried within the grace. */
+  /** Cap a delay so that each known gateway can be tried within the grace period. */
   #withinGrace(ms) {
     return Math.min(ms, this.#graceMs / 2 / this.#urls.length)
   }
@@ -508,24 +508,24 @@ class Client extends Source {
 
   #dial() {
     const socket = (this.#attempt = new this.#options.WebSocket(this.#url, SUBPROTOCOL))
-    const mine = (handle) => (event) => {
-      if (socket === this.#attempt || socket === this.#line) handle(event)
+    const ifActive = (handle) => (event) => {
+      if (socket === this.#attempt || socket === this.#socket) handle(event)
     }
-    // Longer each time: a gateway in a storm is slow, and giving up on it would feed the storm.
+    // The timeout grows: gateways are slow in a reconnect storm, and retries would add to the load.
     const longer = 2 ** (this.#attempts++ / this.#urls.length)
     const greetingMs = Math.min(this.#withinGrace(GREETING_MS) * longer, GREETING_MS_MAX)
     this.#timer = setTimeout(() => this.#lost(socket, "no welcome"), greetingMs)
-    socket.onopen = mine(() => this.#greet(mine, socket))
-    socket.onmessage = mine(({ data }) => this.#hear(JSON.parse(data), socket))
-    socket.onclose = mine(({ code, reason }) => this.#lost(socket, reason, code))
-    socket.onerror = () => {} // Its closing follows.
+    socket.onopen = ifActive(() => this.#greet(ifActive, socket))
+    socket.onmessage = ifActive(({ data }) => this.#receive(JSON.parse(data), socket))
+    socket.onclose = ifActive(({ code, reason }) => this.#lost(socket, reason, code))
+    socket.onerror = () => {} // A close event follows.
   }
 
-  async #greet(mine, socket) {
+  async #greet(ifActive, socket) {
     const { device, status } = this.#options
     try {
       const token = await this.#token()
-      mine(() => {
+      ifActive(() => {
         const session = this.welcome?.session
         const hello = {
           type: "hello",
@@ -535,105 +535,105 @@ class Client extends Source {
           idle_ms: now() - this.#usedAt,
           session,
           resume: session && ++this.#resume,
-          // After a restart of everything nobody else knows it.
+          // After a full cluster restart only clients have the intent.
           intent: this.#intent && aged(this.#intent),
         }
         socket.send(textOf(hello))
       })()
     } catch (error) {
-      mine(() => this.#lost(socket, `no token: ${error?.message}`))()
+      ifActive(() => this.#lost(socket, `no token: ${error?.message}`))()
     }
   }
 
   async #token() {
     const { token } = this.#options
-    return this.#canRenew ? token() : token
+    return this.#canRefresh ? token() : token
   }
 
-  get #canRenew() {
+  get #canRefresh() {
     return typeof this.#options.token === "function"
   }
 
-  /** Show a newer token before this one ends, and try again then if none can be had. */
-  #renewWithin(ms) {
-    clearTimeout(this.#renewal)
-    if (!this.#canRenew || !(ms >= RENEWAL_MS_MIN)) return
+  /** Refresh the token before it expires in `ms`, and retry if no new token is available. */
+  #refreshWithin(ms) {
+    clearTimeout(this.#refreshTimer)
+    if (!this.#canRefresh || !(ms >= REFRESH_MS_MIN)) return
     const wait = Math.min(ms * (0.8 + 0.1 * this.#options.random()), TIMER_MS_MAX)
-    this.#renewal = setTimeout(() => {
-      this.#renewWithin(ms - wait)
-      this.#token().then((token) => this.#say({ type: "hello", token }), () => {})
+    this.#refreshTimer = setTimeout(() => {
+      this.#refreshWithin(ms - wait)
+      this.#token().then((token) => this.#send({ type: "hello", token }), () => {})
     }, wait)
   }
 
-  /** A connection or an attempt is over; without a code it is this side that gives it up. */
+  /** Handle a lost connection or a failed attempt. Without a code, the client abandons it. */
   #lost(socket, reason, code) {
-    const isLine = socket === this.#line
-    const stood = isLine && this.connected
-    const words = this.#farewell.message ?? reason
-    // There may be a new token, and a later hello may have moved the session.
-    const isPassing =
-      (code === 4401 && this.#canRenew) ||
+    const isCurrent = socket === this.#socket
+    const wasConnected = isCurrent && this.connected
+    const message = this.#closeHint.message ?? reason
+    // Not final if a new token may be available, or if a later hello may have moved the session.
+    const isRetryable =
+      (code === 4401 && this.#canRefresh) ||
       (code === 4409 && this.#resume > this.#welcomedAs)
-    if (code >= 4400 && code < 4500 && !(isLine && isPassing)) return this.#end(code, words)
+    if (code >= 4400 && code < 4500 && !(isCurrent && isRetryable)) return this.#end(code, message)
     socket.close()
-    if (isLine) {
-      this.#line = null
+    if (isCurrent) {
+      this.#socket = null
       this.connected = false
-      for (const room of this.#held.values()) room._lapse()
-      this.#age()
-      // Said again, it would end the next connection, too.
-      if (code === TOO_BIG) this.#answerAll({ code: "too_big", message: words })
+      for (const room of this.#observed.values()) room._unsync()
+      this.#markStale()
+      // Resending the frame would close the next connection too.
+      if (code === TOO_BIG) this.#answerAll({ code: "too_big", message })
       if (this.#attempt) return
     }
     this.#attempt = null
-    if (code === DRAINED) this.#farewell.jitter_ms ??= QUICK_MS * 10
+    if (code === DRAINED) this.#closeHint.jitter_ms ??= QUICK_MS * 10
     const wait = this.#waitMs()
-    this.#farewell = {}
-    // The gateway to try beside a silent one was chosen when that fell silent.
-    if (stood || !isLine) this.#turn()
+    this.#closeHint = {}
+    // For an unresponsive gateway, `#onUnresponsive` has already chosen the next one.
+    if (wasConnected || !isCurrent) this.#nextGateway()
     this.#dialIn(wait)
-    // It may have answered while the other one was greeted.
-    this.#say({ type: "ping" })
-    if (!stood) return
-    setTimeout(() => this.#tellViews(), this.#answerMs)
-    this._fire("link", { state: "lost", reason: words, retryMs: wait })
+    // An unresponsive gateway may have recovered during the failed attempt.
+    this.#send({ type: "ping" })
+    if (!wasConnected) return
+    setTimeout(() => this.#publishViews(), this.#answerMs)
+    this._fire("link", { state: "lost", reason: message, retryMs: wait })
   }
 
-  /** The gateway does not answer: show since when, and try another one unless it speaks. */
-  #doubt() {
+  /** Report stale views, and try another gateway unless this one responds first. */
+  #onUnresponsive() {
     this.connected = false
-    // A busy gateway must not send all its clients to the next one at the same moment.
+    // Add jitter. Otherwise all clients of a busy gateway would move at the same moment.
     const wait = this.#answerMs * (1 + this.#options.random())
-    this.#turn()
+    this.#nextGateway()
     this.#dialIn(wait)
-    this.#age()
-    this.#tellViews()
+    this.#markStale()
+    this.#publishViews()
     this._fire("link", { state: "lost", reason: "no answer", retryMs: wait })
   }
 
-  /** It speaks again, so nothing was missed. */
+  /** Continue on the connection that has responded again. No frame was missed. */
   #recover() {
     this.#attempt?.close()
     this.#attempt = null
     this.connected = true
     this.#attempts = 0
-    this.#url = this.#line.url
+    this.#url = this.#socket.url
     this.#beat()
-    for (const shown of [...this.#held.values(), ...this.#watches]) shown._renew()
+    for (const target of [...this.#observed.values(), ...this.#watches]) target._clearStale()
     this._fire("link", { state: "live", resumed: true })
   }
 
-  #age() {
-    const since = this.#wallAt(this.#heardAt)
-    for (const room of this.#held.values()) room._age(this.welcome.gateway, since)
-    for (const watch of this.#watches) watch._age(since)
+  #markStale() {
+    const since = this.#wallAt(this.#receivedAt)
+    for (const room of this.#observed.values()) room._markStale(this.welcome.gateway, since)
+    for (const watch of this.#watches) watch._markStale(since)
   }
 
-  #tellViews() {
-    for (const room of this.#held.values()) room._tellView()
+  #publishViews() {
+    for (const room of this.#observed.values()) room._publishView()
   }
 
-  #turn() {
+  #nextGateway() {
     this.#url = this.#urls[this.#urls.indexOf(this.#url) + 1] ?? this.#urls[0]
   }
 
@@ -642,10 +642,10 @@ class Client extends Source {
     this.#timer = setTimeout(() => this.#dial(), wait)
   }
 
-  /** Full jitter: those who lost the same gateway must not come back in one moment. */
+  /** Full jitter. Otherwise the clients of a lost gateway would all reconnect at once. */
   #waitMs() {
     const { retry_after_ms: after = 0, retry_in_ms: least = after, jitter_ms: jitter } =
-      this.#farewell
+      this.#closeHint
     const quick = Math.min(this.#withinGrace(QUICK_MS), this.#graceMs / 10)
     const failures = this.#attempts - this.#urls.length + 1
     const bound =
@@ -658,31 +658,31 @@ class Client extends Source {
   #end(code, message) {
     if (this.ended) return
     clearTimeout(this.#timer)
-    clearTimeout(this.#renewal)
+    clearTimeout(this.#refreshTimer)
     this.#attempt?.close()
-    this.#line?.close()
-    this.#attempt = this.#line = null
+    this.#socket?.close()
+    this.#attempt = this.#socket = null
     this.connected = false
     this.#answerAll({ code, message })
     this.ended = { code, message }
-    for (const topic of this.#held.keys()) this.#drop(topic, new PresenceError(this.ended))
+    for (const topic of this.#observed.keys()) this.#drop(topic, new PresenceError(this.ended))
     this._fire("link", { state: "ended", code, reason: message })
-    this._fire = () => {} // Whatever is refused from now on is for that reason.
+    this._fire = () => {} // Later refusals would only repeat that the session has ended.
   }
 
   get #answerMs() {
     return Math.min(ANSWER_MS, this.welcome.lease_ms / 4)
   }
 
-  /** Ask once in a while, whatever else is said: an open connection may carry nothing. */
+  /** Ping periodically, regardless of other traffic, because an open connection may be dead. */
   #beat() {
     clearTimeout(this.#timer)
     this.#timer = setTimeout(
       () => {
         const asked = now()
-        this.#say({ type: "ping" })
+        this.#send({ type: "ping" })
         this.#timer = setTimeout(
-          () => (this.#heardAt < asked ? this.#doubt() : this.#beat()),
+          () => (this.#receivedAt < asked ? this.#onUnresponsive() : this.#beat()),
           this.#answerMs,
         )
       },
@@ -690,25 +690,25 @@ class Client extends Source {
     )
   }
 
-  // What the gateway says.
+  // Frames from the gateway.
 
-  #hear(frame, socket) {
-    if (socket === this.#line) {
-      this.#heardAt = now()
+  #receive(frame, socket) {
+    if (socket === this.#socket) {
+      this.#receivedAt = now()
       if (!this.connected) this.#recover()
     }
-    const room = this.#held.get(frame.topic ?? frame.scope)
-    // Until the newest `sub` of a room is granted, what comes was sent for an earlier one.
-    if (this.#flights.has(room?._asked)) return
+    const room = this.#observed.get(frame.topic ?? frame.scope)
+    // Until the latest `sub` of a room is accepted, its frames belong to an earlier one.
+    if (this.#flights.has(room?._subId)) return
     switch (frame.type) {
       case "welcome":
         if (socket === this.#attempt) this.#welcomed(frame)
-        this.#renewWithin(frame.token_ms)
+        this.#refreshWithin(frame.token_ms)
         break
       case "ok":
       case "err":
         if (frame.id) this.#answered(frame.id, frame)
-        else this.#farewell = frame
+        else this.#closeHint = frame
         break
       case "snap":
         if (room?._snap(frame)) this.#lost(socket, "part missing")
@@ -717,7 +717,7 @@ class Client extends Source {
         room?._diff(frame)
         break
       case "pong":
-        // In hidden pages a timer set by a timer comes once a minute: too late for a lease.
+        // Background pages run chained timers only once a minute, which is too late for a lease.
         this.#beat()
         break
       case "view":
@@ -727,45 +727,45 @@ class Client extends Source {
         for (const watch of this.#watches) watch._status(frame)
         break
       case "goaway":
-        this.#farewell = { jitter_ms: 0, ...frame }
+        this.#closeHint = { jitter_ms: 0, ...frame }
         if (frame.gateways) this.#learn(frame.gateways)
     }
   }
 
   #welcomed(welcome) {
     const resumed = this.welcome?.session === welcome.session
-    this.#line?.close()
-    this.#line = this.#attempt
+    this.#socket?.close()
+    this.#socket = this.#attempt
     this.#attempt = null
-    for (const room of this.#held.values()) room._lapse()
+    for (const room of this.#observed.values()) room._unsync()
     this.welcome = welcome
     this.connected = true
     this.#attempts = 0
     this.#welcomedAs = this.#resume
-    this.#since = this.#heardAt = now()
-    this.#farewell = {}
+    this.#since = this.#receivedAt = now()
+    this.#closeHint = {}
     this.#learn(welcome.gateways)
     this.#beat()
     this.#restate()
     this._fire("link", { state: "live", resumed })
   }
 
-  /** Say everything again: the final wish and not its history, and each request gets its answer. */
+  /** Resend the desired state, with the requests for each room merged. Each gets its answer. */
   #restate() {
     const before = [...this.#flights.values()]
     const topics = new Set([...this.#rooms.keys(), ...before.map(({ frame }) => frame.topic)])
-    // These go first: there may be no space yet for what was joined in their place.
+    // Send leaves first. Otherwise the joins could exceed the limit on rooms.
     const left = [...topics].filter((topic) => !this._meta(topic))
     this.#flights.clear()
     for (const topic of new Set([...left, ...topics])) if (topic) this.#restateRoom(topic, before)
     for (const { frame, waiting } of before) {
-      if (!frame.topic && waiting.length) this.#launch(frame, waiting)
+      if (!frame.topic && waiting.length) this.#enqueue(frame, waiting)
     }
-    // Whom no gateway has granted yet it may refuse, together with those who are named beside.
+    // Keep users that were never accepted in their own frames, since a refusal fails a whole `sub`.
     const asked = [...this.#flights.values()].flatMap(({ frame }) => frame.users ?? [])
     const users = this.#watched().filter((user) => !asked.includes(user))
-    for (const room of this.#held.values()) this._sub(room)
-    for (const part of inParts(users)) this.#launch({ type: "sub", users: part })
+    for (const room of this.#observed.values()) this._sub(room)
+    for (const part of inParts(users)) this.#enqueue({ type: "sub", users: part })
   }
 
   #restateRoom(topic, before) {
@@ -776,15 +776,15 @@ class Client extends Source {
     const meta = this._meta(topic, before)
     if (meta) {
       const since = (granted ?? about[0].frame).since || this.welcome.server_ms
-      this.#launch({ type: "set", topic, meta, since }, waiting, instead)
+      this.#enqueue({ type: "set", topic, meta, since }, waiting, instead)
     } else {
-      // Another gateway may hold the entry for the grace: it is taken over, and ended at once.
-      if (instead) this.#launch(instead)
-      this.#launch({ type: "unset", topic, at: about.at(-1).frame.at }, waiting)
+      // Another gateway may hold the entry for the grace period. Take it over and end it at once.
+      if (instead) this.#enqueue(instead)
+      this.#enqueue({ type: "unset", topic, at: about.at(-1).frame.at }, waiting)
     }
   }
 
-  /** The same answer for all who wait. */
+  /** Give all pending requests the same answer. */
   #answerAll(answer) {
     for (const [id, { waiting }] of this.#flights) {
       if (waiting.length) this.#answered(id, answer)
@@ -796,16 +796,16 @@ class Client extends Source {
     if (!flight) return
     const { frame, waiting, instead } = flight
     const isStanding = !waiting.length
-    const isNotNow = ["unavailable", "rate_limited"].includes(answer.code)
-    if (isNotNow && (isStanding || frame.type === "sub")) {
-      // On another connection it has been said again under another id.
+    const isTemporary = ["unavailable", "rate_limited"].includes(answer.code)
+    if (isTemporary && (isStanding || frame.type === "sub")) {
+      // After a reconnect the id is gone, because the frame was restated under a new one.
       setTimeout(() => {
-        if (this.#flights.has(id)) this.#say({ ...frame, id })
-      }, Math.max(answer.retry_after_ms ?? 0, AGAIN_MS))
+        if (this.#flights.has(id)) this.#send({ ...frame, id })
+      }, Math.max(answer.retry_after_ms ?? 0, RESEND_MS_MIN))
       return
     }
     this.#flights.delete(id)
-    // Who is in no room has what an `unset` wants.
+    // A refused `unset` counts as success, since the session is not in the room.
     const isGranted = answer.type === "ok" || frame.type === "unset"
     const error = isGranted ? null : new PresenceError(answer)
     for (const done of waiting) done(error)
@@ -814,27 +814,27 @@ class Client extends Source {
       this.#rooms.delete(frame.topic)
       this.#drop(frame.topics?.[0], error)
       this._fire("refused", error)
-    } else if (instead) this.#launch(instead)
+    } else if (instead) this.#enqueue(instead)
   }
 
   #granted(frame, { since }) {
     if (frame.type === "set" && frame.status) this.#options.status = frame.status
     if (frame.type === "intent") this.#intent = frame
-    // What has no topic leaves no meta, and changes no room.
+    // A frame without a topic yields no meta and changes no room.
     const room = this.#rooms.get(frame.topic)
-    const meta = wished(room?.meta, frame)
+    const meta = metaAfter(room?.meta, frame)
     if (meta) this.#rooms.set(frame.topic, { meta, since: since ?? room?.since })
     else this.#rooms.delete(frame.topic)
   }
 }
 
-/** What was wanted long ago is neither news nor a use of the device. */
+/** Add the age of a request, so that an old one counts neither as recent nor as device activity. */
 const aged = ({ at, ...frame }) => ({ ...frame, age_ms: now() - at || undefined })
 
-/** Half an emoji is no text to a gateway. */
+/** Serialise a frame. Replace lone surrogates (half an emoji), which a gateway refuses. */
 const textOf = (frame) => JSON.stringify(frame, (_, value) => value?.toWellFormed?.() ?? value)
 
-const wished = (meta, { type, meta: given }) => {
+const metaAfter = (meta, { type, meta: given }) => {
   if (type === "set") return given
   return type === "patch" ? merged(meta, given) : undefined
 }

@@ -1,4 +1,4 @@
-// One client against a gateway that is played by hand, under a virtual clock.
+// One client against a scripted gateway, under a virtual clock.
 
 import assert from "node:assert/strict"
 import { beforeEach, mock, test } from "node:test"
@@ -29,7 +29,7 @@ test("hello names the token, and the room is joined and watched after the welcom
   ])
 })
 
-test("a room says since when, by the server's clock, and the same when its answer was lost", async () => {
+test("a join carries the server time, and repeats it if its answer was lost", async () => {
   const peer = new Peer()
   await peer.stand({ server_ms: 70_000 })
   await peer.pass(20)
@@ -43,7 +43,7 @@ test("a room says since when, by the server's clock, and the same when its answe
   assert.deepEqual([again.type, again.meta, again.since], ["set", { a: 2 }, 70_020])
 })
 
-test("of a long list a part is watched, and then another one", async () => {
+test("a range of users is watched, and then another range", async () => {
   const peer = new Peer()
   const room = peer.client.observe("lobby", { start: "b", end: "d" })
   const heard = told(room)
@@ -60,14 +60,14 @@ test("of a long list a part is watched, and then another one", async () => {
   const [other] = await peer.grant()
   assert.deepEqual([other.type, other.keys, other.cursor], ["sub", { start: "c" }, undefined])
   await peer.tell({ type: "diff", topic: LOBBY, joins: [entry("bea")] })
-  assert.deepEqual(heard, [], "a difference of the part before continues nothing")
+  assert.deepEqual(heard, [], "a diff for the previous range is ignored")
   await peer.tell({ type: "snap", topic: LOBBY, state: [entry("carol"), entry("dave")] })
   assert.deepEqual(heard, ["-bob ", "+dave", "sync"])
   peer.client.observe("lobby")
   assert.equal(peer.said()[0].keys, undefined)
 })
 
-test("a snapshot after a return fires the net change and nothing else", async () => {
+test("a snapshot after a reconnect fires only the net change", async () => {
   const peer = new Peer()
   const room = peer.client.observe("lobby")
   const heard = told(room)
@@ -77,21 +77,21 @@ test("a snapshot after a return fires the net change and nothing else", async ()
   const [sub] = await peer.returns()
   assert.deepEqual([sub.type, sub.cursor], ["sub", "c1"])
   assert.equal(room.synced, false)
-  assert.equal(room.entries.size, 2, "what is known stays while the connection is lost")
+  assert.equal(room.entries.size, 2, "the state is kept while disconnected")
   await peer.tell({ type: "snap", topic: LOBBY, state: [entry("carol"), entry("bob")], cursor: "c2" })
-  assert.deepEqual(heard, [], "who is here as before causes no event at all")
+  assert.deepEqual(heard, [], "unchanged entries fire no event")
   assert.equal(room.synced, true)
   await peer.returns()
   await peer.tell({ type: "snap", topic: LOBBY, state: [entry("bob", { status: "away" }), entry("dave")] })
   assert.deepEqual(heard, ["-carol ", "~bob away {}", "+dave", "sync"])
 })
 
-test("a difference counts once, and only where it continues something", async () => {
+test("a diff is applied once, and only if it has a base", async () => {
   const peer = new Peer()
   const heard = told(peer.client.observe("lobby"))
   await peer.stand()
   await peer.tell({ type: "diff", topic: LOBBY, joins: [entry("eve")] })
-  assert.deepEqual(heard, [], "before the snapshot it continues nothing")
+  assert.deepEqual(heard, [], "a diff before the snapshot is ignored")
   await peer.tell({ type: "snap", topic: LOBBY, state: [entry("bob")] })
   const change = {
     type: "diff", topic: LOBBY, joins: [entry("carol")], updates: [entry("bob", { meta: { n: 1 } })],
@@ -110,7 +110,7 @@ test("a difference counts once, and only where it continues something", async ()
   assert.deepEqual(heard, ["-bob timeout", "+dave", "sync"])
 })
 
-test("a picture that is not what the gateway says it must be is asked for anew", async () => {
+test("a checksum mismatch requests a snapshot", async () => {
   const peer = new Peer()
   const heard = told(peer.client.observe("lobby"))
   await peer.stand()
@@ -136,7 +136,7 @@ test("a handler sees the room as it is after the whole frame", async () => {
   assert.deepEqual(seen, ["bob,carol", "bob,carol"])
 })
 
-test("a snapshot in parts counts when its last part is here, and a hole in it is no snapshot", async () => {
+test("a snapshot is applied after its last part, and a gap closes the connection", async () => {
   const peer = new Peer()
   const heard = told(peer.client.observe("lobby"))
   await peer.stand()
@@ -162,7 +162,7 @@ test("a user may have any name", async () => {
   assert.deepEqual([...room.who().keys()], names)
 })
 
-test("each attempt to come back counts, and says again what was granted", async () => {
+test("each attempt to resume is counted, and restates the rooms", async () => {
   const peer = new Peer()
   const room = peer.client.join("lobby", { a: 1 })
   const [set, sub] = await peer.stand()
@@ -183,7 +183,7 @@ test("each attempt to come back counts, and says again what was granted", async 
   await patched
 })
 
-test("a refusal rejects, and what is shown is what was granted", async () => {
+test("a refusal rejects the promise and keeps the last accepted meta", async () => {
   const peer = new Peer()
   const room = peer.client.join("lobby", { a: 1 })
   const [set] = await peer.stand()
@@ -195,7 +195,7 @@ test("a refusal rejects, and what is shown is what was granted", async () => {
   assert.deepEqual(room.meta, { a: 1 })
 })
 
-test("a change that is refused after a return is undone, and what was granted holds", async () => {
+test("a change that is refused after a reconnect falls back to the last accepted meta", async () => {
   const peer = new Peer()
   const refusals = []
   peer.client.onRefused((error) => refusals.push(error.code))
@@ -213,10 +213,10 @@ test("a change that is refused after a return is undone, and what was granted ho
   assert.deepEqual(held, { type: "set", topic: LOBBY, meta: { a: 1 }, since: 77 })
   await peer.tell({ type: "ok", id, since: 77 })
   assert.deepEqual(room.meta, { a: 1 })
-  assert.deepEqual(refusals, [], "who waits for the answer was told")
+  assert.deepEqual(refusals, [], "the promise has already reported the refusal")
 })
 
-test("a frame that is too big is refused, and not said again", async () => {
+test("a frame that is too big is refused, and not resent", async () => {
   const peer = new Peer()
   const room = peer.client.join("lobby", { a: 1 })
   const [set] = await peer.stand()
@@ -228,7 +228,7 @@ test("a frame that is too big is refused, and not said again", async () => {
   assert.deepEqual((await peer.stand())[0].meta, { a: 1 })
 })
 
-test("a refused join is told, also of a room that was observed before", async () => {
+test("a refused join is reported, even for a room that is already observed", async () => {
   const peer = new Peer()
   const refusals = []
   peer.client.onRefused((error) => refusals.push(error.code))
@@ -244,7 +244,7 @@ test("a refused join is told, also of a room that was observed before", async ()
   assert.deepEqual(refusals, ["too_long"])
 })
 
-test("what a gateway refuses after a reconnect is told, and not asked again", async () => {
+test("a refusal after a reconnect is reported, and not retried", async () => {
   const peer = new Peer()
   const refusals = []
   peer.client.onRefused((error) => refusals.push(error.code))
@@ -257,7 +257,7 @@ test("what a gateway refuses after a reconnect is told, and not asked again", as
   assert.deepEqual((await peer.returns()).map(({ type }) => type), ["sub"])
 })
 
-test("what is not granted just now is asked again later", async () => {
+test("a temporarily refused room is retried", async () => {
   const peer = new Peer()
   peer.client.join("lobby")
   const [set] = await peer.stand()
@@ -272,7 +272,7 @@ test("what is not granted just now is asked again later", async () => {
   assert.deepEqual(sets(), [again])
 })
 
-test("a room left while nobody was there to hear it is left on return", async () => {
+test("a room left while disconnected is left after the reconnect", async () => {
   const peer = new Peer()
   const room = peer.client.join("lobby")
   const [set] = await peer.stand()
@@ -289,7 +289,7 @@ test("a room left while nobody was there to hear it is left on return", async ()
   assert.deepEqual(await peer.returns(), [])
 })
 
-test("what was wanted long ago says so, and what is wanted now does not", async () => {
+test("only a delayed request carries its age", async () => {
   const peer = new Peer()
   const room = peer.client.join("lobby")
   const [set] = await peer.stand()
@@ -305,7 +305,7 @@ test("what was wanted long ago says so, and what is wanted now does not", async 
   assert.equal(peer.said().at(-1).age_ms, undefined)
 })
 
-test("a room whose leaving was said once is not entered again to be left", async () => {
+test("a room is not rejoined if its unset was already sent", async () => {
   const peer = new Peer()
   const room = peer.client.join("lobby")
   const [set] = await peer.stand()
@@ -317,7 +317,7 @@ test("a room whose leaving was said once is not entered again to be left", async
   await left
 })
 
-test("leaving needs no waiting: it is done when the client is closed, too", async () => {
+test("leave resolves even if the client is closed first", async () => {
   const peer = new Peer()
   const room = peer.client.join("lobby")
   const [set] = await peer.stand()
@@ -328,7 +328,7 @@ test("leaving needs no waiting: it is done when the client is closed, too", asyn
   await room.leave()
 })
 
-test("whoever waits for no answer need not care for the end of the client", async () => {
+test("closing the client causes no unhandled rejections", async () => {
   const peer = new Peer()
   const room = peer.client.join("lobby")
   await peer.stand()
@@ -342,7 +342,7 @@ test("whoever waits for no answer need not care for the end of the client", asyn
   await assert.rejects(awaited, { code: 1000 })
 })
 
-test("a room is ready when it is known who is here, of those who are looked at now", async () => {
+test("a room is ready when its current range is synced", async () => {
   const peer = new Peer()
   const ready = []
   const hall = peer.client.observe("hall", { start: "b", end: "d" })
@@ -359,7 +359,7 @@ test("a room is ready when it is known who is here, of those who are looked at n
   assert.deepEqual(ready.sort(), ["first", "second", "third"])
 })
 
-test("a room that is left before it is known who is here will not be ready", async () => {
+test("ready rejects if the room is left before it is synced", async () => {
   const peer = new Peer()
   const room = peer.client.observe("lobby")
   await peer.stand()
@@ -367,7 +367,7 @@ test("a room that is left before it is known who is here will not be ready", asy
   await assert.rejects(room.ready, { code: "left" })
 })
 
-test("what was on its way for other users of a room is not shown as those wanted now", async () => {
+test("frames in flight for the previous range are ignored", async () => {
   const peer = new Peer()
   const room = peer.client.observe("lobby", { end: "c" })
   await peer.stand()
@@ -383,7 +383,7 @@ test("what was on its way for other users of a room is not shown as those wanted
   assert.deepEqual([...room.who().keys()], ["zoe"])
 })
 
-test("a room that is watched anew while its parts come keeps the connection", async () => {
+test("observing a room again in the middle of a snapshot keeps the connection", async () => {
   const peer = new Peer()
   const before = peer.client.observe("lobby")
   await peer.stand()
@@ -398,10 +398,10 @@ test("a room that is watched anew while its parts come keeps the connection", as
   await peer.grant()
   await peer.tell({ type: "snap", topic: LOBBY, state: [entry("ann"), entry("bob")] })
   assert.deepEqual([...room.who().keys()], ["ann", "bob"])
-  assert.equal(room.view.quality, "complete", "what could be seen of it before is no news")
+  assert.equal(room.view.quality, "complete", "the view of the earlier subscription is ignored")
 })
 
-test("a handler that scrolls on waits for the users whom it has asked for", async () => {
+test("a handler that changes the range waits for the new range", async () => {
   const peer = new Peer()
   const room = peer.client.observe("lobby", { end: "c" })
   const ready = []
@@ -417,7 +417,7 @@ test("a handler that scrolls on waits for the users whom it has asked for", asyn
   assert.deepEqual(ready, ["zoe"])
 })
 
-test("after a return rooms are left before others are joined: there may be no space", async () => {
+test("after a reconnect, leaves precede joins, to stay within the limit on rooms", async () => {
   const peer = new Peer()
   const old = peer.client.join("old")
   const [set] = await peer.stand()
@@ -434,7 +434,7 @@ test("after a return rooms are left before others are joined: there may be no sp
   )
 })
 
-test("a room that may not be watched just now is asked for later, as it is wanted then", async () => {
+test("a temporarily refused subscription is retried with its latest range", async () => {
   const peer = new Peer()
   await peer.stand()
   const refuse = async () => {
@@ -463,7 +463,7 @@ test("a room that may not be watched just now is asked for later, as it is wante
   assert.deepEqual(subs(), [], "it was left")
 })
 
-test("users who may not be watched just now are asked for later", async () => {
+test("a temporarily refused watch of users is retried", async () => {
   const peer = new Peer()
   const refusals = []
   peer.client.onRefused((error) => refusals.push(error.code))
@@ -478,7 +478,7 @@ test("users who may not be watched just now are asked for later", async () => {
   assert.deepEqual([[...watch.users], refusals], [["bob"], []])
 })
 
-test("a choice that was made without a connection says how old it is", async () => {
+test("an intent set while disconnected carries its age", async () => {
   const peer = new Peer()
   await peer.stand()
   peer.lose()
@@ -489,7 +489,7 @@ test("a choice that was made without a connection says how old it is", async () 
   assert.ok(intent.age_ms >= 5_000)
 })
 
-test("a choice that was granted is said in each hello, for gateways that have forgotten it", async () => {
+test("an accepted intent is sent in each hello, in case the cluster has lost it", async () => {
   const peer = new Peer()
   await peer.stand()
   peer.client.setIntent({ status: "invisible", text: "half \ud83d" }).catch(() => {})
@@ -533,7 +533,7 @@ test("the next gateway is tried after a loss, and those that the welcome names",
   }
 })
 
-test("a secure connection teaches no plain address", async () => {
+test("a secure client ignores unencrypted URLs", async () => {
   const peer = new Peer("wss://one")
   await peer.stand({ gateways: ["ws://two"] })
   await peer.lose()
@@ -541,7 +541,7 @@ test("a secure connection teaches no plain address", async () => {
   assert.equal(peer.socket.url, "wss://one/ws")
 })
 
-test("sent away, clients spread over the time they are given, from the slot they are given", async () => {
+test("after a goaway, clients wait for the given delay plus jitter", async () => {
   for (const [random, least, most] of [[0, 3000, 3000], [0.999, 4900, 5000]]) {
     const peer = new Peer("ws://one", { random: () => random })
     await peer.stand()
@@ -554,7 +554,7 @@ test("sent away, clients spread over the time they are given, from the slot they
   }
 })
 
-test("a refusal with a time waits at least that long", async () => {
+test("retry_after_ms is a minimum wait", async () => {
   const peer = new Peer()
   await peer.open()
   await peer.tell({ type: "err", code: "unavailable", message: "full", retry_after_ms: 7000 })
@@ -565,7 +565,7 @@ test("a refusal with a time waits at least that long", async () => {
   assert.equal(peer.sockets.length, 2)
 })
 
-test("44xx is the end: what waits is rejected, and nothing is tried again", async () => {
+test("44xx is final: pending requests are rejected, and nothing is retried", async () => {
   const peer = new Peer()
   const room = peer.client.join("lobby")
   const waits = assert.rejects(room.set({}), /not valid/)
@@ -580,7 +580,7 @@ test("44xx is the end: what waits is rejected, and nothing is tried again", asyn
   await assert.rejects(room.set({}), { code: 4401 })
 })
 
-test("a token that has run out is asked for anew, if there is somebody to ask", async () => {
+test("an expired token is replaced if the token option is a function", async () => {
   const tokens = ["old", "new"]
   const peer = new Peer("ws://one", { token: () => tokens.shift() })
   assert.equal((await peer.open()).token, "old")
@@ -589,10 +589,10 @@ test("a token that has run out is asked for anew, if there is somebody to ask", 
   await peer.pass(1000)
   assert.equal((await peer.open()).token, "new")
   await peer.lose(4401)
-  assert.equal(peer.links.at(-1).state, "ended", "a fresh token that is refused is no passing thing")
+  assert.equal(peer.links.at(-1).state, "ended", "the refusal of a fresh token is final")
 })
 
-test("a newer token is shown before the old one ends, and again if none can be had", async () => {
+test("a token is refreshed before it expires, and a failed refresh is retried", async () => {
   const tokens = [() => "one", () => Promise.reject(), () => "two"]
   const peer = new Peer("ws://one", { token: () => tokens.shift()() })
   const shown = () => peer.said().filter(({ type }) => type === "hello")
@@ -606,7 +606,7 @@ test("a newer token is shown before the old one ends, and again if none can be h
   assert.deepEqual([shown(), peer.links.length, tokens], [[], 1, []])
 })
 
-test("a token that cannot be had is asked for again, whatever the reason", async () => {
+test("a failing token function is retried, whatever the error", async () => {
   const peer = new Peer("ws://one", { token: () => Promise.reject() })
   await peer.open()
   assert.equal(peer.socket.isClosed, true)
@@ -614,7 +614,7 @@ test("a token that cannot be had is asked for again, whatever the reason", async
   assert.equal(peer.sockets.length, 2)
 })
 
-test("a gateway is asked once in a heartbeat, whatever else is said", async () => {
+test("the gateway is pinged once per interval, regardless of other traffic", async () => {
   const peer = new Peer()
   const room = peer.client.join("lobby")
   await peer.stand()
@@ -624,7 +624,7 @@ test("a gateway is asked once in a heartbeat, whatever else is said", async () =
   assert.deepEqual(peer.said().map(({ type }) => type), ["patch", "ping"])
 })
 
-/** A room and a user are seen at a gateway that then says nothing, and is asked. */
+/** Watch a room and a user at a gateway that then leaves a ping unanswered. */
 const silent = async () => {
   const peer = new Peer(["ws://one", "ws://two"])
   const room = peer.client.observe("lobby")
@@ -641,7 +641,7 @@ const silent = async () => {
   return { peer, room, watch, views }
 }
 
-test("a gateway that does not answer ages what is shown, and another one is tried", async () => {
+test("an unresponsive gateway makes the state stale, and another one is tried", async () => {
   const { peer, room, watch, views } = await silent()
   assert.equal(peer.client.connected, false)
   assert.deepEqual(peer.links.at(-1), { state: "lost", reason: "no answer", retryMs: 7_500 })
@@ -675,13 +675,13 @@ test("a gateway that answers late keeps its client", async () => {
     assert.equal(peer.socket.isClosed, isGreeted)
     assert.deepEqual([room.view.quality, views], ["complete", ["partial", "complete"]])
     assert.equal(watch.statuses.get("bob").as_of, undefined)
-    // What was said to the other one may have moved the session: then it is fetched back.
+    // The hello to the other gateway may have moved the session. The client then resumes it.
     old.onclose({ code: 4409, reason: "resumed elsewhere" })
     assert.equal(peer.links.at(-1).state, isGreeted ? "lost" : "ended")
   }
 })
 
-test("a silent gateway that closes leaves the next one to be tried at once", async () => {
+test("the next gateway is tried at once if the unresponsive one closes", async () => {
   const { peer } = await silent()
   await peer.lose()
   await peer.pass(1_000)
@@ -690,7 +690,7 @@ test("a silent gateway that closes leaves the next one to be tried at once", asy
   assert.equal(peer.client.connected, true)
 })
 
-test("a view says at once that the connection is lost, and tells of it if that lasts", async () => {
+test("a view is stale at once after a loss, but its event is delayed", async () => {
   const peer = new Peer()
   const room = peer.client.observe("lobby")
   const heard = []
@@ -708,7 +708,7 @@ test("a view says at once that the connection is lost, and tells of it if that l
   assert.deepEqual(heard, ["partial"])
 })
 
-test("connections that stood shortly leave the waits short", async () => {
+test("short-lived connections do not increase the waits", async () => {
   const peer = new Peer("ws://one", { random: () => 0.999 })
   for (let loss = 0; loss < 7; loss += 1) {
     await peer.stand()
@@ -719,7 +719,7 @@ test("connections that stood shortly leave the waits short", async () => {
   }
 })
 
-test("no time that has passed depends on the time of day", async () => {
+test("durations do not depend on the wall clock", async () => {
   const peer = new Peer()
   await peer.stand()
   mock.method(Date, "now", () => -3_600_000)
@@ -729,7 +729,7 @@ test("no time that has passed depends on the time of day", async () => {
   assert.equal((await peer.open()).idle_ms, 2_001)
 })
 
-test("a number that JSON does not know is refused, and removes nothing", async () => {
+test("a non-finite number is refused, and removes no field", async () => {
   const peer = new Peer()
   const room = peer.client.join("lobby", { t: 1 })
   await peer.stand()
@@ -739,7 +739,7 @@ test("a number that JSON does not know is refused, and removes nothing", async (
   assert.deepEqual([peer.said(), room.meta], [[], { t: 1 }])
 })
 
-test("users are found by each spelling that Unicode takes for the same", async () => {
+test("users are found by any Unicode-equivalent spelling", async () => {
   const peer = new Peer()
   const [given, normal] = ["Zoe\u0308", "Zo\u00eb"]
   const watch = peer.client.watch(given)
@@ -750,7 +750,7 @@ test("users are found by each spelling that Unicode takes for the same", async (
   assert.equal(room.who().get(given).length, 1)
 })
 
-test("a gateway is not left because this side's timers are late", async () => {
+test("late timers in the client do not make it abandon its gateway", async () => {
   const peer = new Peer()
   await peer.stand({ heartbeat_ms: 60_000, lease_ms: 60_000 })
   for (let minute = 0; minute < 3; minute += 1) {
@@ -761,7 +761,7 @@ test("a gateway is not left because this side's timers are late", async () => {
   assert.equal(peer.client.connected, true)
 })
 
-test("the next heartbeat is set by an answer: hidden pages hold up timers set by timers", async () => {
+test("a pong schedules the next heartbeat, since background pages throttle chained timers", async () => {
   const peer = new Peer()
   await peer.stand()
   await peer.pass(1000)
@@ -774,7 +774,7 @@ test("the next heartbeat is set by an answer: hidden pages hold up timers set by
   assert.deepEqual(peer.said().map(({ type }) => type), ["ping"])
 })
 
-test("silent gateways do not use up the grace: all others are tried within it", async () => {
+test("all gateways are tried within the grace period, even if they are silent", async () => {
   const peer = new Peer(["ws://one", "ws://two", "ws://three", "ws://four"])
   await peer.stand({ grace_ms: 15_000 })
   await peer.lose()
@@ -782,7 +782,7 @@ test("silent gateways do not use up the grace: all others are tried within it", 
   assert.equal(new Set(peer.sockets.map(({ url }) => url)).size, 4)
 })
 
-test("no welcome is no connection, and a late one of the old socket changes nothing", async () => {
+test("an attempt without a welcome times out, and a late welcome is ignored", async () => {
   const peer = new Peer(["ws://one", "ws://two"])
   const old = peer.socket
   await peer.open()
@@ -793,7 +793,7 @@ test("no welcome is no connection, and a late one of the old socket changes noth
   assert.equal(peer.client.connected, false)
 })
 
-test("a watched user's change is told once, and a moving time of doubt is none", async () => {
+test("a status change fires once, and a new as_of does not fire", async () => {
   const peer = new Peer()
   const watch = peer.client.watch(["bob"])
   const heard = []
@@ -806,7 +806,7 @@ test("a watched user's change is told once, and a moving time of doubt is none",
   assert.deepEqual([...watch.statuses.keys()], ["bob"])
 })
 
-test("who is watched a second time is told of there, too", async () => {
+test("a second watch of a user receives the status too", async () => {
   const peer = new Peer()
   const heard = []
   peer.client.watch("bob").onStatus(() => heard.push("one"))
@@ -820,7 +820,7 @@ test("who is watched a second time is told of there, too", async () => {
   assert.deepEqual(heard, ["one", "two"])
 })
 
-test("a name that is refused ends the watch of nobody else", async () => {
+test("a refused name does not affect other watched users", async () => {
   const peer = new Peer()
   const users = (frames) => frames.map((frame) => frame.users)
   const refusals = []
@@ -836,7 +836,7 @@ test("a name that is refused ends the watch of nobody else", async () => {
   assert.deepEqual(users(await peer.returns()), [["bob"]])
 })
 
-test("a user whom two watch is watched until both have stopped", async () => {
+test("a user in two watches stays subscribed until both are closed", async () => {
   const peer = new Peer()
   const [one, two] = [peer.client.watch(["bob", "carol"]), peer.client.watch("bob")]
   await peer.stand()
@@ -846,13 +846,13 @@ test("a user whom two watch is watched until both have stopped", async () => {
   assert.deepEqual(peer.said(), [{ type: "unsub", users: ["bob"] }])
 })
 
-test("a view is told when it changes, and a gateway that says nothing of it sees all", async () => {
+test("a view fires when it changes, and is complete if the gateway sends none", async () => {
   const peer = new Peer()
   const room = peer.client.observe("lobby")
   const heard = []
   room.onView(({ quality }) => heard.push(quality))
   await peer.stand({ lease_ms: 60_000 })
-  assert.equal(room.view.quality, "starting", "nobody is known yet, which does not mean that nobody is here")
+  assert.equal(room.view.quality, "starting", "a room that is not synced is not necessarily empty")
   const view = { type: "view", scope: LOBBY, quality: "partial", silent: ["b"], as_of: 1 }
   await peer.tell(view, { type: "snap", topic: LOBBY, state: [] }, { ...view, as_of: 2 })
   assert.deepEqual(heard, ["partial"])
@@ -861,7 +861,7 @@ test("a view is told when it changes, and a gateway that says nothing of it sees
   assert.deepEqual(heard, ["partial", "complete"])
 })
 
-test("goodbye is said, and then nothing more", async () => {
+test("close sends bye, and then nothing more", async () => {
   const peer = new Peer()
   await peer.stand()
   peer.client.close()
@@ -871,7 +871,7 @@ test("goodbye is said, and then nothing more", async () => {
   assert.equal(peer.sockets.length, 1)
 })
 
-test("goodbye is said also while the welcome is under way", async () => {
+test("close sends bye even before the welcome", async () => {
   const peer = new Peer()
   await peer.open()
   peer.client.close()
@@ -897,6 +897,6 @@ test("a handler that throws harms no other handler", async () => {
   assert.deepEqual(thrown, ["the application's"])
 })
 
-test("without a WebSocket there is a sentence", () => {
-  assert.throws(() => new Peer("ws://one", { WebSocket: undefined }), /hand one in/)
+test("a missing WebSocket gives a helpful error", () => {
+  assert.throws(() => new Peer("ws://one", { WebSocket: undefined }), /pass one in the options/)
 })

@@ -24,7 +24,7 @@ export class Cluster {
     return cluster
   }
 
-  /** `kill 0`, `drain 0`; done when this returns. */
+  /** Run a command such as `kill 0` or `drain 0`, and wait until it is done. */
   async order(line) {
     this.process.stdin.write(`${line}\n`)
     await this.lines.next()
@@ -44,13 +44,13 @@ export class Cluster {
   }
 }
 
-/** Resolves once it holds; looked at whenever a handler of the room, watch or client was called. */
+/** Poll `look` until it returns true. Reject after 15 s. */
 export const until = (what, look) =>
   new Promise((resolve, reject) => {
     const end = Date.now() + 15_000
     const again = () => {
       if (look()) resolve()
-      else if (Date.now() > end) reject(new Error(`in vain: ${what}`))
+      else if (Date.now() > end) reject(new Error(`timed out: ${what}`))
       else setTimeout(again, 10)
     }
     again()

@@ -16,7 +16,7 @@ before(async () => {
 
 after(() => cluster.stop())
 
-test("two see each other come, change and leave", async () => {
+test("two clients see each other join, change and leave", async () => {
   const [one, two] = cluster.urls
   const alice = cluster.connect("alice", one).join("lobby", { mood: "curious" })
   await alice.ready
@@ -34,7 +34,7 @@ test("two see each other come, change and leave", async () => {
   assert.deepEqual(heard.filter((what) => what !== "sync").length, 3)
 })
 
-test("a watched user's statuses come as they are chosen", async () => {
+test("a watch receives a user's status changes", async () => {
   const [one, two] = cluster.urls
   const watch = cluster.connect("dora", one).watch(["carl"])
   const statuses = []
@@ -51,7 +51,7 @@ test("a watched user's statuses come as they are chosen", async () => {
   assert.deepEqual(statuses, ["offline", "online", "away", "dnd", "offline"])
 })
 
-test("the end of a choice in seconds is refused, and the unit is named", async () => {
+test("an intent's expiry in seconds is refused, and the error names the unit", async () => {
   const carl = cluster.connect("carl", cluster.urls)
   const seconds = Math.round(Date.now() / 1000) + 60
   const refusal = { code: "bad_frame", message: /give milliseconds since 1 January 1970, and not seconds/ }
@@ -59,7 +59,7 @@ test("the end of a choice in seconds is refused, and the unit is named", async (
   await carl.setIntent({ status: "dnd", until: seconds * 1000 })
 })
 
-test("who is watched a second time is told of there, too", async () => {
+test("a second watch of a user receives the status too", async () => {
   const watcher = cluster.connect("dora", cluster.urls)
   const statuses = []
   watcher.watch("nobody").onStatus(({ status }) => statuses.push(status.status))
@@ -69,14 +69,14 @@ test("who is watched a second time is told of there, too", async () => {
   assert.deepEqual(statuses, ["offline", "offline"])
 })
 
-test("a text that was cut in the middle of an emoji arrives without that", async () => {
+test("a text that was cut in the middle of an emoji arrives with a replacement character", async () => {
   const room = cluster.connect("emil", cluster.urls).join("cuts")
   const patched = room.patch({ typing: "hi 😀".slice(0, 4) })
   await until("it is seen", () => room.who().get("emil")?.[0].meta.typing === "hi \ufffd")
   await patched
 })
 
-test("who closes while the welcome is under way is no ghost", async () => {
+test("a client that closes before the welcome leaves no session behind", async () => {
   const watch = cluster.connect("greta", cluster.urls).watch("gone")
   const statuses = []
   watch.onStatus(({ status }) => statuses.push(status.status))
@@ -93,7 +93,7 @@ test("who closes while the welcome is under way is no ghost", async () => {
   assert.notEqual(watch.statuses.get("gone").status, "online")
 })
 
-test("of a long list only the users of a part are seen, and then those of another one", async () => {
+test("only the users in a range are seen, and then those in another range", async () => {
   const [one, two] = cluster.urls
   const seen = () => [...hall.who().keys()].sort().join()
   for (const name of ["anna", "bea", "cleo"]) cluster.connect(name, two).join("hall")
@@ -106,13 +106,13 @@ test("of a long list only the users of a part are seen, and then those of anothe
   await until("the list was scrolled", () => seen() === "bob,cleo")
 })
 
-test("a refused token is the end", async () => {
+test("a refused token ends the session", async () => {
   const client = cluster.connect("x", cluster.urls, { token: "no token at all" })
   await until("it has ended", () => client.ended)
   assert.equal(client.ended.code, 4401)
 })
 
-test("a gateway is killed: its people return to the other one, and nobody hears of it", async () => {
+test("the clients of a killed gateway move to the other one, unnoticed by subscribers", async () => {
   const [one, two] = cluster.urls
   const mover = cluster.connect("mover", [one, two])
   const room = mover.join("refuge", { at: "first" })
@@ -130,7 +130,7 @@ test("a gateway is killed: its people return to the other one, and nobody hears 
   await until("the mover hears news", () => lived.length > 0)
   assert.deepEqual(links.at(-1), ["live", true])
   assert.equal(mover.welcome.gateway, "a/g1")
-  // Beyond the grace of a lost gateway nothing of it can still come.
+  // After the grace period of a lost gateway, no leave event can follow.
   await new Promise((resolve) => setTimeout(resolve, 4500))
   assert.deepEqual(seen.filter((what) => what.includes("mover")), [])
   assert.deepEqual(lived, ['~witness online {"news":1}', "sync"])

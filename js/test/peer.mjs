@@ -1,4 +1,4 @@
-// A gateway that a test plays by hand, and the client's sockets to it.
+// A scripted gateway, and the client's fake sockets to it.
 
 import { mock } from "node:test"
 
@@ -13,12 +13,12 @@ export const entry = (name, more = {}) => ({
   ref: `ref-${name}`, key: name, status: "online", device: "web", since: 1, meta: {}, ...more,
 })
 
-/** Lets everything that waits for a promise happen; no timer moves. */
+/** Run pending promise callbacks without advancing any timer. */
 export const settled = async () => {
   for (let turn = 0; turn < 10; turn += 1) await null
 }
 
-/** The client's side of the wire: `sockets` are all it ever opened, the newest last. */
+/** A client with fake sockets. `sockets` lists all that it has opened, newest last. */
 export class Peer {
   sockets = []
 
@@ -51,7 +51,7 @@ export class Peer {
     return this.sockets.at(-1)
   }
 
-  /** What was said since this was last called. */
+  /** Return the frames that the client has sent since the last call. */
   said() {
     return this.socket.said.splice(0)
   }
@@ -72,21 +72,21 @@ export class Peer {
     await settled()
   }
 
-  /** A gateway says `ok` to the `sub` of a room before all else about it. */
+  /** Answer each `sub` of a room with `ok`, as a gateway does before other frames of the room. */
   async grant(frames = this.said()) {
     const subs = frames.filter(({ type, topics }) => type === "sub" && topics)
     await this.tell(...subs.map(({ id }) => ({ type: "ok", id })))
     return frames
   }
 
-  /** From the first byte to the welcome; what the client says then. Rooms are granted to watch. */
+  /** Open and welcome the client, accept its room subscriptions, and return its frames. */
   async stand(more = {}) {
     await this.open()
     await this.tell({ ...WELCOME, ...more })
     return this.grant()
   }
 
-  /** Lost, and welcomed again. */
+  /** Drop the connection, and welcome the client again. */
   async returns(more = {}) {
     await this.lose()
     mock.timers.tick(1000)
@@ -99,7 +99,7 @@ export class Peer {
   }
 }
 
-/** What a room's handlers are told, as short words. */
+/** Record a room's events as short strings. */
 export const told = (room) => {
   const heard = []
   room.onJoin(({ user }) => heard.push(`+${user}`))

@@ -1,4 +1,4 @@
-// Writes transcript.json anew: what a client and two real gateways said to each other in a story.
+// Regenerates transcript.json: the frames between a client and two real gateways in one scenario.
 //
 //   node test/record.mjs
 

@@ -1,4 +1,4 @@
-// What a page has to load.
+// The download size of the client.
 
 import assert from "node:assert/strict"
 import { readFile } from "node:fs/promises"
@@ -9,7 +9,7 @@ import { minify } from "terser"
 
 const SOURCE = new URL("../presence.js", import.meta.url)
 
-test("as bundlers deliver it, it has less than 5 kB", async () => {
+test("the client is under 5 kB, minified and gzipped", async () => {
   const { code } = await minify(await readFile(SOURCE, "utf8"), { module: true, ecma: 2022 })
   const bytes = gzipSync(code, { level: 9 }).length
   assert.ok(bytes < 5_000, `${bytes} bytes, minified and gzipped`)

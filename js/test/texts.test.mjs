@@ -1,4 +1,4 @@
-// Names and texts as people have them, said and read by this client.
+// Real-world names and texts, sent and received by this client.
 
 import assert from "node:assert/strict"
 import { readFileSync } from "node:fs"
@@ -16,7 +16,7 @@ before(async () => {
 
 after(() => cluster.stop())
 
-test("names and texts come back as they were said", async () => {
+test("names and texts survive a round trip", async () => {
   const reader = cluster.connect("reader", cluster.urls)
   for (const [index, [what, [given, kept]]] of Object.entries(names).entries()) {
     const [text, shown] = texts[index % texts.length]

@@ -1,4 +1,4 @@
-// A story that was recorded between a client and real gateways, told again without them.
+// Replays a scenario that was recorded between a client and real gateways.
 
 import assert from "node:assert/strict"
 import { readFile } from "node:fs/promises"
@@ -6,10 +6,10 @@ import { mock, test } from "node:test"
 
 import { Peer, settled, told } from "./peer.mjs"
 
-/** Without what depends on the moment of the recording. */
+/** Drop the fields that depend on the time of the recording. */
 const timeless = ({ idle_ms: _, t: __, ...frame }) => frame
 
-test("the client says what it said, and tells each change once", async () => {
+test("the client sends the recorded frames, and reports each change once", async () => {
   mock.timers.enable({ apis: ["setTimeout", "Date"] })
   const lines = JSON.parse(await readFile(new URL("transcript.json", import.meta.url), "utf8"))
   const peer = new Peer(["ws://one:1", "ws://two:2"])

@@ -1,4 +1,4 @@
-// Checked by the compiler and never run: what an application writes has these types.
+// Checks the types of typical application code. Compiled, but never run.
 import { connect, PresenceError, type Entry, type Status } from "presence-actors"
 
 const client = connect(["wss://one.example", "wss://two.example"], {
@@ -32,7 +32,7 @@ client.onLink((event) => {
 
 // @ts-expect-error a status is one of three words
 client.setStatus("busy")
-// @ts-expect-error a range has names
+// @ts-expect-error the bounds of a range are strings
 client.observe("hall", { from: "b" })
 // @ts-expect-error a meta is JSON
 room.set({ when: new Date() })
