@@ -1,7 +1,7 @@
-"""House rules that no linter knows.
+"""Project rules that no linter checks.
 
-A failing test prints each place that breaks its rule. Where a rule must yield, the place goes into
-a list below with the reason; an entry that nothing needs fails, too.
+A failing test prints each violation. Exceptions go into a list below, with the reason. An unused
+exception fails too.
 """
 
 import ast
@@ -22,7 +22,7 @@ FILE_BYTES_MAX = 500_000
 
 #: {module: why it is longer than MODULE_LINES_MAX}
 LONG_MODULES = {
-    "presence_actors/core/replica/machine.py": "an arm for everything that peers and gateways say",
+    "presence_actors/core/replica/machine.py": "handles every message from peers and gateways",
 }
 #: Where an order that depends on hashing would make two equal runs differ.
 DETERMINISTIC = ("crdt", "presence_actors/core", "presence_actors/wire", "presence_actors/sim")
@@ -44,7 +44,7 @@ def is_ray(node: ast.AST, *names: str) -> bool:
 def problems_of_function(node: ast.FunctionDef | ast.AsyncFunctionDef) -> Iterator[str]:
     docstring = 0 if ast.get_docstring(node, clean=False) is None else lines_of(node.body[0])
     if (lines := lines_of(node) - docstring) > FUNCTION_LINES_MAX:
-        yield f"{node.name} has {lines} lines, and may have {FUNCTION_LINES_MAX}"
+        yield f"{node.name} has {lines} lines; the limit is {FUNCTION_LINES_MAX}"
     if isinstance(node, ast.AsyncFunctionDef) and any(
         is_ray(inner, "get", "wait") for inner in ast.walk(node)
     ):
@@ -55,7 +55,7 @@ def problems_of(name: str, tree: ast.Module, length: int) -> Iterator[str]:
     for node in ast.walk(tree):
         match node:
             case ast.Import() | ast.ImportFrom() | ast.Expr(value=ast.Constant()):
-                # Docstrings are free. Otherwise the limit would reward cryptic ones.
+                # Docstrings do not count. Otherwise the limit would reward cryptic ones.
                 length -= lines_of(node)
             case ast.FunctionDef() | ast.AsyncFunctionDef():
                 yield from problems_of_function(node)
@@ -66,7 +66,7 @@ def problems_of(name: str, tree: ast.Module, length: int) -> Iterator[str]:
         if is_ray(node, "remote") and name != "presence_actors/actors/compose.py":
             yield f"line {node.lineno} makes an actor; only compose.py may"
     if (length > MODULE_LINES_MAX) != (name in LONG_MODULES):
-        yield f"{length} lines of code, of {MODULE_LINES_MAX}; or listed without need"
+        yield f"{length} lines of code: over {MODULE_LINES_MAX}, or needlessly in LONG_MODULES"
 
 
 def test_the_source_keeps_the_house_rules():
@@ -124,7 +124,7 @@ def test_the_search_finds_what_depends_on_the_order_of_hashes(line):
         "class A:\n    def __hash__(self): return hash(self.a)",
     ],
 )
-def test_the_search_lets_pass_what_has_an_order(line):
+def test_the_search_accepts_code_with_a_defined_order(line):
     assert not set_walks("here", ast.parse(line))
 
 
@@ -145,7 +145,7 @@ OUTSIDE = re.compile(
 )
 
 
-def test_no_file_names_what_only_its_writer_has():
+def test_no_file_is_too_big_or_has_local_paths_registries_or_unfinished_marks():
     broken = []
     for path in all_files():
         if path.stat().st_size > FILE_BYTES_MAX:
@@ -171,10 +171,10 @@ def test_locks_pin_each_package_by_hash_and_name_no_source():
     assert not report(broken)
 
 
-def test_each_bug_on_purpose_has_its_place_in_the_source():
-    """Otherwise `make mutants` can't put it in, and says so much later."""
+def test_each_mutant_matches_the_source_exactly_once():
+    """Otherwise `make mutants` cannot apply the mutant, and reports that much later."""
     broken = [
-        f"tests/mutants/seeded.py: {mutant.name}: its text is not there once in {mutant.file}"
+        f"tests/mutants/seeded.py: {mutant.name}: its text must occur exactly once in {mutant.file}"
         for mutant in MUTANTS
         if text_of(ROOT / mutant.file).count(mutant.old) != 1
     ]
