@@ -1,22 +1,27 @@
-"""The core decides; drivers carry out.
+"""The presence logic, as state machines without I/O. Drivers perform their effects.
 
-A machine has four public methods and no others::
+Start with `events` and `effects`, then read `machine` in `gateway`, `replica` or `session`.
 
-    handle(event, now) -> list of effects      the only way in and the only way out
+A machine has four public methods::
+
+    handle(event, now) -> list of effects      the only input and the only output
     deadline() -> Instant | None               when to send it DeadlineReached
-    check()                                    raises InvariantBroken if it finds itself wrong
-    inspect()                                  a read-only picture for people and metrics
+    check()                                    raises InvariantBroken if its state is inconsistent
+    inspect()                                  a read-only view for operators and metrics
 
-Ten rules:
+A change must keep ten rules:
 
-1. One door in, one door out. State changes only within `handle`.
+1. State changes only within `handle`.
 2. Run to completion: no await, no re-entrance, no lock.
 3. Time arrives with the event, as `Now`.
-4. Chance is handed in once; no randomness of its own.
-5. No order that depends on hashing; sort at the point of choice.
+4. All randomness comes from the generator passed to the constructor.
+5. No order depends on hashing. Sort where the order matters.
 6. Everything has a limit, in `limits`.
 7. Effects are data, in order: equal inputs give equal lists.
 8. An expected failure is an event, not an exception.
-9. A broken invariant of ours raises `InvariantBroken` and ends the actor; it restarts anew.
-10. No logging: the host records every event, and the record is the log.
+9. A broken invariant raises `InvariantBroken`, and the actor restarts as a new incarnation.
+10. No logging: the host records every event, and that record serves as the log.
+
+The import contracts in `pyproject.toml` forbid I/O, clocks and logging, and `tests/test_tidy.py`
+checks rule 5. `tests/unit/core` and `tests/simulation` test the behaviour.
 """

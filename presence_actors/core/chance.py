@@ -1,4 +1,4 @@
-"""Chance, handed in: the part of `random.Random` that machines use."""
+"""The part of `random.Random` that machines use."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ __all__ = ["Rng"]
 
 
 class Rng(Protocol):
-    """A source of chance; `random.Random` is one, and a seeded one makes a run repeatable."""
+    """A source of randomness, such as `random.Random`. A seed makes a run repeatable."""
 
     def random(self) -> float:
-        """A float in [0, 1)."""
+        """Return a float in [0, 1)."""
         ...
 
     def getrandbits(self, k: int, /) -> int:
-        """An integer of `k` random bits."""
+        """Return an integer of `k` random bits."""
         ...

@@ -1,6 +1,6 @@
-"""What an app server, or a client without a socket, wants done: one request over HTTP each.
+"""Commands from app servers and from clients without a socket, one per HTTP request.
 
-Every act may be said again with the same effect as once.
+Every command is idempotent.
 """
 
 from __future__ import annotations
@@ -13,52 +13,52 @@ from presence_actors.core.vocabulary import Intent
 
 __all__ = ["Choose", "Command", "Kick", "Publish", "Withdraw", "http_session_id"]
 
-_CARRIED = "beat-"
+_HTTP_SESSION_PREFIX = "beat-"
 
 
 def http_session_id(name: str) -> SessionId:
-    """The session id of a device that posts; apart from those that gateways give out.
+    """Return the id of an HTTP session. It never collides with an id that a gateway assigns.
 
     >>> http_session_id("door-3")
     'beat-door-3'
     """
-    return SessionId(_CARRIED + name)
+    return SessionId(_HTTP_SESSION_PREFIX + name)
 
 
 class Kick(msgspec.Struct, frozen=True, tag=True):
-    """End the sessions that a user has now; or only the one that an entry with this ref is of."""
+    """End all current sessions of a user, or only the session that owns the entry `ref`."""
 
     user: UserId
     ref: str | None = None
-    #: Why, in words for the user.
+    #: The reason, for display to the user.
     text: str = ""
 
 
 class Choose(msgspec.Struct, frozen=True, tag=True):
-    """Choose for a user what is shown on all devices."""
+    """Set a user's intent, which applies to all devices."""
 
     user: UserId
     intent: Intent
 
 
 class Publish(msgspec.Struct, frozen=True, tag=True):
-    """A device without a socket is here, with these rooms and no others, until its lease ends."""
+    """Keep a device without a socket present in exactly these rooms until its lease expires."""
 
     user: UserId
     session: SessionId
     status: str
     device: Device
-    #: {topic as clients spell it: meta}
+    #: {topic without namespace: meta}
     rooms: dict[str, Meta]
     lease_ms: int
 
     def topics(self, namespace: str) -> dict[Topic, Meta]:
-        """The rooms by their full names."""
+        """Return the rooms, keyed by topic with namespace."""
         return {Topic(f"{namespace}/{name}"): meta for name, meta in self.rooms.items()}
 
 
 class Withdraw(msgspec.Struct, frozen=True, tag=True):
-    """A device without a socket is here no longer."""
+    """End the session of a device without a socket."""
 
     user: UserId
     session: SessionId

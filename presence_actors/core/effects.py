@@ -1,4 +1,4 @@
-"""What comes out of the machines: imperatives, data, in order. Drivers carry them out."""
+"""The output of the machines: instructions as data, which drivers perform in order."""
 
 from __future__ import annotations
 
@@ -58,20 +58,20 @@ __all__ = [
 
 
 class Send(msgspec.Struct, frozen=True, tag=True):
-    """Send messages to a node, in one frame. May be lost; the machines cope."""
+    """Send messages to a node, in one frame. The machines tolerate its loss."""
 
     to: NodeName
     messages: list[PeerMessage]
 
 
 class Dial(msgspec.Struct, frozen=True, tag=True):
-    """Keep links to these workers of other zones, beside those of our own; replaces the last."""
+    """Keep links to these workers of other zones too. Replaces the previous `Dial`."""
 
     targets: dict[NodeName, tuple[str, int]]
 
 
 class Report(msgspec.Struct, frozen=True, tag=True):
-    """Tell the operator of a fault that only people can mend: for the log, once as it begins."""
+    """Log a fault that needs an operator. Emitted once, when the fault begins."""
 
     #: What happened, in one word.
     event: str
@@ -80,19 +80,19 @@ class Report(msgspec.Struct, frozen=True, tag=True):
 
 
 class Notify(msgspec.Struct, frozen=True, tag=True, kw_only=True):
-    """Tell an app server that a user shows something else; answered by `NoticeAnswered`."""
+    """Notify an app server that a user's status changed. Answered by `NoticeAnswered`."""
 
     shard: ShardId
-    #: The same at every replica that tells the same.
+    #: Equal at all replicas that send the same notification.
     id: str
     namespace: str
     user: UserId
     status: UserStatus
-    #: What was told before; the same again where that may not have been heard.
+    #: The status notified before. Equal to `status` if this repeats a possibly lost notification.
     previous: UserStatus
-    #: Of what is told of this user: a greater one is newer.
+    #: Orders the notifications about this user: a greater number is newer.
     number: int
-    #: When the newest change was made that led to this.
+    #: The time of the latest change that led to this status.
     at: WallMs
 
 
@@ -107,14 +107,14 @@ class Deliver(msgspec.Struct, frozen=True, tag=True):
 
 
 class PassOn(msgspec.Struct, frozen=True, tag=True):
-    """Let clients hear what another one said. Who is behind with reading misses it."""
+    """Relay a broadcast to clients. A client that is behind with reading misses it."""
 
     connections: list[ConnectionId]
     said: Said
 
 
 class Mark(msgspec.Struct, frozen=True, tag=True):
-    """Tell a client that only watches from where it may go on, at any gateway."""
+    """Send a watch-only client a cursor from which it can resume at any gateway."""
 
     connection: ConnectionId
     cursor: str
@@ -129,12 +129,12 @@ class CloseClient(msgspec.Struct, frozen=True, tag=True):
 
 
 class TopicAnswer(msgspec.Struct, frozen=True):
-    """A room for somebody who polls: a page of it or, if `resumed`, what changed since a cursor."""
+    """The result of a query for a room: a page or, if `resumed`, the changes since a cursor."""
 
     topic: str
     quality: Quality
     silent: list[str]
-    #: The age of the oldest part: since when somebody who may know better cannot be heard.
+    #: The time of the oldest part: since when a node that may have newer data has been silent.
     as_of: WallMs | None
     entries: list[Entry]
     unreachable: list[str]
@@ -142,9 +142,9 @@ class TopicAnswer(msgspec.Struct, frozen=True):
     #: Entries that are gone since the cursor.
     leaves: list[Leave] = []
     resumed: bool = False
-    #: If `resumed`: the exclusive or of all refs. A picture with another one is to be asked anew.
+    #: If `resumed`: the XOR of all refs. A client that computes another value must reload the room.
     check: str | None = None
-    #: What to ask for the next page with; None on the last one.
+    #: The value that requests the next page; None on the last page.
     next: str | None = None
 
 
@@ -154,19 +154,19 @@ class Answer(msgspec.Struct, frozen=True, tag=True):
     request: RequestId
     topics: list[TopicAnswer]
     users: list[StatusFrame]
-    #: Stands for what the users show: a query with it may wait until they show something else.
+    #: Identifies the users' statuses. A query with this cursor can wait for them to change.
     cursor: str | None = None
-    #: Whether part of it is older than was asked for.
+    #: Whether part of the answer is older than the query allows.
     stale: bool = False
-    #: Why there can be no such answer.
+    #: The error, if the query was refused.
     refusal: Err | None = None
 
 
 class CommandResult(msgspec.Struct, frozen=True, tag=True):
-    """The answer to an `ActRequested`: a replica has it, or it was refused and has not happened."""
+    """The answer to an `ActRequested`: stored by a replica, or refused without any effect."""
 
     request: RequestId
-    #: Until when sessions were kicked; since when the device has been here.
+    #: For `Kick`, the time up to which sessions are ended. For `Publish`, when the session began.
     at: WallMs | None = None
     refusal: Err | None = None
 
@@ -177,15 +177,15 @@ class CommandResult(msgspec.Struct, frozen=True, tag=True):
 class OpenConnection(msgspec.Struct, frozen=True, tag=True):
     """Open a WebSocket to this gateway.
 
-    One that is open stays open, as the fallback. It takes the place of the new one if that fails or
-    is closed.
+    A connection that is already open stays open as the fallback. The fallback replaces the new
+    connection if that fails or is closed.
     """
 
     url: str
 
 
 class CloseConnection(msgspec.Struct, frozen=True, tag=True):
-    """Close the newest WebSocket, also while it is being opened; or the fallback beside it."""
+    """Close the newest WebSocket, even while it is opening, or close the fallback."""
 
     code: int
     reason: str
@@ -199,29 +199,29 @@ class Say(msgspec.Struct, frozen=True, tag=True):
 
 
 class Resolve(msgspec.Struct, frozen=True, tag=True):
-    """The answer to what the application asked."""
+    """Answer a request of the application."""
 
     request: RequestId
     answer: Ok | Err
 
 
 class WelcomeHappened(msgspec.Struct, frozen=True, tag=True):
-    """The session stands (again)."""
+    """The session was established or resumed."""
 
     gateway: str
     resumed: bool
 
 
 class InterruptionHappened(msgspec.Struct, frozen=True, tag=True):
-    """The connection was lost; what is known stays as it is until the session stands again."""
+    """The connection was lost. The local state is kept until the client reconnects."""
 
     reason: str
-    #: When the first attempt to come back is made.
+    #: The delay before the first attempt to reconnect.
     retry_ms: int
 
 
 class JoinHappened(msgspec.Struct, frozen=True, tag=True):
-    """Somebody's device came into a room."""
+    """A device joined a room."""
 
     topic: str
     entry: Entry
@@ -236,7 +236,7 @@ class UpdateHappened(msgspec.Struct, frozen=True, tag=True):
 
 
 class LeaveHappened(msgspec.Struct, frozen=True, tag=True):
-    """Somebody's device left a room."""
+    """A device left a room."""
 
     topic: str
     entry: Entry
@@ -244,13 +244,13 @@ class LeaveHappened(msgspec.Struct, frozen=True, tag=True):
 
 
 class SnapshotCame(msgspec.Struct, frozen=True, tag=True):
-    """A room's whole state is known (again); the net events of it were told just before."""
+    """A room's local state is synced. The events for its net changes precede this one."""
 
     topic: str
 
 
 class CountHappened(msgspec.Struct, frozen=True, tag=True):
-    """Of this room it is only known how many are in it."""
+    """The gateway sent only the numbers of users and devices in a room."""
 
     topic: str
     users: int
@@ -258,21 +258,21 @@ class CountHappened(msgspec.Struct, frozen=True, tag=True):
 
 
 class LagHappened(msgspec.Struct, frozen=True, tag=True):
-    """This client was behind with reading: what its gateway sends from now on."""
+    """This client fell behind with reading. `step` names what the gateway sends next."""
 
     step: str
     behind_ms: int
 
 
 class StatusHappened(msgspec.Struct, frozen=True, tag=True):
-    """A watched user shows something else."""
+    """The status of a watched user changed."""
 
     status: StatusFrame
     previous: UserStatus | None
 
 
 class ViewHappened(msgspec.Struct, frozen=True, tag=True):
-    """More or less of a room's truth can be seen."""
+    """The view of a room became more or less complete."""
 
     topic: str
     quality: Quality
@@ -282,16 +282,16 @@ class ViewHappened(msgspec.Struct, frozen=True, tag=True):
 
 
 class RefusalHappened(msgspec.Struct, frozen=True, tag=True):
-    """After a reconnect a gateway no longer grants what it had granted before."""
+    """After a reconnect, the gateway refused a join or subscription that had been accepted."""
 
-    #: The room or the user; it is neither joined nor watched any more.
+    #: The room or user that the client has dropped.
     topic: str
     code: ErrorCode
     message: str
 
 
 class SessionEnded(msgspec.Struct, frozen=True, tag=True):
-    """The session is over and will not be tried again."""
+    """The session ended, and the client will not reconnect."""
 
     code: int
     reason: str
@@ -314,7 +314,7 @@ Presence = (
 
 
 class Tell(msgspec.Struct, frozen=True, tag=True):
-    """Tell the application."""
+    """Pass an event to the application."""
 
     event: Presence
 

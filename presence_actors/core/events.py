@@ -1,6 +1,6 @@
-"""What goes into the machines: past participles, each a fact that a driver reports.
+"""The input of the machines: facts that a driver reports, named by past participles.
 
-Time is not in the events; it arrives beside them, as `Now`.
+Events carry no time. It is passed with each event, as `Now`.
 """
 
 from __future__ import annotations
@@ -64,19 +64,19 @@ __all__ = [
 
 
 class DeadlineReached(msgspec.Struct, frozen=True, tag=True):
-    """The instant that `deadline()` named has come."""
+    """The instant returned by `deadline()` was reached."""
 
 
 class ClusterChanged(msgspec.Struct, frozen=True, tag=True):
-    """The workers of the cluster, as the supervisor knows them. Gateways: their public URLs."""
+    """The supervisor's list of workers, or of the gateways' public URLs, changed."""
 
     workers: list[Worker]
     gateways: dict[NodeName, str] = {}
-    #: Of the supervisor's directory; a greater one is newer.
+    #: The version of the supervisor's directory; a greater one is newer.
     version: int = 0
-    #: Zones that an operator has given up.
+    #: Zones that an operator has retired.
     retired: list[ZoneId] = []
-    #: What workers of this one have known of other zones.
+    #: Reports about other zones, collected from the workers of this zone.
     reports: list[ZoneReport] = []
     #: The workers of the other zones; a worker fills it in for its replicas.
     zones: dict[ZoneId, list[Worker]] = {}
@@ -89,20 +89,20 @@ class PeerLinked(msgspec.Struct, frozen=True, tag=True):
 
 
 class MessagesReceived(msgspec.Struct, frozen=True, tag=True):
-    """A peer frame came in."""
+    """A peer frame arrived."""
 
     sender: NodeId
     messages: list[PeerMessage]
 
 
 class NoticeAnswered(msgspec.Struct, frozen=True, tag=True):
-    """An app server took a notice, or did not; why not."""
+    """An app server accepted a notification, or the delivery failed for `reason`."""
 
     shard: ShardId
     id: str
     taken: bool
     reason: str = ""
-    #: The receiver wants no notices for so long, or none any more.
+    #: The receiver asks to pause notifications for this long or, with `is_gone`, to stop them.
     retry_after_ms: int = 0
     is_gone: bool = False
 
@@ -115,19 +115,19 @@ class ClientConnected(msgspec.Struct, frozen=True, tag=True):
 
     connection: ConnectionId
     identity: Identity
-    #: Whether it can hear and not speak: it carries no session, and its silence means nothing.
+    #: Whether the client only receives. Such a client has no session and needs no heartbeats.
     watches_only: bool = False
 
 
 class GuestConnected(msgspec.Struct, frozen=True, tag=True):
-    """A client that remembers no session was let in; its first room tells which one it carries on.
+    """A guest was admitted. It has no session id, so its first room selects its session.
 
-    Takes the place of `ClientConnected` and `Hello`.
+    Replaces `ClientConnected` and `Hello`.
     """
 
     connection: ConnectionId
     identity: Identity
-    #: A digest of what the client says of itself whenever it comes.
+    #: A digest of what the client sends about itself on every connect.
     family: str
     device: Device
     topic: str
@@ -135,16 +135,16 @@ class GuestConnected(msgspec.Struct, frozen=True, tag=True):
 
 
 class ClientSent(msgspec.Struct, frozen=True, tag=True):
-    """A client said something; its `Hello` comes right after `ClientConnected`."""
+    """A client sent a message. Its `Hello` comes right after `ClientConnected`."""
 
     connection: ConnectionId
     message: ClientMessage | Talk
 
 
 class HeartbeatsReceived(msgspec.Struct, frozen=True, tag=True):
-    """These clients said that they live, and want no answer: as a quiet `Ping` of each.
+    """These clients sent heartbeats that need no answer. Equivalent to a quiet `Ping` each.
 
-    For those that came by `ClientConnected`; the lease of a guest may be longer.
+    Only for clients admitted by `ClientConnected`, because the lease of a guest may be longer.
     """
 
     connections: list[ConnectionId]
@@ -160,7 +160,7 @@ class ClientDisconnected(msgspec.Struct, frozen=True, tag=True):
     """A client's connection is gone."""
 
     connection: ConnectionId
-    #: True when the client closed it in an orderly way after `bye`; a lost one has its grace.
+    #: True if the client closed cleanly after `bye`. Otherwise the session gets a grace period.
     orderly: bool = False
 
 
@@ -177,10 +177,10 @@ class ClientCaughtUp(msgspec.Struct, frozen=True, tag=True):
 
 
 class QueryReceived(msgspec.Struct, frozen=True, tag=True):
-    """Somebody polls: the entries of rooms, the statuses of users.
+    """A client queried the entries of rooms or the statuses of users.
 
-    With a cursor only what changed since then is asked for; with `wait_ms`, too, the answer may
-    wait that long for something to change.
+    With a cursor, the query asks only for later changes. If `wait_ms` is set too, the answer may
+    wait that long for a change.
     """
 
     request: RequestId
@@ -189,7 +189,7 @@ class QueryReceived(msgspec.Struct, frozen=True, tag=True):
     users: list[UserId]
     cursor: str | None = None
     wait_ms: int = 0
-    #: A page of each room: so many entries, behind the entry with this ref.
+    #: The page of each room: at most `limit` entries, following the entry with the ref `after`.
     limit: int = QUERY_ENTRIES_MAX
     after: str = ""
     #: How old the oldest part of the answer may be.
@@ -203,21 +203,21 @@ class QueryDropped(msgspec.Struct, frozen=True, tag=True):
 
 
 class BroadcastPosted(msgspec.Struct, frozen=True, tag=True):
-    """Somebody who has no connection says something in rooms of a namespace."""
+    """A sender without a connection posted broadcasts to rooms of a namespace."""
 
     namespace: str
     broadcasts: list[Broadcast]
 
 
 class TokenRenewed(msgspec.Struct, frozen=True, tag=True):
-    """A client showed a newer token, of the same user: the connection may last as long as this."""
+    """A client sent a newer token for the same user. The connection may last until it expires."""
 
     connection: ConnectionId
     identity: Identity
 
 
 class ActRequested(msgspec.Struct, frozen=True, tag=True):
-    """Somebody wants something done over HTTP; whether they may was judged before."""
+    """A command arrived over HTTP. It is already authorized."""
 
     request: RequestId
     namespace: Namespace
@@ -225,42 +225,42 @@ class ActRequested(msgspec.Struct, frozen=True, tag=True):
 
 
 class DrainRequested(msgspec.Struct, frozen=True, tag=True):
-    """The gateway is to be emptied: clients go elsewhere, nobody hears of it.
+    """The gateway was asked to drain: clients move elsewhere, unnoticed by subscribers.
 
-    It takes nobody in from then on.
+    From then on the gateway admits no clients.
     """
 
     reason: str
-    #: Over which time its clients are sent away, evenly; 0: all at once.
+    #: The period over which the disconnects are spread evenly; 0 for all at once.
     spread_ms: int = 0
 
 
 class DrainCancelled(msgspec.Struct, frozen=True, tag=True):
-    """The gateway may take clients in again."""
+    """The gateway may admit clients again."""
 
 
 # --- client session -----------------------------------------------------------------------------
 
 
 class ConnectionOpened(msgspec.Struct, frozen=True, tag=True):
-    """The connection that was asked for is open."""
+    """The requested connection is open."""
 
     url: str
 
 
 class ConnectFailed(msgspec.Struct, frozen=True, tag=True):
-    """It could not be opened."""
+    """The requested connection could not be opened."""
 
     url: str
     reason: str
 
 
 class ConnectionLost(msgspec.Struct, frozen=True, tag=True):
-    """It was open and is no longer."""
+    """An open connection was closed or lost."""
 
     code: int
     reason: str
-    #: Whether it was the fallback beside a newer one (see `OpenConnection`).
+    #: Whether the connection was the fallback (see `OpenConnection`).
     fallback: bool = False
 
 
@@ -273,10 +273,10 @@ class ServerSent(msgspec.Struct, frozen=True, tag=True):
 
 
 class AppAsked(msgspec.Struct, frozen=True, tag=True):
-    """The application wants something; `request` comes back with the answer.
+    """The application made a request. `request` is returned with the answer.
 
-    `message` is what to say once; rooms joined and topics watched are remembered and said again
-    after each reconnect.
+    The application passes `message` once. The machine remembers joined rooms and subscriptions, and
+    sends them again after each reconnect.
     """
 
     request: RequestId

@@ -1,9 +1,9 @@
-"""Names of things: every identifier has a type of its own.
+"""Identifiers, each with its own type.
 
-A *node* of our data plane is one life of a process: ``zone/name/incarnation``. The incarnation
-starts with the wall time of the start in hexadecimal, so of two lives of one name the later one
-compares greater, and ends with 64 random bits, so two lives never share it, whatever the clocks
-said. A worker's node id is the origin of its stamps; a gateway's node id is the holder of its rows.
+A *node* of the data plane is one incarnation of a process: ``zone/name/incarnation``. The
+incarnation begins with the wall time of the start in hexadecimal, so later incarnations of a name
+compare greater. It ends with 64 random bits, so it is unique even if clocks are wrong. A worker's
+node id is the origin of its stamps; a gateway's node id is the holder of its rows.
 """
 
 from __future__ import annotations
@@ -32,27 +32,27 @@ __all__ = [
     "zone_of",
 ]
 
-#: Parts of this many names are kept: each message asks for those of a few nodes.
-_NODES_KEPT: Final = 4096
+#: Size of the caches of parsed node ids. Every message needs the parts of a few ids.
+_CACHE_SIZE: Final = 4096
 
 ZoneId = NewType("ZoneId", str)
 NodeName = NewType("NodeName", str)
-"""``zone/name``: a place in the cluster that survives restarts, such as ``a/w0`` or ``a/g1``."""
+"""``zone/name``: the name of a process across restarts, such as ``a/w0`` or ``a/g1``."""
 NodeId = NewType("NodeId", str)
-"""``zone/name/incarnation``: one life of a process at that place."""
+"""``zone/name/incarnation``: one incarnation of a process."""
 ShardId = NewType("ShardId", int)
 UserId = NewType("UserId", str)
 SessionId = NewType("SessionId", str)
 Namespace = NewType("Namespace", str)
-"""The tenant, from the token; part of every topic, so tenants never meet."""
+"""The tenant, from the token. It is part of every topic, which isolates tenants."""
 Topic = NewType("Topic", str)
-"""``namespace/room:lobby`` or ``namespace/user:alice``: what is placed, watched and fanned out."""
+"""``namespace/room:lobby`` or ``namespace/user:alice``: the unit of placement and subscription."""
 ConnectionId = NewType("ConnectionId", int)
 RequestId = NewType("RequestId", int)
 
 
 def mint_node_id(name: NodeName, *, start_wall_ms: int, random_64: int) -> NodeId:
-    """A node id for a life that starts now.
+    """Return the node id of a new incarnation.
 
     >>> mint_node_id(NodeName("a/w0"), start_wall_ms=1, random_64=2)
     'a/w0/0000000000010000000000000002'
@@ -60,9 +60,9 @@ def mint_node_id(name: NodeName, *, start_wall_ms: int, random_64: int) -> NodeI
     return NodeId(f"{name}/{start_wall_ms & (1 << 48) - 1:012x}{random_64 & (1 << 64) - 1:016x}")
 
 
-@lru_cache(maxsize=_NODES_KEPT)
+@lru_cache(maxsize=_CACHE_SIZE)
 def name_of(node: str) -> NodeName:
-    """The place of a node: its id without the incarnation.
+    """Return the name of a node: its id without the incarnation.
 
     >>> name_of("a/w0/00ff")
     'a/w0'
@@ -71,13 +71,13 @@ def name_of(node: str) -> NodeName:
 
 
 def incarnation_of(node: str) -> str:
-    """The life of a node: the last part of its id."""
+    """Return the incarnation of a node: the last part of its id."""
     return node.rpartition("/")[2]
 
 
-@lru_cache(maxsize=_NODES_KEPT)
+@lru_cache(maxsize=_CACHE_SIZE)
 def started_wall(node: str) -> int:
-    """The wall time at which a life started, as its own clock had it; 0 if its id does not tell.
+    """Return the wall time at which a node started, by its own clock; 0 if the id has none.
 
     >>> started_wall(mint_node_id(NodeName("a/w0"), start_wall_ms=77, random_64=2))
     77
@@ -89,7 +89,7 @@ def started_wall(node: str) -> int:
 
 
 def zone_of(node: str) -> ZoneId:
-    """The zone of a node id or node name.
+    """Return the zone of a node id or node name.
 
     >>> zone_of("a/w0/00ff"), zone_of("b/g1")
     ('a', 'b')
@@ -98,7 +98,7 @@ def zone_of(node: str) -> ZoneId:
 
 
 def short_name(node: str) -> str:
-    """A node for people: its name and the first random digits of its life.
+    """Return a node's name and the first random digits of its incarnation, for display.
 
     >>> short_name("a/w0/0000000000010000000000000002")
     'a/w0#00000000'
@@ -107,7 +107,7 @@ def short_name(node: str) -> str:
 
 
 def is_newer(node: str, than: str) -> bool:
-    """Whether `node` is a later life at the same place as `than`.
+    """Return whether `node` is a later incarnation of the same name as `than`.
 
     >>> is_newer("a/w0/02", "a/w0/01"), is_newer("a/w1/02", "a/w0/01")
     (True, False)
@@ -116,5 +116,5 @@ def is_newer(node: str, than: str) -> bool:
 
 
 def user_topic(namespace: str, user: str) -> Topic:
-    """The topic of one user."""
+    """Return the topic of a user."""
     return Topic(f"{namespace}/user:{user}")

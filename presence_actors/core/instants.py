@@ -1,8 +1,8 @@
 """Two clocks that must never be mixed up.
 
-An `Instant` is monotonic and belongs to the machine that measures: leases, graces and intervals.
-A `WallMs` is what people call time: stamps and display. They arrive together with each event, as
-`Now`; nothing in the core reads a clock.
+An `Instant` is monotonic and local to one machine; it measures leases, grace periods and intervals.
+A `WallMs` is the time of day, for stamps and display. Both arrive with each event, as `Now`.
+Nothing in the core reads a clock.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ import msgspec
 
 __all__ = ["Instant", "Now", "WallClock", "WallMs"]
 
-#: Less than this the wall clock is not set but drifts.
-_SET_MS: Final = 100
+#: A smaller shift of the wall clock counts as drift, not as a step.
+_STEP_MS_MIN: Final = 100
 
 Instant = NewType("Instant", int)
 """Milliseconds of a monotonic clock that counts suspended time; only differences mean anything."""
@@ -30,7 +30,7 @@ class Now(msgspec.Struct, frozen=True, gc=False):
 
 
 class WallClock:
-    """Notices that the wall clock was set, after which whoever waits for a time has to wait anew.
+    """Detects steps of the wall clock, after which wall-time deadlines must be recomputed.
 
     >>> clock = WallClock()
     >>> times = [(0, 5_000), (10, 5_011), (20, 9_000), (30, 9_010)]
@@ -41,13 +41,13 @@ class WallClock:
     __slots__ = ("_ahead_ms",)
 
     def __init__(self) -> None:
-        #: How far it was ahead of the monotonic clock.
+        #: The offset of the wall clock from the monotonic clock.
         self._ahead_ms: int | None = None
 
     def was_set(self, now: Now) -> bool:
-        """Whether it was, since this was last asked."""
+        """Return whether the wall clock was stepped since the last call."""
         ahead_ms = now.wall - now.instant
-        if self._ahead_ms is not None and abs(ahead_ms - self._ahead_ms) < _SET_MS:
+        if self._ahead_ms is not None and abs(ahead_ms - self._ahead_ms) < _STEP_MS_MIN:
             return False
         is_first, self._ahead_ms = self._ahead_ms is None, ahead_ms
         return not is_first

@@ -1,4 +1,4 @@
-"""Everything has a limit; beside each stands what happens there."""
+"""The limits of the core. In each comment, "Beyond" gives what happens if the limit is exceeded."""
 
 from __future__ import annotations
 
@@ -64,23 +64,23 @@ CLIENT_FRAME_BYTES_MAX: Final = 64 * 1024
 #: Beyond: close 1009.
 #: A connection keeps a buffer as long as the longest frame that it has received.
 STOCK_FRAME_BYTES_MAX: Final = 1024 * 1024
-#: Bytes of one frame to a client that we aim at: snapshots go in parts below it.
+#: Target size of one frame to a client, in bytes. Snapshots are split to stay below it.
 SERVER_FRAME_BYTES_MAX: Final = 256 * 1024
 #: Entries in one part of a snapshot (a typical entry has 150 bytes).
 ENTRIES_PER_PART_MAX: Final = 500
-#: Entries that a gateway looks through in one turn for subscribers who want a range of users each.
-#: Beyond: they get their part in the next turns, so that nobody else waits for all of them.
+#: Entries that a gateway scans in one step for subscribers with key ranges. Beyond: the remaining
+#: subscribers are served in later steps, so that other clients are not delayed.
 ENTRIES_SORTED_MAX: Final = 50_000
-#: What one client may ask for in a second, and at once: changes, subscriptions, choices. Beyond:
-#: `rate_limited`. Ours keep a hundred rooms, and say all of them again when they return.
+#: Rate and burst of one client's changes, subscriptions and intents. Beyond: `rate_limited`. The
+#: native clients can be in a hundred rooms, and resend all of them after a reconnect.
 REQUESTS_PER_SECOND_MAX: Final = 500
-#: And then all is refused for so long.
+#: How long all requests are refused after a client exceeds that rate.
 REQUESTS_REST_MS: Final = 1_000
 #: Unreadable frames of one connection. Beyond: close 4400.
 BAD_FRAMES_MAX: Final = 5
 #: Characters of a topic, user or session. Beyond: `too_long`.
 ID_CHARACTERS_MAX: Final = 128
-#: Characters of a device word. Beyond: `too_long`.
+#: Characters of a device name. Beyond: `too_long`.
 DEVICE_CHARACTERS_MAX: Final = 32
 #: Characters of a status text and of an emoji. Beyond: `too_long`.
 TEXT_CHARACTERS_MAX: Final = 140
@@ -89,12 +89,12 @@ EMOJI_CHARACTERS_MAX: Final = 16
 META_BYTES_MAX: Final = 4 * 1024
 #: Nesting of one meta. Beyond: `bad_frame`.
 META_DEPTH_MAX: Final = 8
-#: Entries that joined or left a room in one tick. Beyond: its next tick is that much later. Where
-#: many come at once more follow, and each frame goes to all who are there already.
+#: Joins and leaves of a room in one tick. Beyond: the room's next tick is delayed by the time
+#: below. A burst of joins tends to continue, and each frame goes to all subscribers.
 CROWD_ENTRIES: Final = 10
 CROWD_REST_MS: Final = 100
-#: Characters of a cursor as the id of an event: it comes back in a header, whose line HTTP servers
-#: bound at 8 kB. Beyond: no id, and whoever resumes gets everything again.
+#: Characters of a cursor used as an event id. The id returns in a header line, which HTTP servers
+#: limit to 8 kB. Beyond: the event has no id, and a resuming client gets a full resync.
 EVENT_ID_CHARACTERS_MAX: Final = 6_000
 #: Rooms that one session is in. Beyond: `too_many`.
 ROOMS_PER_SESSION_MAX: Final = 100
@@ -102,77 +102,75 @@ ROOMS_PER_SESSION_MAX: Final = 100
 SUBSCRIPTIONS_PER_CONNECTION_MAX: Final = 2_000
 #: Resume attempts of one session: half of an epoch's 64 bits. Beyond: `bad_frame`.
 RESUME_MAX: Final = (1 << 31) - 1
-#: Clients of a gateway that ends which come to the others in a second. Beyond: they are told to
-#: come closer together, since their sessions' graces end.
+#: Rate at which the clients of a stopping gateway reconnect to other gateways. It is exceeded only
+#: if their grace periods would otherwise expire.
 RETURNS_PER_SECOND: Final = 400
-#: How long a gateway believes in a silent guest at least. A stock client beats every 25 or 30 s,
-#: and once a minute where a browser slows down the timers of a hidden page. Beyond: close 4508.
+#: Minimum lease of a guest. A stock client sends a heartbeat every 25 or 30 s, and once a minute if
+#: the browser throttles the timers of a background page. On expiry: close 4508.
 GUEST_LEASE_MS_MIN: Final = 90_000
 #: Topics and users of one query. Beyond: HTTP 400.
 QUERY_TOPICS_MAX: Final = 1_000
 #: Entries in the answer to one query. Beyond: further pages.
 QUERY_ENTRIES_MAX: Final = 1_000
-#: Acts of app servers that wait for a replica to have them. Beyond: `unavailable`.
+#: Commands of app servers that wait for a replica's acknowledgement. Beyond: `unavailable`.
 COMMANDS_PENDING_MAX: Final = 1_000
-#: How long a gateway believes in a device that posts: as long as that asks for, within these.
-#: Beyond: `bad_frame`.
+#: Range of the lease that an HTTP session may request. Beyond: `bad_frame`.
 CARRIED_LEASE_MS_MIN: Final = 5_000
 CARRIED_LEASE_MS_MAX: Final = 3_600_000
-#: Devices of one user that post to one gateway. Beyond: `too_many`.
+#: HTTP sessions of one user at one gateway. Beyond: `too_many`.
 HTTP_SESSIONS_PER_USER_MAX: Final = 100
-#: Users of one shard of whom app servers are being told. Beyond: their turn comes later, and they
-#: are told what is so by then.
+#: Users of one shard with a notification in flight. Beyond: further users wait, and their
+#: notifications carry the status at the time of sending.
 NOTICES_FLYING_MAX: Final = 500
-#: How long an answer to a notice is waited for: receivers have 15 s, and perhaps a queue before
-#: them. Beyond: it counts as not taken.
+#: Timeout for the answer to a notification: the receiver's 15 s, plus time in a queue. Beyond: the
+#: attempt counts as failed.
 NOTICE_ANSWER_MS_MAX: Final = 20_000
-#: After the first attempt that fails, a notice is tried again after the first of these, then after
-#: twice as long each time, up to the second.
+#: Delay before a failed notification is retried. It doubles from the minimum up to the maximum.
 NOTICE_RETRY_MS_MIN: Final = 1_000
 NOTICE_RETRY_MS_MAX: Final = 300_000
-#: For how long a notice is tried: three days. Beyond: it is dead.
+#: How long a notification is retried: three days. Beyond: it is given up as dead.
 NOTICE_SPAN_MS_MAX: Final = 3 * 24 * 3_600_000
-#: Dead notices of one shard that are kept for people to see. Beyond: the oldest are forgotten.
+#: Dead notifications of one shard that are kept for operators. Beyond: the oldest are dropped.
 DEAD_NOTICES_MAX: Final = 100
 #: Rows in one part of a gossip delta. Beyond: further parts.
 GOSSIP_ROWS_MAX: Final = 5_000
-#: Rows that a replica forgets in one step. Beyond: in the next one, a moment later.
+#: Rows that a replica drops in one step. Beyond: the rest follow a moment later.
 DROPPED_ROWS_MAX: Final = 2_000
-#: Rows that a gateway and a replica tell each other in one segment. Beyond: in the next ones. Who
-#: took in tens of thousands at once would be silent for so long that it counted as lost.
+#: Rows in one segment between a gateway and a replica. Beyond: further segments. A process that
+#: merged tens of thousands at once would be silent long enough to count as lost.
 ROWS_PER_SEGMENT_MAX: Final = 500
-#: Topics whose rows are looked up for one segment. Beyond: for the next ones.
+#: Topics that are loaded for one segment. Beyond: further segments.
 TOPICS_PER_SEGMENT_MAX: Final = 500
-#: Segments of an attachment that wait for an acknowledgement. Beyond: changes gather, the newest
-#: of each row, until the other side has caught up.
+#: Unacknowledged segments of an attachment. Beyond: the newest version of each changed row is
+#: buffered until the receiver has caught up.
 SEGMENTS_UNACKNOWLEDGED_MAX: Final = 8
-#: The same while something is told that is too long for one segment. Beyond: the other side has its
-#: turn first.
+#: Unacknowledged segments while sending data that spans several segments. Beyond: the sender waits
+#: for the receiver.
 PARTS_UNACKNOWLEDGED_MAX: Final = 2
-#: Removed rows that a gateway keeps per watched topic so that a cursor can be continued. Beyond:
-#: the oldest are forgotten, and an older cursor gets a snapshot instead.
+#: Tombstones that a gateway keeps per watched topic, for clients that resume from a cursor. Beyond:
+#: the oldest are dropped, and an older cursor gets a snapshot instead.
 TOMBSTONES_PER_TOPIC_VIEW_MAX: Final = 1_000
-#: How long a client may need to read what it is behind with. Beyond: close 4513; it resumes.
+#: How long a client may take to read its backlog. Beyond: close 4513, and the client resumes.
 LAG_MS_MAX: Final = 30_000
-#: How long after it has caught up a client counts as a slow one. Behind again within this: counts
-#: only, and behind with those: close 4513. Beyond: all is forgotten.
+#: How long a client counts as slow after it has caught up. If it lags again within this time, it
+#: gets only counts; if it lags even then, close 4513. Beyond: its history is cleared.
 LAG_MEMORY_MS: Final = 60_000
-#: A lag of less than this costs a snapshot, and nothing that is remembered.
+#: A shorter lag costs a snapshot, but does not mark the client as slow.
 LAG_BRIEF_MS: Final = 1_000
-#: How often a slow client that knows no counts is shown a room whole, if it changed.
+#: Interval between snapshots of a changed room, for a slow client without support for counts.
 LAG_STATE_MS: Final = 10_000
-#: Bytes of answers that wait for a client which is told nothing else until it has read all. Beyond:
-#: close 4513.
+#: Bytes of answers queued for a client that is paused until it has read its backlog. Beyond: close
+#: 4513.
 UNSENT_BYTES_MAX: Final = 1024 * 1024
-#: What one client may say to others in a second, and at once: broadcasts and their bytes. Beyond:
-#: `rate_limited`, and nobody hears it.
+#: Rate and burst of one client's broadcasts, in messages and in bytes. Beyond: `rate_limited`, and
+#: the broadcast is dropped.
 BROADCASTS_PER_SECOND_MAX: Final = 100
 BROADCAST_BYTES_PER_SECOND_MAX: Final = 1024 * 1024
-#: Nesting of one broadcast; some parsers give up far below what others write. Beyond: refused.
+#: Nesting of one broadcast. Some parsers accept far less than encoders can write. Beyond: refused.
 BROADCAST_DEPTH_MAX: Final = 64
-#: Bytes of broadcasts that one process sends to another in a second, and at once, so that links
-#: keep room for presence. Beyond: those who listen there do not hear it.
+#: Rate and burst of broadcast bytes from one process to another, so that links keep capacity for
+#: presence. Beyond: the listeners behind that link miss the broadcast.
 PASSED_ON_BYTES_PER_SECOND_MAX: Final = 8 * 1024 * 1024
-#: Leases of one kind that a gateway ends at once. Beyond: in the next turns, so that thousands that
-#: went together do not hold up those who stay.
+#: Leases of one kind that a gateway expires in one step. Beyond: the rest expire in later steps, so
+#: that a mass disconnect does not delay the remaining clients.
 DUE_AT_ONCE: Final = 50

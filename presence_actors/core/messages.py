@@ -1,20 +1,17 @@
-"""Messages between machines: nouns, batches, nothing that knows how it is carried.
+"""Messages between machines. They carry batches and are independent of the transport.
 
-Four conversations:
+* Replica and replica: `GossipDelta` carries an interval of writes to one map of one shard, or the
+  promise that there are none. `GossipPromise` carries that promise for both maps. `GossipAck`
+  returns the receiver's version vector and requests repair.
+* Gateway and replica: one *attachment* per shard. `Attach` opens it with all rows that the gateway
+  holds. Both sides then send numbered `Segment`s and repeat them until acknowledged: the gateway's
+  carry `Operations`, the replica's `Changed`. `Detached` ends the attachment.
+* Gateway and worker: `Beat` and `BeatAck`, one per pair for any number of shards and sessions.
+* Gateway and replica, replica and replica: `Broadcasts` relays messages between clients. They are
+  sent once, and neither stored nor repeated.
+* Workers of different zones: `ZoneReport` lists the workers of a zone.
 
-* replica and replica: `GossipDelta` carries an interval of writes of one map of one shard, or the
-  promise that there are none, and `GossipPromise` that promise for both maps; `GossipAck` says what
-  has been seen and asks for repair.
-* gateway and replica: an *attachment* per shard. `Attach` opens it with everything the gateway
-  holds; after that both sides send numbered `Segment`s that are repeated until acknowledged, the
-  gateway's with `Operations`, the replica's with `Changed`. `Detached` ends it.
-* gateway and worker: `Beat` and `BeatAck`, one per pair whatever the number of shards and sessions.
-
-* gateway and replica, replica and replica: `Broadcasts`, what clients say to each other. It is no
-  state: said once, repeated never, and heard by whom it reaches.
-* worker and worker of another zone: `ZoneReport`, who is where.
-
-Messages of one turn to one node travel in one frame (`wire.peer`).
+Messages that one step sends to the same node travel in one frame (`wire.peer`).
 """
 
 from __future__ import annotations
@@ -53,7 +50,7 @@ __all__ = [
 #: The two maps of a shard, by their number on the wire.
 PRESENCE = 0
 DURABLE = 1
-#: The one object that all empty batches are, so that a default is known for one and left out.
+#: The object shared by all empty batches, so that the encoder recognises the default and omits it.
 NO_ROWS: Final = Rows.empty()
 
 
@@ -61,25 +58,25 @@ class Worker(msgspec.Struct, frozen=True, array_like=True):
     """A worker of a zone: a process that owns replicas of several shards."""
 
     name: NodeName
-    #: The Ray node that it ran on when the cluster began: replicas of a shard go to different ones.
-    #: It stays when the worker moves, since shards do not. Empty for a worker that came later.
+    #: The worker's Ray node when the cluster started. Replicas of a shard go to different hosts.
+    #: Unchanged when the worker moves, since shards do not move. Empty for a worker added later.
     host: str
     #: Where its peer links listen, for workers of other zones.
     address: tuple[str, int] | None = None
 
     @property
     def is_late(self) -> bool:
-        """Whether others served before it came, so that it has everything to learn."""
+        """Whether the worker was added to a running cluster, and so has to catch up."""
         return not self.host
 
     @property
     def has_come(self) -> bool:
-        """Whether it has ever run; before that it cannot have taken anybody in."""
+        """Whether the worker has ever run. Until then it cannot have accepted any session."""
         return bool(self.host or self.address)
 
 
 class ZoneReport(msgspec.Struct, frozen=True, tag=True):
-    """The workers of a zone, as its supervisor knew them; of two the greater version is newer."""
+    """The workers of a zone, according to its supervisor. A greater version is newer."""
 
     zone: ZoneId
     version: int
@@ -87,18 +84,18 @@ class ZoneReport(msgspec.Struct, frozen=True, tag=True):
 
 
 class GatewayReport(msgspec.Struct, frozen=True, array_like=True):
-    """What a replica knows of a gateway that is attached to it."""
+    """A replica's report on the liveness of an attached gateway."""
 
     gateway: NodeId
-    #: None while it beats; else the wall time at which it was last heard.
+    #: None while the gateway sends beats; otherwise the wall time of its last message.
     silent_since: WallMs | None
 
 
 class GossipDelta(msgspec.Struct, frozen=True, tag=True):
-    """An interval of one map of one shard; the parts of one transfer are answered one by one.
+    """An interval of one map of one shard. Each part of a transfer is acknowledged.
 
-    `receiver` is the life it was made for: a part that arrives at a later life, which does not
-    have the parts before it, must not count. A greeting (first contact) has none, and no rows.
+    `receiver` is the intended incarnation. A later incarnation lacks the preceding parts and must
+    ignore this one. A greeting (first contact) has no receiver and no rows.
     """
 
     shard: ShardId
@@ -106,32 +103,32 @@ class GossipDelta(msgspec.Struct, frozen=True, tag=True):
     receiver: NodeId | None
     map: int
     delta: PackedDelta
-    #: Grows with every delta that wants an answer; 0 for a promise, which wants none.
+    #: Grows with every delta that needs an acknowledgement; 0 for a promise, which needs none.
     transfer: int
-    #: What the sender itself has seen, and heard of within the horizon: an acknowledgement that
-    #: costs nothing.
+    #: The sender's version vector, without origins beyond the horizon. Also an acknowledgement.
     seen: VersionVector
-    #: False while the sender has not synchronised since its start: it may not vouch for absence.
+    #: Whether the sender has synced since it started. Until then a missing row proves nothing.
     ready: bool
     holders: list[GatewayReport]
-    #: From where to where in the sender's change log the rows are: parts that follow one another
-    #: without a gap, from 0, bring all rows of an origin.
+    #: The range of the sender's change log that the rows come from. Contiguous parts that start at
+    #: 0 contain all rows of an origin.
     stretch: tuple[int, int] = (0, 0)
-    #: The other zones to which the sender speaks for its own.
+    #: The other zones to which the sender is its zone's bridge.
     bridges: tuple[ZoneId, ...] = ()
 
 
 class GossipPromise(msgspec.Struct, frozen=True, tag=True):
-    """Two deltas without rows that want no answer, one of each map: all that an idle replica says.
+    """Two empty deltas, one per map, that need no answer. An idle replica sends only these.
 
-    A greeting if it has no receiver. Else each leads to what the sender has seen, and says so once.
+    Without a receiver, this is a greeting. Otherwise each delta leads up to the sender's vector,
+    which is sent only once, in `seen`.
     """
 
     shard: ShardId
     sender: NodeId
     receiver: NodeId | None
     clock: Stamp
-    #: Of each map, as in `GossipDelta`; a greeting has no bases.
+    #: One per map, as in `GossipDelta`. A greeting has no bases.
     bases: tuple[VersionVector, VersionVector]
     seen: tuple[VersionVector, VersionVector]
     stretches: tuple[tuple[int, int], tuple[int, int]]
@@ -140,7 +137,7 @@ class GossipPromise(msgspec.Struct, frozen=True, tag=True):
     bridges: tuple[ZoneId, ...] = ()
 
     def of(self, which: int) -> GossipDelta:
-        """What it says of one map."""
+        """Return the delta for one map."""
         seen = self.seen[which]
         return GossipDelta(
             shard=self.shard,
@@ -159,7 +156,7 @@ class GossipPromise(msgspec.Struct, frozen=True, tag=True):
 
 
 class GossipAck(msgspec.Struct, frozen=True, tag=True):
-    """What the receiver of a delta has seen after it; `accepted` False asks for another base."""
+    """The receiver's version vector after a delta. `accepted=False` requests another base."""
 
     shard: ShardId
     sender: NodeId
@@ -171,10 +168,10 @@ class GossipAck(msgspec.Struct, frozen=True, tag=True):
 
 
 class Beat(msgspec.Struct, frozen=True, tag=True):
-    """A gateway's sign of life to one worker, for all shards attached there.
+    """A gateway's heartbeat to one worker, for all shards attached there.
 
-    `worker` is the life that the gateway believes it is attached to; `attachments` maps shard to
-    attachment number, so either side notices when the other has forgotten.
+    `worker` is the incarnation that the gateway attached to. `attachments` maps shards to
+    attachment numbers, so that each side detects when the other has lost an attachment.
     """
 
     gateway: NodeId
@@ -185,10 +182,10 @@ class Beat(msgspec.Struct, frozen=True, tag=True):
 
 
 class BeatAck(msgspec.Struct, frozen=True, tag=True):
-    """A worker's answer: its life, and which of its shards may vouch for absence.
+    """The answer to a `Beat`: the worker's incarnation and its synced shards.
 
-    `lags` has the other zones, each with the age in milliseconds of the newest word from there, of
-    the shard that is worst off; None if one has never heard.
+    `lags` maps each other zone to the age in milliseconds of the last message from it, on the shard
+    that lags most. The age is None if a shard has never received a message from that zone.
     """
 
     worker: NodeId
@@ -200,10 +197,10 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True):
 
 
 class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
-    """Opens an attachment: the complete set of rows that the gateway holds in this shard.
+    """Opens an attachment and announces all rows that the gateway holds in this shard.
 
-    Rows come unstamped (stamp 0): the replica stamps them. Of many only the first come here, and
-    `more` says so: the others follow in `Operations`, until one of these is `whole`.
+    The rows have stamp 0; the replica stamps them. If `more` is set, the remaining rows follow in
+    `Operations`, the last of which has `whole` set.
     """
 
     shard: ShardId
@@ -211,16 +208,16 @@ class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     number: int
     rows: Rows
     topics: list[Topic]
-    #: What the gateway has seen of this shard; only the difference comes back.
+    #: The gateway's version vectors for this shard. The replica sends only the difference.
     cursors: tuple[VersionVector, VersionVector]
-    #: Stamped rows of sessions that went on elsewhere: what is missing from `rows` because of them
-    #: has not ended.
+    #: Stamped rows of sessions that resumed elsewhere. These sessions are missing from `rows`, but
+    #: have not ended.
     superseded: Rows = NO_ROWS
     more: bool = False
 
 
 class Attached(msgspec.Struct, frozen=True, tag=True):
-    """The attachment stands. `gateway` is the life that it was made for, as in what follows."""
+    """Confirms an attachment. Here and in `Detached`, `gateway` is the intended incarnation."""
 
     shard: ShardId
     worker: NodeId
@@ -229,7 +226,7 @@ class Attached(msgspec.Struct, frozen=True, tag=True):
 
 
 class Detached(msgspec.Struct, frozen=True, tag=True):
-    """The replica does not have this attachment (any more): attach again."""
+    """Reports that the replica does not have this attachment. The gateway must attach again."""
 
     shard: ShardId
     worker: NodeId
@@ -238,10 +235,10 @@ class Detached(msgspec.Struct, frozen=True, tag=True):
 
 
 class Operations(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
-    """What a gateway asks of a replica, in order: rows to stamp, topics to watch or forget.
+    """A gateway's requests to a replica, in order: rows to stamp, topics to watch or unwatch.
 
-    `witnessed` are rows that another replica stamped and showed to this gateway, and that this one
-    had not seen when the gateway came: their home may have died before it told anybody else.
+    `forwarded` are stamped rows that the gateway received from another replica, and that this
+    replica lacked when the gateway attached. Their origin may have died before it gossiped them.
     """
 
     rows: Rows
@@ -249,44 +246,44 @@ class Operations(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     watch: list[Topic]
     unwatch: list[Topic]
     forwarded: Rows = NO_ROWS
-    #: The same of what users chose: a gateway would obey it for good, and nobody else know of it.
+    #: Forwarded intents. Otherwise the gateway would forever apply an intent that no replica has.
     forwarded_durable: Rows = NO_ROWS
-    #: Removed rows that ask the holders of sessions to end these (`core.shared.end_requests`).
+    #: Tombstones that ask holders to end sessions (`core.shared.end_requests`).
     end_requests: Rows = NO_ROWS
-    #: Whether to say what the replica has seen, even if nothing that is watched has changed.
+    #: Whether the replica must send its vectors even if no watched topic has changed.
     wants_vectors: bool = False
-    #: Whether all that the gateway holds has been told by this: what is not among it has ended.
+    #: Whether this completes the announcement. The gateway's rows that it omits have ended.
     whole: bool = False
 
 
 class Reach(msgspec.Struct, frozen=True, array_like=True):
-    """Whom the replica cannot hear, as a whole; each with the wall time of the last sign."""
+    """All nodes and zones that are silent to a replica, with the wall times of last contact."""
 
     ready: bool
     origins: dict[NodeId, WallMs]
     holders: dict[NodeId, WallMs]
-    #: Zones of which nothing at all can be heard: of absence there nobody here can speak.
+    #: Zones that are entirely silent. This zone cannot determine that a user is absent there.
     zones: dict[ZoneId, WallMs]
 
 
 class Changed(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
-    """What changed on the replica in the topics that the gateway watches.
+    """The changes on a replica in the topics that the gateway watches.
 
-    Much comes in parts. While there is `more`, the vectors do not hold for the gateway yet.
+    Large changes come in parts. While `more` is set, the gateway must not adopt the vectors.
     """
 
     rows: Rows
     durable: Rows
     vectors: tuple[VersionVector, VersionVector]
-    #: Topics that are complete from here on: the rows before and in this message are all there is.
+    #: Topics that are fully loaded: all their rows are in this message or in earlier ones.
     loaded: list[Topic]
-    #: Rows that beat a row this gateway holds: it must refute them, or give the session up.
+    #: Rows that supersede rows of this gateway. It must refute them or give up the session.
     superseding: Rows
-    #: None where nothing changed in it.
+    #: None if unchanged.
     reach: Reach | None
-    #: Live rows that were forgotten without an end, since their origin was replaced or is dead.
+    #: Live rows that were dropped without a tombstone, because their origin was replaced or died.
     gone: Rows = NO_ROWS
-    #: Loaded topics of which all earlier rows count no more: the cursor was too old.
+    #: Loaded topics for which the cursor was too old. All their earlier rows are invalid.
     full_resync: list[Topic] = []
     more: bool = False
 
@@ -294,8 +291,8 @@ class Changed(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
 class Segment(msgspec.Struct, frozen=True, tag=True):
     """One numbered piece of an attachment's stream in either direction; `ack` is cumulative.
 
-    Without a body it only acknowledges (and has the number of the last one sent). It names the life
-    that it is for: frames travel by name, and a new life counts its attachments from 1 again.
+    A segment without a body only acknowledges, and repeats the last sequence number. `receiver` is
+    needed because frames are routed by name, and each incarnation numbers its attachments from 1.
     """
 
     shard: ShardId
@@ -308,7 +305,7 @@ class Segment(msgspec.Struct, frozen=True, tag=True):
 
 
 class Said(msgspec.Struct, frozen=True, array_like=True):
-    """What a client said in a room, word for word: JSON, or any bytes if `binary`."""
+    """One broadcast in a room. The payload is verbatim JSON, or any bytes if `binary`."""
 
     topic: Topic
     event: str
@@ -317,9 +314,9 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Broadcasts(msgspec.Struct, frozen=True, tag=True):
-    """What clients said in rooms of a shard. A gateway tells its replica, which tells the others.
+    """Broadcasts in rooms of a shard. A gateway sends them to its replica, which relays them.
 
-    Nobody answers, and nobody repeats: what is lost on the way is lost.
+    They are neither acknowledged nor repeated, and so may be lost.
     """
 
     shard: ShardId

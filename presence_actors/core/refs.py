@@ -1,4 +1,4 @@
-"""How rows are shown outside, and what two equal pictures of a room have in common."""
+"""Converts rows to the entries that clients see, and computes the checksum of a room."""
 
 from __future__ import annotations
 
@@ -20,27 +20,27 @@ __all__ = ["check_of", "entry_of", "entry_ref", "leave_of"]
 
 
 def entry_ref(key: tuple[str, str, str]) -> str:
-    """The public name of an entry.
+    """Return the public id of an entry.
 
-    Derived from its key, so the same at every gateway, and telling nothing of the session id.
+    It is a hash of the key, so it is equal at all gateways and does not reveal the session id.
     """
     return hashlib.blake2b("\x00".join(key).encode(), digest_size=8).hexdigest()
 
 
 def check_of(refs: Iterable[str]) -> str:
-    """What two equal pictures of a room have in common: the exclusive or of the refs.
+    """Return the checksum of a room: the XOR of its refs.
 
     >>> check_of(["00000000000000a1", "00000000000000b0"])
     '11'
     """
-    found = 0
+    checksum = 0
     for ref in refs:
-        found ^= int(ref, 16)
-    return f"{found:x}"
+        checksum ^= int(ref, 16)
+    return f"{checksum:x}"
 
 
 def entry_of(row: Row, *, ref: str | None) -> Entry:
-    """A live row as subscribers see it; `ref`, if it is known."""
+    """Return a live row as subscribers see it. `ref` is computed if it is None."""
     value = decode_entry(row.value)
     return Entry(
         ref=entry_ref(row.key) if ref is None else ref,
@@ -54,6 +54,6 @@ def entry_of(row: Row, *, ref: str | None) -> Entry:
 
 
 def leave_of(key: tuple[str, str, str], row: Row | None) -> Leave:
-    """The end of an entry as subscribers see it. A live row's user became invisible, and left."""
+    """Return the leave that subscribers see. A live `row` means its user became invisible."""
     reason = LeaveReason.LEFT if row is None or row.live else decode_end(row.value).reason
     return Leave(ref=entry_ref(key), key=UserId(key[1]), reason=reason)

@@ -1,7 +1,8 @@
-"""Who may do what, by the scopes of a verified token.
+"""The permissions that a verified token can grant.
 
-People's tokens have no scopes: they say who somebody is, and everybody may speak for himself. The
-token of an app server has at least one, and each lets it do one kind of thing to others.
+A user's token has no scopes: it identifies the user, and users may always change their own
+presence. An app server's token has at least one scope. Each allows one kind of operation on other
+users.
 """
 
 from __future__ import annotations
@@ -13,23 +14,23 @@ __all__ = ["Scope", "known_scopes"]
 
 
 class Scope(enum.StrEnum):
-    """What an app server may do, as its token spells it."""
+    """A permission of an app server, as written in its token."""
 
-    #: Read over HTTP who is here, where a token alone does not suffice for that.
+    #: Read presence over HTTP, where a token without scopes is not enough.
     READ = "presence:read"
-    #: End sessions of others.
+    #: End the sessions of other users.
     KICK = "presence:kick"
-    #: Choose for others what they show.
+    #: Set the intents of other users.
     INTENT = "presence:intent"
-    #: Have others be here who have no socket.
+    #: Publish the presence of other users, for devices without a socket.
     PUBLISH = "presence:publish"
 
 
-def known_scopes(words: Iterable[str]) -> tuple[Scope, ...]:
-    """The scopes among these words, each once, in one order; others are another server's business.
+def known_scopes(names: Iterable[str]) -> tuple[Scope, ...]:
+    """Return the scopes among `names`, once each, in a fixed order. Ignore all other names.
 
     >>> known_scopes(["mail:send", "presence:kick"])
     (<Scope.KICK: 'presence:kick'>,)
     """
-    given = dict.fromkeys(words)
+    given = dict.fromkeys(names)
     return tuple(scope for scope in Scope if scope.value in given)

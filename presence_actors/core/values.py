@@ -1,6 +1,6 @@
-"""What the opaque value of a row holds, and its status byte.
+"""Encodes and decodes the value and the status byte of a row.
 
-The map under `crdt/` carries a status byte and bytes; only this module knows what they mean.
+Both are opaque to the map in `crdt/`. Only this module interprets them.
 
 ========  =======================  =========================================
 key       status byte              value
@@ -53,21 +53,21 @@ Device = str
 #: The `session` part of the keys of a user's two durable records.
 INTENT_KEY: Final = "intent"
 LAST_SEEN_KEY: Final = "last_seen"
-#: In place of a holder, in choices that every gateway has to know: those that hide a user, and all
-#: later ones of that user.
+#: Replaces the holder in intents that every gateway must receive: an intent that makes a user
+#: invisible, and all later intents of that user.
 FOR_ALL: Final = "*"
 
-#: Flag in a row on its way to a replica: its gateway does not know yet what the user has chosen.
-#: The replica takes the row only in place of a live one. Otherwise it could show a hidden user.
+#: Flag in a row sent to a replica: the gateway has not loaded the user's intent yet. The replica
+#: accepts the row only in place of a live one. Otherwise it could reveal an invisible user.
 UNSURE: Final = 0x40
 _STATUS_MASK: Final = 0x0F
-#: The part of the status byte that holds what the user chose to show on all devices.
-_CHOICE_MASK: Final = 0x30
-_CHOICE_SHIFT: Final = 4
+#: The bits of the status byte that hold the user's intent.
+_INTENT_MASK: Final = 0x30
+_INTENT_SHIFT: Final = 4
 
 
 class EntryStatus(enum.IntEnum):
-    """What one device shows. Greater is more available, and wins the fold (dnd before all)."""
+    """The status of one device. Among a user's devices the greatest value wins."""
 
     AWAY = 1
     ONLINE = 2
@@ -75,20 +75,20 @@ class EntryStatus(enum.IntEnum):
 
     @property
     def word(self) -> str:
-        """The status as clients spell it."""
+        """The name of the status in client protocols."""
         return self.name.lower()
 
     @classmethod
     def of(cls, word: str) -> EntryStatus | None:
-        """The status that a client spelt, or None."""
-        return _BY_WORD.get(word)
+        """Return the status with this name, or None."""
+        return _BY_NAME.get(word)
 
 
-_BY_WORD: Final = {status.name.lower(): status for status in EntryStatus}
+_BY_NAME: Final = {status.name.lower(): status for status in EntryStatus}
 
 
 class IntentStatus(enum.StrEnum):
-    """What a user chose to show, on all devices. The empty word means no choice."""
+    """The status that a user chose for all devices. The empty string means no intent."""
 
     NONE = ""
     AWAY = "away"
@@ -96,12 +96,12 @@ class IntentStatus(enum.StrEnum):
     INVISIBLE = "invisible"
 
 
-#: The choices in the order of their numbers in a status byte.
-_CHOICES: Final = tuple(IntentStatus)
+#: The intents, indexed by their numbers in a status byte.
+_INTENT_STATUSES: Final = tuple(IntentStatus)
 
 
 class LeaveReason(enum.StrEnum):
-    """Why an entry ended. Reaches subscribers."""
+    """The reason why an entry ended, as sent to subscribers."""
 
     LEFT = "left"
     TIMEOUT = "timeout"
@@ -121,40 +121,40 @@ class EntryValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class EndValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The end of one session in one topic."""
+    """The tombstone of one session in one topic."""
 
     reason: str
-    #: On its way to a replica: as `UNSURE`. The replica ends a live entry, and writes nothing else.
+    #: Like `UNSURE`: the replica ends a live entry, and otherwise writes nothing.
     unsure: bool = False
 
 
 class Goodbye(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a user shows after an orderly goodbye."""
+    """The details shown for an offline user after a clean disconnect."""
 
     last_seen: WallMs | None = None
     reason: str | None = None
-    #: Of the choice before, and when that ends by itself.
+    #: The text, emoji and expiry of the preceding intent.
     text: str = ""
     emoji: str = ""
     until: WallMs | None = None
 
 
 class IntentValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a user chose; empty words where nothing was chosen."""
+    """A user's intent. Unset strings are empty."""
 
     status: str
     text: str
     emoji: str
-    #: When the choice ends by itself, or None.
+    #: When the intent expires, or None.
     until: WallMs | None
-    #: Of somebody invisible: what others see instead.
+    #: What subscribers see while the user is invisible.
     instead: Goodbye | None = None
     #: Whether a client repeated the intent in its hello, for a cluster that had lost it.
     restated: bool = False
 
 
 class LastSeenValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """When the last device of a user went, and why."""
+    """When the last device of a user left, and why."""
 
     at: WallMs
     reason: str | None = None
@@ -168,27 +168,27 @@ _LAST_SEEN: Final = msgspec.msgpack.Decoder(LastSeenValue)
 
 
 def encode_value(value: EntryValue | EndValue | IntentValue | LastSeenValue) -> bytes:
-    """The bytes of a value; equal values have equal bytes."""
+    """Encode a value. Equal values give equal bytes."""
     return _ENCODER.encode(value)
 
 
 def decode_entry(value: bytes) -> EntryValue:
-    """The value of a live session row."""
+    """Decode the value of a live session row."""
     return _ENTRY.decode(value)
 
 
 def decode_end(value: bytes) -> EndValue:
-    """The value of a removed row."""
+    """Decode the value of a tombstone."""
     return _END.decode(value)
 
 
 def decode_intent(value: bytes) -> IntentValue:
-    """The value of an intent record."""
+    """Decode the value of an intent record."""
     return _INTENT.decode(value)
 
 
 def decode_last_seen(value: bytes) -> LastSeenValue:
-    """The value of a last-seen record."""
+    """Decode the value of a last-seen record."""
     return _LAST_SEEN.decode(value)
 
 
@@ -199,35 +199,35 @@ def pack_status(
     hidden: bool = False,
     unsure: bool = False,
 ) -> int:
-    """The status byte of a live row; `hidden` is short for the choice `invisible`.
+    """Return the status byte of a live row. `hidden` is short for the intent `invisible`.
 
     >>> entry_status(pack_status(EntryStatus.AWAY, choice="dnd"))
     <EntryStatus.AWAY: 1>
     """
-    chosen = _CHOICES.index(IntentStatus.INVISIBLE if hidden else IntentStatus(choice))
-    return int(status) | chosen << _CHOICE_SHIFT | (UNSURE if unsure else 0)
+    number = _INTENT_STATUSES.index(IntentStatus.INVISIBLE if hidden else IntentStatus(choice))
+    return int(status) | number << _INTENT_SHIFT | (UNSURE if unsure else 0)
 
 
 def entry_status(packed: int) -> EntryStatus:
-    """The status in a status byte."""
+    """Return the device status in a status byte."""
     return EntryStatus(packed & _STATUS_MASK)
 
 
 def entry_intent(packed: int) -> IntentStatus:
-    """What the user chose to show on all devices."""
-    return _CHOICES[(packed & _CHOICE_MASK) >> _CHOICE_SHIFT]
+    """Return the intent in a status byte."""
+    return _INTENT_STATUSES[(packed & _INTENT_MASK) >> _INTENT_SHIFT]
 
 
-def with_intent_of(packed: int, held: int) -> int:
-    """The status in one status byte, and the choice in the other.
+def with_intent_of(packed: int, stored: int) -> int:
+    """Return a status byte with the status of `packed` and the intent of `stored`.
 
-    >>> new, held = pack_status(EntryStatus.AWAY), pack_status(EntryStatus.ONLINE, choice="dnd")
-    >>> entry_intent(with_intent_of(new, held)).value
+    >>> new, stored = pack_status(EntryStatus.AWAY), pack_status(EntryStatus.ONLINE, choice="dnd")
+    >>> entry_intent(with_intent_of(new, stored)).value
     'dnd'
     """
-    return packed & _STATUS_MASK | held & _CHOICE_MASK
+    return packed & _STATUS_MASK | stored & _INTENT_MASK
 
 
 def is_unsure(packed: int) -> bool:
-    """Whether the row's gateway does not know yet what the user has chosen."""
+    """Return whether the gateway wrote the row before it had loaded the user's intent."""
     return bool(packed & UNSURE)

@@ -1,4 +1,4 @@
-"""Read-only pictures of the machines, for people and metrics."""
+"""Read-only views of the machines, for operators and metrics."""
 
 from __future__ import annotations
 
@@ -27,17 +27,17 @@ __all__ = [
 
 
 class PeerLag(msgspec.Struct, frozen=True):
-    """What a replica knows of another one of its shard."""
+    """A replica's view of another replica of its shard."""
 
     name: NodeName
     node: NodeId | None
     ready: bool
-    #: How old its newest word is; None if it was never heard.
+    #: The age of the last message from the peer; None if there was none.
     lag_ms: int | None
 
 
 class DeadNotice(msgspec.Struct, frozen=True, kw_only=True):
-    """A notice that no app server took."""
+    """A notification that no app server accepted."""
 
     id: str
     namespace: str
@@ -49,15 +49,15 @@ class DeadNotice(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NoticesView(msgspec.Struct, frozen=True, kw_only=True):
-    """What one replica tells app servers."""
+    """The state of one replica's notifications to app servers."""
 
-    #: Users to be looked at or told of.
+    #: Users that wait for a status check or a notification.
     waiting: int
-    #: Notices that were taken, attempts that failed, and notices that died.
+    #: Totals of accepted notifications, failed attempts, and dead notifications.
     sent: int
     failed: int
     dead_total: int
-    #: The last of the dead.
+    #: The most recent dead notifications.
     dead: list[DeadNotice]
 
 
@@ -67,9 +67,9 @@ class ReplicaView(msgspec.Struct, frozen=True):
     shard: ShardId
     ready: bool
     entries: int
-    #: Entries, and ends that are still kept.
+    #: Entries and retained tombstones.
     rows: int
-    #: Lives of replicas that are known.
+    #: Known incarnations of replicas.
     origins: int
     durable: int
     topics_watched: int
@@ -77,7 +77,7 @@ class ReplicaView(msgspec.Struct, frozen=True):
     peers: list[PeerLag]
     digest: str
     deltas_refused: int
-    #: None if app servers are not told of anything.
+    #: None if notifications are disabled.
     notices: NoticesView | None = None
 
 
@@ -98,18 +98,18 @@ class AttachmentView(msgspec.Struct, frozen=True):
     number: int
     attached: bool
     ready: bool
-    #: When the replica first said what it can hear.
+    #: When the replica first sent its `Reach`.
     since: Instant | None = None
 
 
 class ZoneView(msgspec.Struct, frozen=True):
-    """Another zone, as a gateway knows it from the workers of its own."""
+    """Another zone, as reported to a gateway by the workers of its own zone."""
 
     zone: ZoneId
-    #: How old the newest word from it is, and when that came; None if some shard never heard it.
+    #: The age and arrival time of the last message from the zone; None if a shard received none.
     lag_ms: int | None
     heard: WallMs | None
-    #: Whether that is so long ago that its people show as unreachable.
+    #: Whether the zone has been silent so long that its users show as unreachable.
     silent: bool
 
 
@@ -129,22 +129,22 @@ class GatewayView(msgspec.Struct, frozen=True):
     changes_in: int
     frames_out: int
     deliveries_out: int
-    #: Why it is being emptied, or is empty and takes nobody in; None if it is not.
+    #: Why the gateway is draining or drained; None if it is neither.
     draining: str | None = None
-    #: How often slow clients were held, got a snapshot, counts, everything again, or were closed.
+    #: How often slow clients were paused, sent a snapshot, limited to counts, restored, or closed.
     lags: dict[str, int] = {}
-    #: How many broadcasts were said here, came from elsewhere, were refused, and were not sent on.
+    #: How many broadcasts originated here, came from elsewhere, were refused, or were not relayed.
     broadcasts: dict[str, int] = {}
 
 
 def zone_lags(own: ZoneId, shards: Iterable[Iterable[PeerLag]]) -> dict[ZoneId, int | None]:
-    """How old the newest word from each other zone is, of the shard that is worst off.
+    """Return the age of the last message from each other zone, on the shard that lags most.
 
-    None for a zone of which some shard has never heard.
+    The age is None if a shard has never received a message from that zone.
 
     Args:
-        own: The zone that asks.
-        shards: For each shard, what a replica of ours knows of the others.
+        own: The local zone.
+        shards: For each shard, the peers of a local replica.
     """
     worst: dict[ZoneId, int | None] = {}
     for peers in shards:
@@ -152,8 +152,8 @@ def zone_lags(own: ZoneId, shards: Iterable[Iterable[PeerLag]]) -> dict[ZoneId, 
         for peer in peers:
             zone = zone_of(peer.name)
             if zone != own:
-                known = [lag for lag in (newest.get(zone), peer.lag_ms) if lag is not None]
-                newest[zone] = min(known, default=None)
+                lags = [lag for lag in (newest.get(zone), peer.lag_ms) if lag is not None]
+                newest[zone] = min(lags, default=None)
         for zone, lag in newest.items():
             before = worst.get(zone, 0)
             worst[zone] = None if lag is None or before is None else max(lag, before)
@@ -161,7 +161,7 @@ def zone_lags(own: ZoneId, shards: Iterable[Iterable[PeerLag]]) -> dict[ZoneId, 
 
 
 class Phase(enum.StrEnum):
-    """Where a session is in the life of its connections."""
+    """The connection state of a session."""
 
     WAITING = "waiting"
     CONNECTING = "connecting"
@@ -171,7 +171,7 @@ class Phase(enum.StrEnum):
 
 
 class SessionView(msgspec.Struct, frozen=True):
-    """A session, for people and metrics."""
+    """A session, for diagnostics and metrics."""
 
     phase: Phase
     url: str

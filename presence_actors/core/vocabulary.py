@@ -1,10 +1,10 @@
-"""The internal vocabulary of clients: what any protocol adapter translates to and from.
+"""The messages between clients and gateways, independent of the wire protocol.
 
-`ClientMessage` is what a client asks, `ServerMessage` what it hears; the native protocol, and later
-Phoenix Channels and Supabase, are pure translations of these. Topics here are as clients spell them
-(``room:lobby``, ``user:alice``): the gateway adds the namespace of the token.
+A client sends `ClientMessage` and receives `ServerMessage`. The native, Phoenix Channels and
+Supabase adapters only translate to and from these. Topics are written as clients write them
+(``room:lobby``, ``user:alice``); the gateway adds the namespace of the token.
 
-Names of fields are the names on the native wire.
+Field names are those of the native protocol.
 """
 
 from __future__ import annotations
@@ -57,18 +57,18 @@ __all__ = [
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """Who a connection is, as its verified token says."""
+    """The identity of a connection, from its verified token."""
 
     namespace: Namespace
     user: UserId
-    #: When the token ends, or None.
+    #: When the token expires, or None.
     expires: WallMs | None = None
-    #: What it may do to others; nobody but an app server has any.
+    #: Permissions over other users. Only app servers have any.
     scopes: tuple[Scope, ...] = ()
 
 
 class ErrorCode(enum.StrEnum):
-    """Why something was refused. `closing_code` tells which of them end the connection."""
+    """The reason for a refusal. Some also close the connection (see `closing_code`)."""
 
     BAD_FRAME = "bad_frame"
     UNKNOWN_TYPE = "unknown_type"
@@ -87,7 +87,7 @@ class ErrorCode(enum.StrEnum):
 
 
 class CloseCode(enum.IntEnum):
-    """With what a gateway closes: 44xx is final, 45xx may be tried again later."""
+    """The close codes of a gateway. 44xx is final; after 45xx a client may reconnect."""
 
     NORMAL = 1000
     DRAIN = 1012
@@ -102,7 +102,7 @@ class CloseCode(enum.IntEnum):
 
 
 class Quality(enum.StrEnum):
-    """How much of the truth a view can hold."""
+    """The completeness of a view."""
 
     COMPLETE = "complete"
     PARTIAL = "partial"
@@ -110,28 +110,28 @@ class Quality(enum.StrEnum):
 
 
 class UserStatus(enum.StrEnum):
-    """What a user shows: the fold of the live entries and the intent."""
+    """The status of a user, derived from the live entries and the intent."""
 
     ONLINE = "online"
     AWAY = "away"
     DND = "dnd"
     OFFLINE = "offline"
-    #: The home or holder of all its entries cannot be heard: neither online nor offline.
+    #: Every entry of the user has a silent origin or holder: neither online nor offline.
     UNREACHABLE = "unreachable"
     #: This replica has not synchronised yet.
     UNKNOWN = "unknown"
 
 
-# --- what a client asks -------------------------------------------------------------------------
+# --- client to gateway --------------------------------------------------------------------------
 
 
 class Hello(msgspec.Struct, frozen=True, tag="hello", kw_only=True, omit_defaults=True):
     """The first frame. A resuming client names its session and counts its attempts.
 
-    On a connection that stands, a later one shows a newer token, and changes nothing else.
+    On an established connection, another hello refreshes the token and changes nothing else.
 
-    `idle_ms` is how long nobody has used the device: whoever was away by that stays away. `intent`
-    is the last one that this client said, for a cluster that has forgotten it.
+    `idle_ms` is the time since the device was last used, so that an idle device stays away after a
+    reconnect. `intent` is the last intent that this client sent, in case the cluster has lost it.
     """
 
     token: str | None = None
@@ -145,7 +145,7 @@ class Hello(msgspec.Struct, frozen=True, tag="hello", kw_only=True, omit_default
 
 
 class KeyRange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The users from `start` on, and before `end`, in the order of code points; ends may be open.
+    """The user ids in [`start`, `end`), in code point order. Either bound may be omitted.
 
     >>> keys = KeyRange(start="b", end="d")
     >>> [name for name in ("a", "b", "caro", "d") if name in keys]
@@ -156,14 +156,14 @@ class KeyRange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     end: str | None = None
 
     def __contains__(self, key: str) -> bool:
-        """Whether the user is one of them."""
+        """Return whether the user id is in the range."""
         return self.start <= key and (self.end is None or key < self.end)
 
 
 class Sub(msgspec.Struct, frozen=True, tag="sub", kw_only=True, omit_defaults=True):
-    """Watch rooms and users. With a cursor, only what changed since comes.
+    """Watch rooms and users. With a cursor, the gateway sends only the later changes.
 
-    With `counts`, of rooms only how many are in them; with `keys`, only these users.
+    `counts` requests only the sizes of the rooms, and `keys` only the users in that range.
     """
 
     id: int | str | None = None
@@ -183,9 +183,9 @@ class Unsub(msgspec.Struct, frozen=True, tag="unsub", kw_only=True, omit_default
 
 
 class Set(msgspec.Struct, frozen=True, tag="set", kw_only=True, omit_defaults=True):
-    """Be in a room with this meta (join or replace); without a topic, set the device's status.
+    """Join a room or replace the meta in it. Without a topic, set the device's status.
 
-    A client says `since` when it came, by the server's clock, and says the same when it resumes.
+    `since` is the time of the join by the server's clock. A client repeats it when it resumes.
     """
 
     id: int | str | None = None
@@ -193,12 +193,12 @@ class Set(msgspec.Struct, frozen=True, tag="set", kw_only=True, omit_defaults=Tr
     meta: Meta | None = None
     status: str | None = None
     since: int | None = None
-    #: How long ago somebody wanted this, if the client could not say so then.
+    #: The age of the request, if the client could not send it at once.
     age_ms: int = 0
 
 
 class Patch(msgspec.Struct, frozen=True, tag="patch", kw_only=True, omit_defaults=True):
-    """Change one's meta in a room by a JSON merge patch (RFC 7396)."""
+    """Change the session's meta in a room by a JSON merge patch (RFC 7396)."""
 
     topic: str
     meta: Meta
@@ -208,7 +208,7 @@ class Patch(msgspec.Struct, frozen=True, tag="patch", kw_only=True, omit_default
 
 
 class Unset(msgspec.Struct, frozen=True, tag="unset", kw_only=True, omit_defaults=True):
-    """Leave a room, at once and without grace."""
+    """Leave a room at once, without a grace period."""
 
     topic: str
     id: int | str | None = None
@@ -217,43 +217,43 @@ class Unset(msgspec.Struct, frozen=True, tag="unset", kw_only=True, omit_default
 
 
 class Intent(msgspec.Struct, frozen=True, tag="intent", kw_only=True, omit_defaults=True):
-    """What the user chooses to show on all devices; an empty status takes the choice back."""
+    """Set the status that the user shows on all devices. An empty status clears it."""
 
     id: int | str | None = None
     status: str = ""
     text: str = ""
     emoji: str = ""
     until: int | None = None
-    #: How long ago the user chose it, if the client could not say so then.
+    #: The age of the intent, if the client could not send it at once.
     age_ms: int = 0
     #: When the user chose it, in server time. Dates a frame that waited at a stalled gateway.
     made: int | None = None
 
 
 class Ping(msgspec.Struct, frozen=True, tag="ping", kw_only=True, omit_defaults=True):
-    """A heartbeat; `t` comes back in the pong. A quiet one gets none."""
+    """A heartbeat. The pong echoes `t`; a quiet ping gets no pong."""
 
     t: int | float | None = None
     quiet: bool = False
 
 
 class Listen(msgspec.Struct, frozen=True, tag="listen", kw_only=True, omit_defaults=True):
-    """Hear what others say in a room; who is there is another matter (`Sub`)."""
+    """Receive the broadcasts of a room. Its presence needs a separate `Sub`."""
 
     topic: str
     id: int | str | None = None
 
 
 class Unlisten(msgspec.Struct, frozen=True, tag="unlisten", kw_only=True, omit_defaults=True):
-    """Hear it no more."""
+    """Stop receiving the broadcasts of a room."""
 
     topic: str
 
 
 class Broadcast(msgspec.Struct, frozen=True, tag="broadcast", kw_only=True, omit_defaults=True):
-    """Say something to all who listen in a room now; it is kept nowhere.
+    """Send a message to the current listeners of a room. It is not stored.
 
-    Granted means that it was taken, not that anybody heard it.
+    `Ok` means that the gateway accepted the message, not that any client received it.
     """
 
     topic: str
@@ -261,28 +261,28 @@ class Broadcast(msgspec.Struct, frozen=True, tag="broadcast", kw_only=True, omit
     #: JSON, or any bytes if `binary`.
     payload: bytes
     binary: bool = False
-    #: Whether the sender's own connection hears it, too.
+    #: Whether the sender's own connection receives the message too.
     echo: bool = False
     id: int | str | None = None
 
 
 class Bye(msgspec.Struct, frozen=True, tag="bye", kw_only=True):
-    """Leave everything now, without grace."""
+    """End the session at once, without a grace period."""
 
 
 ClientMessage = Hello | Sub | Unsub | Set | Patch | Unset | Intent | Ping | Bye
-#: What clients say to each other; the native protocol has no words for it.
+#: The messages for broadcasts, which the native protocol does not support.
 Talk = Listen | Unlisten | Broadcast
 
 
-# --- what a client hears ------------------------------------------------------------------------
+# --- gateway to client --------------------------------------------------------------------------
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One device of one user in one room, as subscribers see it.
 
-    `ref` is the same at every gateway and through every reconnect of the device. `intent` is what
-    the user chose to show on all devices; if there is one, it goes before the device's `status`.
+    `ref` is the same at every gateway and across reconnects. `intent` is the status that the user
+    chose for all devices. If set, it overrides the device's `status`.
     """
 
     ref: str
@@ -295,7 +295,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def shown(self) -> str:
-        """The one status of the user here: the chosen one, or else that of the device."""
+        """The effective status: the intent if there is one, otherwise the device's status."""
         return self.intent or self.status
 
 
@@ -308,7 +308,7 @@ class Leave(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Welcome(msgspec.Struct, frozen=True, tag="welcome", kw_only=True, omit_defaults=True):
-    """The session stands; what it may expect and must do."""
+    """Confirms the session and gives its parameters."""
 
     session: SessionId
     user: UserId
@@ -322,19 +322,19 @@ class Welcome(msgspec.Struct, frozen=True, tag="welcome", kw_only=True, omit_def
     gateway: str
     gateways: list[str] = []
     caps: list[str] = []
-    #: For how long the token is still good; None: for ever.
+    #: The time until the token expires; None if it never does.
     token_ms: int | None = None
 
 
 class Ok(msgspec.Struct, frozen=True, tag="ok", kw_only=True, omit_defaults=True):
-    """Done. For a `set` of a room, `since` is when the entry began."""
+    """A request succeeded. For a `set` of a room, `since` is when the entry began."""
 
     id: int | str
     since: WallMs | None = None
 
 
 class Err(msgspec.Struct, frozen=True, tag="err", kw_only=True, omit_defaults=True):
-    """Refused: a code for programs and a sentence for people."""
+    """A refusal, with a machine-readable code and a human-readable message."""
 
     code: ErrorCode
     message: str
@@ -343,7 +343,7 @@ class Err(msgspec.Struct, frozen=True, tag="err", kw_only=True, omit_defaults=Tr
 
 
 class Snap(msgspec.Struct, frozen=True, tag="snap", kw_only=True, omit_defaults=True):
-    """Who is in a room: the whole, in parts; the diffs that follow continue from the last part."""
+    """One part of a room's snapshot. Later diffs continue from the last part."""
 
     topic: str
     state: list[Entry]
@@ -355,9 +355,9 @@ class Snap(msgspec.Struct, frozen=True, tag="snap", kw_only=True, omit_defaults=
 class Diff(msgspec.Struct, frozen=True, tag="diff", kw_only=True, omit_defaults=True):
     """The net change of a room since the last frame about it.
 
-    With `resumed`, it is what changed since the client's cursor: an entry in `updates` may be new
-    to the client, and a leave may name an entry it never saw. With `check`, the client's picture is
-    right if the exclusive or of its refs is equal to it; if not, only a snapshot can tell.
+    With `resumed`, it is the change since the client's cursor: `updates` and `leaves` may then name
+    entries that the client never had. `check` must equal the XOR of the refs in the client's local
+    state. Otherwise the client needs a snapshot.
     """
 
     topic: str
@@ -370,7 +370,7 @@ class Diff(msgspec.Struct, frozen=True, tag="diff", kw_only=True, omit_defaults=
 
 
 class Count(msgspec.Struct, frozen=True, tag="count", kw_only=True, omit_defaults=True):
-    """How many are in a room, for those who asked for no more, or cannot read more."""
+    """The size of a room, for a client that requested only counts or is too slow for more."""
 
     topic: str
     users: int
@@ -378,15 +378,15 @@ class Count(msgspec.Struct, frozen=True, tag="count", kw_only=True, omit_default
 
 
 class Lag(msgspec.Struct, frozen=True, tag="lag", kw_only=True, omit_defaults=True):
-    """The client was behind with reading: what it gets from now on."""
+    """Reports that the client fell behind with reading. `step` names what it is sent next."""
 
     step: str
-    #: For how long it was behind.
+    #: How long the client was behind.
     behind_ms: int = 0
 
 
 class StatusFrame(msgspec.Struct, frozen=True, tag="status", kw_only=True, omit_defaults=True):
-    """What a watched user shows now."""
+    """The current status of a watched user."""
 
     user: UserId
     status: UserStatus
@@ -400,7 +400,7 @@ class StatusFrame(msgspec.Struct, frozen=True, tag="status", kw_only=True, omit_
 
 
 class ViewFrame(msgspec.Struct, frozen=True, tag="view", kw_only=True, omit_defaults=True):
-    """How much of a room's truth can be seen from here, and which entries are in doubt."""
+    """The completeness of this gateway's view of a room, and the unreachable entries."""
 
     scope: str
     quality: Quality
@@ -417,10 +417,10 @@ class Pong(msgspec.Struct, frozen=True, tag="pong", kw_only=True, omit_defaults=
 
 
 class Goaway(msgspec.Struct, frozen=True, tag="goaway", kw_only=True, omit_defaults=True):
-    """This gateway will close the connection: go to another one.
+    """Announces that this gateway will close the connection.
 
-    After `retry_in_ms`, which is for this client and a few others, and a random time of up to
-    `jitter_ms`.
+    The client connects to another gateway after `retry_in_ms`, which it shares with a few other
+    clients, plus a random delay of up to `jitter_ms`.
     """
 
     reason: str

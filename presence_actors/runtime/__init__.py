@@ -1,4 +1,6 @@
-"""What all asyncio drivers share: the clock, the alarm, and the host that drives one machine.
+"""The parts that all asyncio drivers share: the clock, the alarm, and the host of a machine.
 
-The only folder that reads a clock.
+Start with `host`. Machines get their time only from `clock`. A change must keep two rules: events
+are handled one at a time, and after a stall pending input is handled before deadlines.
+`tests/unit/links/test_machine_host.py` checks both.
 """

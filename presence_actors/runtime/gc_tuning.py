@@ -1,7 +1,7 @@
-"""The garbage collector of a process that keeps much and makes few cycles.
+"""Tunes the garbage collector for a process with many long-lived objects and few cycles.
 
-With its defaults it walks everything that lives whenever a tenth as much was made: with 20,000
-connections that is a tenth of a second, again and again, and nothing is found.
+By default the collector scans all live objects whenever their number has grown by a fraction. With
+20,000 connections each scan takes a tenth of a second and finds nothing.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _THRESHOLDS: Final = (5_000, 1_000, 100)
 
 
 def tune_collector() -> None:
-    """Look away from what is there for good, and look rarely at the rest. Once all is started."""
+    """Freeze the existing objects and collect the rest rarely. Call this after startup."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(*_THRESHOLDS)

@@ -14,7 +14,7 @@ from presence_actors.runtime.clock import Clock, SystemClock
 
 _log = logging.getLogger(__name__)
 
-#: How much of the flight recorder goes into the log when a machine breaks.
+#: The number of recorded events that are logged when a machine fails.
 _TAIL_EVENTS: Final = 20
 
 Event = TypeVar("Event")
@@ -23,37 +23,37 @@ Event_contra = TypeVar("Event_contra", contravariant=True)
 
 
 class Machine(Protocol[Event_contra, Effect]):
-    """What a host needs of a machine."""
+    """The interface that a host requires of a machine."""
 
     def handle(self, event: Event_contra, now: Now) -> list[Effect]:
-        """Take one event; return what is to be done."""
+        """Handle one event and return its effects."""
         ...
 
     def deadline(self) -> Instant | None:
-        """When to wake the machine, if ever."""
+        """Return when to wake the machine, or None."""
         ...
 
 
 class Recorded(msgspec.Struct, Generic[Event], frozen=True):
-    """One entry of the flight recorder: enough to feed a fresh machine with."""
+    """One entry of the flight recorder, sufficient for replay on a new machine."""
 
     now: Now
     event: Event
 
 
 class MachineHost(Generic[Event, Effect]):
-    """Runs a machine: one event at a time, each to completion, effects in their order.
+    """Runs a machine: one event at a time, each to completion, with effects in order.
 
     Args:
-        machine: What decides. Only this host may call it.
-        carry_out: Does one effect. It must not block. It may call `post`: the event waits until
-            the effects at hand are done.
-        deadline_reached: The event to post when `machine.deadline()` has come.
-        clock: Where the time comes from.
-        on_broken: Called once, when the machine (or `carry_out`) raised. The host has stopped by
-            then: later events are ignored, since the machine's state can no longer be trusted.
-        name: Names the machine in the log.
-        recorder_events_max: Length of the flight recorder; the oldest events fall out.
+        machine: The machine. Only this host may call it.
+        carry_out: Performs one effect, without blocking. It may call `post`; that event waits until
+            the current effects are done.
+        deadline_reached: The event to post at `machine.deadline()`.
+        clock: The source of time.
+        on_broken: Called once if the machine or `carry_out` raises. The host has stopped by then
+            and ignores later events, since the machine's state may be inconsistent.
+        name: The name of the machine in the log.
+        recorder_events_max: The length of the flight recorder. The oldest events are dropped.
     """
 
     def __init__(
@@ -81,7 +81,7 @@ class MachineHost(Generic[Event, Effect]):
 
     @property
     def stopped(self) -> bool:
-        """Whether the host takes no more events: it was closed, or its machine broke."""
+        """Whether the host ignores events, because it was closed or its machine failed."""
         return self._stopped
 
     def start(self) -> None:
@@ -89,9 +89,9 @@ class MachineHost(Generic[Event, Effect]):
         self._alarm.set(self._machine.deadline())
 
     def post(self, event: Event) -> None:
-        """Have the machine handle `event` and carry out what it says, before this call returns.
+        """Pass `event` to the machine and perform the effects before returning.
 
-        Called from within `carry_out`, it queues the event instead, so that there is no recursion.
+        A call from within `carry_out` queues the event instead, to avoid recursion.
         """
         if self._stopped:
             return
@@ -100,11 +100,11 @@ class MachineHost(Generic[Event, Effect]):
             self._drain()
 
     def record(self) -> list[Recorded[Event]]:
-        """The latest events with their times, oldest first."""
+        """Return the latest events with their times, oldest first."""
         return list(self._recorder)
 
     def close(self) -> None:
-        """Take no more events. What was recorded stays readable."""
+        """Stop handling events. The flight recorder stays readable."""
         self._stopped = True
         self._inbox.clear()
         self._alarm.close()
@@ -120,7 +120,7 @@ class MachineHost(Generic[Event, Effect]):
                     self._carry_out(effect)
             if not self._stopped:
                 self._alarm.set(self._machine.deadline())
-        except Exception as error:  # noqa: BLE001  # the one place that may: it ends the machine
+        except Exception as error:  # noqa: BLE001  # any error must stop the machine
             self._break(error)
         finally:
             self._running = False

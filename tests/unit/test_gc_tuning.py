@@ -1,12 +1,12 @@
-"""The garbage collector of a process that keeps much."""
+"""Tuning of the garbage collector."""
 
 import gc
 
 from presence_actors.runtime.gc_tuning import tune_collector
 
 
-def test_what_is_there_is_not_looked_at_again_and_the_rest_rarely() -> None:
-    """What is made later and is a cycle is still found, when somebody looks."""
+def test_existing_objects_are_frozen_and_the_threshold_is_raised() -> None:
+    """A collection still finds cycles that are created later."""
     before = gc.get_threshold()
     try:
         tune_collector()

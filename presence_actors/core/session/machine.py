@@ -1,4 +1,4 @@
-"""The client's side of a session: connect, beat, notice a loss, come back, say everything again.
+"""The client's state machine: connects, detects a loss, reconnects, and restores its session.
 
 A session outlives its connections::
 
@@ -6,19 +6,19 @@ A session outlives its connections::
        ^                  |                             |                    |
        +------------------+-----------------------------+--- lost or silent -+
 
-A connection whose gateway does not answer stays open as the *fallback* while another gateway is
-tried. If it speaks before another connection stands, the session goes on with it.
+A connection to an unresponsive gateway stays open as the *fallback* while another gateway is tried.
+If a frame arrives on the fallback before the next welcome, the session continues there.
 
 Rules:
 
-* Each attempt to resume carries a number greater than any before, so that two gateways which both
-  believe to hold the session can tell who came later.
-* `core.session.reconnect` says which gateway is tried next, and when.
-* Clients that are sent away (`goaway`, close 1012) come back when they are told, or spread.
-* Close codes 44xx are final; everything else is tried again. `retry_after_ms` is a least wait.
-* If the driver can get new tokens, the gateway is shown one before the old one ends, and one that
-  ran out nevertheless is not final.
-* What was asked but not answered is said again; all of it is idempotent.
+* Each attempt to resume carries a greater number than the last. If two gateways hold the session,
+  the number decides which of them keeps it.
+* `core.session.reconnect` chooses the next gateway and the delay.
+* After a drain (`goaway`, close 1012) the client reconnects at the given time, or at a random one.
+* Close codes 44xx are final; any other loss is retried. `retry_after_ms` is a minimum delay.
+* If the driver can get new tokens, the client refreshes its token before expiry. If the token
+  expires anyway, the client reconnects.
+* Unanswered requests are sent again. All of them are idempotent.
 """
 
 from __future__ import annotations
@@ -85,17 +85,17 @@ from presence_actors.errors import InvariantBroken
 
 __all__ = ["Phase", "SessionMachine"]
 
-#: Who runs so much later than it was to is slow itself: what a gateway said may lie unread.
+#: A deadline handled later than this means that the client stalled, and may have unread frames.
 _LATE_MS: Final = 20
-#: A standing order that was refused for now is said again after this, if nothing else was told.
-_AGAIN_MS: Final = 1_000
+#: The minimum delay before a temporarily refused request is sent again.
+_RETRY_MS_MIN: Final = 1_000
 
 #: Close codes.
 _NORMAL: Final = 1000
 _TOO_BIG: Final = 1009
 _FINAL_FIRST: Final = 4400
 _FINAL_END: Final = 4500
-#: What this side closes with when it gives a connection up, and comes back.
+#: Sent when the client abandons a connection but keeps the session.
 _GIVEN_UP: Final = 4000
 
 _FATAL: Final = {
@@ -106,18 +106,18 @@ _FATAL: Final = {
 
 
 class SessionMachine(PublicState):
-    """Decides for one client; a driver opens the sockets and carries the frames.
+    """Manages the session of one client. A driver opens the sockets and transfers the frames.
 
-    Topics are spelt in full (``room:lobby``). After `CloseConnection` the driver reports nothing
-    more of that connection.
+    Topics include their prefix (``room:lobby``). After `CloseConnection` the driver reports no more
+    events for that connection.
 
     Args:
-        urls: The gateways to try, in this order; the welcome adds others.
-        token: Who the client is; None if the driver adds a new one to each hello.
-        device: What the session runs on.
-        knobs: Leases and waits; those of the gateway win where `welcome` tells them.
-        rng: Spreads beats and waits.
-        status: The status of the device at first.
+        urls: The gateways to try, in this order. The welcome adds others.
+        token: The client's token; None if the driver adds a new one to each hello.
+        device: The kind of device that the session runs on.
+        knobs: Leases and delays. Values in the gateway's `welcome` override them.
+        rng: The source of jitter for heartbeats and delays.
+        status: The initial status of the device.
     """
 
     def __init__(
@@ -137,23 +137,24 @@ class SessionMachine(PublicState):
         super().__init__(Requests(status), PresenceState())
 
         self._phase = Phase.WAITING
-        #: Whether a connection is open whose gateway does not answer.
+        #: Whether a connection to an unresponsive gateway is still open.
         self._has_fallback = False
-        #: When to dial, or to give an attempt up.
+        #: When to dial, or when the current attempt times out.
         self._next_at = Instant(0)
-        #: When to say again what was refused for now.
-        self._again_at: Instant | None = None
+        #: When to resend temporarily refused requests.
+        self._retry_at: Instant | None = None
         self._token_refresh = TokenRefresh(rng, is_possible=token is None)
         self._heartbeat = Heartbeat(knobs.heartbeat_ms, knobs.client_lease_ms, rng)
-        #: When the application last said something: nobody else knows whether the device is used.
+        #: When the application last made a change. Only the client can track this use.
         self._used_at: Instant | None = None
-        #: When to tell that what is known is old, unless a gateway confirms it before.
-        self._show_old_at: Instant | None = None
+        #: When to report stale views, unless a gateway confirms them first.
+        self._report_stale_at: Instant | None = None
 
-    # --- the door -------------------------------------------------------------------------------
+    # --- machine interface
+    # --------------------------------------------------------------------------
 
     def handle(self, event: SessionEvent, now: Now) -> list[SessionEffect]:
-        """Take one event; return what is to be done."""
+        """Handle one event and return its effects."""
         if self._phase is Phase.ENDED:
             return self._after_end(event)
         match event:
@@ -162,11 +163,11 @@ class SessionMachine(PublicState):
             case ConnectFailed(url=url, reason=reason):
                 if self._phase is not Phase.CONNECTING or url != self._gateways.url:
                     return []
-                return self._lose(now, reason)
+                return self._schedule_reconnect(now, reason)
             case ConnectionLost():
                 return self._on_lost(event, now)
             case ServerSent(message=message):
-                before = self._fall_back(now) if self._is_of_fallback(event) else []
+                before = self._fall_back(now) if self._is_from_fallback(event) else []
                 return [*before, *self._on_message(message, now)]
             case AppAsked():
                 return self._on_asked(event, now)
@@ -174,20 +175,20 @@ class SessionMachine(PublicState):
                 return self._on_deadline(now)
 
     def deadline(self) -> Instant | None:
-        """When to wake the machine."""
+        """Return when to wake the machine."""
         if self._phase is Phase.ENDED:
             return None
         due = [self._next_at]
         if self._phase is Phase.STANDING:
             due = [self._heartbeat.deadline(), *filter(None, [self._token_refresh.due_at])]
-        return min([*due, *filter(None, (self._again_at, self._show_old_at))])
+        return min([*due, *filter(None, (self._retry_at, self._report_stale_at))])
 
     def check(self) -> None:
-        """Raise if the machine finds itself wrong."""
+        """Raise `InvariantBroken` if the state is inconsistent."""
         if self._requests.pending > REQUESTS_PENDING_MAX:
             raise InvariantBroken(f"{self._requests.pending} requests are pending")
         if self._phase is Phase.STANDING and self._handshake.session is None:
-            raise InvariantBroken("a session stands without a name")
+            raise InvariantBroken("an established session has no id")
         if self._phase is Phase.ENDED and self._requests.pending:
             raise InvariantBroken(
                 f"{self._requests.pending} requests wait for a session that ended"
@@ -196,7 +197,7 @@ class SessionMachine(PublicState):
             raise InvariantBroken(f"a fallback is open, and the session is {self._phase.value}")
 
     def inspect(self) -> SessionView:
-        """A picture for people and metrics."""
+        """Return a read-only view for diagnostics and metrics."""
         return SessionView(
             phase=self._phase,
             url=self._gateways.url,
@@ -213,16 +214,17 @@ class SessionMachine(PublicState):
             rtt_ms=self._clock.rtt_ms,
         )
 
-    # --- what the application may read ----------------------------------------------------------
+    # --- state for the application
+    # ------------------------------------------------------------------
 
     @property
     def phase(self) -> Phase:
-        """Where the session is in the life of its connections."""
+        """The connection state of the session."""
         return self._phase
 
     @property
     def session(self) -> SessionId | None:
-        """The session's name, once a gateway has given it one."""
+        """The session id, once a gateway has assigned one."""
         return self._handshake.session
 
     # --- connections ----------------------------------------------------------------------------
@@ -236,84 +238,88 @@ class SessionMachine(PublicState):
         status, intent = self._requests.status, self._requests.intent(now.instant)
         return [Say(message=self._handshake.hello(status, intent, self._used_at, now.instant))]
 
-    def _is_of_fallback(self, event: ConnectionLost | ServerSent) -> bool:
-        # Beside an attempt that has not opened yet it is the only one that can speak.
+    def _is_from_fallback(self, event: ConnectionLost | ServerSent) -> bool:
+        # Until the new connection opens, only the fallback can produce events.
         return self._has_fallback and (event.fallback or self._phase is not Phase.GREETING)
 
     def _on_lost(self, lost: ConnectionLost, now: Now) -> list[SessionEffect]:
-        if self._is_of_fallback(lost):
+        if self._is_from_fallback(lost):
             return self._on_fallback_lost(lost, now)
         if self._phase not in (Phase.GREETING, Phase.STANDING):
             return []
         code, error = lost.code, self._gateways.error
-        words = (lost.reason if error is None else error.message) or _closed(code)
-        if self._is_final(code, stood=self._phase is Phase.STANDING):
+        reason = (lost.reason if error is None else error.message) or _closed(code)
+        if self._is_final(code, was_established=self._phase is Phase.STANDING):
             self._phase = Phase.WAITING
-            return self._end(code, words)
+            return self._end(code, reason)
         effects: list[SessionEffect] = []
         if code == _TOO_BIG:
-            # Said again, it would end the next connection, too.
-            words = words if error or lost.reason else "a frame was too big for the gateway"
-            effects = self._requests.fail_sent(ErrorCode.TOO_BIG, words, self._presence)
+            # Resending the frame would close the next connection too.
+            reason = reason if error or lost.reason else "a frame was too big for the gateway"
+            effects = self._requests.fail_sent(ErrorCode.TOO_BIG, reason, self._presence)
         drained = code == CloseCode.DRAIN or self._gateways.goaway is not None
-        return [*effects, *self._lose(now, words, drained=drained)]
+        return [*effects, *self._schedule_reconnect(now, reason, drained=drained)]
 
     def _on_fallback_lost(self, lost: ConnectionLost, now: Now) -> list[SessionEffect]:
         self._has_fallback = False
-        if self._is_final(lost.code, stood=True):
+        if self._is_final(lost.code, was_established=True):
             return self._end(lost.code, lost.reason or _closed(lost.code))
-        self._lapse()
+        self._note_disconnected()
         if self._phase is Phase.WAITING:
             wait_ms = self._gateways.wait_ms()
             self._next_at = min(self._next_at, Instant(now.instant + wait_ms))
         return []
 
-    def _is_final(self, code: int, *, stood: bool) -> bool:
-        """Whether a close code ends the session."""
+    def _is_final(self, code: int, *, was_established: bool) -> bool:
+        """Return whether a close code ends the session."""
         # A later attempt of this client may have moved the session to another gateway.
-        is_moved = stood and code == CloseCode.REPLACED and self._handshake.has_retried
-        is_renewable = stood and code == CloseCode.UNAUTHORIZED and self._handshake.token is None
+        is_moved = was_established and code == CloseCode.REPLACED and self._handshake.has_retried
+        is_renewable = (
+            was_established and code == CloseCode.UNAUTHORIZED and self._handshake.token is None
+        )
         return _FINAL_FIRST <= code < _FINAL_END and not (is_moved or is_renewable)
 
-    def _lose(self, now: Now, reason: str, *, drained: bool = False) -> list[SessionEffect]:
-        """The connection, or the attempt, is over: arrange for the next one."""
-        stood = self._phase is Phase.STANDING
+    def _schedule_reconnect(
+        self, now: Now, reason: str, *, drained: bool = False
+    ) -> list[SessionEffect]:
+        """Schedule the next attempt after a lost connection or a failed attempt."""
+        was_established = self._phase is Phase.STANDING
         wait_ms = self._gateways.note_lost(drained=drained)
         self._phase = Phase.WAITING
         self._next_at = Instant(now.instant + wait_ms)
-        self._again_at = None
+        self._retry_at = None
         if self._has_fallback:
             return [Say(message=self._heartbeat.ask(now.instant))]
-        self._lapse()
-        if not stood:
+        self._note_disconnected()
+        if not was_established:
             return []
-        # The application is told at once, but users need not see a short interruption.
+        # Delay the stale views, so that users do not see a short interruption.
         if self._presence.topics:
-            self._show_old_at = Instant(now.instant + self._heartbeat.answer_ms)
+            self._report_stale_at = Instant(now.instant + self._heartbeat.answer_ms)
         return [Tell(event=InterruptionHappened(reason=reason, retry_ms=wait_ms))]
 
-    def _lapse(self) -> None:
-        """No connection is left on which anything could be answered."""
-        self._requests.lapse()
-        self._presence.lapse()
-        self._age()
+    def _note_disconnected(self) -> None:
+        """Record that no connection is left on which an answer could arrive."""
+        self._requests.note_disconnected()
+        self._presence.note_disconnected()
+        self._mark_stale()
 
-    def _age(self) -> None:
-        heard_ms = self._clock.at(self._heartbeat.received_at)
-        if heard_ms is not None:
-            self._presence.mark_stale(heard_ms, self._handshake.gateway)
+    def _mark_stale(self) -> None:
+        received_wall = self._clock.at(self._heartbeat.received_at)
+        if received_wall is not None:
+            self._presence.mark_stale(received_wall, self._handshake.gateway)
 
-    def _doubt(self, now: Now) -> list[SessionEffect]:
-        """The gateway does not answer: tell since when, and try another one unless it speaks."""
+    def _on_unresponsive(self, now: Now) -> list[SessionEffect]:
+        """Keep the connection as the fallback, report stale views, and schedule an attempt."""
         answer_ms = self._heartbeat.answer_ms
         reason = f"{self._gateways.url} did not answer within {answer_ms} ms"
-        # A busy gateway must not send all its clients to the next one at the same moment.
+        # Add jitter. Otherwise all clients of a busy gateway would move at the same moment.
         wait_ms = answer_ms + int(self._rng.random() * answer_ms)
         self._gateways.advance()
         self._phase, self._has_fallback = Phase.WAITING, True
-        self._again_at = None
+        self._retry_at = None
         self._next_at = Instant(now.instant + wait_ms)
-        self._age()
+        self._mark_stale()
         events = [
             InterruptionHappened(reason=reason, retry_ms=wait_ms),
             *self._presence.stale_view_events(),
@@ -321,7 +327,7 @@ class SessionMachine(PublicState):
         return [Tell(event=event) for event in events]
 
     def _fall_back(self, now: Now) -> list[SessionEffect]:
-        """The gateway that did not answer speaks: go on with it."""
+        """Continue on the fallback, because its gateway has responded."""
         effects: list[SessionEffect] = []
         if self._phase is not Phase.WAITING:
             reason = f"{self._handshake.url} answers again"
@@ -330,22 +336,25 @@ class SessionMachine(PublicState):
         self._gateways.note_connected(self._handshake.url)
         events = [
             WelcomeHappened(gateway=self._handshake.gateway, resumed=True),
-            *self._presence.renew(),
+            *self._presence.clear_stale(),
         ]
         effects.extend(Tell(event=event) for event in events)
-        return [*effects, *self._saying(self._requests.send_unsent(), now)]
+        return [*effects, *self._track_sent(self._requests.send_unsent(), now)]
 
     def _give_up(self, now: Now, reason: str) -> list[SessionEffect]:
-        """Close a connection from which nothing good comes any more, and arrange the next."""
-        return [CloseConnection(code=_GIVEN_UP, reason=reason), *self._lose(now, reason)]
+        """Close an unusable connection and schedule the next attempt."""
+        return [
+            CloseConnection(code=_GIVEN_UP, reason=reason),
+            *self._schedule_reconnect(now, reason),
+        ]
 
-    def _end(self, code: int, reason: str, *, said: str = "") -> list[SessionEffect]:
-        """Close what is open, and tell everybody who waits."""
+    def _end(self, code: int, reason: str, *, close_reason: str = "") -> list[SessionEffect]:
+        """End the session: close its connections and fail its pending requests."""
         count = (self._phase is not Phase.WAITING) + self._has_fallback
         self._phase, self._has_fallback = Phase.ENDED, False
         ended = SessionEnded(code=code, reason=reason)
         return [
-            *[CloseConnection(code=code, reason=said or reason)] * count,
+            *[CloseConnection(code=code, reason=close_reason or reason)] * count,
             *self._requests.end(f"the session has ended: {reason}"),
             Tell(event=ended),
         ]
@@ -357,8 +366,8 @@ class SessionMachine(PublicState):
         return [Resolve(request=event.request, answer=error)]
 
     def _on_deadline(self, now: Now) -> list[SessionEffect]:
-        if self._show_old_at is not None and now.instant >= self._show_old_at:
-            self._show_old_at = None
+        if self._report_stale_at is not None and now.instant >= self._report_stale_at:
+            self._report_stale_at = None
             return [Tell(event=event) for event in self._presence.stale_view_events()]
         if self._phase is Phase.WAITING and now.instant >= self._next_at:
             self._phase = Phase.CONNECTING
@@ -373,20 +382,20 @@ class SessionMachine(PublicState):
         if self._phase is not Phase.STANDING:
             return []
         if self._heartbeat.is_unanswered(now.instant):
-            return self._doubt(now)
+            return self._on_unresponsive(now)
         effects: list[SessionEffect] = []
-        if self._again_at is not None and now.instant >= self._again_at:
-            self._again_at = None
+        if self._retry_at is not None and now.instant >= self._retry_at:
+            self._retry_at = None
             effects.extend(self._requests.send_unsent())
         if self._token_refresh.take_due(now.instant):
             effects.append(Say(message=self._handshake.token_hello()))
         ping = self._heartbeat.take_due(now.instant)
         if ping is not None:
             effects.append(Say(message=ping))
-        return self._saying(effects, now)
+        return self._track_sent(effects, now)
 
-    def _saying(self, effects: list[SessionEffect], now: Now) -> list[SessionEffect]:
-        """These effects; if any is a frame, the next beat has time again."""
+    def _track_sent(self, effects: list[SessionEffect], now: Now) -> list[SessionEffect]:
+        """Return `effects`, and postpone the next heartbeat if one of them sends a frame."""
         if any(isinstance(effect, Say) for effect in effects):
             self._heartbeat.note_sent(now.instant)
         return effects
@@ -407,24 +416,24 @@ class SessionMachine(PublicState):
             case Goaway():
                 self._gateways.goaway = message
                 if message.gateways:
-                    # The others may be going, too: in one order each has its turn.
+                    # Those gateways may be stopping too. A stable order ensures each is tried.
                     self._gateways.learn(message.gateways, more=True)
                 return []
             case Pong():
                 self._clock.note_pong(message, now.instant)
                 return []
-            case picture:
-                return self._on_picture(picture, now)
+            case frame:
+                return self._on_presence(frame, now)
 
-    def _on_picture(
+    def _on_presence(
         self, message: Snap | Diff | Count | Lag | StatusFrame | ViewFrame, now: Now
     ) -> list[SessionEffect]:
-        if isinstance(message, Snap) and self._presence.is_torn(message):
+        if isinstance(message, Snap) and self._presence.has_gap(message):
             return self._give_up(now, f"{self._gateways.url} left out a part of {message.topic}")
         effects: list[SessionEffect] = [Tell(event=event) for event in self._presence.take(message)]
-        if isinstance(message, Diff) and self._presence.is_wrong(message):
+        if isinstance(message, Diff) and self._presence.fails_checksum(message):
             effects.extend(self._requests.resubscribe(message.topic, self._presence))
-        return self._saying(effects, now)
+        return self._track_sent(effects, now)
 
     def _on_welcome(self, welcome: Welcome, now: Now) -> list[SessionEffect]:
         self._token_refresh.note(welcome.token_ms, now.instant)
@@ -435,7 +444,7 @@ class SessionMachine(PublicState):
             self._has_fallback = False
             reason = f"{welcome.gateway} has the session"
             closed.append(CloseConnection(code=_GIVEN_UP, reason=reason, fallback=True))
-            self._lapse()
+            self._note_disconnected()
         self._phase = Phase.STANDING
         self._gateways.error = None
         resumed = self._handshake.note_welcome(welcome, self._gateways.url)
@@ -449,19 +458,19 @@ class SessionMachine(PublicState):
         restated = self._requests.restate(
             self._presence,
             resumed=resumed,
-            status_told=self._handshake.reported_status(self._used_at),
+            reported_status=self._handshake.reported_status(self._used_at),
             now=welcome.server_ms,
             at=now.instant,
             used_at=self._used_at or now.instant,
         )
-        told = Tell(event=WelcomeHappened(gateway=welcome.gateway, resumed=resumed))
-        return [*closed, told, *self._saying(restated, now)]
+        welcomed = Tell(event=WelcomeHappened(gateway=welcome.gateway, resumed=resumed))
+        return [*closed, welcomed, *self._track_sent(restated, now)]
 
     def _on_answer(self, answer: Ok | Err, now: Now) -> list[SessionEffect]:
-        effects, again_ms = self._requests.answer(answer, self._presence)
-        if again_ms is not None:
-            again_at = Instant(now.instant + max(again_ms, _AGAIN_MS))
-            self._again_at = min(again_at, self._again_at or again_at)
+        effects, retry_ms = self._requests.answer(answer, self._presence)
+        if retry_ms is not None:
+            retry_at = Instant(now.instant + max(retry_ms, _RETRY_MS_MIN))
+            self._retry_at = min(retry_at, self._retry_at or retry_at)
         return effects
 
     def _on_error(self, error: Err, now: Now) -> list[SessionEffect]:
@@ -469,8 +478,8 @@ class SessionMachine(PublicState):
             return self._on_answer(error, now)
         self._gateways.error = error
         code = _FATAL.get(error.code)
-        if code is not None and self._is_final(code, stood=self._phase is Phase.STANDING):
-            return self._end(code, error.message, said=error.code)
+        if code is not None and self._is_final(code, was_established=self._phase is Phase.STANDING):
+            return self._end(code, error.message, close_reason=error.code)
         if self._phase is Phase.GREETING:
             return self._give_up(now, error.message)
         return []
@@ -480,27 +489,27 @@ class SessionMachine(PublicState):
             self._used_at = now.instant
         match asked.message:
             case Bye():
-                # Also behind a hello: the gateway may have welcomed us already, and others see us.
+                # Also send it before the welcome, since the session may already be visible.
                 is_open = self._phase in (Phase.GREETING, Phase.STANDING) or self._has_fallback
-                said: list[SessionEffect] = [Say(message=Bye())] if is_open else []
+                bye: list[SessionEffect] = [Say(message=Bye())] if is_open else []
                 answered = Resolve(request=asked.request, answer=Ok(id=0))
-                return [*said, answered, *self._end(_NORMAL, "the client left", said="bye")]
+                return [*bye, answered, *self._end(_NORMAL, "the client left", close_reason="bye")]
             case Hello() | Ping():
                 error = Err(
-                    code=ErrorCode.BAD_FRAME, message="the session says hello and ping by itself"
+                    code=ErrorCode.BAD_FRAME, message="the session sends hello and ping itself"
                 )
                 return [Resolve(request=asked.request, answer=error)]
-            case order:
+            case message:
                 effects = self._requests.take(
                     asked.request,
-                    order,
+                    message,
                     self._presence,
                     connected=self._phase is Phase.STANDING
                     or (self._has_fallback and self._phase is not Phase.GREETING),
                     now=self._clock.at(now.instant),
                     at=now.instant,
                 )
-                return self._saying(effects, now)
+                return self._track_sent(effects, now)
 
 
 def _closed(code: int) -> str:

@@ -1,13 +1,13 @@
-"""What a client watches: its picture of rooms and users, and the net changes of that picture.
+"""Keeps a client's local state of watched rooms and users, and derives events from its changes.
 
-A picture outlives connections. After a reconnect the gateway sends either what changed since the
-cursor or the whole, and in both cases only the net difference to what is held comes out: a room
-that looks the same before and after an interruption causes no event at all.
+The state outlives connections. After a reconnect the gateway sends either the changes since the
+cursor or a snapshot. Either way, only the net difference produces events: a room that is the same
+before and after an interruption produces no join, update or leave.
 
-All that comes out for one topic adds up: joins minus leaves is what `entries` holds.
+The events of a topic add up: joins minus leaves equals `entries`.
 
-While no gateway confirms a picture it is *old*: its view and each watched user say since when. An
-application is told of that only once an interruption lasts.
+State that no gateway confirms is *stale*, and `as_of` in views and statuses gives its time. The
+application gets an event for this only if the interruption lasts.
 """
 
 from __future__ import annotations
@@ -45,177 +45,177 @@ from presence_actors.core.vocabulary import (
 
 __all__ = ["REASON_UNKNOWN", "PresenceState"]
 
-#: The reason of a leave that a snapshot shows by leaving an entry out: it went while this client
-#: was not connected, and nobody says why.
+#: The leave reason of an entry that is missing from a snapshot. The entry ended while this client
+#: was disconnected, and snapshots carry no reasons.
 REASON_UNKNOWN: Final = ""
 
 
 @dataclass(slots=True)
-class _Picture:
-    """One room as this client knows it."""
+class _RoomState:
+    """The local state of one room."""
 
     entries: dict[str, Entry] = field(default_factory=dict)
-    #: How the gateway can continue from here; opaque.
+    #: The opaque position from which a gateway can resume.
     cursor: str | None = None
-    #: The parts of a snapshot that is still coming, and how many have come.
-    gathered: dict[str, Entry] = field(default_factory=dict)
+    #: The entries of an incomplete snapshot, and the number of parts received.
+    partial_snapshot: dict[str, Entry] = field(default_factory=dict)
     parts: int = 0
-    #: Whether no more than counts are wanted, and of which users alone.
+    #: The subscription's options: only counts, or only a range of users.
     counts: bool = False
     keys: KeyRange | None = None
-    #: Whether a snapshot or a continuation came on the present connection. Until then a diff has
-    #: nothing that it could continue.
+    #: Whether a snapshot or a resumed diff arrived on the current connection. Until then other
+    #: diffs have no base.
     is_synced: bool = False
-    #: The request by which the room was asked for as it is wanted now, until it is granted. What is
-    #: told before that is of an earlier one.
-    asked: int | None = None
+    #: The id of the latest `sub`, until it is answered. Frames that arrive before the answer belong
+    #: to an earlier subscription.
+    pending_sub: int | None = None
 
 
 class PresenceState:
-    """The rooms and users that are watched, and what is known of them."""
+    """Tracks the watched rooms and users, and their last known state."""
 
     def __init__(self) -> None:
-        self._pictures: dict[str, _Picture] = {}
+        self._rooms: dict[str, _RoomState] = {}
         self._statuses: dict[str, StatusFrame | None] = {}
-        #: What gateways say of how much can be seen.
+        #: The last view received for each room.
         self._views: dict[str, ViewFrame] = {}
-        #: Scopes whose view was told on the present connection.
-        self._views_heard: set[str] = set()
-        #: What holds in place of `_views` for rooms whose picture is old, and since when what is
-        #: known of a user is. Set with the loss of a gateway, cleared by news of the topic.
-        self._old: dict[str, ViewFrame] = {}
-        self._old_users: dict[str, WallMs] = {}
-        #: What the application was told last; complete if nothing.
-        self._views_told: dict[str, ViewFrame] = {}
+        #: The rooms for which a view arrived on the current connection.
+        self._views_received: set[str] = set()
+        #: Overrides of `_views` for stale rooms, and the times since which users are stale. Set
+        #: when the gateway is lost, cleared by fresh data for the topic.
+        self._stale_views: dict[str, ViewFrame] = {}
+        self._stale_users: dict[str, WallMs] = {}
+        #: The last view passed to the application. A missing one counts as complete.
+        self._views_published: dict[str, ViewFrame] = {}
 
     @property
     def topics(self) -> list[str]:
-        """The rooms, in the order in which they were asked for."""
-        return list(self._pictures)
+        """The watched rooms, in order of subscription."""
+        return list(self._rooms)
 
     @property
     def users(self) -> list[str]:
-        """The users, in the order in which they were asked for."""
+        """The watched users, in order of subscription."""
         return list(self._statuses)
 
     @property
     def statuses(self) -> dict[str, StatusFrame]:
-        """What each watched user shows, as far as it is known."""
+        """The statuses of the watched users, where known."""
         return {
-            user: msgspec.structs.replace(frame, as_of=frame.as_of or self._old_users[user])
-            if user in self._old_users
+            user: msgspec.structs.replace(frame, as_of=frame.as_of or self._stale_users[user])
+            if user in self._stale_users
             else frame
             for user, frame in self._statuses.items()
             if frame is not None
         }
 
     def cursor(self, topic: str) -> str | None:
-        """How the gateway can continue with this room."""
-        return self._pictures[topic].cursor
+        """Return the cursor from which a gateway can resume this room."""
+        return self._rooms[topic].cursor
 
     def is_synced(self, topic: str) -> bool:
-        """Whether the room's picture was confirmed on the present connection."""
-        picture = self._pictures.get(topic)
-        return picture is not None and picture.is_synced
+        """Return whether the room's state was confirmed on the current connection."""
+        room = self._rooms.get(topic)
+        return room is not None and room.is_synced
 
     def entries(self, topic: str) -> dict[str, Entry]:
-        """The entries of a room by their refs; empty if it is not watched."""
-        picture = self._pictures.get(topic)
-        return {} if picture is None else dict(picture.entries)
+        """Return the entries of a room by ref; empty if the room is not watched."""
+        room = self._rooms.get(topic)
+        return {} if room is None else dict(room.entries)
 
     def entries_count(self) -> int:
-        """How many entries all rooms hold together."""
-        return sum(len(picture.entries) for picture in self._pictures.values())
+        """Return the number of entries in all rooms."""
+        return sum(len(room.entries) for room in self._rooms.values())
 
     def who(self, topic: str) -> dict[UserId, list[Entry]]:
-        """The users in a room, by name, each with their devices, the first that came first."""
-        found: dict[UserId, list[Entry]] = {}
+        """Return the users in a room, sorted by name, each with their devices, oldest first."""
+        users: dict[UserId, list[Entry]] = {}
         for entry in sorted(
             self.entries(topic).values(), key=lambda entry: (entry.key, entry.since, entry.ref)
         ):
-            found.setdefault(entry.key, []).append(entry)
-        return found
+            users.setdefault(entry.key, []).append(entry)
+        return users
 
     def view(self, topic: str) -> ViewFrame:
-        """How much of a room's truth can be seen; complete unless the gateway said otherwise."""
-        return self._old.get(topic) or self._views.get(topic) or _complete(topic)
+        """Return the view of a room. The default is complete."""
+        return self._stale_views.get(topic) or self._views.get(topic) or _complete(topic)
 
     def has_space(self, topics: list[str], users: list[str]) -> bool:
-        """Whether these can be watched, too, within the limit of a connection."""
-        count = len(self._pictures.keys() | topics) + len(self._statuses.keys() | users)
+        """Return whether adding these subscriptions stays within the limit of a connection."""
+        count = len(self._rooms.keys() | topics) + len(self._statuses.keys() | users)
         return count <= SUBSCRIPTIONS_PER_CONNECTION_MAX
 
     def add(self, topics: list[str], users: list[str]) -> tuple[list[str], list[str]]:
-        """Watch these; which of them are new."""
-        new_topics = [topic for topic in dict.fromkeys(topics) if topic not in self._pictures]
+        """Watch these rooms and users, and return the ones that are new."""
+        new_topics = [topic for topic in dict.fromkeys(topics) if topic not in self._rooms]
         new_users = [user for user in dict.fromkeys(users) if user not in self._statuses]
-        self._pictures.update({topic: _Picture() for topic in new_topics})
+        self._rooms.update({topic: _RoomState() for topic in new_topics})
         self._statuses.update(dict.fromkeys(new_users))
         return new_topics, new_users
 
-    def want(
+    def set_options(
         self, topics: list[str], *, request: int | None, counts: bool, keys: KeyRange | None = None
     ) -> None:
-        """Of these rooms only counts are wanted, or only these users, or everything.
+        """Set the subscription options of rooms.
 
         Args:
-            topics: The rooms; they are watched.
-            request: By which this is asked for on the present connection; None without one.
-            counts: Whether only counts.
-            keys: Which users; None for all.
+            topics: The rooms, which must be watched already.
+            request: The id of the `sub` on the current connection; None while disconnected.
+            counts: Whether to receive only counts.
+            keys: The range of users; None for all.
         """
         for topic in topics:
-            picture = self._pictures[topic]
-            if not picture.is_synced or picture.keys != keys:
-                picture.asked = request
-            picture.counts = counts
-            if picture.keys != keys:
-                # Nothing continues what was known of others; a snapshot shows who is one of these.
-                picture.keys, picture.cursor, picture.is_synced = keys, None, False
+            room = self._rooms[topic]
+            if not room.is_synced or room.keys != keys:
+                room.pending_sub = request
+            room.counts = counts
+            if room.keys != keys:
+                # The cursor is valid only for the old range. The new range needs a snapshot.
+                room.keys, room.cursor, room.is_synced = keys, None, False
 
     def note_answer(self, topics: list[str], request: int) -> None:
-        """The gateway has answered: what it tells of these rooms from now on is what was wanted."""
+        """Record that a `sub` was answered. Later frames for these rooms match its options."""
         for topic in topics:
-            picture = self._pictures.get(topic)
-            if picture is not None and picture.asked == request:
-                picture.asked = None
+            room = self._rooms.get(topic)
+            if room is not None and room.pending_sub == request:
+                room.pending_sub = None
 
-    def _told_of(self, topic: str) -> _Picture | None:
-        """The picture that a frame is about; None if it was sent for an earlier wish."""
-        picture = self._pictures.get(topic)
-        return None if picture is None or picture.asked is not None else picture
+    def _room_for_frame(self, topic: str) -> _RoomState | None:
+        """Return the room for a frame, or None if the frame is for an earlier subscription."""
+        room = self._rooms.get(topic)
+        return None if room is None or room.pending_sub is not None else room
 
     def wants_counts(self, topic: str) -> bool:
-        """Whether of this room no more than counts are wanted."""
-        return self._pictures[topic].counts
+        """Return whether only counts are requested for this room."""
+        return self._rooms[topic].counts
 
     def keys(self, topic: str) -> KeyRange | None:
-        """Of which users of this room alone something is wanted."""
-        return self._pictures[topic].keys
+        """Return the range of users requested for this room."""
+        return self._rooms[topic].keys
 
     def drop(self, topics: list[str], users: list[str]) -> None:
-        """Watch these no more, and forget what was known of them."""
+        """Stop watching these rooms and users, and discard their state."""
         for topic in topics:
-            self._pictures.pop(topic, None)
+            self._rooms.pop(topic, None)
             self._views.pop(topic, None)
-            self._old.pop(topic, None)
-            self._views_told.pop(topic, None)
+            self._stale_views.pop(topic, None)
+            self._views_published.pop(topic, None)
         for user in users:
             self._statuses.pop(user, None)
-            self._old_users.pop(user, None)
+            self._stale_users.pop(user, None)
 
-    def lapse(self) -> None:
-        """The connection is gone; the pictures stay as they are until the next one."""
-        for picture in self._pictures.values():
-            picture.is_synced = False
-            picture.gathered = {}
-            picture.parts = 0
-            picture.asked = None
-        self._views_heard.clear()
+    def note_disconnected(self) -> None:
+        """Record that the connection was lost. The entries are kept."""
+        for room in self._rooms.values():
+            room.is_synced = False
+            room.partial_snapshot = {}
+            room.parts = 0
+            room.pending_sub = None
+        self._views_received.clear()
 
     def mark_stale(self, since: WallMs, gateway: str) -> None:
-        """This gateway confirms nothing any more: what is known is of that time, or older."""
-        for topic in self._pictures:
+        """Mark all state as stale, because `gateway` has confirmed nothing after `since`."""
+        for topic in self._rooms:
             view = ViewFrame(
                 scope=topic,
                 quality=Quality.PARTIAL,
@@ -223,26 +223,30 @@ class PresenceState:
                 as_of=since,
                 unreachable=self.view(topic).unreachable,
             )
-            self._old.setdefault(topic, view)
+            self._stale_views.setdefault(topic, view)
         for user in self._statuses:
-            self._old_users.setdefault(user, since)
+            self._stale_users.setdefault(user, since)
 
     def stale_view_events(self) -> list[Presence]:
-        """Which pictures are old."""
-        return [event for topic, view in self._old.items() for event in self._tell(topic, view)]
+        """Return the view events for stale rooms."""
+        return [
+            event
+            for topic, view in self._stale_views.items()
+            for event in self._publish_view(topic, view)
+        ]
 
-    def renew(self) -> list[Presence]:
-        """The gateway speaks again on the same connection, so nothing was missed."""
-        old, self._old, self._old_users = self._old, {}, {}
-        return [event for topic in old for event in self._tell(topic, self.view(topic))]
+    def clear_stale(self) -> list[Presence]:
+        """Clear the stale marks. The same connection has recovered, so nothing was missed."""
+        stale, self._stale_views, self._stale_users = self._stale_views, {}, {}
+        return [event for topic in stale for event in self._publish_view(topic, self.view(topic))]
 
-    def _tell(self, topic: str, view: ViewFrame) -> list[Presence]:
-        before = self._views_told.get(topic) or _complete(topic)
-        self._views_told[topic] = view
-        return [] if _seen(before) == _seen(view) else [_view_event(view)]
+    def _publish_view(self, topic: str, view: ViewFrame) -> list[Presence]:
+        before = self._views_published.get(topic) or _complete(topic)
+        self._views_published[topic] = view
+        return [] if _view_fields(before) == _view_fields(view) else [_view_event(view)]
 
     def take(self, message: Snap | Diff | Count | Lag | StatusFrame | ViewFrame) -> list[Presence]:
-        """The net changes that a frame shows."""
+        """Apply a frame and return the events for its net changes."""
         match message:
             case Snap():
                 return self.take_snap(message)
@@ -257,105 +261,105 @@ class PresenceState:
             case ViewFrame():
                 return self.take_view(message)
 
-    def is_torn(self, snap: Snap) -> bool:
-        """Whether parts of this snapshot are missing, so that it cannot be put together."""
-        picture = self._told_of(snap.topic)
-        return picture is not None and snap.part not in (0, picture.parts)
+    def has_gap(self, snap: Snap) -> bool:
+        """Return whether an earlier part of this snapshot is missing."""
+        room = self._room_for_frame(snap.topic)
+        return room is not None and snap.part not in (0, room.parts)
 
     def take_snap(self, snap: Snap) -> list[Presence]:
-        """The net changes that the snapshot shows, once its last part is here."""
-        picture = self._told_of(snap.topic)
-        if picture is None:
+        """Collect a part of a snapshot. After the last part, return the net changes."""
+        room = self._room_for_frame(snap.topic)
+        if room is None:
             return []
         if snap.part == 0:
-            picture.gathered = {}
-        picture.gathered.update({entry.ref: entry for entry in snap.state})
-        picture.parts = snap.part + 1
+            room.partial_snapshot = {}
+        room.partial_snapshot.update({entry.ref: entry for entry in snap.state})
+        room.parts = snap.part + 1
         if not snap.last:
             return []
-        whole, picture.gathered, picture.parts = picture.gathered, {}, 0
+        snapshot, room.partial_snapshot, room.parts = room.partial_snapshot, {}, 0
         events: list[Presence] = []
-        for ref in [ref for ref in picture.entries if ref not in whole]:
-            events.extend(_removed(snap.topic, picture, ref, REASON_UNKNOWN))
-        for entry in whole.values():
-            events.extend(_upserted(snap.topic, picture, entry))
-        picture.cursor = snap.cursor
-        return [*events, *self._synced(snap.topic, picture)]
+        for ref in [ref for ref in room.entries if ref not in snapshot]:
+            events.extend(_removed(snap.topic, room, ref, REASON_UNKNOWN))
+        for entry in snapshot.values():
+            events.extend(_upserted(snap.topic, room, entry))
+        room.cursor = snap.cursor
+        return [*events, *self._mark_synced(snap.topic, room)]
 
     def take_diff(self, diff: Diff) -> list[Presence]:
-        """The net changes of a diff; taking one twice changes nothing the second time."""
-        picture = self._told_of(diff.topic)
-        if picture is None or not (picture.is_synced or diff.resumed):
+        """Apply a diff and return its net changes. Applying it again changes nothing."""
+        room = self._room_for_frame(diff.topic)
+        if room is None or not (room.is_synced or diff.resumed):
             return []
         events: list[Presence] = []
         for leave in diff.leaves:
-            events.extend(_removed(diff.topic, picture, leave.ref, leave.reason))
+            events.extend(_removed(diff.topic, room, leave.ref, leave.reason))
         for entry in (*diff.joins, *diff.updates):
-            events.extend(_upserted(diff.topic, picture, entry))
+            events.extend(_upserted(diff.topic, room, entry))
         if diff.cursor is not None:
-            picture.cursor = diff.cursor
+            room.cursor = diff.cursor
         if diff.resumed:
-            events.extend(self._synced(diff.topic, picture))
+            events.extend(self._mark_synced(diff.topic, room))
         return events
 
     def take_count(self, count: Count) -> list[Presence]:
-        """How many are in a room; who they are is no longer certain."""
-        picture = self._told_of(count.topic)
-        if picture is None:
+        """Return the event for a count, and mark the room's entries as not synced."""
+        room = self._room_for_frame(count.topic)
+        if room is None:
             return []
-        picture.is_synced = False
-        self._old.pop(count.topic, None)
+        room.is_synced = False
+        self._stale_views.pop(count.topic, None)
         return [CountHappened(count.topic, count.users, count.devices)]
 
-    def is_wrong(self, diff: Diff) -> bool:
-        """Whether the picture, with this taken in, is not what the gateway says that it must be."""
-        picture = self._pictures.get(diff.topic)
-        if picture is None or diff.check is None or not picture.is_synced:
+    def fails_checksum(self, diff: Diff) -> bool:
+        """Return whether the room fails the checksum of `diff`, which is already applied."""
+        room = self._rooms.get(diff.topic)
+        if room is None or diff.check is None or not room.is_synced:
             return False
-        found = 0
+        checksum = 0
         try:
-            for ref in picture.entries:
-                found ^= int(ref, 16)
+            for ref in room.entries:
+                checksum ^= int(ref, 16)
         except ValueError:
             return True
-        return f"{found:x}" != diff.check
+        return f"{checksum:x}" != diff.check
 
     def take_status(self, frame: StatusFrame) -> list[Presence]:
-        """A change, if the user now shows something else than before."""
+        """Store a status, and return an event if it differs visibly from the last one."""
         if frame.user not in self._statuses:
             return []
         before = self._statuses[frame.user]
         self._statuses[frame.user] = frame
-        self._old_users.pop(frame.user, None)
-        if before is not None and _shown(before) == _shown(frame):
+        self._stale_users.pop(frame.user, None)
+        if before is not None and _status_fields(before) == _status_fields(frame):
             return []
         return [StatusHappened(status=frame, previous=None if before is None else before.status)]
 
     def take_view(self, frame: ViewFrame) -> list[Presence]:
-        """A change, if more or less can be seen than before."""
-        if self._told_of(frame.scope) is None:
-            return []  # It was under way when we ceased to watch, or wished for something else.
-        self._views_heard.add(frame.scope)
+        """Store a view, and return an event if it differs from the last one."""
+        if self._room_for_frame(frame.scope) is None:
+            return []  # It was in flight when the subscription ended or changed.
+        self._views_received.add(frame.scope)
         self._views[frame.scope] = frame
-        return self._tell(frame.scope, frame)
+        return self._publish_view(frame.scope, frame)
 
-    def _synced(self, topic: str, picture: _Picture) -> list[Presence]:
-        picture.is_synced = True
-        self._old.pop(topic, None)
-        if topic not in self._views_heard:
-            # What an earlier gateway could not see says nothing about this one, and this one would
-            # have said so before it sent a picture with holes.
+    def _mark_synced(self, topic: str, room: _RoomState) -> list[Presence]:
+        room.is_synced = True
+        self._stale_views.pop(topic, None)
+        if topic not in self._views_received:
+            # The view of an earlier gateway does not apply. This gateway would have sent its own
+            # view before an incomplete snapshot.
             self._views.pop(topic, None)
-        return [SnapshotCame(topic=topic), *self._tell(topic, self.view(topic))]
+        return [SnapshotCame(topic=topic), *self._publish_view(topic, self.view(topic))]
 
 
 def _complete(topic: str) -> ViewFrame:
     return ViewFrame(scope=topic, quality=Quality.COMPLETE)
 
 
-def _upserted(topic: str, picture: _Picture, entry: Entry) -> list[Presence]:
-    before = picture.entries.get(entry.ref)
-    picture.entries[entry.ref] = entry
+def _upserted(topic: str, room: _RoomState, entry: Entry) -> list[Presence]:
+    before = room.entries.get(entry.ref)
+    room.entries[entry.ref] = entry
     if before is None:
         return [JoinHappened(topic=topic, entry=entry)]
     if before == entry:
@@ -363,14 +367,14 @@ def _upserted(topic: str, picture: _Picture, entry: Entry) -> list[Presence]:
     return [UpdateHappened(topic=topic, entry=entry, previous=before)]
 
 
-def _removed(topic: str, picture: _Picture, ref: str, reason: str) -> list[Presence]:
-    entry = picture.entries.pop(ref, None)
+def _removed(topic: str, room: _RoomState, ref: str, reason: str) -> list[Presence]:
+    entry = room.entries.pop(ref, None)
     return [] if entry is None else [LeaveHappened(topic=topic, entry=entry, reason=reason)]
 
 
-def _shown(frame: StatusFrame) -> tuple[object, ...]:
-    # `as_of` moves while nothing changes for people, and the reason of an absence is not known to
-    # a gateway that saw only its result.
+def _status_fields(frame: StatusFrame) -> tuple[object, ...]:
+    # Omits `as_of`, which advances without a visible change, and `reason`, which is unknown to a
+    # gateway that did not see the user leave.
     return (
         frame.status,
         frame.devices,
@@ -381,7 +385,7 @@ def _shown(frame: StatusFrame) -> tuple[object, ...]:
     )
 
 
-def _seen(frame: ViewFrame) -> tuple[object, ...]:
+def _view_fields(frame: ViewFrame) -> tuple[object, ...]:
     return (frame.quality, frame.silent, frame.unreachable)
 
 

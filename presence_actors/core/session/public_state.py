@@ -1,4 +1,4 @@
-"""What an application may read of its session at any time, also between connections."""
+"""The session state that an application can read at any time, even while disconnected."""
 
 from __future__ import annotations
 
@@ -12,38 +12,38 @@ __all__ = ["PublicState"]
 
 
 class PublicState:
-    """Reads what the session shows and what it watches."""
+    """Gives read access to the session's own presence and to the state that it watches."""
 
-    def __init__(self, orders: Requests, watched: PresenceState) -> None:
-        self._requests = orders
-        self._presence = watched
+    def __init__(self, requests: Requests, presence: PresenceState) -> None:
+        self._requests = requests
+        self._presence = presence
 
     @property
     def rooms(self) -> list[str]:
-        """The rooms that the session is in, or has asked to be in."""
+        """The rooms that the session has joined or is joining."""
         return self._requests.rooms
 
     def who(self, topic: str) -> dict[UserId, list[Entry]]:
-        """The users in a watched room, each with their devices."""
+        """Return the users in a watched room, each with their devices."""
         return self._presence.who(topic)
 
     def entries(self, topic: str) -> dict[str, Entry]:
-        """The entries of a watched room by their refs."""
+        """Return the entries of a watched room by ref."""
         return self._presence.entries(topic)
 
     @property
     def statuses(self) -> dict[str, StatusFrame]:
-        """What each watched user shows, as far as it is known."""
+        """The statuses of the watched users, where known."""
         return self._presence.statuses
 
     def view(self, topic: str) -> ViewFrame:
-        """How much of a watched room's truth can be seen, and since when if that is old."""
+        """Return how complete a watched room is and, if it is stale, since when."""
         return self._presence.view(topic)
 
     def is_synced(self, topic: str) -> bool:
-        """Whether a watched room's picture was confirmed on the present connection."""
+        """Return whether a watched room was confirmed on the current connection."""
         return self._presence.is_synced(topic)
 
     def meta(self, topic: str) -> Meta | None:
-        """What this session shows in a room; None if it is not in it."""
+        """Return this session's meta in a room, or None if it has not joined the room."""
         return self._requests.meta(topic)

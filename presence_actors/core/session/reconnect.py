@@ -1,8 +1,8 @@
-"""Which gateway a client dials next, and when.
+"""Chooses which gateway a client dials next, and when.
 
-After a connection that stood, each known gateway is tried once within the grace, so that others do
-not notice the interruption. Further failures double the wait. All waits are drawn at random up to
-their bound: clients that lost the same gateway must not return in one moment.
+After a loss, each known gateway is tried once within the grace period, so that subscribers do not
+notice the interruption. Further failures double the wait. All waits use full jitter. Otherwise the
+clients of a lost gateway would all reconnect at the same moment.
 """
 
 from __future__ import annotations
@@ -15,23 +15,23 @@ from presence_actors.core.vocabulary import Err, Goaway
 
 __all__ = ["ReconnectPolicy"]
 
-#: The first wait after a loss is at most this, and a tenth of the grace.
+#: The maximum first wait after a loss, unless a tenth of the grace period is shorter.
 _QUICK_MS_MAX: Final = 1_000
-#: How long an attempt may take until the welcome; doubled with each round through all gateways,
-#: since a gateway in a storm is slow, and giving up on it would feed the storm.
+#: The timeout for a welcome. It doubles with each round through all gateways, because gateways are
+#: slow in a reconnect storm, and giving up early would add to the load.
 _GREETING_MS_MAX: Final = 5_000
 _GREETING_MS_LIMIT: Final = 20_000
-#: Gateways of which the welcome may tell. Beyond: ignored.
+#: Gateways learnt from a welcome. Beyond: ignored.
 _GATEWAYS_MAX: Final = 64
 
 
 class ReconnectPolicy:
-    """The known gateways and the attempts to reach one.
+    """Tracks the known gateways and the attempts to reach one.
 
     Args:
-        urls: The gateways to try, in this order; others are learnt.
-        knobs: Waits, and the grace until a gateway tells its own.
-        rng: Spreads the waits.
+        urls: The gateways to try, in this order. Others are learnt later.
+        knobs: The waits, and the grace period until a gateway sends its own.
+        rng: The source of jitter.
     """
 
     def __init__(self, urls: list[str], knobs: Knobs, rng: Rng) -> None:
@@ -41,7 +41,7 @@ class ReconnectPolicy:
         self._rng = rng
         #: The gateway that is in use, or is tried next.
         self.url = urls[0]
-        #: Attempts since a connection stood.
+        #: Attempts since the last established connection.
         self.attempts = 0
         self.grace_ms = knobs.grace_connection_ms
         #: How long the current attempt may take until the welcome.
@@ -56,12 +56,12 @@ class ReconnectPolicy:
         return list(dict.fromkeys([*self._given, *self._learnt, self.url]))
 
     def learn(self, gateways: list[str], *, more: bool = False) -> None:
-        """Replace what earlier gateways said of each other, or add to it."""
-        # Never from an encrypted connection to a plain one: the token would be readable.
+        """Replace the gateways learnt so far or, with `more`, add to them."""
+        # Never downgrade to an unencrypted connection, which would expose the token.
         is_secure = self._given[0].startswith("wss:")
         urls = [_with_path(url) for url in gateways if url.startswith("wss:") or not is_secure]
-        known = [*self._learnt, *urls] if more else urls
-        self._learnt = list(dict.fromkeys(known))[:_GATEWAYS_MAX]
+        learnt = [*self._learnt, *urls] if more else urls
+        self._learnt = list(dict.fromkeys(learnt))[:_GATEWAYS_MAX]
 
     def advance(self) -> None:
         """Go on to the next gateway."""
@@ -69,7 +69,7 @@ class ReconnectPolicy:
         self.url = urls[(urls.index(self.url) + 1) % len(urls)]
 
     def note_connected(self, url: str) -> None:
-        """A connection to this gateway stands: all others are fresh again."""
+        """Record an established connection to this gateway, and reset the backoff."""
         self.url, self.attempts = url, 0
 
     def begin(self) -> None:
@@ -90,29 +90,29 @@ class ReconnectPolicy:
     def wait_ms(
         self, goaway: Goaway | None = None, error: Err | None = None, *, drained: bool = False
     ) -> int:
-        """How long to wait before the next attempt.
+        """Return the wait before the next attempt.
 
         Args:
-            goaway: What the gateway said before it closed the connection.
-            error: The error that it gave before that.
-            drained: Whether it sends all its clients away.
+            goaway: The `goaway` that the gateway sent before it closed the connection.
+            error: The error that the gateway sent before it closed the connection.
+            drained: Whether the gateway is draining.
         """
         count = len(self.urls)
         quick_ms = max(1, min(_QUICK_MS_MAX, self.grace_ms // 10, self.grace_ms // (2 * count)))
-        least_ms = (error.retry_after_ms or 0) if error is not None else 0
+        min_ms = (error.retry_after_ms or 0) if error is not None else 0
         if drained:
             bound_ms = min(self._knobs.reconnect_jitter_ms, self.grace_ms * 2 // 3)
             if goaway is not None:
-                least_ms = max(least_ms, goaway.retry_in_ms)
+                min_ms = max(min_ms, goaway.retry_in_ms)
                 bound_ms = min(bound_ms, goaway.jitter_ms)
         else:
             doublings = max(0, min(self.attempts - count + 1, 30))
             bound_ms = min(quick_ms << doublings, self._knobs.reconnect_ms_max)
-        return least_ms + int(self._rng.random() * max(bound_ms, quick_ms))
+        return min_ms + int(self._rng.random() * max(bound_ms, quick_ms))
 
 
 def _with_path(url: str) -> str:
-    """A gateway's address as a client is given it: otherwise it would be known twice.
+    """Add the default path to a URL. Otherwise one gateway could be listed under two URLs.
 
     >>> _with_path("ws://127.0.0.1:4000"), _with_path("wss://presence.example/eu")
     ('ws://127.0.0.1:4000/ws', 'wss://presence.example/eu')

@@ -1,16 +1,16 @@
-"""Acts of app servers: how they name things."""
+"""Session ids and topics in the commands of app servers."""
 
 from presence_actors.core.commands import Publish, http_session_id
 from presence_actors.core.ids import UserId
 
 
-def test_a_device_that_posts_cannot_take_the_session_of_one_with_a_socket() -> None:
-    """Their ids never meet, whatever it calls itself."""
+def test_an_http_session_cannot_take_over_a_socket_session() -> None:
+    """The ids never collide, whatever name the device chooses."""
     assert http_session_id("s1") != "s1"
     assert http_session_id("s1") == http_session_id("s1") != http_session_id("s2")
 
 
-def test_rooms_are_those_of_the_tenant_of_whoever_asks() -> None:
+def test_rooms_are_in_the_namespace_of_the_caller() -> None:
     """The namespace comes from the token, never from the request."""
     publish = Publish(
         UserId("alice"), http_session_id("x"), "online", "web", {"room:a": {"b": 1}}, 60_000

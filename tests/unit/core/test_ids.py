@@ -1,4 +1,4 @@
-"""Names of things."""
+"""Node ids and topics."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from presence_actors.core.ids import (
 )
 
 
-def test_a_later_life_compares_greater() -> None:
-    """The incarnation begins with the time of the start, whatever chance says."""
+def test_a_later_incarnation_compares_greater() -> None:
+    """The start time takes precedence over the random bits."""
     first = mint_node_id(NodeName("a/w0"), start_wall_ms=1_000, random_64=(1 << 64) - 1)
     second = mint_node_id(NodeName("a/w0"), start_wall_ms=1_001, random_64=0)
     assert is_newer(second, first)
@@ -23,21 +23,19 @@ def test_a_later_life_compares_greater() -> None:
     assert not is_newer(first, first)
 
 
-def test_two_lives_of_one_millisecond_differ() -> None:
-    """Chance tells them apart."""
+def test_two_incarnations_of_one_millisecond_differ() -> None:
+    """The random bits distinguish them."""
     name = NodeName("a/w0")
     assert mint_node_id(name, start_wall_ms=1, random_64=1) != mint_node_id(
         name, start_wall_ms=1, random_64=2
     )
 
 
-def test_lives_of_two_places_are_never_newer_than_each_other() -> None:
-    """Only lives of one place are compared."""
+def test_incarnations_of_different_names_are_not_ordered() -> None:
     assert not is_newer("a/w1/ff", "a/w0/00")
 
 
-def test_a_node_id_has_a_zone_a_place_and_a_life() -> None:
-    """All three can be read off it."""
+def test_a_node_id_has_a_zone_a_name_and_an_incarnation() -> None:
     node = mint_node_id(NodeName("a/w0"), start_wall_ms=1, random_64=2)
     assert (zone_of(node), name_of(node)) == ("a", "a/w0")
     assert len(incarnation_of(node)) == 28

@@ -1,4 +1,4 @@
-"""Names of entries for people outside."""
+"""The public ids of entries, and the checksum of a room."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ from presence_actors.core.refs import check_of, entry_ref
 from tests.unit.core.builders import LOBBY
 
 
-def test_a_ref_is_the_same_everywhere_and_tells_nothing_of_the_session() -> None:
-    """Different entries have different refs, also if their parts run together."""
+def test_a_ref_is_deterministic_and_hides_the_session_id() -> None:
+    """Different keys have different refs, even if their parts concatenate to the same string."""
     assert entry_ref((LOBBY, "alice", "s1")) == entry_ref((LOBBY, "alice", "s1"))
     assert "s1" not in entry_ref((LOBBY, "alice", "s1"))
     assert entry_ref(("t", "ab", "c")) != entry_ref(("t", "a", "bc"))
 
 
-def test_pictures_with_the_same_entries_have_the_same_check() -> None:
-    """In whatever order they were told."""
+def test_rooms_with_the_same_entries_have_the_same_checksum() -> None:
+    """The order of the entries does not matter."""
     refs = [entry_ref((LOBBY, name, "s1")) for name in ("alice", "bert", "carla")]
     assert check_of(refs) == check_of(reversed(refs))
     assert check_of(refs) != check_of(refs[1:])

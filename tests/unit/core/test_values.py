@@ -1,4 +1,4 @@
-"""What the opaque value of a row holds, and its status byte."""
+"""Encoding of the value and the status byte of a row."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from presence_actors.core.values import (
 )
 
 
-def test_each_value_comes_back_from_its_bytes() -> None:
+def test_each_value_round_trips() -> None:
     """All four kinds."""
     entry = EntryValue(WallMs(5), "mobile", {"b": [1, None], "a": {"x": "ä"}})
     intent = IntentValue("dnd", "in a call", "☎", WallMs(9))
@@ -36,14 +36,14 @@ def test_each_value_comes_back_from_its_bytes() -> None:
 
 
 def test_equal_values_have_equal_bytes() -> None:
-    """Whatever the order of the keys of a meta: replicas compare bytes."""
+    """The key order of a meta must not matter, because replicas compare bytes."""
     first = EntryValue(WallMs(1), "web", {"a": 1, "b": {"c": 1, "d": 2}})
     second = EntryValue(WallMs(1), "web", {"b": {"d": 2, "c": 1}, "a": 1})
     assert encode_value(first) == encode_value(second)
 
 
 def test_bytes_of_another_kind_are_refused() -> None:
-    """An end is no entry."""
+    """A tombstone does not decode as an entry."""
     with pytest.raises(msgspec.DecodeError):
         decode_entry(encode_value(EndValue("left")))
 
@@ -51,7 +51,7 @@ def test_bytes_of_another_kind_are_refused() -> None:
 @pytest.mark.parametrize("status", EntryStatus)
 @pytest.mark.parametrize("choice", ["", "away", "dnd"])
 def test_a_status_byte_is_live_and_keeps_its_parts(status: EntryStatus, choice: str) -> None:
-    """0 is the tombstone's; no part disturbs another."""
+    """0 is reserved for tombstones, and the bit fields do not overlap."""
     for unsure in (False, True):
         packed = pack_status(status, choice=choice, unsure=unsure)
         assert 0 < packed < 256
@@ -59,8 +59,8 @@ def test_a_status_byte_is_live_and_keeps_its_parts(status: EntryStatus, choice: 
         assert is_unsure(packed) is unsure
 
 
-def test_the_more_available_status_is_greater() -> None:
-    """Do not disturb before online before away: the fold takes the greatest."""
+def test_dnd_outranks_online_and_online_outranks_away() -> None:
+    """A user's status is the greatest of the devices' statuses."""
     assert EntryStatus.DND > EntryStatus.ONLINE > EntryStatus.AWAY
 
 
@@ -68,7 +68,7 @@ def test_the_more_available_status_is_greater() -> None:
     ("word", "status"),
     [("online", EntryStatus.ONLINE), ("ONLINE", None), ("", None), ("offline", None)],
 )
-def test_only_the_known_words_are_statuses(word: str, status: EntryStatus | None) -> None:
-    """Spelt exactly so."""
+def test_only_known_names_are_statuses(word: str, status: EntryStatus | None) -> None:
+    """Names must match exactly."""
     assert EntryStatus.of(word) is status
     assert status is None or status.word == word

@@ -1,4 +1,4 @@
-"""Read-only pictures of the machines."""
+"""Read-only views of the machines."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ A, B, C = ZoneId("a"), ZoneId("b"), ZoneId("c")
 
 
 def replica_view() -> ReplicaView:
-    """A replica that has heard of its peer."""
+    """Return the view of a replica with one peer."""
     return ReplicaView(
         shard=SHARD,
         ready=True,
@@ -38,7 +38,7 @@ def replica_view() -> ReplicaView:
 
 
 def gateway_view() -> GatewayView:
-    """A gateway with one attachment."""
+    """Return the view of a gateway with one attachment."""
     return GatewayView(
         node=G0,
         ready=True,
@@ -63,34 +63,33 @@ def gateway_view() -> GatewayView:
 @pytest.mark.parametrize(
     "view", [WorkerView(node=W0, ready=True, replicas=[replica_view()]), gateway_view()]
 )
-def test_a_picture_survives_the_way_to_whoever_asks(view: WorkerView | GatewayView) -> None:
+def test_a_view_round_trips_through_json(view: WorkerView | GatewayView) -> None:
     """It is written by one process and read by another."""
     assert msgspec.json.decode(msgspec.json.encode(view), type=type(view)) == view
 
 
-def test_a_picture_cannot_be_changed() -> None:
-    """It is a picture."""
+def test_a_view_is_immutable() -> None:
     with pytest.raises(AttributeError):
         replica_view().entries = 7  # type: ignore[misc]
 
 
 def _peers(**lags: int | None) -> list[PeerLag]:
-    """What is known of others, such as `b_w0`."""
+    """Return peers with these lags. `b_w0` stands for `b/w0`."""
     return [
         PeerLag(NodeName(name.replace("_", "/")), node=None, ready=True, lag_ms=lag)
         for name, lag in lags.items()
     ]
 
 
-def test_the_lag_of_a_zone_is_the_newest_word_of_the_shard_that_is_worst_off() -> None:
-    """One worker of a zone that is heard will do, in each shard; our own zone has no lag."""
+def test_the_lag_of_a_zone_is_that_of_its_worst_shard() -> None:
+    """Within a shard the smallest lag counts. The local zone is omitted."""
     shards = [_peers(a_w1=900, b_w0=250, b_w1=800), _peers(b_w0=None, b_w1=400)]
     assert zone_lags(A, shards) == {B: 400}
     assert zone_lags(A, [*shards, _peers(b_w0=500, c_w0=10)]) == {B: 500, C: 10}
 
 
-def test_a_zone_that_some_shard_has_never_heard_has_no_lag() -> None:
-    """In neither order of the shards is one made up."""
+def test_the_lag_of_a_zone_is_unknown_if_a_shard_received_nothing_from_it() -> None:
+    """The order of the shards does not matter."""
     heard, unheard = _peers(b_w0=250), _peers(b_w0=None)
     assert zone_lags(A, [heard, unheard]) == zone_lags(A, [unheard, heard]) == {B: None}
     assert zone_lags(A, []) == {}

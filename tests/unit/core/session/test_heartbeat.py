@@ -1,4 +1,4 @@
-"""When a client says that it lives, and whether it asks for an answer."""
+"""When a client sends heartbeats, and whether they request a pong."""
 
 from __future__ import annotations
 
@@ -15,63 +15,63 @@ from presence_actors.core.vocabulary import Ping
 from tests.unit.core.gateway.gateway_stage import KNOBS, Stage, closed
 
 
-def moments(beating: Heartbeat, *, until: int, answers_ms: int = 30) -> list[tuple[int, Ping]]:
-    """What a client says beside a gateway that says nothing unless it is asked."""
-    said: list[tuple[int, Ping]] = []
-    beating.note_received(now := Instant(0))
-    beating.note_sent(now)
-    while (now := beating.deadline()) < until:
-        assert not beating.is_unanswered(now)
-        ping = beating.take_due(now)
+def moments(heartbeat: Heartbeat, *, until: int, answers_ms: int = 30) -> list[tuple[int, Ping]]:
+    """Return the pings, with their times, sent to a gateway that sends only pongs."""
+    sent: list[tuple[int, Ping]] = []
+    heartbeat.note_received(now := Instant(0))
+    heartbeat.note_sent(now)
+    while (now := heartbeat.deadline()) < until:
+        assert not heartbeat.is_unanswered(now)
+        ping = heartbeat.take_due(now)
         assert ping is not None
-        said.append((now, ping))
-        beating.note_sent(now)
+        sent.append((now, ping))
+        heartbeat.note_sent(now)
         if not ping.quiet:
-            beating.note_received(Instant(now + answers_ms))
-    return said
+            heartbeat.note_received(Instant(now + answers_ms))
+    return sent
 
 
 @pytest.mark.parametrize(("heartbeat_ms", "lease_ms"), [(25_000, 60_000), (100, 200), (50, 900)])
 @pytest.mark.parametrize("seed", range(5))
-def test_a_silent_gateway_is_asked_once_in_a_heartbeat(
+def test_a_silent_gateway_is_pinged_once_per_interval(
     seed: int, heartbeat_ms: int, lease_ms: int
 ) -> None:
-    """Not more often: thousands of idle clients do so."""
-    beating = Heartbeat(heartbeat_ms, lease_ms, random.Random(seed))
-    said = moments(beating, until=10 * lease_ms, answers_ms=heartbeat_ms // 100)
-    assert not any(ping.quiet for _, ping in said)
-    waits = [later - before for (before, _), (later, _) in itertools.pairwise([(0, None), *said])]
+    """More pings would be costly with thousands of idle clients."""
+    heartbeat = Heartbeat(heartbeat_ms, lease_ms, random.Random(seed))
+    sent = moments(heartbeat, until=10 * lease_ms, answers_ms=heartbeat_ms // 100)
+    assert not any(ping.quiet for _, ping in sent)
+    waits = [later - before for (before, _), (later, _) in itertools.pairwise([(0, None), *sent])]
     assert min(waits) >= heartbeat_ms * 0.8
     assert max(waits) <= heartbeat_ms * 1.01
 
 
-def test_a_gateway_that_speaks_is_not_asked() -> None:
-    """Until it has been silent for half a heartbeat when the next one is due."""
-    beating = Heartbeat(25_000, 60_000, random.Random(1))
-    beating.note_sent(Instant(0))
-    beating.note_received(Instant(15_000))
-    quiet_at = beating.deadline()
-    assert beating.take_due(quiet_at) == Ping(quiet=True)
-    beating.note_sent(quiet_at)
-    asked_at = beating.deadline()
+def test_an_active_gateway_gets_quiet_pings() -> None:
+    """A ping requests a pong only after half an interval of silence."""
+    heartbeat = Heartbeat(25_000, 60_000, random.Random(1))
+    heartbeat.note_sent(Instant(0))
+    heartbeat.note_received(Instant(15_000))
+    quiet_at = heartbeat.deadline()
+    assert heartbeat.take_due(quiet_at) == Ping(quiet=True)
+    heartbeat.note_sent(quiet_at)
+    asked_at = heartbeat.deadline()
     assert asked_at <= 15_000 + 25_000
-    assert beating.take_due(asked_at) == Ping(t=asked_at)
+    assert heartbeat.take_due(asked_at) == Ping(t=asked_at)
 
 
-def test_silence_says_nothing_about_a_gateway_that_was_not_asked() -> None:
-    """As after a pause of the client; then the gateway has 5 s to answer."""
-    beating = Heartbeat(25_000, 60_000, random.Random(1))
-    beating.note_received(Instant(0))
-    beating.note_sent(late := Instant(500_000))
-    assert not beating.is_unanswered(late)
-    assert beating.deadline() <= late
-    assert beating.take_due(late) == Ping(t=late)
-    assert not beating.is_unanswered(Instant(late + 4_999))
-    assert beating.is_unanswered(Instant(late + 5_000))
+def test_silence_without_a_ping_is_not_a_timeout() -> None:
+    """This happens after the client was suspended. The gateway then has 5 s to answer."""
+    heartbeat = Heartbeat(25_000, 60_000, random.Random(1))
+    heartbeat.note_received(Instant(0))
+    heartbeat.note_sent(late := Instant(500_000))
+    assert not heartbeat.is_unanswered(late)
+    assert heartbeat.deadline() <= late
+    assert heartbeat.take_due(late) == Ping(t=late)
+    assert not heartbeat.is_unanswered(Instant(late + 4_999))
+    assert heartbeat.is_unanswered(Instant(late + 5_000))
 
 
-def test_heartbeats_of_many_renew_all_their_leases_and_get_no_answer() -> None:
-    """Whoever has gone meanwhile does not come back by it."""
+def test_a_batch_of_heartbeats_renews_leases_and_gets_no_answer() -> None:
+    """A heartbeat does not revive a connection that has closed meanwhile."""
     stage = Stage()
     alice, bob = stage.connects(), stage.connects("bob")
     stage.passes(KNOBS.client_lease_ms - 1)

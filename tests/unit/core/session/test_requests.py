@@ -1,4 +1,4 @@
-"""Standing orders, in the corners that a whole session's transcript does not reach."""
+"""Corner cases of requests that the transcripts of whole sessions do not reach."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ from presence_actors.core.vocabulary import (
     Unset,
     Unsub,
 )
-from tests.unit.core.session.test_machine import Talk
+from tests.unit.core.session.test_machine import Harness
 
 SINCE = WallMs(9)
 NOW = WallMs(70)
 
 
 def restated(orders: Requests, watched: PresenceState) -> list[object]:
-    """What is done on a new connection of the same session."""
-    orders.lapse()
-    return list(orders.restate(watched, resumed=True, status_told=orders.status, now=NOW))
+    """Return the effects of resuming the session on a new connection."""
+    orders.note_disconnected()
+    return list(orders.restate(watched, resumed=True, reported_status=orders.status, now=NOW))
 
 
-def test_a_room_that_is_refused_after_a_reconnect_is_told_to_the_application() -> None:
-    """Nobody waits for an answer, so it comes as an event, and the room is given up."""
+def test_a_room_refused_after_a_reconnect_is_reported_to_the_application() -> None:
+    """No request is pending, so the refusal becomes an event, and the room is dropped."""
     orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Set(topic="room:a", meta={}), watched, connected=True)
     orders.answer(Ok(id=1, since=SINCE), watched)
@@ -46,12 +46,12 @@ def test_a_room_that_is_refused_after_a_reconnect_is_told_to_the_application() -
     assert orders.rooms == []
 
 
-def test_a_wish_that_is_refused_after_a_reconnect_leaves_the_room_as_it_was() -> None:
-    """Whoever asked for it is told; what held before is said again, with what was asked since."""
+def test_a_change_refused_after_a_reconnect_leaves_the_room_as_it_was() -> None:
+    """The request fails. The previous meta is restated, together with later changes."""
     orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Set(topic="room:a", meta={"n": 1}), watched, connected=True)
     orders.answer(Ok(id=1, since=SINCE), watched)
-    orders.lapse()
+    orders.note_disconnected()
     orders.take(RequestId(2), Patch(topic="room:a", meta={"big": 1}), watched, connected=False)
     both: Meta = {"n": 1, "big": 1}
     assert restated(orders, watched) == [Say(Set(id=3, topic="room:a", meta=both, since=SINCE))]
@@ -67,8 +67,8 @@ def test_a_wish_that_is_refused_after_a_reconnect_leaves_the_room_as_it_was() ->
     assert orders.rooms == ["room:a"]
 
 
-def test_a_subscription_that_is_refused_after_a_reconnect_is_told_for_each_name() -> None:
-    """Rooms and users by their topics."""
+def test_a_subscription_refused_after_a_reconnect_is_reported_for_each_name() -> None:
+    """Each event names the room or user by its topic."""
     orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Sub(topics=["room:a"]), watched, connected=True)
     orders.take(RequestId(2), Sub(users=["bob"]), watched, connected=True)
@@ -94,11 +94,11 @@ def test_a_refused_subscription_leaves_what_was_watched_before() -> None:
 
 
 def test_a_room_left_and_joined_again_between_connections_is_only_joined() -> None:
-    """The leave would undo the join if it were said after it."""
+    """The leave would undo the join if it were sent later."""
     orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Set(topic="room:a", meta={"n": 1}), watched, connected=True)
     orders.answer(Ok(id=1, since=SINCE), watched)
-    orders.lapse()
+    orders.note_disconnected()
     orders.take(RequestId(2), Unset(topic="room:a"), watched, connected=False)
     orders.take(RequestId(3), Set(topic="room:a", meta={"n": 2}), watched, connected=False)
     assert restated(orders, watched) == [
@@ -108,19 +108,19 @@ def test_a_room_left_and_joined_again_between_connections_is_only_joined() -> No
 
 
 def test_a_room_left_between_connections_is_left_by_a_session_that_is_new() -> None:
-    """It is in no room: what the gateway then refuses is what was wanted."""
+    """A new session is in no room, so `not_joined` counts as success."""
     orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Set(topic="room:a", meta={}), watched, connected=True)
     orders.answer(Ok(id=1, since=SINCE), watched)
-    orders.lapse()
+    orders.note_disconnected()
     orders.take(RequestId(2), Unset(topic="room:a"), watched, connected=False)
-    said = orders.restate(watched, resumed=False, status_told=orders.status, now=NOW)
-    assert said == [Say(Unset(id=3, topic="room:a"))]
+    sent = orders.restate(watched, resumed=False, reported_status=orders.status, now=NOW)
+    assert sent == [Say(Unset(id=3, topic="room:a"))]
     refused = Err(id=3, code=ErrorCode.NOT_JOINED, message="not joined")
     assert orders.answer(refused, watched) == ([Resolve(RequestId(2), Ok(id=3))], None)
 
 
-def test_what_is_watched_and_unwatched_between_connections_is_not_said() -> None:
+def test_a_subscription_cancelled_between_connections_is_not_sent() -> None:
     """Both requests are answered: a new connection watches only what it asks for."""
     orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Sub(users=["bob"]), watched, connected=False)
@@ -131,7 +131,7 @@ def test_what_is_watched_and_unwatched_between_connections_is_not_said() -> None
     ]
 
 
-def test_many_names_are_said_in_frames_of_a_bounded_size() -> None:
+def test_many_names_are_sent_in_frames_of_a_bounded_size() -> None:
     """A frame with all of them would be refused as too big."""
     orders, watched = Requests("online"), PresenceState()
     names = [f"user {number}" for number in range(120)]
@@ -139,33 +139,33 @@ def test_many_names_are_said_in_frames_of_a_bounded_size() -> None:
         batch = Sub(users=names[start : start + 40])
         orders.take(RequestId(start), batch, watched, connected=True)
         orders.answer(Ok(id=start // 40 + 1), watched)
-    said = [effect.message for effect in restated(orders, watched) if isinstance(effect, Say)]
-    sizes = [len(message.users) for message in said if isinstance(message, Sub)]
+    sent = [effect.message for effect in restated(orders, watched) if isinstance(effect, Say)]
+    sizes = [len(message.users) for message in sent if isinstance(message, Sub)]
     assert sizes == [50, 50, 20]
 
 
-def test_a_new_session_does_not_carry_the_begin_of_the_old_one() -> None:
-    """Others saw the old one go."""
+def test_a_new_session_does_not_inherit_since() -> None:
+    """Subscribers saw the old session leave."""
     orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Set(topic="room:a", meta={}), watched, connected=True)
     orders.answer(Ok(id=1, since=SINCE), watched)
-    orders.lapse()
-    assert orders.restate(watched, resumed=False, status_told="online", now=NOW) == [
+    orders.note_disconnected()
+    assert orders.restate(watched, resumed=False, reported_status="online", now=NOW) == [
         Say(Set(id=2, topic="room:a", meta={}, since=NOW))
     ]
 
 
-def test_an_answer_that_nobody_waits_for_changes_nothing() -> None:
-    """An id never used, and one of the connection before."""
+def test_an_unexpected_answer_changes_nothing() -> None:
+    """The id is from the previous connection, or was never used."""
     orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Set(status="away"), watched, connected=True)
-    orders.lapse()
+    orders.note_disconnected()
     assert orders.answer(Ok(id=1), watched) == ([], None)
     assert orders.answer(Ok(id="x"), watched) == ([], None)
     assert orders.pending == 1
 
 
-def test_what_cannot_be_asked_is_refused_before_it_is_said() -> None:
+def test_an_invalid_request_is_refused_locally() -> None:
     """A room that was not joined, one room too many."""
     orders, watched = Requests("online"), PresenceState()
     (refused,) = orders.take(RequestId(1), Patch(topic="room:a", meta={}), watched, connected=True)
@@ -196,21 +196,21 @@ def test_a_merge_patch_follows_the_rfc() -> None:
         assert merge_patch(target, patch) == result
 
 
-def test_a_picture_that_is_wrong_is_asked_for_anew_as_a_whole() -> None:
-    """Without a cursor: what is wrong is what the cursor says has been seen."""
-    talk = Talk()
-    talk.stands()
-    talk.watches(1, Sub(topics=["room:lobby"]))
-    talk.hears(Snap(topic="room:lobby", state=[], cursor="c"))
-    assert talk.hears(Diff(topic="room:lobby", check="0")) == []
-    (said,) = talk.hears(Diff(topic="room:lobby", check="a1"))
-    assert isinstance(said, Say)
-    assert isinstance(said.message, Sub)
-    assert (said.message.topics, said.message.cursor) == (["room:lobby"], None)
+def test_a_checksum_mismatch_requests_a_snapshot() -> None:
+    """The `sub` has no cursor, because the state at the cursor is wrong."""
+    client = Harness()
+    client.connects()
+    client.watches(1, Sub(topics=["room:lobby"]))
+    client.receives(Snap(topic="room:lobby", state=[], cursor="c"))
+    assert client.receives(Diff(topic="room:lobby", check="0")) == []
+    (sent,) = client.receives(Diff(topic="room:lobby", check="a1"))
+    assert isinstance(sent, Say)
+    assert isinstance(sent.message, Sub)
+    assert (sent.message.topics, sent.message.cursor) == (["room:lobby"], None)
 
 
-def test_what_was_put_off_is_said_before_what_was_asked_since() -> None:
-    """Else the older of two wishes would hold in the end."""
+def test_a_retry_is_sent_before_later_requests() -> None:
+    """Otherwise the older of two requests would win."""
     orders, watched = Requests("online"), PresenceState()
     first, second = KeyRange(end="c"), KeyRange(start="z")
     orders.take(RequestId(1), Sub(topics=["room:a"], keys=first), watched, connected=True)
@@ -224,8 +224,8 @@ def test_what_was_put_off_is_said_before_what_was_asked_since() -> None:
     ]
 
 
-def test_a_room_that_was_given_up_is_not_asked_for_again() -> None:
-    """The refusal comes after it: nobody would watch what is told then."""
+def test_a_cancelled_subscription_is_not_retried() -> None:
+    """The refusal arrives after the `unsub`, so a retry would create an unused subscription."""
     orders, watched = Requests("online"), PresenceState()
     orders.take(RequestId(1), Sub(topics=["room:a"]), watched, connected=True)
     orders.take(RequestId(2), Unsub(topics=["room:a"]), watched, connected=True)
