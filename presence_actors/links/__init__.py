@@ -1,5 +1,8 @@
-"""Carries frames between actors and between zones: MessagePack in, MessagePack out, over TCP.
+"""Carries MessagePack frames over TCP between actors and between zones.
 
-`hub.LinkHub` is what a host uses. What a link may do is decided in `link.LinkMachine`, without any
-I/O; the other modules connect it to sockets.
+Start with `hub.LinkHub`, the interface for a process. `link.LinkMachine` implements the protocol
+without I/O, and the other modules connect it to sockets.
+
+No payload may be delivered before the peer has authenticated, and sending must never block.
+tests/unit/links and tests/integration/links check both.
 """

@@ -1,4 +1,4 @@
-"""One TCP connection: drives a `LinkMachine` from a socket, whoever dialled."""
+"""Drives a `LinkMachine` from one TCP connection, incoming or outgoing."""
 
 import asyncio
 import socket
@@ -23,31 +23,31 @@ from presence_actors.links.link import (
 from presence_actors.runtime.alarm import Alarm
 from presence_actors.runtime.clock import Clock
 
-#: After closing, unsent bytes (a refusal, say) have this long to leave.
+#: The time allowed after closing to flush unsent bytes, such as a refusal.
 _LINGER_SECONDS = 1.0
 
 
 class ConnectionOwner(Protocol):
-    """Who hears of a connection: the hub."""
+    """Receives a connection's events. `LinkHub` implements it."""
 
     def connected(self, connection: "LinkConnection") -> None:
-        """The socket is there; the handshake begins."""
+        """Handle a new socket, before the handshake."""
 
     def link_opened(self, connection: "LinkConnection", peer: LinkPeer) -> None:
-        """The peer has proved itself. May close the connection at once."""
+        """Handle a completed handshake. This may close the connection immediately."""
 
     def frame_arrived(self, connection: "LinkConnection", payload: bytes) -> None:
-        """A frame of an open link."""
+        """Handle a frame received on an open link."""
 
     def link_closed(self, connection: "LinkConnection", closed: LinkClosed) -> None:
-        """The link has ended, open or not yet."""
+        """Handle the end of a link, including a failed handshake."""
 
     def disconnected(self, connection: "LinkConnection") -> None:
-        """The socket is gone."""
+        """Handle a closed socket."""
 
 
 class LinkConnection(asyncio.Protocol):
-    """Bytes of a socket to a machine, and back; many small frames leave in one write."""
+    """Passes bytes between a socket and a machine, and batches small frames into one write."""
 
     def __init__(
         self,
@@ -74,27 +74,27 @@ class LinkConnection(asyncio.Protocol):
             self._gate = FaultGate(
                 faults,
                 peer=dialled,
-                holds=incoming,
+                buffer_output=incoming,
                 frame_bytes_max=limits.frame_bytes_max,
                 is_open=lambda: self.peer is not None,
                 deliver=self._deliver,
                 write=self._write,
             )
         self._faults = faults
-        #: The proved peer, from the opening on; it stays known after the end.
+        #: The authenticated peer. Set when the link opens and kept after it closes.
         self.peer: LinkPeer | None = None
-        #: Whether the peer came to us.
+        #: Whether the peer dialled this node.
         self.incoming = incoming
         self.remote_address = "?"
-        #: Set when the link is over, which may be before the socket is gone.
+        #: Set when the link ends, which may be before the socket closes.
         self.ended = asyncio.Event()
         self.closed: LinkClosed | None = None
-        #: Set when the socket is gone.
+        #: Set when the socket has closed.
         self.gone = asyncio.Event()
 
     @property
     def is_open(self) -> bool:
-        """Whether frames flow."""
+        """Whether the link is open."""
         return self._machine.state is LinkState.OPEN
 
     @property
@@ -104,7 +104,7 @@ class LinkConnection(asyncio.Protocol):
 
     @property
     def queued_bytes(self) -> int:
-        """What waits to be sent."""
+        """The number of bytes waiting to be sent."""
         size = self._pending_size
         if self._transport is not None:
             size += self._transport.get_write_buffer_size()
@@ -113,7 +113,7 @@ class LinkConnection(asyncio.Protocol):
         return size
 
     def send(self, payload: bytes) -> bool:
-        """Queue one frame; False, and nothing queued, when there is no room or no open link."""
+        """Queue one frame. Return False if it does not fit or the link is not open."""
         size = len(payload)
         if (
             self._machine.state is not LinkState.OPEN
@@ -125,18 +125,18 @@ class LinkConnection(asyncio.Protocol):
         return True
 
     def close(self, code: str, reason: str) -> None:
-        """End the link and tell the peer why."""
+        """Close the link and send the reason to the peer."""
         self._carry_out(self._machine.close(code, reason))
 
     def abort(self) -> None:
-        """Drop the socket, whatever is still to be sent."""
+        """Close the socket and discard unsent data."""
         if self._transport is not None:
             self._transport.abort()
 
-    # What asyncio calls.
+    # asyncio.Protocol callbacks.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The socket is there."""
+        """Configure the socket and start the handshake."""
         self._transport = cast("asyncio.Transport", transport)
         self.remote_address = _address(transport.get_extra_info("peername"))
         _tune(transport.get_extra_info("socket"), self._limits)
@@ -144,18 +144,18 @@ class LinkConnection(asyncio.Protocol):
         self._carry_out(self._machine.start(self._clock.now().instant))
 
     def data_received(self, data: bytes) -> None:
-        """Bytes have come."""
+        """Pass received bytes to the machine, through the fault gate if there is one."""
         if self._gate is None:
             self._deliver(data)
         else:
             self._gate.incoming(data)
 
     def eof_received(self) -> bool:
-        """The peer's side is closed: so is ours, unless a cut hides it."""
+        """Let the transport close, unless an injected partition hides the EOF."""
         return self._gate is not None and self._gate.hides_end()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The socket is gone."""
+        """Report the closed socket to the owner and, unless partitioned, to the machine."""
         hidden = self._gate is not None and self._gate.hides_end()
         self._transport = None
         if self._linger is not None:
@@ -165,7 +165,7 @@ class LinkConnection(asyncio.Protocol):
         self.gone.set()
         self._owner.disconnected(self)
 
-    # Inside.
+    # Internals.
 
     def _deliver(self, data: bytes) -> None:
         self._carry_out(self._machine.receive_bytes(data, self._clock.now().instant))
@@ -178,13 +178,13 @@ class LinkConnection(asyncio.Protocol):
         for effect in effects:
             match effect:
                 case FrameArrived(payload):
-                    # The hub may have closed this link on its opening, a frame earlier.
+                    # The hub may have closed this link in `link_opened`, earlier in this batch.
                     if self.closed is None:
                         self._owner.frame_arrived(self, payload)
                 case WriteBytes(data):
                     writes.append(data)
                 case LinkOpened(peer):
-                    # Whoever hears of the opening may send at once, and our proof has to be first.
+                    # The owner may send from `link_opened`, and our proof must precede that data.
                     self._send_out(writes)
                     writes = []
                     self.peer = peer
@@ -234,7 +234,7 @@ class LinkConnection(asyncio.Protocol):
             return
         peer = self._gate.peer if self._gate is not None else None
         if self._faults is not None and peer is not None and self._faults.is_cut(peer, "out"):
-            # The end of a connection is news, too, and does not get through a cut.
+            # The peer must not see the connection close until the partition heals.
             self._faults.after_heal(peer, self.abort)
         elif at_once:
             self._transport.abort()
@@ -245,20 +245,20 @@ class LinkConnection(asyncio.Protocol):
 
 
 class SeedInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """An address that a hub dials without knowing who is there."""
+    """The state of a seed: an address that a hub dials without knowing the peer's name."""
 
     address: tuple[str, int]
-    #: Who is there, or was last; None before anybody was reached.
+    #: The name of the current or last peer; None until a peer has been reached.
     name: str | None
-    #: Whether there is an open link with that name, whoever dialled it.
+    #: Whether a link with that name is open, in either direction.
     open: bool
-    #: One word for why there is no link, and a sentence; none while there is one.
+    #: The error code and message if there is no link; otherwise empty.
     code: str = ""
     trouble: str = ""
 
 
 class LinkInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """One peer as a hub sees it. Bytes and frames count payloads, over all links with this name."""
+    """A hub's view of one peer. Counters cover the payloads of all links with this name."""
 
     name: str
     node: str | None
@@ -274,7 +274,7 @@ class LinkInfo(msgspec.Struct, frozen=True, kw_only=True):
     frames_out: int
     #: Frames that `send` refused: no open link, queue full, or too long.
     dropped: int
-    #: Unix milliseconds of the latest opening or loss; None before the first.
+    #: When the link last opened or closed, in Unix milliseconds; None if it never opened.
     since: int | None
     #: Why there is no link, when there is none.
     trouble: str | None
@@ -284,7 +284,7 @@ def _tune(sock: socket.socket | None, limits: LinkLimits) -> None:
     if sock is None:
         return
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    # Linux only: without it, data to a vanished host keeps a socket for a quarter of an hour.
+    # Linux only. Otherwise unacknowledged data keeps a socket to a dead host open for 15 minutes.
     option = getattr(socket, "TCP_USER_TIMEOUT", None)
     if option is not None:
         sock.setsockopt(socket.IPPROTO_TCP, option, limits.unacknowledged_ms)

@@ -1,7 +1,7 @@
-"""Keeps one target dialled: an attempt, the link's life, a pause, the next attempt.
+"""Keeps one target connected: dials, waits for the link to end, pauses, and dials again.
 
-A target is a node name at an address, or an address alone, a *seed*: whoever answers there shows
-its name in the handshake, and the dialer then rests while there is any open link with that name.
+A target is a node name with an address, or a *seed*, which is only an address. A seed's name is
+learnt in the handshake. The dialer is idle while any link with that name is open.
 """
 
 import asyncio
@@ -13,22 +13,22 @@ from presence_actors.links.faults import LinkFaults
 from presence_actors.links.limits import LinkLimits
 from presence_actors.links.link import LinkClosed
 
-#: Pauses vary by this fraction, so that nodes that lost a peer together do not return together.
+#: Pauses vary by this fraction, so that nodes that lose a peer together do not retry together.
 _JITTER = 0.2
 
 
 class Dialer:
-    """Dials one address for as long as it lives.
+    """Dials one address until stopped.
 
     Args:
-        name: The node name that is expected there; None for a seed.
+        name: The expected node name; None for a seed.
         address: Host and port.
-        make_connection: A fresh connection for an attempt.
-        unlinked: Returns once there is no open link with this name, whoever dialled it.
-        report: Takes the code and the reason of an attempt that came to nothing.
-        limits: Times of connecting and retrying.
-        rng: Chance for the jitter.
-        faults: A cut there keeps attempts from connecting.
+        make_connection: Creates the connection for an attempt.
+        unlinked: Returns once no link with the given name is open, in either direction.
+        report: Called with the code and reason of a failed attempt.
+        limits: Connect timeout and retry intervals.
+        rng: Randomness for the jitter.
+        faults: Injected faults. A partition makes attempts time out.
     """
 
     def __init__(
@@ -43,12 +43,12 @@ class Dialer:
         rng: random.Random,
         faults: LinkFaults | None,
     ) -> None:
-        #: Whom it dials; of a seed, who was there last.
+        #: The target's name. For a seed, the name of the last peer reached.
         self.name = name
         self.address = address
         self.is_seed = name is None
-        #: Why the latest attempt came to nothing: code and reason.
-        self.trouble: tuple[str, str] | None = None
+        #: The code and reason of the latest failure.
+        self.failure: tuple[str, str] | None = None
         self._make_connection = make_connection
         self._unlinked = unlinked
         self._report = report
@@ -56,18 +56,18 @@ class Dialer:
         self._rng = rng
         self._faults = faults
         self._connection: LinkConnection | None = None
-        #: How the latest attempt ended, if it reached somebody.
+        #: How the latest attempt ended, if it connected.
         self._closed: LinkClosed | None = None
         self._task: asyncio.Task[None] | None = None
 
     @property
     def peer_name(self) -> str | None:
-        """Who is at the other end of the link that this dialer made, or was there last."""
+        """The name of this dialer's current or last peer."""
         peer = self._connection.peer if self._connection is not None else None
         return self.name if peer is None else peer.name
 
     def start(self) -> None:
-        """Begin to dial."""
+        """Start dialling."""
         name = f"dial {self.name or self.address}"
         self._task = asyncio.get_running_loop().create_task(self._run(), name=name)
 
@@ -87,8 +87,8 @@ class Dialer:
             if self.name is not None:
                 await self._unlinked(self.name)
             if self._was_reached():
-                # One of the two may dial the other by name as well. If both did so at the same
-                # moment, each would put out the other's link.
+                # The peer may also dial this node by name. If both dialled at the same moment, each
+                # new link would replace the other.
                 await self._pause()
                 await self._unlinked(str(self.name))
             await self._attempt()
@@ -96,7 +96,7 @@ class Dialer:
                 await self._pause()
 
     def _was_reached(self) -> bool:
-        """Whether this is a seed, and its peer has been met."""
+        """Return whether this is a seed that has been reached at least once."""
         return self.is_seed and self.name is not None
 
     async def _pause(self) -> None:
@@ -117,7 +117,7 @@ class Dialer:
                 await asyncio.get_running_loop().create_connection(lambda: connection, host, port)
         except TimeoutError:
             self._fail("unreachable", self._timed_out())
-        # A host name that cannot be written as one is a UnicodeError.
+        # A host name that cannot be encoded raises UnicodeError.
         except (OSError, UnicodeError) as error:
             self._fail("unreachable", f"{host}:{port}: {error}")
         else:
@@ -126,25 +126,25 @@ class Dialer:
             self._connection = None
 
     async def _follow(self, connection: LinkConnection) -> None:
-        """See an attempt that has reached somebody to its end."""
+        """Wait for a connection to end and record the outcome."""
         await connection.ended.wait()
         closed = self._closed = connection.closed
         if connection.peer is not None:
-            # Of all ends of an open link only this one lasts: the name is somebody else's by now.
-            lasts = closed is not None and closed.by_peer and closed.code == "superseded"
-            self.trouble = (closed.code, closed.reason) if closed is not None and lasts else None
+            # Only "superseded" is a lasting failure: a newer incarnation has this node's name.
+            lasting = closed is not None and closed.by_peer and closed.code == "superseded"
+            self.failure = (closed.code, closed.reason) if closed is not None and lasting else None
             self.name = connection.peer.name
         elif closed is not None:
             self._fail(closed.code, closed.reason)
 
     def _fail(self, code: str, reason: str) -> None:
-        self.trouble = (code, reason)
+        self.failure = (code, reason)
         self._report(code, reason)
 
     def _pause_ms(self) -> int:
         closed = self._closed
         if closed is not None and closed.by_peer and closed.code == "superseded":
-            # Each attempt would open and end at once, for as long as the later life is there.
+            # While the newer incarnation is linked, every attempt opens and closes immediately.
             return self._limits.superseded_retry_ms
         return self._limits.seed_retry_ms if self._was_reached() else self._limits.retry_ms
 

@@ -1,9 +1,8 @@
-"""Stands between one connection and its link machine, and does there what `LinkFaults` says.
+"""Applies `LinkFaults` between one connection and its link machine.
 
-It works on whole frames, so that what passes stays readable. Who the peer is it takes from the
-target when we dialled a name, and else from the peer's hello; until that has come, a listener holds
-what goes out, since a cut might apply. A dialer that does not know whom it will reach says hello
-first: somebody has to.
+The gate acts on whole frames, so that the stream stays readable. It takes the peer's name from the
+dialled target, or else from the peer's hello. A listener buffers its output until that hello
+arrives, since a partition might apply. A seed's dialer does not, because one side must send first.
 """
 
 import asyncio
@@ -23,13 +22,13 @@ class FaultGate:
     """Drops and delays the frames of one connection.
 
     Args:
-        faults: What is wrong at present.
-        peer: The name that we dialled, if we did.
-        holds: Whether to hold what goes out until the peer's name is known.
-        frame_bytes_max: Limit of a frame; what breaks it is handed on for the machine to judge.
-        is_open: Whether the handshake is over.
-        deliver: Takes what has come in.
-        write: Takes what goes out.
+        faults: The current faults.
+        peer: The dialled name, if any.
+        buffer_output: Whether to buffer output until the peer's name is known.
+        frame_bytes_max: The frame size limit. A larger frame passes, so the machine can refuse it.
+        is_open: Returns whether the handshake is complete.
+        deliver: Called with incoming bytes.
+        write: Called with outgoing bytes.
     """
 
     def __init__(
@@ -37,7 +36,7 @@ class FaultGate:
         faults: LinkFaults,
         *,
         peer: str | None,
-        holds: bool,
+        buffer_output: bool,
         frame_bytes_max: int,
         is_open: Callable[[], bool],
         deliver: Callable[[bytes], None],
@@ -45,11 +44,11 @@ class FaultGate:
     ) -> None:
         self._faults = faults
         self._peer = peer
-        self._holds = holds
+        self._buffer_output = buffer_output
         self._is_open = is_open
         self._reader = FrameReader(frame_bytes_max)
         self._readable = True
-        self._held: list[Sequence[bytes]] = []
+        self._buffered: list[Sequence[bytes]] = []
         self._in = _DelayLine(deliver, lambda: self._is_cut("in"))
         self._out = _DelayLine(write, lambda: self._is_cut("out"))
 
@@ -60,17 +59,17 @@ class FaultGate:
 
     @property
     def delayed_bytes(self) -> int:
-        """What waits to go out."""
+        """The number of outgoing bytes being delayed."""
         return self._out.waiting_bytes
 
     def hides_end(self) -> bool:
-        """Whether the end of the connection, seen from here, must stay unseen."""
+        """Return whether a partition hides the end of the connection from this side."""
         return self._is_cut("in")
 
     def incoming(self, data: bytes) -> None:
-        """Take what the socket gave."""
+        """Process bytes received from the socket."""
         if not self._readable:
-            self._in.take(data, len(data), 0)
+            self._in.put(data, len(data), 0)
             return
         self._reader.feed(data)
         while True:
@@ -79,40 +78,40 @@ class FaultGate:
             except RemoteProtocolError:
                 self._readable = False
                 rest = self._reader.take_rest()
-                self._in.take(rest, len(rest), 0)
+                self._in.put(rest, len(rest), 0)
                 return
             if arrived is None:
                 return
             kind, payload = arrived
             if self._peer is None and kind == HELLO:
                 self._peer = name_in_hello(payload)
-                self._release_held()
+                self._release_buffered()
             whole = frame(kind, payload)
             if self._passes("in"):
-                self._in.take(whole, len(whole), self._faults.delay_ms(self._peer, "in"))
+                self._in.put(whole, len(whole), self._faults.delay_ms(self._peer, "in"))
 
     def outgoing(self, chunks: Sequence[bytes]) -> None:
-        """Take whole frames that the machine wants written."""
-        if self._peer is None and self._holds:
-            self._held.append(chunks)
+        """Process whole frames that the machine sends."""
+        if self._peer is None and self._buffer_output:
+            self._buffered.append(chunks)
         elif self._passes("out"):
             size = sum(map(len, chunks))
-            self._out.take(chunks, size, self._faults.delay_ms(self._peer, "out"))
+            self._out.put(chunks, size, self._faults.delay_ms(self._peer, "out"))
 
     def close(self) -> None:
-        """Forget what waits."""
+        """Discard all delayed and buffered frames."""
         self._in.close()
         self._out.close()
-        self._held.clear()
+        self._buffered.clear()
 
-    def _release_held(self) -> None:
-        held, self._held = self._held, []
+    def _release_buffered(self) -> None:
+        buffered, self._buffered = self._buffered, []
         if self._peer is None:
-            # Not even a hello that can be read: let the two sides tell each other so.
-            for chunks in held:
-                self._out.take(chunks, 0, 0)
+            # The hello is unreadable. Let the output pass, so that both sides can report it.
+            for chunks in buffered:
+                self._out.put(chunks, 0, 0)
         else:
-            for chunks in held:
+            for chunks in buffered:
                 self.outgoing(chunks)
 
     def _passes(self, direction: OneWay) -> bool:
@@ -125,18 +124,18 @@ class FaultGate:
 
 
 class _DelayLine(Generic[_T]):
-    """Hands items on after their delay, never out of order, and drops them if cut by then."""
+    """Delivers items in order after their delay, or drops them if partitioned by then."""
 
-    def __init__(self, hand_on: Callable[[_T], None], is_cut: Callable[[], bool]) -> None:
-        self._hand_on = hand_on
+    def __init__(self, deliver: Callable[[_T], None], is_cut: Callable[[], bool]) -> None:
+        self._deliver = deliver
         self._is_cut = is_cut
         self._waiting: deque[tuple[float, _T, int]] = deque()
         self._timer: asyncio.TimerHandle | None = None
         self.waiting_bytes = 0
 
-    def take(self, item: _T, size: int, delay_ms: int) -> None:
+    def put(self, item: _T, size: int, delay_ms: int) -> None:
         if not self._waiting and not delay_ms:
-            self._hand_on(item)
+            self._deliver(item)
             return
         loop = asyncio.get_running_loop()
         due = loop.time() + delay_ms / 1000
@@ -145,7 +144,7 @@ class _DelayLine(Generic[_T]):
         self._waiting.append((due, item, size))
         self.waiting_bytes += size
         if self._timer is None:
-            self._timer = loop.call_at(due, self._ring)
+            self._timer = loop.call_at(due, self._on_timer)
 
     def close(self) -> None:
         self._waiting.clear()
@@ -153,15 +152,15 @@ class _DelayLine(Generic[_T]):
         if self._timer is not None:
             self._timer.cancel()
 
-    def _ring(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         loop = asyncio.get_running_loop()
-        # The first is due, whatever the loop's clock says of fractions.
+        # The first item is due even if the timer fired slightly early by the loop's clock.
         due = max(loop.time(), self._waiting[0][0] if self._waiting else 0.0)
         while self._waiting and self._waiting[0][0] <= due:
             _, item, size = self._waiting.popleft()
             self.waiting_bytes -= size
             if not self._is_cut():
-                self._hand_on(item)
+                self._deliver(item)
         if self._waiting:
-            self._timer = loop.call_at(self._waiting[0][0], self._ring)
+            self._timer = loop.call_at(self._waiting[0][0], self._on_timer)

@@ -1,11 +1,10 @@
-"""Faults that a running hub injects into its own links: cut, delay, loss, per peer and direction.
+"""Injects partitions, delay and loss into a hub's own links, per peer and direction.
 
-A cut is silent. Everything is dropped, keep-alives and handshakes too, and the end of a connection
-is hidden, so that it is noticed as a real one would be: by silence, and by attempts that run into
-their time-out until it is healed. A connection needs both directions, so while either is cut no
-new one comes about.
+A partition is silent. It drops everything, including keep-alives and handshakes, and hides the end
+of a connection. It is therefore detected like a real one: by silence, and by connection attempts
+that time out. A partition in either direction prevents new connections.
 
-Faults are for experiments. A hub takes them only if it listens on loopback.
+Faults are for experiments. A hub accepts them only if it listens on loopback.
 """
 
 import random
@@ -21,7 +20,7 @@ OneWay = Literal["in", "out"]
 
 
 class LinkFault(msgspec.Struct, frozen=True):
-    """What is wrong with one direction of the links with one peer."""
+    """The faults in one direction of the links with one peer."""
 
     peer: str
     direction: OneWay
@@ -40,7 +39,7 @@ class LinkFaults:
     def __init__(self, seed: int = 0) -> None:
         self._rng = random.Random(seed)  # noqa: S311  # repeatable on purpose
         self._faults: dict[tuple[str, OneWay], LinkFault] = {}
-        #: What waits for the end of a cut, by peer.
+        #: Callbacks waiting for a partition to heal, by peer.
         self._waiting: dict[str, list[Callable[[], None]]] = {}
 
     def cut(self, peer: str, direction: Direction = "both") -> None:
@@ -49,21 +48,21 @@ class LinkFaults:
             self._faults[key] = msgspec.structs.replace(self._fault(key), cut=True)
 
     def delay(self, peer: str, delay_ms: int, direction: Direction = "both") -> None:
-        """Hold every frame for so long; the order is kept."""
+        """Delay every frame, preserving their order."""
         if delay_ms < 0:
             raise UsageError(f"a delay of {delay_ms} ms is below 0")
         for key in _keys(peer, direction):
             self._faults[key] = msgspec.structs.replace(self._fault(key), delay_ms=delay_ms)
 
     def loss(self, peer: str, fraction: float, direction: Direction = "both") -> None:
-        """Drop this fraction of the frames, drawn from the seed."""
+        """Drop this fraction of the frames, chosen by the seeded generator."""
         if not 0.0 <= fraction <= 1.0:
             raise UsageError(f"a loss of {fraction} is not between 0 and 1")
         for key in _keys(peer, direction):
             self._faults[key] = msgspec.structs.replace(self._fault(key), loss=fraction)
 
     def heal(self, peer: str | None = None) -> None:
-        """End all faults with this peer, or with everybody."""
+        """Remove all faults for this peer, or for all peers."""
         for key in [key for key in self._faults if peer in (None, key[0])]:
             del self._faults[key]
         for name in [name for name in self._waiting if peer in (None, name)]:
@@ -71,23 +70,23 @@ class LinkFaults:
                 callback()
 
     def describe(self) -> list[LinkFault]:
-        """The faults that are in force, by peer and direction."""
+        """Return the active faults, sorted by peer and direction."""
         return [self._faults[key] for key in sorted(self._faults)]
 
     def is_cut(self, peer: str | None, direction: OneWay) -> bool:
-        """Whether nothing passes in this direction."""
+        """Return whether this direction is partitioned."""
         return peer is not None and self._fault((peer, direction)).cut
 
     def blocks_connecting(self, peer: str | None) -> bool:
-        """Whether no new connection can come about."""
+        """Return whether a partition prevents new connections."""
         return self.is_cut(peer, "in") or self.is_cut(peer, "out")
 
     def delay_ms(self, peer: str | None, direction: OneWay) -> int:
-        """How long to hold a frame."""
+        """Return the delay for a frame."""
         return 0 if peer is None else self._fault((peer, direction)).delay_ms
 
     def loses(self, peer: str | None, direction: OneWay) -> bool:
-        """Whether the next frame is lost; draws from the seed."""
+        """Decide at random whether the next frame is lost."""
         fraction = 0.0 if peer is None else self._fault((peer, direction)).loss
         return fraction > 0 and self._rng.random() < fraction
 
@@ -101,6 +100,6 @@ class LinkFaults:
 
 def _keys(peer: str, direction: Direction) -> list[tuple[str, OneWay]]:
     if direction not in get_args(Direction):
-        raise UsageError(f"there is no direction {direction!r}", remedy="say in, out or both")
+        raise UsageError(f"there is no direction {direction!r}", remedy="use in, out or both")
     both: list[OneWay] = ["in", "out"]
     return [(peer, one_way) for one_way in both if direction in ("both", one_way)]

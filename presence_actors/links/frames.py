@@ -1,7 +1,7 @@
-"""Cuts a stream of bytes into frames: four bytes of length, one of kind, and the payload.
+"""Splits a byte stream into frames: a four-byte length, a one-byte kind, and the payload.
 
-The length is that of the payload, big-endian. It is judged as soon as its four bytes are there, so
-that nobody can make this side keep more than the limit.
+The length is the payload's, big-endian. It is checked as soon as its four bytes arrive, so that a
+peer cannot make this side buffer more than the limit.
 """
 
 import struct
@@ -21,31 +21,31 @@ HEADER_SIZE: Final = _HEADER.size
 
 
 def frame_header(kind: int, payload_size: int) -> bytes:
-    """The five bytes in front of a payload."""
+    """Return the five-byte header for a payload."""
     return _HEADER.pack(payload_size, kind)
 
 
 def frame(kind: int, payload: bytes) -> bytes:
-    """A whole frame."""
+    """Return a frame with its header."""
     return _HEADER.pack(len(payload), kind) + payload
 
 
 class FrameReader:
-    """Gives whole frames, however the bytes were cut on their way.
+    """Reassembles frames from arbitrary chunks of bytes.
 
     Args:
-        payload_bytes_max: The limit; it may be raised between two frames.
+        payload_bytes_max: The payload size limit. It may be raised between frames.
     """
 
     def __init__(self, payload_bytes_max: int) -> None:
         self.payload_bytes_max = payload_bytes_max
-        #: Unread bytes start at `_at`. A chunk is kept as it came while it holds whole frames, so
-        #: that small frames are copied once; only a frame in pieces is gathered in a bytearray.
+        #: Unread bytes start at `_at`. A chunk of whole frames is kept as received, so that small
+        #: frames are copied once. Only a fragmented frame is collected in a bytearray.
         self._buffer: bytes | bytearray = b""
         self._at = 0
 
     def feed(self, data: bytes) -> None:
-        """Add what arrived."""
+        """Add received bytes."""
         if not self._buffer:
             self._buffer = data
             return
@@ -59,16 +59,16 @@ class FrameReader:
         self._at = 0
 
     def take_frame(self) -> tuple[int, bytes] | None:
-        """The next whole frame as (kind, payload), or None until more has arrived.
+        """Return the next frame as (kind, payload), or None if it is incomplete.
 
         Raises:
-            RemoteProtocolError: The length is above the limit, or there is no such kind. The
-                stream cannot be read on after that.
+            RemoteProtocolError: The length exceeds the limit or the kind is unknown. The rest of
+                the stream is unreadable.
         """
         buffer = self._buffer
         start = self._at + HEADER_SIZE
         if len(buffer) < start:
-            self._judge_start(buffer)
+            self._check_partial_header(buffer)
             return None
         payload_size, kind = _HEADER.unpack_from(buffer, self._at)
         if payload_size > self.payload_bytes_max or not HELLO <= kind <= _KIND_LAST:
@@ -89,14 +89,14 @@ class FrameReader:
         return kind, payload
 
     def take_rest(self) -> bytes:
-        """All that is buffered, whole frames or not."""
+        """Remove and return all unread bytes."""
         rest = bytes(memoryview(self._buffer)[self._at :])
         self._buffer = b""
         self._at = 0
         return rest
 
-    def _judge_start(self, buffer: bytes | bytearray) -> None:
-        """Refuse an impossible length although the kind has not arrived yet."""
+    def _check_partial_header(self, buffer: bytes | bytearray) -> None:
+        """Refuse an excessive length before the kind byte has arrived."""
         if len(buffer) - self._at == HEADER_SIZE - 1:
             payload_size = int.from_bytes(buffer[self._at :], "big")
             if payload_size > self.payload_bytes_max:

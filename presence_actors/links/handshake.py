@@ -1,13 +1,13 @@
-"""Who is at the other end: hello, proof, refusal.
+"""Authenticates the peer of a link, with hello, proof and refusal frames.
 
-Both sides send a *hello* at once, and on reading the other's a *proof*: an HMAC-SHA256 under the
-cluster's secret over both hellos and the side of the prover. Both nonces are fresh, so a recorded
-proof is worth nothing; the side is in it, so a proof cannot be reflected; names, lives, roles and
-shard counts are in it, so none can be swapped on the way. The proof authenticates the start of a
-connection and not each frame: between zones that do not trust their network, run links through TLS.
+Each side sends a *hello* immediately and answers the peer's hello with a *proof*: an HMAC-SHA256,
+keyed with the cluster's secret, over both hellos and the prover's side. Fresh nonces prevent
+replay, and the side prevents reflection. The proof covers names, incarnations, roles and shard
+counts, so none can be altered in transit. It authenticates only the start of a connection, not each
+frame: on an untrusted network, run links through TLS.
 
-A hello is read version first, and unknown fields are ignored: it is the one frame that every
-version must be able to read of every other.
+The version of a hello is read first and unknown fields are ignored, because every version must be
+able to read the hello of every other.
 """
 
 import hashlib
@@ -21,8 +21,8 @@ from presence_actors.core.ids import NodeId, NodeName, name_of, zone_of
 from presence_actors.errors import ConfigError, RemoteProtocolError, VersionRefused
 from presence_actors.wire.peer import VERSION
 
-#: A hello of another version is refused before anything else is looked at. Links have the version
-#: of their frames. Otherwise a link could open and carry nothing that its ends can read.
+#: Checked before the rest of a hello. It equals the version of the peer frames. Otherwise a link
+#: could open between nodes that cannot read each other's frames.
 PROTOCOL: Final = VERSION
 NONCE_SIZE: Final = 32
 SECRET_SIZE_MIN: Final = 16
@@ -32,14 +32,14 @@ Role = Literal["worker", "gateway"]
 ROLES: Final = ("worker", "gateway")
 
 _NODE_PATTERN: Final = r"^[^/\s]{1,64}/[^/\s]{1,64}/[^/\s]{1,64}$"
-#: How much of a peer's refusal text is believed and shown.
+#: A peer's refusal reason is truncated to this length.
 _REFUSAL_CHARACTERS_MAX: Final = 300
 
 _T = TypeVar("_T")
 
 
 class Side(Enum):
-    """Which end of a connection."""
+    """One end of a connection."""
 
     DIALER = b"dialer"
     LISTENER = b"listener"
@@ -51,19 +51,19 @@ class Side(Enum):
 
 
 class Hello(msgspec.Struct, frozen=True, kw_only=True):
-    """The first frame of each side: who I say I am."""
+    """The first frame from each side, with the sender's claimed identity."""
 
     protocol: int
     cluster: Annotated[str, msgspec.Meta(min_length=1, max_length=128)]
     node: Annotated[str, msgspec.Meta(pattern=_NODE_PATTERN)]
     role: Role
     nonce: Annotated[bytes, msgspec.Meta(min_length=NONCE_SIZE, max_length=NONCE_SIZE)]
-    #: Into how many slices all topics are cut; 0 if that is not told.
+    #: The number of shards; 0 if unspecified.
     shards: Annotated[int, msgspec.Meta(ge=0, le=SHARDS_MAX)] = 0
 
 
 class Refusal(msgspec.Struct, frozen=True, kw_only=True):
-    """The last frame before a side closes on purpose: one word, and a sentence for people."""
+    """The last frame before a deliberate close, with a code and a human-readable reason."""
 
     code: Annotated[str, msgspec.Meta(pattern="^[a-z_]{1,32}$")]
     reason: str
@@ -77,10 +77,10 @@ class _Version(msgspec.Struct, frozen=True):
 
 
 class LinkIdentity:
-    """Who this side is, and the secret it shares with its cluster. The secret is never shown.
+    """This node's identity and the cluster's secret. The secret is never printed.
 
     Raises:
-        ConfigError: A name cannot be told to a peer, or the secret is too short.
+        ConfigError: A value is not valid in a hello, or the secret is too short.
     """
 
     __slots__ = ("cluster", "node", "role", "secret", "shards")
@@ -112,7 +112,7 @@ class LinkIdentity:
         return f"LinkIdentity({self.node}, {self.role}, cluster={self.cluster!r})"
 
     def hello(self, nonce: bytes) -> Hello:
-        """My hello for one connection; `nonce` must be random and never used before."""
+        """Return the hello for one connection. `nonce` must be random and never reused."""
         return Hello(
             protocol=PROTOCOL,
             cluster=self.cluster,
@@ -123,7 +123,7 @@ class LinkIdentity:
         )
 
     def proof(self, prover: Side, *, dialer: Hello, listener: Hello) -> bytes:
-        """What only a holder of the secret can say about this pair of hellos."""
+        """Return the HMAC that proves knowledge of the secret for this pair of hellos."""
         parts = [b"presence link proof 1", prover.value]
         for hello in (dialer, listener):
             parts += [
@@ -133,24 +133,23 @@ class LinkIdentity:
                 hello.nonce,
                 str(hello.shards).encode(),
             ]
-        # Each part with its length in front: no two lists of parts give the same bytes.
+        # Length prefixes make the encoding unambiguous.
         transcript = b"".join(len(part).to_bytes(4, "big") + part for part in parts)
         return hmac.digest(self.secret, transcript, hashlib.sha256)
 
-    def judge_hello(
+    def check_hello(
         self, hello: Hello, *, expected: NodeName | None, is_seed: bool = False
     ) -> None:
-        """Accept a peer's hello, as far as words go; its proof is still to come.
+        """Check the claims in a peer's hello. Its proof is verified later.
 
         Args:
-            hello: What the peer said.
-            expected: Whom we meant to reach; None when the peer came to us, or at a seed.
-            is_seed: Whether we dialled an address of another zone, whoever is there.
+            hello: The peer's hello.
+            expected: The dialled name; None for an incoming connection or a seed.
+            is_seed: Whether this node dialled a seed, which must be in another zone.
 
         Raises:
-            RemoteProtocolError: It belongs to another cluster, cuts the topics into another number
-                of shards, is somebody else than expected, has our own name, or is at a seed and
-                of our own zone.
+            RemoteProtocolError: The peer has another cluster name or shard count, has an unexpected
+                name or this node's name, or is a seed in this node's zone.
         """
         if hello.cluster != self.cluster:
             raise RemoteProtocolError(
@@ -171,14 +170,14 @@ class LinkIdentity:
                 peer=hello.node,
                 code="self",
                 reason="has this node's own name",
-                remedy="give every node a name of its own, and no node itself as a target",
+                remedy="give every node a unique name, and do not let a node dial itself",
             )
         if is_seed and zone_of(hello.node) == zone_of(self.node):
-            # A second zone of that name would put out the links of the first, worker by worker.
+            # A second zone of that name would replace the first one's links, worker by worker.
             raise RemoteProtocolError(
                 peer=hello.node,
                 code="zone",
-                reason=f"is of zone {zone_of(self.node)}, as {name_of(self.node)} is itself",
+                reason=f"is in zone {zone_of(self.node)}, the same as {name_of(self.node)}",
                 remedy="give each zone a name of its own: up --zone",
             )
         if expected is not None and name_of(hello.node) != expected:
@@ -191,11 +190,11 @@ class LinkIdentity:
 
 
 def read_hello(payload: bytes) -> Hello:
-    """A peer's hello.
+    """Decode a peer's hello.
 
     Raises:
-        VersionRefused: Its version is not ours.
-        RemoteProtocolError: It is malformed.
+        VersionRefused: The hello has another protocol version.
+        RemoteProtocolError: The hello is malformed.
     """
     version = _decoded(payload, _Version, "hello").protocol
     if version != PROTOCOL:
@@ -204,7 +203,7 @@ def read_hello(payload: bytes) -> Hello:
 
 
 def name_in_hello(payload: bytes) -> NodeName | None:
-    """Whose hello this claims to be; None when it cannot be read."""
+    """Return the node name that a hello claims, or None if the hello is unreadable."""
     try:
         return name_of(read_hello(payload).node)
     except RemoteProtocolError:
@@ -212,22 +211,22 @@ def name_in_hello(payload: bytes) -> NodeName | None:
 
 
 def read_refusal(payload: bytes) -> Refusal:
-    """Why the peer will have no link; its text is cut and made safe to print.
+    """Decode a peer's refusal, with its reason truncated and made safe to print.
 
     Raises:
-        RemoteProtocolError: It is malformed.
+        RemoteProtocolError: The refusal is malformed.
     """
     refusal = _decoded(payload, Refusal, "refusal")
     reason = refusal.reason[:_REFUSAL_CHARACTERS_MAX]
     return Refusal(
         code=refusal.code,
-        reason="".join(sign if sign.isprintable() else "?" for sign in reason),
+        reason="".join(char if char.isprintable() else "?" for char in reason),
         protocol=refusal.protocol,
     )
 
 
 def wrong_proof(peer: str) -> RemoteProtocolError:
-    """The refusal of a peer that does not know the secret."""
+    """Return the error for a peer that does not have the secret."""
     return RemoteProtocolError(
         peer=peer,
         code="proof",
@@ -239,8 +238,7 @@ def wrong_proof(peer: str) -> RemoteProtocolError:
 def _decoded(payload: bytes, kind: type[_T], what: str) -> _T:
     try:
         return msgspec.msgpack.decode(payload, type=kind)
-    # Besides its own errors msgspec lets through what the text codec (a ValueError) and the depth
-    # guard say.
+    # msgspec also lets errors from the text codec (ValueError) and the recursion limit escape.
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise RemoteProtocolError(
             peer="peer",

@@ -1,7 +1,7 @@
-"""All links of one process: who is linked, sending by name, dialling, listening.
+"""Manages all links of one process: listens, dials, and sends frames by node name.
 
-There is one open link per node name. A second one replaces the first: the newest is the one whose
-ends both live. Only an older life of the same name cannot put out a newer one that is linked.
+There is one open link per node name. A new link replaces the existing one, since only the new one
+is known to be alive at both ends. However, an older incarnation cannot replace a newer one.
 """
 
 import asyncio
@@ -25,17 +25,17 @@ from presence_actors.runtime.clock import Clock, SystemClock
 
 _log = logging.getLogger(__name__)
 
-#: Refusals that are told apart in the log; beyond it the oldest is forgotten.
+#: The number of distinct refusals remembered to deduplicate the log. The oldest is evicted.
 _REFUSALS_LOGGED_MAX = 64
-#: The same refusal is logged again after this.
+#: The same refusal is logged again after this interval.
 _LOG_AGAIN_MS = 600_000
 _PORT_LAST = 65_535
 
 
 class _Traffic:
-    """Counters of one node name, over all its links and lives."""
+    """Counters for one node name, across all its links and incarnations."""
 
-    __slots__ = ("bytes_in", "bytes_out", "dropped", "frames_in", "frames_out", "since", "trouble")
+    __slots__ = ("bytes_in", "bytes_out", "dropped", "failure", "frames_in", "frames_out", "since")
 
     def __init__(self) -> None:
         self.bytes_in = 0
@@ -44,31 +44,30 @@ class _Traffic:
         self.frames_out = 0
         self.dropped = 0
         self.since: WallMs | None = None
-        #: (code, reason) of the latest failure since the last opening. One line of log per code.
-        self.trouble: tuple[str, str] | None = None
+        #: (code, reason) of the latest failure since the link last opened. Logged once per code.
+        self.failure: tuple[str, str] | None = None
 
 
 class LinkHub:
-    """The links of one process.
+    """Manages the links of one process.
 
     Args:
-        node: This life of this process, `zone/name/incarnation`.
+        node: This process's id, `zone/name/incarnation`.
         role: `worker` or `gateway`.
         cluster: The cluster's name; both ends of a link must agree.
         secret: The cluster's secret, at least 16 bytes.
-        shards: Into how many slices all topics are cut; a peer that says another number is refused.
-            0 tells nothing.
-        host: Where to listen.
-        port: Where to listen; 0 takes a free port.
-        on_frame: Takes (node, payload) of each frame. It must not raise or block.
-        on_link: Takes (node, open?, reason) when a link opens or is lost.
-        limits: Times and sizes.
+        shards: The number of shards. A peer with another number is refused; 0 skips the check.
+        host: The address to listen on.
+        port: The port to listen on; 0 picks a free port.
+        on_frame: Called with (node, payload) for each frame. It must not raise or block.
+        on_link: Called with (node, is_open, reason) when a link opens or closes.
+        limits: Timeouts and size limits.
         faults: Faults to inject; only with a loopback `host`.
-        rng: Chance for the jitter of reconnecting.
-        clock: Where the time comes from.
+        rng: Randomness for the reconnect jitter.
+        clock: The time source.
 
     Raises:
-        ConfigError: One of these breaks its constraint.
+        ConfigError: An argument is invalid.
     """
 
     def __init__(  # noqa: PLR0913  # a hub is made once per process, from configuration
@@ -101,29 +100,29 @@ class LinkHub:
         self._on_frame = on_frame
         self._on_link = on_link
         self._faults = faults
-        self._rng = rng or random.Random()  # noqa: S311  # jitter is no secret
+        self._rng = rng or random.Random()  # noqa: S311  # only for jitter
         self._clock: Clock = clock or SystemClock()
         self._listener = Listener(lambda: self._make_connection(None, Side.LISTENER))
         self._dialers: dict[str, Dialer] = {}
         self._seed_dialers: dict[tuple[str, int], Dialer] = {}
-        #: Addresses to dial, whoever is there.
+        #: Addresses to dial without an expected name.
         self._seeds: list[tuple[str, int]] = []
         self._targets: dict[str, tuple[str, int]] = {}
-        #: Every connection whose socket exists.
+        #: All connections that still have a socket.
         self._connections: set[LinkConnection] = set()
         #: The open link of each name.
         self._links: dict[str, LinkConnection] = {}
         self._traffic: dict[str, _Traffic] = {}
-        #: {(who, code): when it was logged}, oldest first.
+        #: {(host or node name, code): when it was logged}, oldest first.
         self._refusals_logged: dict[tuple[str, str], Instant] = {}
         self._started = False
         self._closed = False
 
     async def start(self) -> int:
-        """Listen and begin to dial; the port that was bound.
+        """Start listening and dialling, and return the bound port.
 
         Raises:
-            ConfigError: The address is taken or not ours.
+            ConfigError: The address is in use or not local.
         """
         try:
             self._port = await self._listener.start(self._host, self._port)
@@ -141,13 +140,13 @@ class LinkHub:
         return self._port
 
     def set_targets(self, targets: Mapping[str, tuple[str, int]]) -> None:
-        """Dial these node names, and keep them dialled; stop dialling all others.
+        """Keep these nodes connected, and stop dialling all others.
 
-        A changed address is dialled anew. The link of a target that is gone is closed if this side
-        dialled it. It may be called before `start`.
+        A target is redialled if its address changes. A removed target's link is closed if this side
+        dialled it. May be called before `start`.
 
         Raises:
-            UsageError: A target is this node's own name, or its address makes no sense.
+            UsageError: A target has this node's own name or an invalid address.
         """
         for name, (host, port) in targets.items():
             if name == self._name:
@@ -163,24 +162,24 @@ class LinkHub:
             return
         for name in old:
             if self._targets.get(name) != old[name]:
-                reason = "its address changed" if name in self._targets else "no target any more"
+                reason = "its address changed" if name in self._targets else "target removed"
                 self._dialers.pop(name).close(reason)
         for name, address in self._targets.items():
             if name not in self._dialers:
                 self._dial(name, address)
 
     def set_seeds(self, addresses: Collection[tuple[str, int]]) -> None:
-        """Dial these addresses, whoever answers there; stop dialling all others.
+        """Dial these addresses without expecting a name, and stop dialling all other seeds.
 
-        A dialer rests while there is an open link with the name that was last there. Links that
-        are open stay open. It may be called before `start`.
+        A seed is not dialled while its last peer is linked. Open links stay open. May be called
+        before `start`.
 
         Raises:
-            UsageError: An address makes no sense.
+            UsageError: An address is invalid.
         """
         for host, port in addresses:
             if not host or not 0 < port <= _PORT_LAST:
-                raise UsageError(f"nobody can be dialled at {host!r}:{port}")
+                raise UsageError(f"a seed cannot be dialled at {host!r}:{port}")
         if self._closed:
             return
         self._seeds = list(dict.fromkeys(addresses))
@@ -193,10 +192,10 @@ class LinkHub:
                 self._dial_seed(address)
 
     def send(self, to: str, payload: bytes) -> bool:
-        """Queue one frame for the node with this name.
+        """Queue one frame for the node with this name. Never block or raise.
 
-        Never blocks and never raises. False, and counted as dropped, when there is no open link,
-        its queue is full, or the frame is too long. True does not mean that it arrived.
+        Return False and count a drop if there is no open link, its queue is full, or the frame is
+        too long. True does not guarantee delivery.
         """
         traffic = self._traffic_of(to)
         link = self._links.get(to)
@@ -208,16 +207,16 @@ class LinkHub:
         return True
 
     def links(self) -> list[LinkInfo]:
-        """Every peer that is linked, dialled, or was sent to, by name."""
+        """Return every peer that is linked, is dialled or was sent to, sorted by name."""
         names = sorted({*self._targets, *self._links, *self._traffic})
         return [self._info(name) for name in names]
 
     def seeds(self) -> list[SeedInfo]:
-        """How it stands with each address of `set_seeds`."""
+        """Return the state of each address given to `set_seeds`."""
         return [self._seed_info(address) for address in self._seeds]
 
     async def close(self) -> None:
-        """End everything; return once all sockets are closed."""
+        """Stop listening and dialling, close all links, and wait for the sockets to close."""
         if self._closed:
             return
         self._closed = True
@@ -239,38 +238,39 @@ class LinkHub:
             await asyncio.gather(*(connection.gone.wait() for connection in left))
         await self._listener.wait_closed()
 
-    # What connections call (`ConnectionOwner`).
+    # `ConnectionOwner` callbacks.
 
     def connected(self, connection: LinkConnection) -> None:
-        """A socket is there."""
+        """Register a new socket, and refuse it if too many handshakes are in progress."""
         self._connections.add(connection)
         if self._closed:
             connection.abort()
         elif connection.incoming:
-            strangers = sum(one.incoming and one.peer is None for one in self._connections)
-            if strangers > self._limits.strangers_max:
-                connection.close("busy", f"{strangers} handshakes are under way; try again")
+            handshakes = sum(one.incoming and one.peer is None for one in self._connections)
+            if handshakes > self._limits.handshakes_max:
+                connection.close("busy", f"{handshakes} handshakes are under way; try again")
 
     def link_opened(self, connection: LinkConnection, peer: LinkPeer) -> None:
-        """A peer has proved itself: it takes the place of an earlier link with its name."""
+        """Register an authenticated link, replacing an earlier one with the same name."""
         old = self._links.get(peer.name)
         if old is not None and old.peer is not None:
             if is_newer(old.peer.node, than=peer.node):
                 connection.close(
-                    "superseded", f"{old.peer.node}, a later life of the same name, is linked"
+                    "superseded",
+                    f"{old.peer.node}, a newer incarnation of the same name, is linked",
                 )
                 return
-            old.close("replaced", f"{peer.node} has linked anew")
+            old.close("replaced", f"{peer.node} has reconnected")
         self._links[peer.name] = connection
         traffic = self._traffic_of(peer.name)
         traffic.since = self._clock.now().wall
-        traffic.trouble = None
+        traffic.failure = None
         _log.info("LinkOpened peer=%s address=%s", peer.node, connection.remote_address)
         if self._on_link is not None:
             self._on_link(peer.node, True, "open")  # noqa: FBT003  # the caller's signature
 
     def frame_arrived(self, connection: LinkConnection, payload: bytes) -> None:
-        """A frame of an open link."""
+        """Count a received frame and pass it to `on_frame`."""
         peer = connection.peer
         if peer is None:
             return
@@ -280,12 +280,12 @@ class LinkHub:
         self._on_frame(peer.node, payload)
 
     def link_closed(self, connection: LinkConnection, closed: LinkClosed) -> None:
-        """A link has ended, open or not yet."""
+        """Unregister a closed link, or log a failed handshake."""
         peer = connection.peer
         reason = f"{closed.code}: {closed.reason}"
         if peer is None:
             if connection.incoming and closed.code not in ("gone", "closing"):
-                # By host: whoever comes here without a proof may call himself anything.
+                # Keyed by host, since an unauthenticated peer can claim any name.
                 host = connection.remote_address.rpartition(":")[0]
                 self._log_refusal(host, connection.remote_address, closed)
             return
@@ -295,16 +295,16 @@ class LinkHub:
         del self._links[peer.name]
         traffic = self._traffic_of(peer.name)
         traffic.since = self._clock.now().wall
-        traffic.trouble = (closed.code, closed.reason)
+        traffic.failure = (closed.code, closed.reason)
         _log.info("LinkClosed peer=%s reason=%r", peer.node, reason)
         if self._on_link is not None:
             self._on_link(peer.node, False, reason)  # noqa: FBT003  # the caller's signature
 
     def disconnected(self, connection: LinkConnection) -> None:
-        """A socket is gone."""
+        """Unregister a closed socket."""
         self._connections.discard(connection)
 
-    # Inside.
+    # Internals.
 
     def _make_connection(self, dialled: str | None, side: Side) -> LinkConnection:
         machine = LinkMachine(
@@ -342,7 +342,7 @@ class LinkHub:
         logged: set[str] = set()
 
         def report(code: str, reason: str) -> None:
-            # Each kind of failure once until it is reached: it may be down for hours.
+            # Log each kind of failure only once, since a seed may be down for hours.
             if code not in logged:
                 logged.add(code)
                 host, port = address
@@ -368,15 +368,15 @@ class LinkHub:
             await link.ended.wait()
 
     def _report(self, name: str, code: str, reason: str) -> None:
-        """Note why there is no link; log it when it is news, not at every attempt."""
+        """Record a failed attempt. Log it only if the code has changed."""
         traffic = self._traffic_of(name)
-        if traffic.trouble is None or traffic.trouble[0] != code:
+        if traffic.failure is None or traffic.failure[0] != code:
             _log.warning("LinkRefused peer=%s code=%s reason=%r", name, code, reason)
-        traffic.trouble = (code, reason)
+        traffic.failure = (code, reason)
 
-    def _log_refusal(self, who: str, address: str, closed: LinkClosed) -> None:
-        """As `_report`, for somebody who came to us and was put out."""
-        key = (who, closed.code)
+    def _log_refusal(self, source: str, address: str, closed: LinkClosed) -> None:
+        """Log a refused connection, unless the same source and code were logged recently."""
+        key = (source, closed.code)
         now = self._clock.now().instant
         logged = self._refusals_logged.pop(key, None)
         if logged is not None and now - logged < _LOG_AGAIN_MS:
@@ -387,7 +387,7 @@ class LinkHub:
         self._refusals_logged[key] = now
         _log.warning(
             "LinkRefused from=%s address=%s code=%s reason=%r",
-            who,
+            source,
             address,
             closed.code,
             closed.reason,
@@ -404,8 +404,8 @@ class LinkHub:
         name = dialer.peer_name if dialer is not None else None
         if name in self._links:
             return SeedInfo(address=address, name=name, open=True)
-        code, trouble = dialer.trouble or ("", "") if dialer is not None else ("", "")
-        return SeedInfo(address=address, name=name, open=False, code=code, trouble=trouble)
+        code, reason = dialer.failure or ("", "") if dialer is not None else ("", "")
+        return SeedInfo(address=address, name=name, open=False, code=code, trouble=reason)
 
     def _info(self, name: str) -> LinkInfo:
         link = self._links.get(name)
@@ -425,7 +425,7 @@ class LinkHub:
             frames_out=traffic.frames_out,
             dropped=traffic.dropped,
             since=traffic.since,
-            trouble=": ".join(traffic.trouble) if traffic.trouble is not None else None,
+            trouble=": ".join(traffic.failure) if traffic.failure is not None else None,
         )
 
 

@@ -1,4 +1,4 @@
-"""Times and sizes of peer links; beside each stands what happens there."""
+"""Timeouts and size limits of peer links."""
 
 import msgspec
 
@@ -11,30 +11,30 @@ _MIB = 1024 * 1024
 class LinkLimits(msgspec.Struct, frozen=True, kw_only=True):
     """Limits of every link of one hub. Times in milliseconds, sizes in bytes."""
 
-    #: Payload of one frame. A longer one is refused by the sender; announced by a peer, it ends
-    #: the link before a byte of it is kept.
+    #: The payload of one frame. The sender refuses a longer one. If a peer announces a longer one,
+    #: the link closes before any of it is buffered.
     frame_bytes_max: int = 64 * _MIB
-    #: The same until the peer has proved that it knows the secret.
-    stranger_frame_bytes_max: int = 4 * _KIB
-    #: Bytes that wait to be sent on one link. Beyond it frames are dropped and counted.
+    #: The payload limit until the peer has authenticated.
+    handshake_frame_bytes_max: int = 4 * _KIB
+    #: The send queue of one link. Frames beyond it are dropped and counted.
     queue_bytes_max: int = 64 * _MIB
-    #: Distance of two keep-alives.
+    #: The interval between keep-alives.
     keepalive_ms: int = 200
-    #: After this silence the link is lost. Constraint: more than two keep-alives.
+    #: The link closes after this much silence. Must exceed two keep-alive intervals.
     silence_ms: int = 1000
-    #: How long connecting may take; then the handshake, from connection to open.
+    #: The timeouts for connecting and for the handshake that follows.
     connect_ms: int = 500
     handshake_ms: int = 500
-    #: Distance of two attempts to reach a target, +-20 % jitter.
+    #: The interval between attempts to reach a target, with +-20 % jitter.
     retry_ms: int = 200
-    #: The same after the peer said that a later life of this node's name is linked.
+    #: The retry interval after the peer reports a link to a newer incarnation of this node.
     superseded_retry_ms: int = 2000
-    #: The same for an address that was once reached: its peer may dial us by name meanwhile.
+    #: The retry interval for a seed that has been reached. Its peer may dial us by name meanwhile.
     seed_retry_ms: int = 1000
-    #: Data that the other side's system has not acknowledged for so long ends the connection.
+    #: The connection closes if TCP data stays unacknowledged for this long.
     unacknowledged_ms: int = 1500
-    #: Accepted connections that have not finished their handshake. Beyond it new ones are closed.
-    strangers_max: int = 256
+    #: Accepted connections that are still in their handshake. Further ones are closed.
+    handshakes_max: int = 256
 
     def check(self) -> None:
         """Raise `ConfigError` for the first limit that breaks its constraint."""

@@ -1,4 +1,4 @@
-"""One connection's life, decided without any I/O: handshake, frames, keep-alives, silence.
+"""Implements one end of a link without I/O: handshake, frames, keep-alives and timeouts.
 
     start ──> WAITS_FOR_HELLO ──hello──> WAITS_FOR_PROOF ──proof──> OPEN
                     │                          │                      │
@@ -7,12 +7,12 @@
 Rules:
 
 1. Bytes and times go in, effects come out, in order; equal inputs give equal effects.
-2. Nothing of a peer is believed before its proof; until then its frames are short.
-3. A fault of the peer is told to it in a refusal frame, then the link is closed. It never raises.
-4. A closed machine stays closed: it takes anything and answers nothing.
+2. Until its proof is verified, a peer is untrusted and limited to short frames.
+3. A peer's protocol error never raises. The machine sends a refusal and closes the link.
+4. A closed machine stays closed and ignores all input.
 
-A keep-alive goes out every `keepalive_ms` whether or not data does: it carries two times, so that
-the round trip is measured under load as well as at rest.
+A keep-alive is sent every `keepalive_ms`, even while data flows. It carries two timestamps, so that
+the round trip is measured under load as well as when idle.
 """
 
 import hmac
@@ -48,15 +48,16 @@ from presence_actors.links.handshake import (
 )
 from presence_actors.links.limits import LinkLimits
 
-#: A keep-alive: my time now; your last keep-alive's time; how long ago that one came. All in ms.
+#: A keep-alive, in ms: the sender's time, the time in the last keep-alive that it received, and how
+#: long ago it received that one.
 _KEEP_ALIVE: Final = struct.Struct(">QQQ")
 
-#: Below this a frame is one piece of bytes; above, copying costs more than a second piece.
+#: Up to this size a payload is joined to its header. Above it, a second chunk is cheaper.
 _COPIED_BYTES_MAX: Final = 4096
 
 
 class LinkPeer(msgspec.Struct, frozen=True):
-    """The proved other end of an open link."""
+    """The authenticated peer of an open link."""
 
     node: NodeId
     role: Role
@@ -68,7 +69,7 @@ class LinkPeer(msgspec.Struct, frozen=True):
 
 
 class WriteBytes(msgspec.Struct, frozen=True, tag=True):
-    """Send these bytes. All writes of one call together are whole frames."""
+    """Send these bytes. Together, the writes from one call form whole frames."""
 
     data: bytes
 
@@ -80,18 +81,18 @@ class FrameArrived(msgspec.Struct, frozen=True, tag=True):
 
 
 class LinkOpened(msgspec.Struct, frozen=True, tag=True):
-    """The peer has proved itself: frames flow."""
+    """The peer has authenticated, and the link can carry data."""
 
     peer: LinkPeer
 
 
 class LinkClosed(msgspec.Struct, frozen=True, tag=True):
-    """Close the connection; always the last effect of a link.
+    """Close the connection. This is always a link's last effect.
 
-    Codes of this side: `silence`, `gone` (the connection ended), `late` (handshake), `closing`,
-    `replaced`, `superseded`; and those of refusals: `version`, `cluster`, `name`, `self`, `zone`,
-    `proof`, `malformed`, `too_long`. With `by_peer` the peer refused, and code and reason are its
-    own.
+    Local codes are `silence`, `gone` (the connection ended), `late` (handshake timeout), `closing`,
+    `replaced`, `superseded` and `busy`. Refusal codes are `version`, `cluster`, `shards`, `name`,
+    `self`, `zone`, `proof`, `malformed` and `too_long`. If `by_peer` is set, the peer closed the
+    link and supplied the code and reason.
     """
 
     code: str
@@ -103,7 +104,7 @@ LinkEffect = WriteBytes | FrameArrived | LinkOpened | LinkClosed
 
 
 class LinkState(Enum):
-    """Where a link is in its life."""
+    """The state of a link."""
 
     WAITS_FOR_HELLO = auto()
     WAITS_FOR_PROOF = auto()
@@ -112,14 +113,14 @@ class LinkState(Enum):
 
 
 class LinkMachine:
-    """Decides what one end of one connection does.
+    """Implements the protocol for one end of one connection.
 
     Args:
-        identity: Who we are.
-        side: Whether we dialled or were dialled.
-        expected: The node name that a dialer means to reach.
-        nonce: 32 random bytes, never used before.
-        limits: Times and sizes.
+        identity: This node's identity.
+        side: Whether this node is the dialer or the listener.
+        expected: The node name that a dialer expects.
+        nonce: 32 random bytes, never reused.
+        limits: Timeouts and size limits.
     """
 
     def __init__(
@@ -138,21 +139,21 @@ class LinkMachine:
         self._hello = identity.hello(nonce)
         self._their_hello: Hello | None = None
         self._state = LinkState.WAITS_FOR_HELLO
-        self._frames = FrameReader(limits.stranger_frame_bytes_max)
-        #: When the handshake must be over; while open: when the peer was last heard.
+        self._frames = FrameReader(limits.handshake_frame_bytes_max)
+        #: The handshake's deadline, and when bytes were last received.
         self._handshake_end = Instant(0)
-        self._heard = Instant(0)
-        #: Whether silence was forgiven since then, as we had not been let run.
-        self._pardoned = False
+        self._received_at = Instant(0)
+        #: Set when the silence timeout is extended after a local stall. Cleared by received bytes.
+        self._timeout_extended = False
         self._next_keepalive = Instant(0)
-        #: The peer's latest keep-alive: its own time, and when it came.
+        #: The peer's latest keep-alive: its timestamp and its arrival time.
         self._echo: tuple[int, Instant] = (0, Instant(0))
         self._opened = Instant(0)
         self._rtt_ms: int | None = None
 
     @property
     def state(self) -> LinkState:
-        """Where the link is in its life."""
+        """The current state."""
         return self._state
 
     @property
@@ -161,17 +162,17 @@ class LinkMachine:
         return self._rtt_ms
 
     def start(self, now_ms: Instant) -> list[LinkEffect]:
-        """The connection is there: say hello."""
+        """Start the handshake by sending the hello."""
         if self._state is LinkState.CLOSED:
             return []
         self._handshake_end = Instant(now_ms + self._limits.handshake_ms)
         return [WriteBytes(frame(HELLO, msgspec.msgpack.encode(self._hello)))]
 
     def receive_bytes(self, data: bytes, now_ms: Instant) -> list[LinkEffect]:
-        """Take what arrived."""
+        """Process received bytes."""
         if self._state is LinkState.CLOSED:
             return []
-        self._heard, self._pardoned = now_ms, False
+        self._received_at, self._timeout_extended = now_ms, False
         self._frames.feed(data)
         effects: list[LinkEffect] = []
         try:
@@ -188,7 +189,7 @@ class LinkMachine:
         return effects
 
     def send(self, payload: bytes) -> list[LinkEffect]:
-        """Have one frame of data written.
+        """Return the writes for one data frame.
 
         Raises:
             LocalProtocolError: The link is not open, or the payload is above the limit.
@@ -207,17 +208,19 @@ class LinkMachine:
         return [WriteBytes(header + payload)]
 
     def deadline(self) -> Instant | None:
-        """When `deadline_reached` is due."""
+        """Return when to call `deadline_reached`."""
         match self._state:
             case LinkState.WAITS_FOR_HELLO | LinkState.WAITS_FOR_PROOF:
                 return self._handshake_end
             case LinkState.OPEN:
-                return min(self._next_keepalive, Instant(self._heard + self._limits.silence_ms))
+                return min(
+                    self._next_keepalive, Instant(self._received_at + self._limits.silence_ms)
+                )
             case LinkState.CLOSED:
                 return None
 
     def deadline_reached(self, now_ms: Instant) -> list[LinkEffect]:
-        """Do what is due at `now_ms`: nothing, a keep-alive, or the end."""
+        """Send a keep-alive or close the link on a timeout, if either is due."""
         match self._state:
             case LinkState.CLOSED:
                 return []
@@ -231,30 +234,35 @@ class LinkMachine:
                     "is that of a peer link, and the network",
                 )
             case LinkState.OPEN:
-                if now_ms >= self._heard + self._limits.silence_ms:
-                    if self._pardoned or now_ms < self._next_keepalive + self._limits.keepalive_ms:
-                        return self.close("silence", f"nothing heard for {now_ms - self._heard} ms")
-                    # It is we who were held: what came meanwhile has not been read yet.
-                    self._pardoned = True
+                if now_ms >= self._received_at + self._limits.silence_ms:
+                    if (
+                        self._timeout_extended
+                        or now_ms < self._next_keepalive + self._limits.keepalive_ms
+                    ):
+                        return self.close(
+                            "silence", f"nothing received for {now_ms - self._received_at} ms"
+                        )
+                    # This process stalled, so the peer's data may still be unread.
+                    self._timeout_extended = True
                     span_ms = self._limits.silence_ms - self._limits.keepalive_ms
-                    self._heard = Instant(now_ms - span_ms)
+                    self._received_at = Instant(now_ms - span_ms)
                 if now_ms < self._next_keepalive:
                     return []
                 self._next_keepalive = Instant(now_ms + self._limits.keepalive_ms)
                 their_ms, arrived = self._echo
-                held_ms = now_ms - arrived if their_ms else 0
-                payload = _KEEP_ALIVE.pack(now_ms, their_ms, held_ms)
+                echo_delay_ms = now_ms - arrived if their_ms else 0
+                payload = _KEEP_ALIVE.pack(now_ms, their_ms, echo_delay_ms)
                 return [WriteBytes(frame(KEEP_ALIVE, payload))]
 
     def connection_lost(self, reason: str) -> list[LinkEffect]:
-        """The connection is gone: the peer or the system ended it."""
+        """Record that the peer or the operating system ended the connection."""
         if self._state is LinkState.CLOSED:
             return []
         self._state = LinkState.CLOSED
         return [LinkClosed("gone", reason)]
 
     def close(self, code: str, reason: str) -> list[LinkEffect]:
-        """End the link from this side, and tell the peer why."""
+        """Close the link and send the reason to the peer."""
         if self._state is LinkState.CLOSED:
             return []
         self._state = LinkState.CLOSED
@@ -280,14 +288,14 @@ class LinkMachine:
         raise RemoteProtocolError(
             peer=self._their_hello.node if self._their_hello else "peer",
             code="malformed",
-            reason=f"sent a frame of kind {kind} when the link {self._state.name.lower()}",
+            reason=f"sent a frame of kind {kind} in state {self._state.name.lower()}",
             remedy="check that both sides run this software",
         )
 
     def _on_hello(self, payload: bytes) -> list[LinkEffect]:
         theirs = read_hello(payload)
         is_seed = self._side is Side.DIALER and self._expected is None
-        self._identity.judge_hello(theirs, expected=self._expected, is_seed=is_seed)
+        self._identity.check_hello(theirs, expected=self._expected, is_seed=is_seed)
         self._their_hello = theirs
         self._state = LinkState.WAITS_FOR_PROOF
         return [WriteBytes(frame(PROOF, self._proof(self._side, theirs)))]
@@ -316,10 +324,10 @@ class LinkMachine:
                 code="malformed",
                 reason=f"sent a keep-alive of {len(payload)} bytes instead of {_KEEP_ALIVE.size}",
             )
-        their_ms, my_ms, held_ms = _KEEP_ALIVE.unpack(payload)
+        their_ms, my_ms, echo_delay_ms = _KEEP_ALIVE.unpack(payload)
         self._echo = (their_ms, now_ms)
-        rtt_ms = now_ms - my_ms - held_ms
-        # An echo from before this link, or from the future, measures nothing.
+        rtt_ms = now_ms - my_ms - echo_delay_ms
+        # Ignore an echoed time that predates this link or lies in the future.
         if my_ms >= self._opened and rtt_ms >= 0:
             self._rtt_ms = rtt_ms
 

@@ -1,4 +1,4 @@
-"""Accepts links, and bounds how many strangers may stand at the door."""
+"""Accepts incoming link connections."""
 
 import asyncio
 from collections.abc import Callable
@@ -10,7 +10,7 @@ class Listener:
     """Listens on one address.
 
     Args:
-        make_connection: A fresh connection for whoever comes.
+        make_connection: Creates the connection for each accepted socket.
     """
 
     def __init__(self, make_connection: Callable[[], LinkConnection]) -> None:
@@ -18,10 +18,10 @@ class Listener:
         self._server: asyncio.Server | None = None
 
     async def start(self, host: str, port: int) -> int:
-        """Listen; the port that was bound (port 0 takes a free one).
+        """Start listening and return the bound port. Port 0 picks a free one.
 
         Raises:
-            OSError: The address is taken or not ours.
+            OSError: The address is in use or not local.
         """
         loop = asyncio.get_running_loop()
         self._server = await loop.create_server(self._make_connection, host, port)
@@ -29,7 +29,7 @@ class Listener:
         return bound
 
     def stop(self) -> None:
-        """Accept nobody any more."""
+        """Stop accepting connections."""
         if self._server is not None:
             self._server.close()
 

@@ -1,20 +1,20 @@
-"""Both event loops, for every story about links."""
+"""Runs the link scenarios on both asyncio and uvloop."""
 
 import asyncio
 
 import pytest
 import uvloop
 
-from tests.integration.links.nodes import Play, Story
+from tests.integration.links.nodes import Play, Scenario
 
 
 @pytest.fixture(params=["asyncio", "uvloop"])
 def play(request: pytest.FixtureRequest) -> Play:
-    """Runs a story to its end on one of the two loops."""
+    """Return a function that runs a scenario on one of the two event loops."""
 
-    def run(story: Story) -> None:
+    def run(scenario: Scenario) -> None:
         factory = uvloop.new_event_loop if request.param == "uvloop" else None
         with asyncio.Runner(loop_factory=factory) as runner:
-            runner.run(story())
+            runner.run(scenario())
 
     return run

@@ -1,4 +1,4 @@
-"""Hubs on loopback for the stories of this folder, and what they told their hosts."""
+"""Hubs on loopback that record their callbacks, for the tests in this folder."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -12,15 +12,15 @@ from presence_actors.links.hub import LinkHub
 from presence_actors.links.limits import LinkLimits
 
 SECRET = b"a secret of the whole cluster"
-#: The bound of each step that has no tighter one of its own.
+#: The default timeout of a step.
 STEP_SECONDS = 5.0
 
-Story = Callable[[], Coroutine[Any, Any, None]]
-Play = Callable[[Story], None]
+Scenario = Callable[[], Coroutine[Any, Any, None]]
+Play = Callable[[Scenario], None]
 
 
 class Node:
-    """One hub, and everything that it told its host."""
+    """A hub with queues of its received frames, link changes and failures."""
 
     def __init__(
         self,
@@ -34,7 +34,7 @@ class Node:
     ) -> None:
         self.frames: asyncio.Queue[tuple[NodeId, bytes]] = asyncio.Queue()
         self.changes: asyncio.Queue[tuple[NodeId, bool, str]] = asyncio.Queue()
-        #: Codes of the attempts to dial that came to nothing.
+        #: The codes of failed connection attempts.
         self.failures: asyncio.Queue[str] = asyncio.Queue()
         self.port = port
         self.hub = LinkHub(
@@ -68,26 +68,26 @@ class Node:
 
     @property
     def address(self) -> tuple[str, int]:
-        """Where to dial this node."""
+        """The address that this node listens on."""
         return ("127.0.0.1", self.port)
 
     async def frame(self, seconds: float = STEP_SECONDS) -> tuple[NodeId, bytes]:
-        """The next frame that comes in."""
+        """Wait for the next frame."""
         async with asyncio.timeout(seconds):
             return await self.frames.get()
 
     async def change(self, seconds: float = STEP_SECONDS) -> tuple[NodeId, bool, str]:
-        """The next opening or loss."""
+        """Wait for the next link to open or close."""
         async with asyncio.timeout(seconds):
             return await self.changes.get()
 
     async def failure(self) -> str:
-        """The code of the next attempt that comes to nothing."""
+        """Wait for the next failed attempt and return its code."""
         async with asyncio.timeout(STEP_SECONDS):
             return await self.failures.get()
 
     def info(self, name: str) -> LinkInfo:
-        """What the hub says of one peer."""
+        """Return the hub's view of one peer."""
         return next(info for info in self.hub.links() if info.name == name)
 
 
@@ -95,7 +95,7 @@ class Node:
 async def linked_pair(
     faults: LinkFaults | None = None, limits: LinkLimits | None = None
 ) -> AsyncIterator[tuple[Node, Node]]:
-    """`a/w0`, which dials and has the faults, and `a/w1`, with an open link between them."""
+    """Yield the linked nodes `a/w0` and `a/w1`. `a/w0` dials and has the faults."""
     async with (
         Node("a/w1/01", limits=limits) as other,
         Node("a/w0/01", faults=faults, limits=limits) as one,

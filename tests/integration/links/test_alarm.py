@@ -1,4 +1,4 @@
-"""After a real pause of a real loop a machine reads its input before it sweeps its deadlines."""
+"""Tests that after a real stall of the event loop, input is read before deadlines fire."""
 
 import asyncio
 import socket
@@ -16,14 +16,14 @@ pytestmark = pytest.mark.sockets
 
 @pytest.mark.parametrize("loop_name", ["asyncio", "uvloop"])
 def test_what_arrived_during_a_stall_is_read_before_the_alarm_rings(loop_name: str) -> None:
-    """The loop stands still past the deadline while bytes arrive: first the bytes, then the alarm.
+    """The loop stalls past the deadline while bytes arrive: first the bytes, then the alarm.
 
     loop   |--- stands still 400 ms ---| reads | rings
     peer        writes
     alarm       due
     """
 
-    async def story() -> list[str]:
+    async def scenario() -> list[str]:
         loop = asyncio.get_running_loop()
         clock = SystemClock()
         happened: list[str] = []
@@ -38,7 +38,7 @@ def test_what_arrived_during_a_stall_is_read_before_the_alarm_rings(loop_name: s
 
         alarm = Alarm(clock, on_due)
         alarm.set(Instant(clock.now().instant + 20))
-        # The stall itself, which is the subject: nothing is waited for.
+        # The sleep is the stall under test, not a wait.
         theirs.send(b"input")
         time.sleep(0.4)  # noqa: ASYNC251  # blocks on purpose
         async with asyncio.timeout(5):
@@ -50,4 +50,4 @@ def test_what_arrived_during_a_stall_is_read_before_the_alarm_rings(loop_name: s
 
     factory = uvloop.new_event_loop if loop_name == "uvloop" else None
     with asyncio.Runner(loop_factory=factory) as runner:
-        assert runner.run(story()) == ["input", "alarm"]
+        assert runner.run(scenario()) == ["input", "alarm"]

@@ -1,4 +1,4 @@
-"""`LinkHub` over real TCP on loopback, on both event loops: what only sockets can show."""
+"""Tests `LinkHub` over real TCP on loopback, on both event loops."""
 
 import asyncio
 import logging
@@ -18,13 +18,13 @@ from tests.integration.links.nodes import SECRET, STEP_SECONDS, Node, Play, link
 pytestmark = pytest.mark.sockets
 
 
-# ---------------------------------------------------------------------------------- carrying
+# ---------------------------------------------------------------------------------- delivery
 
 
 def test_frames_cross_both_ways_whole_and_in_order(play: Play) -> None:
-    """From empty to two megabytes, and five hundred small ones in one turn of the loop."""
+    """Sends 0 bytes to 2 MB, and 500 small frames in one iteration of the event loop."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with linked_pair() as (one, other):
             payloads = [b"", b"x", b"y" * 2_000_000, *(b"%d" % number for number in range(500))]
             for sender, receiver, to in ((one, other, "a/w1"), (other, one, "a/w0")):
@@ -35,13 +35,13 @@ def test_frames_cross_both_ways_whole_and_in_order(play: Play) -> None:
             assert one.info("a/w1").frames_in == len(payloads)
             assert one.info("a/w1").dropped == 0
 
-    play(story)
+    play(scenario)
 
 
 def test_what_is_sent_on_opening_comes_behind_the_proof(play: Play) -> None:
-    """Whoever hears of an opening may send at once (2026-11-24: workers were never linked)."""
+    """The `on_link` callback may send immediately."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Node("a/w1/01") as other, Node("a/w0/01") as one:
             for node, to in ((one, "a/w1"), (other, "a/w0")):
                 hub = node.hub
@@ -50,13 +50,13 @@ def test_what_is_sent_on_opening_comes_behind_the_proof(play: Play) -> None:
             assert await one.frame() == ("a/w1/01", b"at once")
             assert await other.frame() == ("a/w0/01", b"at once")
 
-    play(story)
+    play(scenario)
 
 
-def test_many_small_frames_of_one_turn_leave_in_one_write(play: Play) -> None:
-    """A hundred frames are handed to the transport together, once the loop has come round."""
+def test_small_frames_are_batched_into_one_write(play: Play) -> None:
+    """A hundred frames reach the transport together, in the next iteration of the event loop."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with linked_pair() as (one, _):
             connection = next(iter(one.hub._connections))
             transport = connection._transport
@@ -81,25 +81,25 @@ def test_many_small_frames_of_one_turn_leave_in_one_write(play: Play) -> None:
             assert writes == [100]
             connection._transport = transport
 
-    play(story)
+    play(scenario)
 
 
-def test_a_send_to_nobody_is_refused_and_counted(play: Play) -> None:
-    """No link, no wait, no exception."""
+def test_a_send_without_a_link_is_refused_and_counted(play: Play) -> None:
+    """It neither blocks nor raises."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Node("a/w0/01") as one:
             assert not one.hub.send("a/w9", b"x")
             assert one.info("a/w9").dropped == 1
             assert not one.info("a/w9").open
 
-    play(story)
+    play(scenario)
 
 
 def test_a_full_queue_drops_and_counts_and_the_rest_arrives(play: Play) -> None:
-    """Within one turn of the loop ten kilobytes fit, and not a byte more."""
+    """At most 10 kB can be queued in one iteration of the event loop."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with linked_pair(limits=LinkLimits(queue_bytes_max=10_000)) as (one, other):
             accepted = [one.hub.send("a/w1", b"%4d" % number * 250) for number in range(15)]
             kept = accepted.count(True)
@@ -112,29 +112,29 @@ def test_a_full_queue_drops_and_counts_and_the_rest_arrives(play: Play) -> None:
             assert one.hub.send("a/w1", b"room again")
             assert (await other.frame())[1] == b"room again"
 
-    play(story)
+    play(scenario)
 
 
 def test_a_frame_above_the_limit_is_dropped_and_harms_nothing(play: Play) -> None:
     """Counted like any other refusal; the link carries on."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with linked_pair(limits=LinkLimits(frame_bytes_max=1_000)) as (one, other):
             assert not one.hub.send("a/w1", b"x" * 1_001)
             assert one.info("a/w1").dropped == 1
             assert one.hub.send("a/w1", b"x" * 1_000)
             assert (await other.frame())[1] == b"x" * 1_000
 
-    play(story)
+    play(scenario)
 
 
-# ----------------------------------------------------------------------------- coming and going
+# --------------------------------------------------------------------------------- reconnecting
 
 
 def test_a_peer_that_starts_late_is_linked_once_it_is_there(play: Play) -> None:
-    """Attempts go on while nobody listens."""
+    """The dialer retries while the port is closed."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         with socket.socket() as place:
             place.bind(("127.0.0.1", 0))
             port = place.getsockname()[1]
@@ -145,13 +145,13 @@ def test_a_peer_that_starts_late_is_linked_once_it_is_there(play: Play) -> None:
                 assert await one.change(1.0) == ("a/w1/01", True, "open")
                 assert await other.change() == ("a/w0/01", True, "open")
 
-    play(story)
+    play(scenario)
 
 
 def test_a_restarted_peer_is_linked_again_under_its_new_incarnation(play: Play) -> None:
-    """The host hears the loss of the old life, then the opening of the new one."""
+    """The hub reports that the old link closed, then that the new one opened."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Node("a/w0/01") as one:
             async with Node("a/w1/01") as first:
                 one.hub.set_targets({"a/w1": first.address})
@@ -164,13 +164,13 @@ def test_a_restarted_peer_is_linked_again_under_its_new_incarnation(play: Play) 
                 assert one.hub.send("a/w1", b"welcome")
                 assert await second.frame() == ("a/w0/01", b"welcome")
 
-    play(story)
+    play(scenario)
 
 
 def test_a_new_incarnation_replaces_the_old_and_not_the_other_way(play: Play) -> None:
-    """Two lives of one name: the later one has the link, the older one is refused."""
+    """The newer incarnation keeps the link, and the older one is refused."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Node("a/w1/01") as other, Node("a/w0/01") as old, Node("a/w0/02") as new:
             old.hub.set_targets({"a/w1": other.address})
             assert await other.change() == ("a/w0/01", True, "open")
@@ -179,22 +179,22 @@ def test_a_new_incarnation_replaces_the_old_and_not_the_other_way(play: Play) ->
             assert (node, is_open) == ("a/w0/01", False)
             assert reason.startswith("replaced: ")
             assert await other.change() == ("a/w0/02", True, "open")
-            # The older life opens and is put out at once, or hears why before it opens.
+            # The older incarnation is refused just before or just after its end opens.
             while "superseded" not in (await old.change())[2]:
                 pass
             assert other.info("a/w0").node == "a/w0/02"
             assert other.info("a/w0").trouble is None
             assert other.changes.empty()
 
-    play(story)
+    play(scenario)
 
 
-def test_an_older_life_that_keeps_coming_is_logged_once(
+def test_repeated_attempts_of_an_older_incarnation_are_logged_once(
     play: Play, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Five times put out, one line on the side that does it."""
+    """Five refusals give one log line on the refusing side."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         limits = LinkLimits(superseded_retry_ms=10)
         async with (
             Node("a/w1/01") as other,
@@ -210,49 +210,49 @@ def test_an_older_life_that_keeps_coming_is_logged_once(
             assert other.changes.empty()
 
     with caplog.at_level(logging.WARNING):
-        play(story)
+        play(scenario)
     assert sum("from=a/w0 " in line for line in caplog.messages) == 1
 
 
-def test_a_changed_address_is_dialled_anew_and_a_removed_target_is_left(play: Play) -> None:
+def test_a_changed_address_is_redialled_and_a_removed_target_is_closed(play: Play) -> None:
     """The old link ends in both cases, and only the changed one comes back."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with linked_pair() as (one, other), Node("a/w1/02") as moved:
             one.hub.set_targets({"a/w1": moved.address})
             assert await one.change() == ("a/w1/01", False, "closing: its address changed")
             assert await one.change() == ("a/w1/02", True, "open")
             assert (await other.change())[:2] == ("a/w0/01", False)
             one.hub.set_targets({})
-            assert await one.change() == ("a/w1/02", False, "closing: no target any more")
+            assert await one.change() == ("a/w1/02", False, "closing: target removed")
             assert await moved.change() == ("a/w0/01", True, "open")
             assert (await moved.change())[:2] == ("a/w0/01", False)
 
-    play(story)
+    play(scenario)
 
 
 def test_targets_that_stay_keep_their_link(play: Play) -> None:
     """The same targets again change nothing."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with linked_pair() as (one, other):
             one.hub.set_targets({"a/w1": other.address})
             assert one.hub.send("a/w1", b"still here")
             assert (await other.frame())[1] == b"still here"
             assert one.changes.empty()
 
-    play(story)
+    play(scenario)
 
 
-# ------------------------------------------------------------------------------------- strangers
+# ------------------------------------------------------------------------- unauthenticated peers
 
 
 def test_a_wrong_secret_never_opens_and_is_logged_once(
     play: Play, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Five attempts on, each side has logged one line, and nobody has opened."""
+    """After five attempts, each side has logged one line and no link has opened."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         limits = LinkLimits(retry_ms=10)
         async with (
             Node("a/w1/01") as other,
@@ -265,20 +265,20 @@ def test_a_wrong_secret_never_opens_and_is_logged_once(
             assert "same secret" in (one.info("a/w1").trouble or "")
 
     with caplog.at_level(logging.WARNING):
-        play(story)
+        play(scenario)
     assert sum("peer=a/w1 code=proof" in line for line in caplog.messages) == 1
     assert sum("address=127.0.0.1" in line for line in caplog.messages) == 1
 
 
 def test_garbage_at_the_port_harms_nobody(play: Play) -> None:
-    """A browser that knocks is told and put out; the open link does not notice."""
+    """A connection that sends an HTTP request is refused and closed."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with linked_pair() as (one, other):
             reader, writer = await asyncio.open_connection(*other.address)
             writer.write(b"GET / HTTP/1.1\r\nHost: here\r\n\r\n")
             async with asyncio.timeout(STEP_SECONDS):
-                # A reset is as good an end as a clean one.
+                # A reset also counts as closed.
                 with suppress(ConnectionError):
                     await reader.read()
             writer.close()
@@ -287,14 +287,14 @@ def test_garbage_at_the_port_harms_nobody(play: Play) -> None:
             assert one.hub.send("a/w1", b"undisturbed")
             assert (await other.frame())[1] == b"undisturbed"
 
-    play(story)
+    play(scenario)
 
 
-def test_strangers_above_the_limit_are_put_out(play: Play) -> None:
+def test_handshakes_above_the_limit_are_refused(play: Play) -> None:
     """With two handshakes under way a third is closed at once; the first two are not."""
 
-    async def story() -> None:
-        limits = LinkLimits(strangers_max=2, handshake_ms=60_000)
+    async def scenario() -> None:
+        limits = LinkLimits(handshakes_max=2, handshake_ms=60_000)
         async with Node("a/w1/01", limits=limits) as node:
             streams = [await asyncio.open_connection(*node.address) for _ in range(3)]
             async with asyncio.timeout(STEP_SECONDS):
@@ -306,14 +306,14 @@ def test_strangers_above_the_limit_are_put_out(play: Play) -> None:
                 with suppress(ConnectionError):
                     await writer.wait_closed()
 
-    play(story)
+    play(scenario)
 
 
 # ----------------------------------------------------------------------------------------- usage
 
 
 def test_faults_are_refused_off_loopback() -> None:
-    """Nobody injects faults into a hub that the network can reach."""
+    """A hub that is reachable from the network must not inject faults."""
     for host in ("0.0.0.0", "10.1.2.3", "::", "example.org"):  # noqa: S104  # what is refused
         with pytest.raises(ConfigError, match="loopback"):
             LinkHub(
@@ -329,7 +329,7 @@ def test_faults_are_refused_off_loopback() -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "knob"),
+    ("change", "setting"),
     [
         ({"secret": b"short"}, "secret"),
         ({"role": "king"}, "role"),
@@ -338,8 +338,8 @@ def test_faults_are_refused_off_loopback() -> None:
         ({"limits": LinkLimits(retry_ms=0)}, "retry_ms"),
     ],
 )
-def test_a_hub_that_makes_no_sense_is_refused(change: dict[str, Any], knob: str) -> None:
-    """The error names the knob, and never the secret."""
+def test_a_hub_that_makes_no_sense_is_refused(change: dict[str, Any], setting: str) -> None:
+    """The error names the setting, and never the secret."""
     settings: dict[str, Any] = {
         "node": NodeId("a/w0/01"),
         "role": "worker",
@@ -349,7 +349,7 @@ def test_a_hub_that_makes_no_sense_is_refused(change: dict[str, Any], knob: str)
         "port": 0,
         "on_frame": lambda *_: None,
     }
-    with pytest.raises(ConfigError, match=knob) as caught:
+    with pytest.raises(ConfigError, match=setting) as caught:
         LinkHub(**(settings | change))
     assert "short" not in str(caught.value)
 
@@ -357,13 +357,13 @@ def test_a_hub_that_makes_no_sense_is_refused(change: dict[str, Any], knob: str)
 def test_a_taken_port_is_refused_in_one_line(play: Play) -> None:
     """The error names the address and what to do."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Node("a/w0/01") as one:
             with pytest.raises(ConfigError, match="cannot be listened on") as caught:
                 await Node("a/w1/01", port=one.port).hub.start()
             assert str(one.port) in str(caught.value)
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize(
@@ -373,12 +373,12 @@ def test_a_taken_port_is_refused_in_one_line(play: Play) -> None:
 def test_a_target_that_makes_no_sense_is_refused(
     play: Play, targets: dict[str, tuple[str, int]]
 ) -> None:
-    """Oneself, no port, no host: refused, and the targets stay as they were."""
+    """The node's own name, port 0 and an empty host are refused, and the targets are unchanged."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with linked_pair() as (one, _):
             with pytest.raises(UsageError):
                 one.hub.set_targets(targets)
             assert one.info("a/w1").open
 
-    play(story)
+    play(scenario)

@@ -1,4 +1,4 @@
-"""`LinkHub` with faults in it: what a cut, a delay and a loss look like from both ends."""
+"""Tests injected partitions, delay and loss from both ends of a link."""
 
 import asyncio
 
@@ -18,7 +18,7 @@ def test_a_cut_is_noticed_by_silence_and_a_healed_link_carries_again(play: Play)
     b           X       silent 1 s: lost     X--------> link
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         faults = LinkFaults()
         async with linked_pair(faults) as (one, other):
             faults.cut("a/w1")
@@ -32,13 +32,13 @@ def test_a_cut_is_noticed_by_silence_and_a_healed_link_carries_again(play: Play)
             assert one.hub.send("a/w1", b"there you are")
             assert (await other.frame())[1] == b"there you are"
 
-    play(story)
+    play(scenario)
 
 
 def test_while_a_cut_lasts_attempts_run_into_their_time_out(play: Play) -> None:
-    """Whichever side has the cut: no attempt is refused at once, and none gets through."""
+    """Attempts neither fail immediately nor succeed."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         faults = LinkFaults()
         limits = LinkLimits(retry_ms=10)
         async with (
@@ -56,14 +56,14 @@ def test_while_a_cut_lasts_attempts_run_into_their_time_out(play: Play) -> None:
             faults.heal("a/w0")
             assert await one.change(1.0) == ("a/w1/01", True, "open")
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize("direction", ["in", "out"])
 def test_a_one_way_cut_silences_one_direction_only(play: Play, direction: str) -> None:
-    """The deaf side notices by silence; until then the other way still carries."""
+    """The side that receives nothing times out. Until then the other direction works."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         faults = LinkFaults()
         async with linked_pair(faults) as (one, other):
             faults.cut("a/w1", "in" if direction == "in" else "out")
@@ -79,13 +79,13 @@ def test_a_one_way_cut_silences_one_direction_only(play: Play, direction: str) -
             assert (await deaf.change(1.0))[1]
             assert (await heard.change(1.0))[1]
 
-    play(story)
+    play(scenario)
 
 
 def test_a_delay_keeps_the_order_and_the_link(play: Play) -> None:
-    """Also when the delay shrinks while frames are on their way."""
+    """This holds even if the delay shrinks while frames are in flight."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         faults = LinkFaults()
         async with linked_pair(faults) as (one, other):
             begun = asyncio.get_running_loop().time()
@@ -97,13 +97,13 @@ def test_a_delay_keeps_the_order_and_the_link(play: Play) -> None:
             assert asyncio.get_running_loop().time() - begun >= 0.14
             assert one.changes.empty()
 
-    play(story)
+    play(scenario)
 
 
 def test_a_link_opens_through_a_delay_of_a_hundred_milliseconds(play: Play) -> None:
     """The handshake is one round trip, and the round trip is measured."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         faults = LinkFaults()
         faults.delay("a/w1", 100)
         async with linked_pair(faults) as (one, other):
@@ -113,13 +113,13 @@ def test_a_link_opens_through_a_delay_of_a_hundred_milliseconds(play: Play) -> N
                     await other.frame()
             assert rtt_ms >= 195
 
-    play(story)
+    play(scenario)
 
 
 def test_loss_loses_the_asked_for_fraction_and_nothing_else(play: Play) -> None:
-    """What arrives is whole and in order."""
+    """The remaining frames arrive intact and in order."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         faults = LinkFaults(seed=1)
         async with linked_pair(faults) as (one, other):
             faults.loss("a/w1", 0.5, "out")
@@ -133,4 +133,4 @@ def test_loss_loses_the_asked_for_fraction_and_nothing_else(play: Play) -> None:
             assert 60 < len(arrived) < 140
             assert arrived == sorted(set(arrived), key=int)
 
-    play(story)
+    play(scenario)

@@ -1,4 +1,4 @@
-"""`LinkHub.set_seeds`: addresses that are dialled without knowing who is there."""
+"""Tests `LinkHub.set_seeds`, which dials addresses without knowing the peers' names."""
 
 import asyncio
 from collections.abc import Callable
@@ -13,21 +13,21 @@ from tests.integration.links.nodes import STEP_SECONDS, Node, Play
 
 pytestmark = pytest.mark.sockets
 
-#: Soon again, so that no test waits for a pause.
+#: Short retry intervals keep the tests fast.
 LIMITS = LinkLimits(retry_ms=10, seed_retry_ms=20)
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Return once it holds: nothing is told of an attempt that came to nothing."""
+    """Poll until the condition holds."""
     async with asyncio.timeout(STEP_SECONDS):
         while not condition():  # noqa: ASYNC110  # a hub has no event for an attempt that failed
             await asyncio.sleep(0.01)
 
 
-def test_a_seed_learns_who_is_there_and_carries_frames(play: Play) -> None:
-    """From then on it is a link like any other, by name."""
+def test_a_seed_learns_the_name_of_its_peer_and_carries_frames(play: Play) -> None:
+    """The link is then addressed by name, like any other."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Node("a/w1/01") as other, Node("b/w0/01") as one:
             one.hub.set_seeds([other.address])
             assert await one.change() == ("a/w1/01", True, "open")
@@ -36,13 +36,12 @@ def test_a_seed_learns_who_is_there_and_carries_frames(play: Play) -> None:
             assert one.hub.send("a/w1", b"hello")
             assert (await other.frame())[1] == b"hello"
 
-    play(story)
+    play(scenario)
 
 
 def test_seeds_that_were_set_before_the_start_are_dialled(play: Play) -> None:
-    """As targets are."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         one = Node("b/w0/01")
         async with Node("a/w1/01") as other:
             one.hub.set_seeds([other.address])
@@ -50,13 +49,13 @@ def test_seeds_that_were_set_before_the_start_are_dialled(play: Play) -> None:
             async with one:
                 assert await one.change() == ("a/w1/01", True, "open")
 
-    play(story)
+    play(scenario)
 
 
-def test_whoever_is_at_the_address_later_is_found(play: Play) -> None:
-    """A new life, and then somebody else: the address is what counts."""
+def test_a_seed_links_to_any_later_node_at_its_address(play: Play) -> None:
+    """First a new incarnation listens there, then a different node."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Node("b/w0/01", limits=LIMITS) as one:
             first = Node("a/w1/01")
             async with first:
@@ -70,13 +69,13 @@ def test_whoever_is_at_the_address_later_is_found(play: Play) -> None:
                     assert one.hub.seeds()[0].name == node.rpartition("/")[0]
                 assert (await one.change())[:2] == (node, False)
 
-    play(story)
+    play(scenario)
 
 
 def test_a_seed_rests_while_its_peer_has_dialled_us(play: Play) -> None:
-    """The link that the peer made by name is not put out by another attempt."""
+    """Otherwise another attempt would replace the link that the peer dialled."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Node("b/w0/01", limits=LIMITS) as one, Node("a/w1/01", limits=LIMITS) as other:
             one.hub.set_seeds([other.address])
             assert await one.change() == ("a/w1/01", True, "open")
@@ -87,20 +86,20 @@ def test_a_seed_rests_while_its_peer_has_dialled_us(play: Play) -> None:
             for node in (one, other):
                 assert not (await node.change())[1]
                 assert (await node.change())[1]
-            # Whoever was faster: several pauses later the same link is there.
+            # Whichever side dialled first, its link is still open several retry intervals later.
             linked = one.hub._links["a/w1"]
             await asyncio.sleep(0.2)
             assert one.hub._links["a/w1"] is linked
             assert one.hub.seeds()[0].open
             assert one.changes.empty()
 
-    play(story)
+    play(scenario)
 
 
 def test_seeds_that_are_taken_back_are_no_longer_dialled_and_links_stay(play: Play) -> None:
-    """Zones know each other by name by then."""
+    """By the time that seeds are removed, the zones have each other's node names."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Node("b/w0/01", limits=LIMITS) as one:
             async with Node("a/w1/01") as other:
                 one.hub.set_seeds([other.address])
@@ -112,7 +111,7 @@ def test_seeds_that_are_taken_back_are_no_longer_dialled_and_links_stay(play: Pl
             assert not (await one.change())[1]
             assert one.hub._seed_dialers == {}
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize(
@@ -121,14 +120,13 @@ def test_seeds_that_are_taken_back_are_no_longer_dialled_and_links_stay(play: Pl
         ("shards", "has 16 shards and b/w0 has 8"),
         ("proof", "secret"),
         ("self", "own name"),
-        ("zone", "is of zone b, as b/w0 is itself"),
+        ("zone", "is in zone b, the same as b/w0"),
         ("unreachable", "127.0.0.1:"),
     ],
 )
-def test_why_a_seed_is_not_linked_can_be_told(play: Play, code: str, says: str) -> None:
-    """One word for programs, a sentence for people."""
+def test_an_unlinked_seed_reports_a_code_and_a_reason(play: Play, code: str, says: str) -> None:
 
-    async def story() -> None:
+    async def scenario() -> None:
         secret = b"some other secret of a cluster" if code == "proof" else b"s" * 32
         name = {"self": "b/w0/02", "zone": "b/w1/01"}.get(code, "a/w1/01")
         shards = 16 if code == "shards" else 8
@@ -145,13 +143,13 @@ def test_why_a_seed_is_not_linked_can_be_told(play: Play, code: str, says: str) 
             assert says in seed.trouble
             assert one.changes.empty()
 
-    play(story)
+    play(scenario)
 
 
 def test_two_hubs_that_both_take_faults_meet_by_an_address(play: Play) -> None:
-    """The dialer speaks first: the listener waits to hear who it is."""
+    """The dialer must send first, since the listener's fault gate waits for its name."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with (
             Node("a/w1/01", faults=LinkFaults()) as other,
             Node("b/w0/01", faults=LinkFaults()) as one,
@@ -159,14 +157,14 @@ def test_two_hubs_that_both_take_faults_meet_by_an_address(play: Play) -> None:
             one.hub.set_seeds([other.address])
             assert await one.change() == ("a/w1/01", True, "open")
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize("cutting", ["dialer", "listener"])
 def test_a_cut_by_name_keeps_a_seed_out_until_it_is_healed(play: Play, cutting: str) -> None:
-    """Also at the first attempt, which does not know the name yet, and after a link was lost."""
+    """This covers the first attempt, when the name is unknown, and attempts after a lost link."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         faults = {"dialer": LinkFaults(), "listener": LinkFaults()}
         async with (
             Node("a/w1/01", faults=faults["listener"], limits=LIMITS) as other,
@@ -186,24 +184,24 @@ def test_a_cut_by_name_keeps_a_seed_out_until_it_is_healed(play: Play, cutting: 
             faults[cutting].heal()
             assert await one.change() == ("a/w1/01", True, "open")
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize("address", [("", 4050), ("127.0.0.1", 0), ("127.0.0.1", 65_536)])
 def test_an_address_that_makes_no_sense_is_refused(play: Play, address: tuple[str, int]) -> None:
-    """At once, not at each attempt."""
+    """`set_seeds` raises immediately, instead of failing at each attempt."""
 
-    async def story() -> None:
-        with pytest.raises(UsageError, match="nobody can be dialled"):
+    async def scenario() -> None:
+        with pytest.raises(UsageError, match="a seed cannot be dialled"):
             Node("b/w0/01").hub.set_seeds([address])
 
-    play(story)
+    play(scenario)
 
 
-def test_a_seed_that_is_put_out_by_a_later_life_does_not_hurry_back(play: Play) -> None:
-    """Each attempt would open and end at once, for as long as the later life is there."""
+def test_a_superseded_seed_dialer_retries_slowly(play: Play) -> None:
+    """While the newer incarnation is linked, every attempt opens and closes immediately."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         limits = LinkLimits(retry_ms=1, seed_retry_ms=1, superseded_retry_ms=60_000)
         async with (
             Node("a/w1/01") as other,
@@ -219,6 +217,6 @@ def test_a_seed_that_is_put_out_by_a_later_life_does_not_hurry_back(play: Play) 
             assert old.changes.empty()
             (seed,) = old.hub.seeds()
             assert (seed.open, seed.code) == (False, "superseded")
-            assert "b/w0/02, a later life of the same name, is linked" in seed.trouble
+            assert "b/w0/02, a newer incarnation of the same name, is linked" in seed.trouble
 
-    play(story)
+    play(scenario)

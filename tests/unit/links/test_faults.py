@@ -1,4 +1,4 @@
-"""`LinkFaults`: which rule is in force for whom."""
+"""Tests which faults `LinkFaults` applies to each peer and direction."""
 
 from collections.abc import Callable
 
@@ -9,7 +9,7 @@ from presence_actors.links.faults import LinkFault, LinkFaults
 
 
 def test_a_one_way_cut_leaves_the_other_way_open() -> None:
-    """Only the direction that was asked for is cut, but no new connection comes about."""
+    """Only the given direction is partitioned, but new connections are blocked."""
     faults = LinkFaults()
     faults.cut("a/w1", "out")
     assert faults.is_cut("a/w1", "out")
@@ -20,7 +20,7 @@ def test_a_one_way_cut_leaves_the_other_way_open() -> None:
 
 
 def test_faults_of_one_direction_add_up_and_are_described() -> None:
-    """A delay does not end a loss; the description shows both."""
+    """A delay and a loss can be active together."""
     faults = LinkFaults()
     faults.delay("a/w1", 30, "in")
     faults.loss("a/w1", 0.5, "in")
@@ -31,8 +31,8 @@ def test_faults_of_one_direction_add_up_and_are_described() -> None:
     ]
 
 
-def test_healing_one_peer_leaves_the_others_ill() -> None:
-    """Without a name everybody is healed."""
+def test_healing_one_peer_keeps_the_faults_of_others() -> None:
+    """Without a name, all peers are healed."""
     faults = LinkFaults()
     faults.cut("a/w0")
     faults.cut("a/w1")
@@ -42,8 +42,8 @@ def test_healing_one_peer_leaves_the_others_ill() -> None:
     assert faults.describe() == []
 
 
-def test_what_waits_for_the_end_of_a_cut_is_called_once() -> None:
-    """And only for its own peer."""
+def test_a_heal_callback_is_called_once() -> None:
+    """It runs only when its own peer is healed."""
     faults = LinkFaults()
     called: list[str] = []
     faults.after_heal("a/w0", lambda: called.append("w0"))
@@ -56,7 +56,7 @@ def test_what_waits_for_the_end_of_a_cut_is_called_once() -> None:
 
 
 def test_the_seed_decides_which_frames_are_lost() -> None:
-    """Equal seeds lose equal frames; about the asked-for fraction is lost."""
+    """Equal seeds lose the same frames, at about the requested rate."""
 
     def losses(seed: int) -> list[bool]:
         faults = LinkFaults(seed)

@@ -1,4 +1,4 @@
-"""`FrameReader`: whole frames out of bytes in pieces."""
+"""Tests that `FrameReader` reassembles frames from chunks."""
 
 import pytest
 
@@ -7,7 +7,6 @@ from presence_actors.links.frames import DATA, KEEP_ALIVE, FrameReader, frame, f
 
 
 def test_a_frame_that_comes_byte_by_byte_is_read_once_whole() -> None:
-    """Nothing before the last byte, then exactly the frame."""
     reader = FrameReader(100)
     whole = frame(DATA, b"payload")
     for position in range(len(whole) - 1):
@@ -19,7 +18,7 @@ def test_a_frame_that_comes_byte_by_byte_is_read_once_whole() -> None:
 
 
 def test_many_frames_in_one_piece_are_read_one_by_one() -> None:
-    """Also when the piece ends in the middle of one."""
+    """The chunk may end in the middle of a frame."""
     reader = FrameReader(100)
     stream = frame(DATA, b"a") + frame(KEEP_ALIVE, b"") + frame(DATA, b"bcd")
     reader.feed(stream[:-1])
@@ -32,7 +31,7 @@ def test_many_frames_in_one_piece_are_read_one_by_one() -> None:
 
 
 def test_the_limit_may_rise_between_two_frames() -> None:
-    """What is already buffered is judged by the limit at the time it is taken."""
+    """A buffered frame is checked against the limit that applies when it is read."""
     reader = FrameReader(1)
     reader.feed(frame(DATA, b"a") + frame(DATA, b"long"))
     assert reader.take_frame() == (DATA, b"a")
@@ -41,7 +40,7 @@ def test_the_limit_may_rise_between_two_frames() -> None:
 
 
 def test_a_length_above_the_limit_is_refused_before_the_payload_comes() -> None:
-    """Four bytes are enough, wherever they lie in the stream."""
+    """The four length bytes suffice, anywhere in the stream."""
     reader = FrameReader(10)
     reader.feed(frame(DATA, b"fine") + frame_header(DATA, 11)[:4])
     assert reader.take_frame() == (DATA, b"fine")
@@ -56,7 +55,7 @@ def test_a_frame_of_exactly_the_limit_passes() -> None:
     assert reader.take_frame() == (DATA, b"x" * 10)
 
 
-def test_what_cannot_be_read_is_given_back_without_what_was_read() -> None:
+def test_take_rest_returns_only_unread_bytes() -> None:
     """The rest starts at the frame that was refused."""
     reader = FrameReader(10)
     bad = frame_header(DATA, 11) + b"rest"

@@ -1,4 +1,4 @@
-"""What a hello says of the shards of a cluster: two numbers that differ do not go together."""
+"""Tests that the handshake refuses a peer with another shard count."""
 
 import msgspec
 import pytest
@@ -11,17 +11,17 @@ NONCE = b"n" * 32
 
 
 def identity_of(node: str, shards: int) -> LinkIdentity:
-    """A worker whose cluster has so many shards."""
+    """Return a worker's identity with this shard count."""
     return LinkIdentity(
         cluster="demo", node=NodeId(node), role="worker", secret=b"s" * 32, shards=shards
     )
 
 
 def test_two_shard_counts_that_differ_are_refused_with_both_numbers() -> None:
-    """A topic would lie in one shard here and in another one there."""
+    """Otherwise the two sides would map a topic to different shards."""
     theirs = identity_of("a/w0/01", 16).hello(NONCE)
     with pytest.raises(RemoteProtocolError) as refused:
-        identity_of("b/w1/01", 8).judge_hello(theirs, expected=None)
+        identity_of("b/w1/01", 8).check_hello(theirs, expected=None)
     assert refused.value.code == "shards"
     assert str(refused.value) == (
         "a/w0/01: has 16 shards and b/w1 has 8; give all zones the same number: up --shards"
@@ -29,15 +29,15 @@ def test_two_shard_counts_that_differ_are_refused_with_both_numbers() -> None:
 
 
 @pytest.mark.parametrize(("mine", "theirs"), [(8, 8), (0, 8), (8, 0)])
-def test_equal_shard_counts_and_untold_ones_are_taken(mine: int, theirs: int) -> None:
-    """Who tells none does not care."""
-    identity_of("b/w1/01", mine).judge_hello(
+def test_equal_and_unspecified_shard_counts_are_accepted(mine: int, theirs: int) -> None:
+    """A count of 0 skips the check."""
+    identity_of("b/w1/01", mine).check_hello(
         identity_of("a/w0/01", theirs).hello(NONCE), expected=None
     )
 
 
 def test_a_swapped_shard_count_breaks_the_proof() -> None:
-    """Nobody on the way can make two sides that differ believe that they agree."""
+    """Altering a hello in transit cannot hide a mismatch."""
     dialer, listener = identity_of("b/w1/01", 8), identity_of("a/w0/01", 16)
     mine, theirs = dialer.hello(NONCE), listener.hello(NONCE)
     proof = dialer.proof(Side.DIALER, dialer=mine, listener=theirs)
@@ -45,8 +45,8 @@ def test_a_swapped_shard_count_breaks_the_proof() -> None:
     assert listener.proof(Side.DIALER, dialer=told, listener=theirs) != proof
 
 
-def test_a_hello_that_does_not_tell_its_shards_is_read() -> None:
-    """As zero."""
+def test_a_hello_without_a_shard_count_is_read() -> None:
+    """The count defaults to zero."""
     hello = msgspec.to_builtins(identity_of("a/w0/01", 8).hello(NONCE), builtin_types=(bytes,))
     del hello["shards"]
     assert read_hello(msgspec.msgpack.encode(hello)).shards == 0
@@ -54,7 +54,7 @@ def test_a_hello_that_does_not_tell_its_shards_is_read() -> None:
 
 @pytest.mark.parametrize("shards", [-1, 4097])
 def test_a_shard_count_that_no_cluster_has_is_refused(shards: int) -> None:
-    """By whoever would say it, and by whoever hears it."""
+    """Both the sender and the receiver refuse it."""
     with pytest.raises(ConfigError, match="shards"):
         identity_of("a/w0/01", shards)
     hello = msgspec.structs.replace(identity_of("a/w0/01", 8).hello(NONCE), shards=shards)

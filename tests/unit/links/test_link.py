@@ -39,7 +39,7 @@ def dialer(
     expected: str | None = "a/w0",
     nonce: bytes = b"d" * 32,
 ) -> LinkMachine:
-    """The gateway's end of a link."""
+    """Return the gateway's end of a link."""
     return LinkMachine(
         identity=LinkIdentity(cluster=cluster, node=node, role="gateway", secret=secret),
         side=Side.DIALER,
@@ -50,7 +50,7 @@ def dialer(
 
 
 def listener(*, nonce: bytes = b"l" * 32) -> LinkMachine:
-    """The worker's end of a link."""
+    """Return the worker's end of a link."""
     return LinkMachine(
         identity=LinkIdentity(cluster="demo", node=LISTENER_NODE, role="worker", secret=SECRET),
         side=Side.LISTENER,
@@ -61,32 +61,32 @@ def listener(*, nonce: bytes = b"l" * 32) -> LinkMachine:
 
 
 def written(effects: list[LinkEffect]) -> bytes:
-    """The bytes that these effects write."""
+    """Return the bytes that these effects write."""
     return b"".join(effect.data for effect in effects if isinstance(effect, WriteBytes))
 
 
-def told(effects: list[LinkEffect]) -> list[LinkEffect]:
-    """What these effects say besides bytes."""
+def non_writes(effects: list[LinkEffect]) -> list[LinkEffect]:
+    """Return the effects that are not writes."""
     return [effect for effect in effects if not isinstance(effect, WriteBytes)]
 
 
 def shake_hands(
     one: LinkMachine, other: LinkMachine, now: Instant = START
 ) -> tuple[list[LinkEffect], list[LinkEffect]]:
-    """Carry bytes between the two until there are none; what each side said, besides bytes."""
-    ones, others = told([]), told([])
+    """Exchange bytes until both ends are idle, and return each end's other effects."""
+    ones, others = non_writes([]), non_writes([])
     to_other, to_one = written(one.start(now)), written(other.start(now))
     while to_other or to_one:
         from_other = other.receive_bytes(to_other, now) if to_other else []
         from_one = one.receive_bytes(to_one, now) if to_one else []
-        ones += told(from_one)
-        others += told(from_other)
+        ones += non_writes(from_one)
+        others += non_writes(from_other)
         to_other, to_one = written(from_one), written(from_other)
     return ones, others
 
 
 def open_pair() -> tuple[LinkMachine, LinkMachine]:
-    """Both ends of an open link."""
+    """Return both ends of an open link."""
     one, other = dialer(), listener()
     shake_hands(one, other)
     assert one.state is other.state is LinkState.OPEN
@@ -94,7 +94,7 @@ def open_pair() -> tuple[LinkMachine, LinkMachine]:
 
 
 def closing(effects: list[LinkEffect]) -> LinkClosed:
-    """The one end among these effects, which is the last of them."""
+    """Return the only `LinkClosed`, which must be the last effect."""
     assert isinstance(effects[-1], LinkClosed)
     assert sum(isinstance(effect, LinkClosed) for effect in effects) == 1
     return effects[-1]
@@ -111,7 +111,7 @@ def test_two_ends_that_share_a_secret_open_and_know_each_other() -> None:
 
 
 def test_a_peer_without_the_secret_is_refused_by_both_sides() -> None:
-    """Neither side opens: each finds the other's proof wrong and says so."""
+    """Each side reports that the other's proof is wrong."""
     ones, others = shake_hands(dialer(secret=b"some other secret altogether"), listener())
     assert closing(ones).code == "proof"
     assert closing(others).code == "proof"
@@ -131,7 +131,7 @@ def test_a_peer_of_another_version_is_told_which_version_we_speak() -> None:
     """A hello of version 2, whatever else is in it, is refused with a refusal frame."""
     machine = listener()
     machine.start(START)
-    hello = msgspec.msgpack.encode({"protocol": 2, "shape": "that nobody knows yet"})
+    hello = msgspec.msgpack.encode({"protocol": 2, "shape": "not yet defined"})
     effects = machine.receive_bytes(frame(HELLO, hello), START)
     assert closing(effects).code == "version"
     other = dialer()
@@ -143,8 +143,8 @@ def test_a_peer_of_another_version_is_told_which_version_we_speak() -> None:
     assert f"speaks {VERSION}" in refused.reason
 
 
-def test_a_dialer_refuses_whoever_is_not_the_name_it_dialled() -> None:
-    """The address of w1 is answered by w0: the dialer will have none of it."""
+def test_a_dialer_refuses_a_peer_with_an_unexpected_name() -> None:
+    """Here w0 answers at the address of w1."""
     ones, others = shake_hands(dialer(expected="a/w1"), listener())
     assert closing(ones).code == "name"
     assert "a/w1" in closing(ones).reason
@@ -154,35 +154,35 @@ def test_a_dialer_refuses_whoever_is_not_the_name_it_dialled() -> None:
     assert closing(others).by_peer
 
 
-def test_a_dialer_that_expects_nobody_takes_whoever_proves_itself() -> None:
-    """So is another zone joined: by an address alone."""
+def test_a_seed_dialer_accepts_any_authenticated_peer() -> None:
+    """A zone joins another by address alone."""
     far = NodeId("b/w0/01")
     ones, others = shake_hands(dialer(expected=None, node=far), listener())
     assert ones == [LinkOpened(LinkPeer(LISTENER_NODE, "worker"))]
     assert others == [LinkOpened(LinkPeer(far, "gateway"))]
 
 
-def test_a_dialer_that_expects_nobody_refuses_its_own_zone() -> None:
-    """A second zone of that name would put out the links of the first (2026-12-21)."""
+def test_a_seed_dialer_refuses_its_own_zone() -> None:
+    """A second zone of that name would replace the links of the first."""
     ones, others = shake_hands(dialer(expected=None), listener())
     assert closing(ones).code == "zone"
-    assert "is of zone a, as a/g0 is itself" in closing(ones).reason
+    assert "is in zone a, the same as a/g0" in closing(ones).reason
     assert (closing(others).code, closing(others).by_peer) == ("zone", True)
 
 
 def test_a_node_refuses_a_link_with_its_own_name() -> None:
-    """Dialling oneself by mistake is refused, and so is another life of the same name."""
+    """This covers both the node itself and another incarnation of it."""
     for node in (LISTENER_NODE, NodeId("a/w0/02")):
         _, others = shake_hands(dialer(node=node), listener())
         assert closing(others).code == "self"
 
 
 def test_a_recorded_handshake_opens_nothing() -> None:
-    """The dialer's very bytes, replayed to a listener with a fresh nonce, are refused."""
+    """A listener with a fresh nonce refuses a replay of the dialer's bytes."""
     one, first = dialer(), listener(nonce=b"1" * 32)
     hello = written(one.start(START))
     proof = written(one.receive_bytes(written(first.start(START)), START))
-    assert [type(e) for e in told(first.receive_bytes(hello + proof, START))] == [LinkOpened]
+    assert [type(e) for e in non_writes(first.receive_bytes(hello + proof, START))] == [LinkOpened]
 
     second = listener(nonce=b"2" * 32)
     second.start(START)
@@ -199,12 +199,12 @@ def test_a_proof_cannot_be_reflected() -> None:
 
 
 def test_a_swapped_role_breaks_the_proof() -> None:
-    """What stands in a hello is under the proof: nobody on the way can change it."""
+    """The proof covers the hello, so the hello cannot be altered in transit."""
     one, other = dialer(), listener()
     hello = written(one.start(START))
     proof = written(one.receive_bytes(written(other.start(START)), START))
     swapped = hello.replace(b"gateway", b"worker", 1)
-    # One byte shorter: mend the frame's length and the text's length in front of it.
+    # The role is one byte shorter, so fix the length prefixes of the frame and the string.
     payload = swapped[5:].replace(b"\xa7worker", b"\xa6worker", 1)
     effects = other.receive_bytes(frame(HELLO, payload) + proof, START)
     assert closing(effects).code == "proof"
@@ -276,8 +276,8 @@ def test_fields_that_a_later_release_adds_to_the_hello_do_no_harm() -> None:
     assert [type(effect) for effect in effects] == [WriteBytes]
 
 
-def test_a_stranger_may_not_announce_a_frame_above_four_kilobytes() -> None:
-    """Before the proof the limit is 4 KiB, judged by the length alone."""
+def test_an_unauthenticated_peer_may_not_announce_a_frame_above_4_kib() -> None:
+    """The length prefix alone triggers the refusal."""
     machine = listener()
     machine.start(START)
     assert machine.receive_bytes(frame_header(HELLO, 4096), START) == []
@@ -287,7 +287,7 @@ def test_a_stranger_may_not_announce_a_frame_above_four_kilobytes() -> None:
 
 
 def test_data_before_the_proof_is_refused() -> None:
-    """Nobody gets a frame through to the host before it has proved itself."""
+    """No frame reaches the host before the peer has authenticated."""
     machine = listener()
     hello = written(dialer().start(START))
     machine.start(START)
@@ -297,7 +297,6 @@ def test_data_before_the_proof_is_refused() -> None:
 
 
 def test_a_second_hello_is_refused() -> None:
-    """Each side says hello once."""
     machine = listener()
     hello = written(dialer().start(START))
     machine.start(START)
@@ -305,7 +304,7 @@ def test_a_second_hello_is_refused() -> None:
 
 
 def test_a_handshake_that_does_not_end_in_time_ends_the_link() -> None:
-    """At 500 ms without hello, or without proof, the link is closed and says what was missing."""
+    """After 500 ms without a hello or proof, the link closes and reports which was missing."""
     silent = listener()
     silent.start(START)
     assert silent.deadline() == START + 500
@@ -332,7 +331,7 @@ def test_frames_arrive_as_they_were_sent() -> None:
 
 
 def test_frames_behind_the_last_proof_arrive_after_the_opening() -> None:
-    """A peer that is open already may send at once: proof and data in one piece."""
+    """A peer may send as soon as its end is open, so proof and data can share a chunk."""
     one, other = dialer(), listener()
     hello_one, hello_other = written(one.start(START)), written(other.start(START))
     proof_one = written(one.receive_bytes(hello_other, START))
@@ -350,13 +349,12 @@ def test_a_frame_above_the_limit_is_not_sent_and_harms_nothing() -> None:
 
 
 def test_sending_before_the_opening_raises() -> None:
-    """There is nobody to send to yet."""
     with pytest.raises(LocalProtocolError, match="not open"):
         dialer().send(b"x")
 
 
 def test_an_announced_frame_above_the_limit_ends_the_link() -> None:
-    """The length alone is enough, with what came before it intact."""
+    """The length prefix suffices, and earlier frames are still delivered."""
     one, other = open_pair()
     effects = other.receive_bytes(written(one.send(b"fine")) + frame_header(DATA, 100_001), START)
     assert effects[0] == FrameArrived(b"fine")
@@ -366,14 +364,13 @@ def test_an_announced_frame_above_the_limit_ends_the_link() -> None:
 
 @pytest.mark.parametrize("kind", [0, 6, 255])
 def test_an_unknown_kind_of_frame_ends_the_link(kind: int) -> None:
-    """There is no way to read on behind a frame that should not exist."""
+    """The stream is unreadable after such a frame."""
     _, other = open_pair()
     assert closing(other.receive_bytes(frame_header(kind, 0), START)).code == "malformed"
 
 
 @pytest.mark.parametrize("kind", [HELLO, PROOF])
 def test_a_handshake_frame_on_an_open_link_ends_it(kind: int) -> None:
-    """Hello and proof have their time, and it is over."""
     _, other = open_pair()
     assert closing(other.receive_bytes(frame(kind, b"again"), START)).code == "malformed"
 
@@ -382,7 +379,6 @@ def test_a_handshake_frame_on_an_open_link_ends_it(kind: int) -> None:
 
 
 def test_an_open_link_sends_a_keep_alive_every_200_ms() -> None:
-    """Not before it is due, and again 200 ms later."""
     one, _ = open_pair()
     assert one.deadline() == START + 200
     assert one.deadline_reached(Instant(START + 199)) == []
@@ -392,7 +388,7 @@ def test_an_open_link_sends_a_keep_alive_every_200_ms() -> None:
 
 
 def test_keep_alives_measure_the_round_trip() -> None:
-    """30 ms there and 30 ms back are 60 ms, however long the peer held its answer."""
+    """30 ms each way gives 60 ms, however long the peer delays its reply."""
     one, other = open_pair()
     ping = written(one.deadline_reached(Instant(START + 200)))
     other.receive_bytes(ping, Instant(START + 230))
@@ -412,32 +408,32 @@ def test_a_keep_alive_with_an_impossible_echo_measures_nothing() -> None:
 
 
 def test_a_peer_that_is_silent_for_a_second_is_lost() -> None:
-    """Any byte counts as a sign of life; a second without one ends the link."""
+    """Any received byte resets the timeout."""
     one, other = open_pair()
     one.receive_bytes(written(other.send(b"alive"))[:1], Instant(START + 700))
-    assert not told(one.deadline_reached(Instant(START + 1_600)))
+    assert not non_writes(one.deadline_reached(Instant(START + 1_600)))
     assert closing(one.deadline_reached(Instant(START + 1_700))).code == "silence"
     still = open_pair()[0]
-    assert not told(still.deadline_reached(Instant(START + 999)))
+    assert not non_writes(still.deadline_reached(Instant(START + 999)))
 
 
-def test_who_was_held_itself_reads_before_it_calls_the_peer_silent() -> None:
-    """What came meanwhile waits to be read; after that, silence is silence."""
+def test_a_local_stall_extends_the_silence_timeout_once() -> None:
+    """Data that arrived during the stall must be read first."""
     held = open_pair()[0]
     late = Instant(START + 3_000)
-    assert not told(held.deadline_reached(late))
+    assert not non_writes(held.deadline_reached(late))
     again = held.deadline()
     assert again is not None
     assert late < again <= late + LIMITS.keepalive_ms
     assert closing(held.deadline_reached(again)).code == "silence"
     lucky, other = open_pair()
-    assert not told(lucky.deadline_reached(late))
+    assert not non_writes(lucky.deadline_reached(late))
     lucky.receive_bytes(written(other.send(b"alive"))[:1], late)
-    assert not told(lucky.deadline_reached(Instant(late + LIMITS.silence_ms - 1)))
+    assert not non_writes(lucky.deadline_reached(Instant(late + LIMITS.silence_ms - 1)))
 
 
 def test_a_lost_connection_ends_the_link_once() -> None:
-    """After the end nothing comes out any more, whatever goes in."""
+    """A closed machine produces no effects for any input."""
     one, other = open_pair()
     data = written(other.send(b"late"))
     assert one.connection_lost("reset by peer") == [LinkClosed("gone", "reset by peer")]
@@ -448,8 +444,8 @@ def test_a_lost_connection_ends_the_link_once() -> None:
     assert one.deadline() is None
 
 
-def test_closing_tells_the_peer_why() -> None:
-    """The peer hears code and reason, marked as the other side's."""
+def test_closing_sends_the_reason_to_the_peer() -> None:
+    """The peer reports the code and reason with `by_peer` set."""
     one, other = open_pair()
     effects = one.close("closing", "this node is closing")
     assert closing(effects) == LinkClosed("closing", "this node is closing")
@@ -459,7 +455,7 @@ def test_closing_tells_the_peer_why() -> None:
 
 
 def test_a_refusal_cannot_forge_lines_of_the_log() -> None:
-    """The peer's text is cut, and control signs in it do not survive."""
+    """The peer's text is truncated and its control characters are replaced."""
     one = dialer()
     one.start(START)
     refusal = {"code": "proof", "reason": "no\nERROR all is lost\x1b[2J" + "x" * 1_000}
@@ -470,7 +466,7 @@ def test_a_refusal_cannot_forge_lines_of_the_log() -> None:
 
 
 def test_the_secret_is_not_in_the_repr() -> None:
-    """Nothing that lands in a log shows the secret."""
+    """The repr may be logged."""
     identity = LinkIdentity(cluster="demo", node=DIALER_NODE, role="gateway", secret=SECRET)
     assert SECRET.decode() not in repr(identity)
 
@@ -482,7 +478,7 @@ def test_the_secret_is_not_in_the_repr() -> None:
 def test_frames_do_not_depend_on_how_the_bytes_are_cut(
     data: st.DataObject, payloads: list[bytes]
 ) -> None:
-    """Handshake and frames in any pieces give what they give in one."""
+    """Any chunking of the handshake and frames gives the same effects."""
     one, other = dialer(), listener()
     hello, hello_other = written(one.start(START)), written(other.start(START))
     proof = written(one.receive_bytes(hello_other, START))
@@ -494,7 +490,7 @@ def test_frames_do_not_depend_on_how_the_bytes_are_cut(
     cuts = sorted(data.draw(st.sets(st.integers(0, len(stream)), max_size=12)))
     effects: list[LinkEffect] = []
     for begin, end in zip([0, *cuts], [*cuts, len(stream)], strict=True):
-        effects += told(other.receive_bytes(stream[begin:end], START))
+        effects += non_writes(other.receive_bytes(stream[begin:end], START))
     assert effects == [
         LinkOpened(LinkPeer(DIALER_NODE, "gateway")),
         *(FrameArrived(payload) for payload in payloads),
@@ -503,7 +499,7 @@ def test_frames_do_not_depend_on_how_the_bytes_are_cut(
 
 @given(chunks=st.lists(st.binary(max_size=200), max_size=6), opened=st.booleans())
 def test_arbitrary_bytes_never_raise(chunks: list[bytes], opened: bool) -> None:
-    """Garbage at best waits for more, at worst ends the link, and it ends at most once."""
+    """On garbage the machine waits for more or closes the link, at most once."""
     if opened:
         _, machine = open_pair()
     else:
@@ -517,7 +513,7 @@ def test_arbitrary_bytes_never_raise(chunks: list[bytes], opened: bool) -> None:
 
 @given(kind=st.integers(1, 5), payload=st.binary(max_size=100), state=st.integers(0, 2))
 def test_well_framed_garbage_never_raises(kind: int, payload: bytes, state: int) -> None:
-    """Any kind with any payload in any state is taken or refused."""
+    """Any kind with any payload in any state is accepted or refused."""
     machine = listener()
     machine.start(START)
     if state == 1:

@@ -1,4 +1,4 @@
-"""`MachineHost` and `Alarm`: one event at a time, one timer, a record of everything."""
+"""Tests the event order, timer and event record of `MachineHost` and `Alarm`."""
 
 import asyncio
 import logging
@@ -13,7 +13,7 @@ from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.host import MachineHost, Recorded
 
 
-class HandClock:
+class ManualClock:
     """A clock that a test sets by hand."""
 
     def __init__(self) -> None:
@@ -22,15 +22,15 @@ class HandClock:
         self.when_read: Callable[[], object] | None = None
 
     def now(self) -> Now:
-        """What the test has set."""
+        """Return the time that the test has set."""
         when_read, self.when_read = self.when_read, None
         if when_read is not None:
             when_read()
         return Now(Instant(self.ms), WallMs(self.ms))
 
 
-class Said(msgspec.Struct, frozen=True):
-    """An event of the echo machine; "break" breaks it."""
+class EchoEvent(msgspec.Struct, frozen=True):
+    """An event for the echo machine. The text "break" makes it raise."""
 
     text: str
 
@@ -41,8 +41,8 @@ class EchoMachine:
     def __init__(self) -> None:
         self.wake: Instant | None = None
 
-    def handle(self, event: Said, now: Now) -> list[str]:
-        """Twice the text, with the time; a due deadline is over."""
+    def handle(self, event: EchoEvent, now: Now) -> list[str]:
+        """Echo the text twice, first with the time. The text "deadline" clears the deadline."""
         if event.text == "break":
             raise RuntimeError("as asked")
         if event.text == "deadline":
@@ -50,31 +50,31 @@ class EchoMachine:
         return [f"{event.text} 1 at {now.instant}", f"{event.text} 2"]
 
     def deadline(self) -> Instant | None:
-        """As the test has set it."""
+        """Return the deadline that the test has set."""
         return self.wake
 
 
 class Bench:
-    """A host with its machine, its clock, and all that came out."""
+    """A host with its machine, its clock and the recorded effects."""
 
     def __init__(self, recorder_events_max: int = 2000) -> None:
-        self.clock = HandClock()
+        self.clock = ManualClock()
         self.machine = EchoMachine()
         self.effects: list[str] = []
         self.broken: list[Exception] = []
         self.woken = asyncio.Event()
-        self.answer: dict[str, Said] = {}
-        self.host: MachineHost[Said, str] = MachineHost(
+        self.answer: dict[str, EchoEvent] = {}
+        self.host: MachineHost[EchoEvent, str] = MachineHost(
             self.machine,
             carry_out=self.carry_out,
-            deadline_reached=Said("deadline"),
+            deadline_reached=EchoEvent("deadline"),
             on_broken=self.broken.append,
             clock=self.clock,
             recorder_events_max=recorder_events_max,
         )
 
     def carry_out(self, effect: str) -> None:
-        """Note the effect; post the event that the test has tied to it."""
+        """Record the effect, and post the event that the test has mapped to it."""
         self.effects.append(effect)
         if effect.startswith("deadline 2"):
             self.woken.set()
@@ -85,20 +85,20 @@ class Bench:
 def test_an_event_posted_by_an_effect_waits_for_the_other_effects() -> None:
     """Run to completion: the second event is handled after all effects of the first."""
     bench = Bench()
-    bench.answer["one 1 at 1000"] = Said("two")
-    bench.host.post(Said("one"))
+    bench.answer["one 1 at 1000"] = EchoEvent("two")
+    bench.host.post(EchoEvent("one"))
     assert bench.effects == ["one 1 at 1000", "one 2", "two 1 at 1000", "two 2"]
 
 
 def test_the_record_holds_the_latest_events_with_their_times() -> None:
-    """The oldest fall out at the limit."""
+    """The oldest are evicted at the limit."""
     bench = Bench(recorder_events_max=2)
     for text in ("one", "two", "three"):
-        bench.host.post(Said(text))
+        bench.host.post(EchoEvent(text))
         bench.clock.ms += 5
     assert bench.host.record() == [
-        Recorded(Now(Instant(1_005), WallMs(1_005)), Said("two")),
-        Recorded(Now(Instant(1_010), WallMs(1_010)), Said("three")),
+        Recorded(Now(Instant(1_005), WallMs(1_005)), EchoEvent("two")),
+        Recorded(Now(Instant(1_010), WallMs(1_010)), EchoEvent("three")),
     ]
 
 
@@ -109,19 +109,19 @@ def test_a_machine_that_raises_is_reported_once_and_stopped(
     bench = Bench()
     with caplog.at_level(logging.ERROR):
         for text in ("one", "break", "two"):
-            bench.host.post(Said(text))
+            bench.host.post(EchoEvent(text))
     assert [str(error) for error in bench.broken] == ["as asked"]
     assert bench.effects == ["one 1 at 1000", "one 2"]
     assert bench.host.stopped
     assert [entry.event.text for entry in bench.host.record()] == ["one", "break"]
     assert len(caplog.records) == 1
-    assert "Said(text='one')" in caplog.text
+    assert "EchoEvent(text='one')" in caplog.text
 
 
 def test_a_due_deadline_is_posted() -> None:
     """The machine is woken once its deadline has come, and not again when it has none."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         bench = Bench()
         bench.machine.wake = Instant(1_010)
         bench.host.start()
@@ -130,20 +130,20 @@ def test_a_due_deadline_is_posted() -> None:
         assert bench.effects == ["deadline 1 at 1010", "deadline 2"]
         bench.host.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_after_a_pause_input_that_waits_goes_before_the_deadline() -> None:
-    """Late by more than 250 ms: what becomes ready in the same turn is handled first."""
+    """If the alarm is over 250 ms late, input that is ready in the same iteration goes first."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         bench = Bench()
         loop = asyncio.get_running_loop()
         bench.machine.wake = Instant(1_010)
         bench.host.start()
         bench.clock.ms = 5_000
-        # Stands for a socket that turns out readable once the late alarm has looked at the clock.
-        bench.clock.when_read = lambda: loop.call_soon(bench.host.post, Said("input"))
+        # Simulates a socket that becomes readable after the late alarm has read the clock.
+        bench.clock.when_read = lambda: loop.call_soon(bench.host.post, EchoEvent("input"))
         await bench.woken.wait()
         assert [effect.split()[0] for effect in bench.effects] == [
             "input",
@@ -153,14 +153,14 @@ def test_after_a_pause_input_that_waits_goes_before_the_deadline() -> None:
         ]
         bench.host.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_a_deadline_that_moves_away_does_not_ring_early() -> None:
-    """The alarm rings for the deadline that stands, and never for one that has passed away."""
+def test_a_postponed_deadline_does_not_fire_early() -> None:
+    """The alarm fires only for the current deadline."""
 
-    async def story() -> None:
-        clock = HandClock()
+    async def scenario() -> None:
+        clock = ManualClock()
         rung = asyncio.Event()
         times: list[int] = []
 
@@ -177,28 +177,28 @@ def test_a_deadline_that_moves_away_does_not_ring_early() -> None:
         assert times == [1_004]
         alarm.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_a_deadline_that_comes_nearer_rings_early() -> None:
-    """An hour away becomes now."""
+def test_an_advanced_deadline_fires_at_the_new_time() -> None:
+    """The deadline moves from an hour ahead to the current time."""
 
-    async def story() -> None:
-        clock = HandClock()
+    async def scenario() -> None:
+        clock = ManualClock()
         rung = asyncio.Event()
         alarm = Alarm(clock, rung.set)
         alarm.set(Instant(3_600_000))
         alarm.set(Instant(1_000))
         await rung.wait()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_closed_alarm_never_rings() -> None:
-    """Neither for what was set before nor for what is set after."""
+    """This holds for deadlines set before and after closing."""
 
-    async def story() -> None:
-        clock = HandClock()
+    async def scenario() -> None:
+        clock = ManualClock()
         rung: list[None] = []
         closed = Alarm(clock, lambda: rung.append(None))
         closed.set(Instant(1_001))
@@ -211,11 +211,11 @@ def test_a_closed_alarm_never_rings() -> None:
         await later.wait()
         assert rung == []
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_the_clocks_of_the_system_do_not_jump_back() -> None:
-    """Two readings in a row are in order, and the wall is of this century."""
+    """Consecutive readings are in order, and the wall time is plausible."""
     first, second = SystemClock().now(), SystemClock().now()
     assert second.instant >= first.instant
     assert first.wall > 1_700_000_000_000
