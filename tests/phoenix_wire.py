@@ -1,4 +1,4 @@
-"""A Phoenix dialog at work in a test: frames as values, and a machine that grants everything."""
+"""Drives a Phoenix dialog in tests, with decoded frames and a machine that grants everything."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ LOBBY: Final = "room:lobby"
 
 
 def entry(user: str, ref: str = "", *, status: str = "online", **meta: object) -> Entry:
-    """Somebody's device in a room."""
+    """Return an entry for one device of a user."""
     return Entry(
         ref=ref or f"{user}-1",
         key=UserId(user),
@@ -47,7 +47,7 @@ def entry(user: str, ref: str = "", *, status: str = "online", **meta: object) -
 
 
 def snap(*state: Entry) -> Snap:
-    """Who is in the lobby."""
+    """Return a snapshot of the lobby."""
     return Snap(topic=LOBBY, state=list(state))
 
 
@@ -56,7 +56,7 @@ def diff(
     updates: tuple[Entry, ...] = (),
     leaves: tuple[Entry, ...] = (),
 ) -> Diff:
-    """What changed in the lobby."""
+    """Return a diff of the lobby."""
     return Diff(
         topic=LOBBY,
         joins=list(joins),
@@ -66,23 +66,23 @@ def diff(
 
 
 def frames_of(turn: Turn) -> list[Any]:
-    """The frames of a turn, decoded."""
+    """Return the decoded frames of a turn."""
     return [json.loads(frame) for frame in turn.frames]
 
 
 class Line:
-    """One connection, and what its gateway would be told."""
+    """Drives the dialog of one connection."""
 
     def __init__(self, dialog: Dialog) -> None:
         self.dialog = dialog
 
     def say(self, *frame: object) -> Turn:
-        """One frame in: as the fields of version 2, or as the one object of version 1."""
+        """Send one client frame, given as the fields of version 2 or the object of version 1."""
         parts = list(frame)
         return self.dialog.receive(json.dumps(parts[0] if isinstance(parts[0], dict) else parts))
 
     def answers(self, *frame: object) -> list[Any]:
-        """The frames that come back, after a machine has granted what was asked."""
+        """Send a frame, grant its requests, and return the replies."""
         turn = self.say(*frame)
         frames = frames_of(turn)
         for message in turn.messages:
@@ -90,17 +90,17 @@ class Line:
         return frames
 
     def grant(self, message: ClientMessage | Talk) -> list[Any]:
-        """The frames that come of a machine's ok."""
+        """Grant a request and return the resulting frames."""
         if isinstance(message, Set | Sub | Unset | Listen | Broadcast) and message.id is not None:
             return self.hear(Ok(id=message.id))
         return []
 
     def hear(self, message: ServerMessage) -> list[Any]:
-        """The frames that come of a machine's message."""
+        """Deliver a message from the machine and return the resulting frames."""
         return frames_of(self.dialog.hear(message))
 
     def joined(self, topic: str = LOBBY, ref: str = "3", **params: object) -> Line:
-        """The same, in a room."""
+        """Join a room and return self."""
         assert [frame[3] for frame in self.answers(ref, ref, topic, "phx_join", params)] == [
             "phx_reply"
         ]
@@ -108,7 +108,7 @@ class Line:
 
 
 def line(version: Version = Version.V2, *, rooms: Rooms | None = None, **params: str) -> Line:
-    """A new connection."""
+    """Return a new connection."""
     return Line(
         PhoenixDialog(
             version=version,

@@ -7,5 +7,5 @@ TEXTS = json.loads(Path(__file__).with_suffix(".json").read_bytes())
 
 
 def text_at(index):
-    """A text as it is given, and as a status shows it; the table repeats."""
+    """Return a text as given and as a status shows it. The index wraps around."""
     return TEXTS["texts"][index % len(TEXTS["texts"])]

@@ -1,4 +1,4 @@
-"""A Supabase dialog at work in a test."""
+"""Drives a Supabase dialog in tests."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ALICE: Final = Identity(Namespace("default"), UserId("alice"))
 
 
 def verify(token: str) -> Identity:
-    """Tokens of this test are ``NAMESPACE/USER``; any other is refused."""
+    """Accept tokens of the form ``NAMESPACE/USER`` and refuse all others."""
     namespace, slash, user = token.partition("/")
     if not slash:
         raise FrameRefused(ErrorCode.UNAUTHORIZED, "the token is refused")
@@ -32,19 +32,19 @@ def line(
     version: Version = Version.V2,
     *,
     rooms: Rooms | None = None,
-    hall: Hall | None = None,
+    broadcasts: Hall | None = None,
     identity: Identity | None = ALICE,
     python: bool = False,
     **params: str,
 ) -> Line:
-    """A new connection, of alice if nobody else is named."""
+    """Return a new connection, by default alice's."""
     return Line(
         SupabaseDialog(
             version=version,
             identity=identity,
             params={"apikey": "default/alice", **params},
             rooms=Rooms() if rooms is None else rooms,
-            hall=Hall() if hall is None else hall,
+            hall=Hall() if broadcasts is None else broadcasts,
             verify=verify,
             small_frames=python,
         )
@@ -59,7 +59,7 @@ def join_params(
     private: bool = False,
     **more: Any,
 ) -> dict[str, Any]:
-    """What a client says when it joins."""
+    """Return the payload of a join."""
     config = {
         "presence": {"key": ""} if presence is None else presence,
         "broadcast": {"ack": False, "self": False} if broadcast is None else broadcast,
@@ -72,5 +72,5 @@ def join_params(
 def said(
     event: str = "shout", payload: bytes = b'{"n":1}', *, room: str = "lobby", binary: bool = False
 ) -> Said:
-    """What somebody said in a room of this namespace."""
+    """Return a broadcast in a room of the default namespace."""
     return Said(f"default/room:{room}", event, payload, binary)  # type: ignore[arg-type]

@@ -1,13 +1,16 @@
-"""Pure translations between bytes and the vocabulary: no I/O, no clock.
+"""Codecs between bytes and messages, without I/O or a clock. Start with `native`.
 
-==================  =============================================================
-`native`            what clients speak: ``presence.v1.json``
-`phoenix`           what stock Phoenix clients speak; has a state per connection
-`phoenix_frames`    the frames of that, versions 1 and 2
-`phoenix_presence`  rooms as such clients see them: keys, metas, netted diffs
-`phoenix_claims`    what such a client says of itself
-`peer`              what our own processes speak over peer links
-`identifiers`       how a topic, a user or a session may be spelt
-`refusals`          what a frame is refused with
-==================  =============================================================
+==============  ==================================================================
+`native`        the client protocol in JSON; `native_msgpack` in MessagePack
+`phoenix`       the protocol of stock Phoenix clients; keeps state per connection
+`supabase`      Supabase Realtime's variant of it; both build on `phoenix_*`
+`event_stream`  server-sent events
+`requests`      bodies of HTTP requests
+`peer`          the protocol between the cluster's own processes
+`identifiers`   validation of topic, user and session ids
+`refusals`      the error for an invalid client frame
+==============  ==================================================================
+
+Released frames must stay readable, and invalid input must raise only `FrameRefused` or
+`RemoteProtocolError`. tests/unit/wire checks both, with the frames in tests/golden.
 """

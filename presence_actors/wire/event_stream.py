@@ -1,7 +1,7 @@
-"""Server-sent events: each message of a gateway as one event, and cursors as their ids.
+"""Encodes a gateway's messages as server-sent events, with cursors as event ids.
 
-`data` is what the native protocol has in a frame, `event` its type. An id stands in an event of its
-own, behind all events that it covers.
+`data` is the frame of the native protocol and `event` is its type. An id is sent in a separate
+event, after all the events that it covers.
 """
 
 from __future__ import annotations
@@ -15,30 +15,30 @@ from presence_actors.wire.refusals import FrameRefused
 
 __all__ = ["BEAT", "EventAdapter", "close_event", "mark_event", "put_off", "retry_event"]
 
-#: A comment, which readers skip: the line lives, and proxies see it.
+#: A comment line. Readers skip it, but it shows proxies that the connection is alive.
 BEAT: Final = b": beat\n\n"
 
 _ENCODER: Final = msgspec.json.Encoder()
 
 
 class EventAdapter:
-    """As the edge wants of every protocol; but nobody speaks this one."""
+    """Adapts server-sent events to the edge's codec interface. Output only."""
 
-    #: A stream of events is text.
+    #: An event stream is text.
     binary: Final = False
     heartbeat: Final = ""
 
     def decode(self, _frame: str | bytes) -> ClientMessage | None:
-        """Nothing can come in."""
-        raise FrameRefused(ErrorCode.BAD_FRAME, "a stream of events is for listening only")
+        """Refuse the frame, since an event stream has no input."""
+        raise FrameRefused(ErrorCode.BAD_FRAME, "an event stream is read-only")
 
     def encode(self, message: ServerMessage) -> bytes:
-        """The event of a message."""
+        """Encode a message as one event."""
         return _event(str(message.__struct_config__.tag), message)
 
 
 def mark_event(cursor: str) -> bytes:
-    r"""The id from which a client goes on, with data, since some readers skip events without.
+    r"""Encode the id from which a client resumes. Some readers skip events that have no data.
 
     >>> mark_event("gQA")
     b'id: gQA\nevent: mark\ndata: {}\n\n'
@@ -47,23 +47,23 @@ def mark_event(cursor: str) -> bytes:
 
 
 def close_event(code: int, reason: str) -> bytes:
-    """The last event: why the stream ends, by the codes of the WebSocket."""
+    """Encode the final event, with a WebSocket close code and a reason."""
     return _event("close", {"code": code, "reason": reason})
 
 
 def put_off(retry_ms: int, code: int, reason: str) -> bytes:
-    """A whole stream that says no more than when to come again, and why.
+    """Encode a complete stream that contains only a retry delay and a close event.
 
-    By the standard of `EventSource` a reader that gets another status than 200 never comes again.
+    An HTTP error cannot do this: `EventSource` never reconnects after a status other than 200.
     """
     return retry_event(retry_ms) + close_event(code, reason)
 
 
 def retry_event(retry_ms: int) -> bytes:
-    """When a reader that lost the stream comes again."""
+    """Encode the delay after which a disconnected reader reconnects."""
     return b"retry: %d\n\n" % retry_ms
 
 
 def _event(kind: str, data: object) -> bytes:
-    # JSON as we write it has no line breaks.
+    # The encoder's JSON contains no line breaks.
     return b"event: " + kind.encode() + b"\ndata: " + _ENCODER.encode(data) + b"\n\n"

@@ -1,7 +1,7 @@
-"""How a topic, a user or a session may be spelt.
+"""Validates and normalises topic, user and session ids.
 
-Two spellings that look the same must be the same, so ids are brought to Unicode's form NFC; and
-they stand in logs, tables and terminals, so control characters are refused.
+Ids are normalised to Unicode NFC, so that spellings that look the same are equal. Control
+characters are refused because ids appear in logs, tables and terminals.
 """
 
 from __future__ import annotations
@@ -18,25 +18,25 @@ __all__ = ["ROOM", "USER", "identifier", "plain_text", "room_topic", "split_watc
 ROOM: Final = "room:"
 USER: Final = "user:"
 
-#: Controls, lone surrogates, and the two separators that some terminals take for a new line.
+#: Controls, lone surrogates, and the two separators that some terminals treat as a newline.
 _FORBIDDEN: Final = frozenset({"Cc", "Cs", "Zl", "Zp"})
 
 
 def identifier(text: str, *, what: str) -> str:
-    """The one spelling of an id.
+    """Validate an id and return its normalised form.
 
     >>> identifier("Zoe\u0308", what="user") == "Zo\u00eb"
     True
 
     Raises:
-        FrameRefused: It is empty, too long, or has a control character.
+        FrameRefused: The id is empty, too long, or has a control character.
     """
     if not text:
         raise FrameRefused(
             ErrorCode.BAD_FRAME, f"{what} is empty; give 1 to {ID_CHARACTERS_MAX} characters"
         )
     if text.isascii():
-        # Nearly all ids are: nothing to normalise, and `isprintable` is exact.
+        # Fast path: ASCII needs no normalisation, and `isprintable` is exact for it.
         normal, clean = text, text.isprintable()
     else:
         normal = unicodedata.normalize("NFC", text)
@@ -54,10 +54,10 @@ def identifier(text: str, *, what: str) -> str:
 
 
 def plain_text(text: str, *, what: str, characters_max: int) -> str:
-    """A short text for people, in form NFC; may be empty.
+    """Validate a short human-readable text, possibly empty, and return it in NFC.
 
     Raises:
-        FrameRefused: It is too long, or has a control character.
+        FrameRefused: The text is too long or has a control character.
     """
     normal = unicodedata.normalize("NFC", text)
     if len(normal) > characters_max:
@@ -73,45 +73,45 @@ def plain_text(text: str, *, what: str, characters_max: int) -> str:
 
 
 def room_topic(text: str, *, what: str = "topic") -> str:
-    """The topic of a room that a client may be in; the prefix may be left out.
+    """Return the topic of a room that a client can join. The prefix is optional in `text`.
 
     >>> room_topic("lobby"), room_topic("room:lobby")
     ('room:lobby', 'room:lobby')
 
     Raises:
-        FrameRefused: No room can be called so, or it is the topic of a user.
+        FrameRefused: The name is invalid or is a user topic.
     """
     if text.startswith(USER):
         raise FrameRefused(
             ErrorCode.FORBIDDEN,
-            f"{what} {text[:ID_CHARACTERS_MAX]!r} is a user's, which only the gateway writes; "
+            f"{what} {text[:ID_CHARACTERS_MAX]!r} is a user topic, which only the gateway writes; "
             "name a room, or watch the user with sub",
         )
     return ROOM + identifier(text.removeprefix(ROOM), what=what)
 
 
 def split_watched(topics: list[str], users: list[str]) -> tuple[list[str], list[str]]:
-    """The rooms and the users that a client wants to watch, each once, in the order given.
+    """Return the rooms and the users of a subscription, in order and without duplicates.
 
-    A topic ``user:alice`` means the user alice.
+    The topic ``user:alice`` means the user alice.
 
     >>> split_watched(["lobby", "user:bob"], ["alice"])
     (['room:lobby'], ['alice', 'bob'])
 
     Raises:
-        FrameRefused: A room or user cannot be called so.
+        FrameRefused: A room name or user id is invalid.
     """
     rooms: dict[str, None] = {}
-    people: dict[str, None] = {}
+    user_ids: dict[str, None] = {}
     for index, user in enumerate(users):
-        people[identifier(user, what=f"users[{index}]")] = None
+        user_ids[identifier(user, what=f"users[{index}]")] = None
     for index, topic in enumerate(topics):
         what = f"topics[{index}]"
         if topic.startswith(USER):
-            people[identifier(topic.removeprefix(USER), what=what)] = None
+            user_ids[identifier(topic.removeprefix(USER), what=what)] = None
         else:
             rooms[room_topic(topic, what=what)] = None
-    return list(rooms), list(people)
+    return list(rooms), list(user_ids)
 
 
 def _is_clean(text: str) -> bool:

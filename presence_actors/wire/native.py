@@ -1,13 +1,13 @@
-"""The native protocol ``presence.v1.json``: JSON objects, one in a text frame, each with a `type`.
+"""The native protocol ``presence.v1.json``: one JSON object with a `type` per text frame.
 
-A pure adapter between frames and `core.vocabulary`. Everything that can be judged from a frame
-alone is judged here and in `wire.native_messages`: its form, the words it uses, and the limits of
-`core.limits`. What needs to know the session (is the room joined, is the rate kept) is the
-machine's to judge. `wire.native_msgpack` has the same frames in MessagePack.
+Converts between frames and `core.vocabulary`. This module and `wire.native_messages` make all
+checks that need only the frame: its structure, its values and the limits in `core.limits`. The
+gateway machine makes the checks that need the session, such as room membership and rate limits.
+`wire.native_msgpack` encodes the same frames in MessagePack.
 
-Both sides are here: `decode_client` and `encode_server` for gateways, `encode_client` and
-`decode_server` for clients. Unknown fields are ignored in both directions, so that either side may
-be older; docs/protocol.md describes every frame.
+Gateways use `decode_client` and `encode_server`; clients use `encode_client` and `decode_server`.
+Unknown fields are ignored in both directions, so that either side may be older. docs/protocol.md
+describes every frame.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from presence_actors.wire.identifiers import room_topic
 from presence_actors.wire.native_messages import (
     SERVER_TYPES,
     VERSION,
-    NamedTwice,
+    DuplicateField,
     check_size,
     closing_code,
-    is_sound,
+    is_representable,
     message_of,
-    once,
+    unique_fields,
 )
-from presence_actors.wire.refusals import HALF_PAIR, FrameRefused
+from presence_actors.wire.refusals import LONE_SURROGATE, FrameRefused
 
 __all__ = [
     "SUBPROTOCOL",
@@ -67,25 +67,25 @@ _KIND: Final = msgspec.json.Decoder(_Kind)
 
 
 def encode_server(message: ServerMessage) -> str:
-    """The frame of a message to a client."""
+    """Encode a message to a client."""
     return _ENCODER.encode(message).decode()
 
 
 def encode_server_bytes(message: ServerMessage) -> bytes:
-    """The frame of a message to a client, as UTF-8."""
+    """Encode a message to a client as UTF-8 bytes."""
     return _ENCODER.encode(message)
 
 
 class NativeAdapter:
-    """A gateway's side, as the edge wants it of every protocol."""
+    """Adapts this protocol to the edge's codec interface."""
 
     #: Whether its frames are binary.
     binary: Final = False
-    #: A heartbeat that wants no answer, as our clients and all that leave out blanks spell it.
+    #: A heartbeat that needs no reply, as sent by our clients and any that omit whitespace.
     heartbeat: Final = _ENCODER.encode(Ping(quiet=True)).decode()
 
     def decode(self, frame: str | bytes) -> ClientMessage | None:
-        """What a client says in a text frame; see `decode_client`."""
+        """Decode a client's text frame; see `decode_client`."""
         if isinstance(frame, bytes):
             raise FrameRefused(
                 ErrorCode.BAD_FRAME, "the frame is binary; this protocol has text frames only"
@@ -93,17 +93,17 @@ class NativeAdapter:
         return decode_client(frame)
 
     def encode(self, message: ServerMessage) -> bytes:
-        """The frame of a message to a client."""
+        """Encode a message to a client."""
         return _ENCODER.encode(message)
 
 
 def decode_client(frame: str | bytes) -> ClientMessage | None:
-    """What a client says; None if it says itself that it need not be understood (``"opt":1``).
+    """Decode a client's frame. Return None for an unknown type marked optional (``"opt":1``).
 
-    Ids come back in their one spelling, topics with their prefix.
+    Ids are normalised and topics get their prefix.
 
     Raises:
-        FrameRefused: It cannot be taken; says why, for programs and for people.
+        FrameRefused: The frame is invalid.
     """
     data = _as_bytes(frame)
     if len(data) <= _PING_BYTES_MAX and data.startswith(_PING_START):
@@ -123,13 +123,13 @@ def _as_bytes(frame: str | bytes) -> bytes:
 
 
 def _plain_ping(data: bytes) -> Ping | None:
-    """A heartbeat, which is nearly all that ever comes, without the general road."""
+    """Decode a heartbeat, by far the most common frame, or return None to use the full parser."""
     try:
         ping = _PING.decode(data)
     except msgspec.DecodeError:
         return None
-    # Exactly the fields that were understood, so nothing came twice.
-    if data.count(b":") != 1 + (ping.t is not None) + ping.quiet or not is_sound(ping.t):
+    # One colon per decoded field rules out duplicate fields.
+    if data.count(b":") != 1 + (ping.t is not None) + ping.quiet or not is_representable(ping.t):
         return None
     return ping
 
@@ -139,45 +139,47 @@ def _parse(data: bytes) -> dict[str, object]:
         text = data.decode()
         parsed: object = _PARSER.decode(text)
         if "\\" in text:
-            # Only an escape can smuggle in half a surrogate pair, and no peer could be told of it.
+            # Only an escape can produce a lone surrogate, which could not be encoded for peers.
             _ENCODER.encode(parsed)
-    except NamedTwice as twice:
-        raise FrameRefused(ErrorCode.BAD_FRAME, f"the field {twice} comes twice") from twice
+    except DuplicateField as duplicate:
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME, f"the field {duplicate} appears twice"
+        ) from duplicate
     except UnicodeEncodeError as error:
-        raise FrameRefused(ErrorCode.BAD_FRAME, HALF_PAIR) from error
+        raise FrameRefused(ErrorCode.BAD_FRAME, LONE_SURROGATE) from error
     except UnicodeDecodeError as error:
         raise FrameRefused(ErrorCode.BAD_FRAME, "the frame is not UTF-8") from error
     except RecursionError as error:
         raise FrameRefused(ErrorCode.BAD_FRAME, "the frame is nested too deep") from error
     except ValueError as error:
-        raise FrameRefused(ErrorCode.BAD_FRAME, f"the frame is no JSON: {error}") from error
+        raise FrameRefused(ErrorCode.BAD_FRAME, f"the frame is not valid JSON: {error}") from error
     if not isinstance(parsed, dict):
         raise FrameRefused(
-            ErrorCode.BAD_FRAME, f"the frame is no JSON object but a {type(parsed).__name__}"
+            ErrorCode.BAD_FRAME, f"the frame must be a JSON object, not a {type(parsed).__name__}"
         )
     return cast("dict[str, object]", parsed)
 
 
-def _no_constant(word: str) -> float:
-    raise ValueError(f"{word} is no JSON value")
+def _refuse_constant(name: str) -> float:
+    raise ValueError(f"{name} is not a JSON value")
 
 
-_PARSER: Final = json.JSONDecoder(object_pairs_hook=once, parse_constant=_no_constant)
+_PARSER: Final = json.JSONDecoder(object_pairs_hook=unique_fields, parse_constant=_refuse_constant)
 
 
 # --- a client's side ----------------------------------------------------------------------------
 
 
 def encode_client(message: ClientMessage) -> str:
-    """The frame of a message to a gateway."""
+    """Encode a message to a gateway."""
     return _ENCODER.encode(message).decode()
 
 
 def decode_server(frame: str | bytes) -> ServerMessage | None:
-    """What a gateway says; None for a type that is newer than this code.
+    """Decode a gateway's frame. Return None for a type that is newer than this code.
 
     Raises:
-        RemoteProtocolError: It is no frame of this protocol.
+        RemoteProtocolError: The frame is not valid in this protocol.
     """
     try:
         return cast("ServerMessage", _SERVER.decode(frame))
@@ -187,7 +189,7 @@ def decode_server(frame: str | bytes) -> ServerMessage | None:
         raise RemoteProtocolError(
             peer="gateway",
             code="bad_frame",
-            reason=f"sent a frame that is none of {SUBPROTOCOL} ({error})",
+            reason=f"sent a frame that is not valid {SUBPROTOCOL} ({error})",
             remedy="check that the address is that of a presence gateway",
         ) from error
 

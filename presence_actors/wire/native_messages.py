@@ -1,7 +1,7 @@
-"""What a client may say in the native protocol, judged from the fields of a frame.
+"""Validates the fields of a native client frame and converts them to a message.
 
-The same for each encoding of the frames: `wire.native` reads JSON, `wire.native_msgpack` reads
-MessagePack, and both hand a dictionary to `message_of`.
+Both encodings share this module: `wire.native` parses JSON, `wire.native_msgpack` parses
+MessagePack, and each passes a dictionary to `message_of`.
 """
 
 from __future__ import annotations
@@ -43,44 +43,44 @@ from presence_actors.wire.identifiers import (
     room_topic,
     split_watched,
 )
-from presence_actors.wire.numbers import check_exact, is_sound
+from presence_actors.wire.numbers import check_exact, is_representable
 from presence_actors.wire.refusals import FrameRefused
 
 __all__ = [
     "CURSOR_CHARACTERS_MAX",
     "SERVER_TYPES",
     "VERSION",
-    "NamedTwice",
+    "DuplicateField",
     "check_size",
     "check_values",
     "closing_code",
-    "is_sound",
+    "is_representable",
     "message_of",
-    "once",
+    "unique_fields",
 ]
 
-#: The number in the names of the subprotocols; a `hello` may repeat it in `version`.
+#: The version in the subprotocol names. A `hello` may repeat it in `version`.
 VERSION: Final = 1
 
-#: Characters of a token, and of a cursor, which is opaque to the client.
+#: Maximum length of a token, and of a cursor, which is opaque to the client.
 TOKEN_CHARACTERS_MAX: Final = 8 * 1024
 CURSOR_CHARACTERS_MAX: Final = 32 * 1024
 CAPABILITIES_MAX: Final = 32
 #: A wall time has 48 bits in a stamp.
 _WALL_MS_MAX: Final = (1 << 48) - 1
 _INTEGER_MAX: Final = (1 << 63) - 1
-#: Moments in milliseconds since 1970 lie between these: in seconds they are less, in microseconds
-#: more, from 1973 to the year 5138.
+#: Unix times in milliseconds lie in this range, from 1973 to the year 5138. The same times in
+#: seconds lie below it, and in microseconds above it.
 _MOMENT_MS_MIN: Final = 10**11
 _MOMENT_MS_MAX: Final = 10**14
 
-#: By the word in its frames. To convert to the union of all costs twenty times as much as to one.
+#: Message classes by frame type. Converting to their union is twenty times slower than to one.
 _CLIENT_TYPES: Final[dict[str, type[ClientMessage]]] = {
     str(kind.__struct_config__.tag): kind for kind in get_args(ClientMessage)
 }
-_ENTRY_WORDS: Final = tuple(status.word for status in EntryStatus)
-#: Both of the first two take a choice back.
-_INTENT_WORDS: Final = ("", "online", *(status.value for status in IntentStatus if status.value))
+_ENTRY_STATUSES: Final = tuple(status.word for status in EntryStatus)
+#: Both "" and "online" clear the intent.
+_INTENT_STATUSES: Final = ("", "online", *(status.value for status in IntentStatus if status.value))
 
 SERVER_TYPES: Final = frozenset(
     {
@@ -108,25 +108,25 @@ _CLOSING: Final = {
 
 
 def closing_code(code: ErrorCode) -> int | None:
-    """The code with which a connection is closed after this error; None: it is kept."""
+    """Return the close code for this error, or None if the connection stays open."""
     return _CLOSING.get(code)
 
 
-class NamedTwice(ValueError):
-    """A field that comes twice in one object: readers disagree on which one counts."""
+class DuplicateField(ValueError):
+    """A field appears twice in one object. Parsers disagree on which value counts."""
 
 
-def once(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    """The object of these fields, for a parser's hook; raises `NamedTwice`."""
+def unique_fields(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    """Build a dictionary as a parser's `object_pairs_hook`, or raise `DuplicateField`."""
     fields = dict(pairs)
     if len(fields) != len(pairs):
         names = [name for name, _ in pairs]
-        raise NamedTwice(repr(next(name for name in names if names.count(name) > 1)[:40]))
+        raise DuplicateField(repr(next(name for name in names if names.count(name) > 1)[:40]))
     return fields
 
 
 def check_size(data: bytes) -> None:
-    """Raises `FrameRefused` for a frame that is too big to be read."""
+    """Raise `FrameRefused` if the frame exceeds the size limit."""
     if len(data) > CLIENT_FRAME_BYTES_MAX:
         raise FrameRefused(
             ErrorCode.TOO_BIG,
@@ -135,12 +135,12 @@ def check_size(data: bytes) -> None:
 
 
 def message_of(fields: dict[str, object]) -> ClientMessage | None:
-    """What the fields of a frame say; None if the client says that it need not be understood.
+    """Convert a frame's fields to a message. Return None for an unknown type marked optional.
 
-    Ids come back in their one spelling, topics with their prefix.
+    Ids are normalised and topics get their prefix.
 
     Raises:
-        FrameRefused: They cannot be taken; says why, for programs and for people.
+        FrameRefused: The fields are invalid.
     """
     check_values(fields)
     request = _request_id(fields)
@@ -152,9 +152,10 @@ def message_of(fields: dict[str, object]) -> ClientMessage | None:
 
 
 def check_values(fields: dict[str, object]) -> None:
-    """Check that every reader can hold the numbers, and that nothing is nested too deep.
+    """Check the nesting depth, and that every receiver can represent the numbers.
 
-    The fields of the frame itself go back to its sender only; what is nested in them is for others.
+    Top-level fields return only to the sender. Nested values reach other clients, so their integers
+    must also be exact in a browser.
     """
     level: list[object] = [fields]
     depth = 0
@@ -171,7 +172,7 @@ def check_values(fields: dict[str, object]) -> None:
             for value in cast("list[object]", members):
                 if isinstance(value, dict | list | tuple):
                     below.append(value)
-                elif not is_sound(value):
+                elif not is_representable(value):
                     raise FrameRefused(
                         ErrorCode.BAD_FRAME,
                         "a number is NaN, infinite or has more than 64 bits",
@@ -189,7 +190,7 @@ def _request_id(fields: dict[str, object]) -> int | str | None:
         return None
     if isinstance(request, str) and len(request) > ID_CHARACTERS_MAX:
         return None
-    return request if is_sound(request) else None
+    return request if is_representable(request) else None
 
 
 def _message(fields: dict[str, object]) -> ClientMessage | None:
@@ -201,7 +202,7 @@ def _message(fields: dict[str, object]) -> ClientMessage | None:
             return None
         raise FrameRefused(
             ErrorCode.UNKNOWN_TYPE,
-            f"no client sends a frame of type {kind[:40]!r}; known are {', '.join(_CLIENT_TYPES)}",
+            f"unknown frame type {kind[:40]!r}; expected one of {', '.join(_CLIENT_TYPES)}",
         )
     request = fields.get("id")
     if isinstance(request, str) and len(request) > ID_CHARACTERS_MAX:
@@ -212,7 +213,7 @@ def _message(fields: dict[str, object]) -> ClientMessage | None:
     if kind == "hello" and fields.get("version", VERSION) != VERSION:
         raise FrameRefused(
             ErrorCode.BAD_VERSION,
-            f"this gateway speaks version {VERSION} of the protocol; "
+            f"this gateway supports version {VERSION} of the protocol; "
             f"connect with the subprotocol presence.v{VERSION}.json or presence.v{VERSION}.msgpack",
         )
     try:
@@ -253,12 +254,12 @@ def _checked_range(keys: KeyRange) -> KeyRange:
     start = keys.start and identifier(keys.start, what="keys.start")
     end = None if keys.end is None else identifier(keys.end, what="keys.end")
     if end is not None and end <= start:
-        raise FrameRefused(ErrorCode.BAD_FRAME, "keys: end is not behind start, so nobody is there")
+        raise FrameRefused(ErrorCode.BAD_FRAME, "keys: end must be greater than start")
     return KeyRange(start=start, end=end)
 
 
 def _span(span_ms: int, name: str) -> int:
-    """A time that has passed: 0 for a negative one, since the clock of a client may be set back."""
+    """Validate an elapsed time. Clamp it at 0, since a client's clock may be set back."""
     if span_ms > _INTEGER_MAX:
         raise FrameRefused(ErrorCode.BAD_FRAME, f"{name} is {span_ms}; give milliseconds")
     return max(0, span_ms)
@@ -270,19 +271,19 @@ def _checked_hello(hello: Hello) -> Hello:
         raise FrameRefused(
             ErrorCode.BAD_FRAME, f"resume is {hello.resume}; give a number from 0 to {RESUME_MAX}"
         )
-    _check_word(hello.status, _ENTRY_WORDS, "status")
+    _check_one_of(hello.status, _ENTRY_STATUSES, "status")
     if len(hello.caps) > CAPABILITIES_MAX:
         raise FrameRefused(
             ErrorCode.TOO_MANY,
-            f"caps has {len(hello.caps)} words; at most {CAPABILITIES_MAX} are allowed",
+            f"caps has {len(hello.caps)} items; at most {CAPABILITIES_MAX} are allowed",
         )
-    for index, word in enumerate(hello.caps):
-        identifier(word, what=f"caps[{index}]")
+    for index, capability in enumerate(hello.caps):
+        identifier(capability, what=f"caps[{index}]")
     session = hello.session
     if session is not None:
         session = SessionId(identifier(session, what="session"))
     if not hello.device:
-        raise FrameRefused(ErrorCode.BAD_FRAME, "device is empty; leave it out, or give a word")
+        raise FrameRefused(ErrorCode.BAD_FRAME, "device is empty; leave it out, or give a name")
     device = plain_text(hello.device, what="device", characters_max=DEVICE_CHARACTERS_MAX)
     idle_ms = _span(hello.idle_ms, "idle_ms")
     intent = hello.intent
@@ -296,17 +297,13 @@ def _checked_hello(hello: Hello) -> Hello:
 
 def _checked_set(message: Set) -> Set:
     if message.status is not None:
-        _check_word(message.status, _ENTRY_WORDS, "status")
+        _check_one_of(message.status, _ENTRY_STATUSES, "status")
     _check_wall(message.since, "since")
     if message.topic is None:
         if message.meta is not None:
-            raise FrameRefused(
-                ErrorCode.BAD_FRAME, "set: meta belongs to a room, and topic names none"
-            )
+            raise FrameRefused(ErrorCode.BAD_FRAME, "set: meta requires the topic of a room")
         if message.status is None:
-            raise FrameRefused(
-                ErrorCode.BAD_FRAME, "set: give a topic to be in a room, or a status, or both"
-            )
+            raise FrameRefused(ErrorCode.BAD_FRAME, "set: give a topic to join, a status, or both")
         return message
     if message.meta is not None:
         _check_meta(message.meta)
@@ -314,8 +311,8 @@ def _checked_set(message: Set) -> Set:
 
 
 def _checked_intent(intent: Intent) -> Intent:
-    _check_word(intent.status, _INTENT_WORDS, "status")
-    _check_end(intent.until)
+    _check_one_of(intent.status, _INTENT_STATUSES, "status")
+    _check_until(intent.until)
     return msgspec.structs.replace(
         intent,
         status="" if intent.status == "online" else intent.status,
@@ -335,10 +332,10 @@ def _watched(message: Sub | Unsub) -> tuple[list[str], list[str]]:
     return split_watched(message.topics, message.users)
 
 
-def _check_word(word: str, known: tuple[str, ...], what: str) -> None:
-    if word not in known:
-        words = ", ".join(repr(entry) for entry in known)
-        raise FrameRefused(ErrorCode.BAD_FRAME, f"{what} is {word[:40]!r}; give one of {words}")
+def _check_one_of(value: str, allowed: tuple[str, ...], what: str) -> None:
+    if value not in allowed:
+        expected = ", ".join(repr(entry) for entry in allowed)
+        raise FrameRefused(ErrorCode.BAD_FRAME, f"{what} is {value[:40]!r}; give one of {expected}")
 
 
 def _check_wall(wall: int | None, what: str) -> None:
@@ -348,8 +345,8 @@ def _check_wall(wall: int | None, what: str) -> None:
         )
 
 
-def _check_end(until: int | None) -> None:
-    """Refuse an end in another unit: it would be over at once, or never."""
+def _check_until(until: int | None) -> None:
+    """Refuse an expiry time in the wrong unit. The intent would expire immediately or never."""
     if until is None or _MOMENT_MS_MIN <= until < _MOMENT_MS_MAX:
         return
     other = "seconds" if until < _MOMENT_MS_MIN else "microseconds"
@@ -360,7 +357,7 @@ def _check_end(until: int | None) -> None:
 
 
 def _check_meta(meta: Meta) -> None:
-    # In JSON whatever the frame is in: one limit for all clients of a room.
+    # Measured as JSON in either encoding, so that all clients of a room have the same limit.
     size = len(msgspec.json.encode(meta))
     if size > META_BYTES_MAX:
         raise FrameRefused(

@@ -1,7 +1,7 @@
 """The native protocol ``presence.v1.msgpack``: the objects of `wire.native`, as MessagePack.
 
-One map in each binary frame, with the same field names. It costs a quarter fewer bytes than JSON
-and no time in either direction; what may be said is judged by the same `message_of`.
+Each binary frame is one map with the same field names, validated by the same `message_of`. Frames
+are a quarter smaller than in JSON and take no longer to encode or decode.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from presence_actors.core.vocabulary import ClientMessage, ErrorCode, Ping, Serv
 from presence_actors.errors import RemoteProtocolError
 from presence_actors.wire.native_messages import (
     SERVER_TYPES,
-    NamedTwice,
+    DuplicateField,
     check_size,
-    is_sound,
+    is_representable,
     message_of,
-    once,
+    unique_fields,
 )
 from presence_actors.wire.refusals import FrameRefused
 
@@ -36,11 +36,11 @@ SUBPROTOCOL: Final = "presence.v1.msgpack"
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _SERVER: Final = msgspec.msgpack.Decoder(ServerMessage)
-#: A heartbeat, which is nearly all that ever comes: a map of one field, or of two with `t`.
+#: A heartbeat, by far the most common frame: a map of one field, or of two with `t`.
 _PLAIN_PING: Final = _ENCODER.encode({"type": "ping"})
 _PING_WITH_T: Final = b"\x82" + _PLAIN_PING[1:] + _ENCODER.encode("t")
 _NUMBER: Final = msgspec.msgpack.Decoder(int | float)
-#: What MessagePack and JSON have in common; a bool is an int. The rest are bytes and extensions.
+#: Types common to MessagePack and JSON (a bool is an int). This excludes bytes and extensions.
 _JSON_KINDS: Final = (int, float, str, list, dict)
 
 
@@ -55,20 +55,20 @@ _KIND: Final = msgspec.msgpack.Decoder(_Kind)
 
 
 def encode_server(message: ServerMessage) -> bytes:
-    """The frame of a message to a client."""
+    """Encode a message to a client."""
     return _ENCODER.encode(message)
 
 
 class MsgpackAdapter:
-    """A gateway's side, as the edge wants it of every protocol."""
+    """Adapts this protocol to the edge's codec interface."""
 
     #: Whether its frames are binary.
     binary: Final = True
-    #: A heartbeat that wants no answer, as our clients spell it.
+    #: A heartbeat that needs no reply, as our clients encode it.
     heartbeat: Final = _ENCODER.encode(Ping(quiet=True))
 
     def decode(self, frame: str | bytes) -> ClientMessage | None:
-        """What a client says in a binary frame; see `decode_client`."""
+        """Decode a client's binary frame; see `decode_client`."""
         if isinstance(frame, str):
             raise FrameRefused(
                 ErrorCode.BAD_FRAME, "the frame is text; this protocol has binary frames only"
@@ -76,17 +76,17 @@ class MsgpackAdapter:
         return decode_client(frame)
 
     def encode(self, message: ServerMessage) -> bytes:
-        """The frame of a message to a client."""
+        """Encode a message to a client."""
         return _ENCODER.encode(message)
 
 
 def decode_client(frame: bytes) -> ClientMessage | None:
-    """What a client says; None if it says itself that it need not be understood (`opt` is 1).
+    """Decode a client's frame. Return None for an unknown type marked optional (`opt` is 1).
 
-    Ids come back in their one spelling, topics with their prefix.
+    Ids are normalised and topics get their prefix.
 
     Raises:
-        FrameRefused: It cannot be taken; says why, for programs and for people.
+        FrameRefused: The frame is invalid.
     """
     if frame == _PLAIN_PING:
         return Ping()
@@ -103,41 +103,44 @@ def _plain_ping(frame: bytes) -> Ping | None:
         t = _NUMBER.decode(memoryview(frame)[len(_PING_WITH_T) :])
     except msgspec.DecodeError:
         return None
-    return Ping(t=t) if is_sound(t) else None
+    return Ping(t=t) if is_representable(t) else None
 
 
 def _parse(frame: bytes) -> dict[str, object]:
     try:
-        parsed: object = msgpack.unpackb(frame, object_pairs_hook=_named_once, strict_map_key=True)
-    except NamedTwice as twice:
-        raise FrameRefused(ErrorCode.BAD_FRAME, f"the field {twice} comes twice") from twice
+        parsed: object = msgpack.unpackb(frame, object_pairs_hook=_checked_map, strict_map_key=True)
+    except DuplicateField as duplicate:
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME, f"the field {duplicate} appears twice"
+        ) from duplicate
     except UnicodeError as error:
         raise FrameRefused(ErrorCode.BAD_FRAME, "a string of the frame is not UTF-8") from error
     except (ValueError, RecursionError) as error:
-        # Some of msgpack's errors say nothing but their name.
+        # Some of msgpack's errors have no message.
         reason = str(error) or type(error).__name__
         raise FrameRefused(
-            ErrorCode.BAD_FRAME, f"the frame is no MessagePack: {reason:.200}"
+            ErrorCode.BAD_FRAME, f"the frame is not valid MessagePack: {reason:.200}"
         ) from error
     if not isinstance(parsed, dict):
         raise FrameRefused(
-            ErrorCode.BAD_FRAME, f"the frame is no MessagePack map but a {type(parsed).__name__}"
+            ErrorCode.BAD_FRAME,
+            f"the frame must be a MessagePack map, not a {type(parsed).__name__}",
         )
     return cast("dict[str, object]", parsed)
 
 
-def _named_once(pairs: list[tuple[object, object]]) -> dict[str, object]:
+def _checked_map(pairs: list[tuple[object, object]]) -> dict[str, object]:
     for name, value in pairs:
         if not isinstance(name, str):
-            raise ValueError("the name of a field is no string")  # noqa: TRY004  # as all of its kind
+            raise ValueError("a field name is not a string")  # noqa: TRY004  # like all parse errors
         _check_kind(value)
-    return once(cast("list[tuple[str, object]]", pairs))
+    return unique_fields(cast("list[tuple[str, object]]", pairs))
 
 
 def _check_kind(value: object) -> None:
-    """Nothing that JSON has no word for: others in the room may speak it."""
+    """Refuse a value that JSON cannot represent. Other clients in the room may use JSON."""
     if value is not None and not isinstance(value, _JSON_KINDS):
-        raise ValueError(f"JSON cannot carry on a value of the kind {type(value).__name__}")
+        raise ValueError(f"JSON cannot represent a value of type {type(value).__name__}")
     if isinstance(value, list):
         for member in value:
             _check_kind(member)
@@ -147,15 +150,15 @@ def _check_kind(value: object) -> None:
 
 
 def encode_client(message: ClientMessage) -> bytes:
-    """The frame of a message to a gateway."""
+    """Encode a message to a gateway."""
     return _ENCODER.encode(message)
 
 
 def decode_server(frame: bytes) -> ServerMessage | None:
-    """What a gateway says; None for a type that is newer than this code.
+    """Decode a gateway's frame. Return None for a type that is newer than this code.
 
     Raises:
-        RemoteProtocolError: It is no frame of this protocol.
+        RemoteProtocolError: The frame is not valid in this protocol.
     """
     try:
         return cast("ServerMessage", _SERVER.decode(frame))
@@ -165,7 +168,7 @@ def decode_server(frame: bytes) -> ServerMessage | None:
         raise RemoteProtocolError(
             peer="gateway",
             code="bad_frame",
-            reason=f"sent a frame that is none of {SUBPROTOCOL} ({error})",
+            reason=f"sent a frame that is not valid {SUBPROTOCOL} ({error})",
             remedy="check that the address is that of a presence gateway",
         ) from error
 

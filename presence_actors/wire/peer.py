@@ -1,13 +1,13 @@
-"""What our own processes say to each other: one frame is all messages of one turn, in MessagePack.
+"""Encodes messages between the cluster's processes, one batch per MessagePack frame.
 
-A frame is an array of two: the version of this format, and the CRC-32 of the messages with these.
-The version is read before anything else, so that a frame of another release is refused by name and
-not misread. The checksum is there because a frame with one wrong byte may well be another frame,
-and what it claims to have been seen would never be sent again; that of TCP misses some.
+A frame is ``[version, [crc32, messages]]``. The version is read first, so that a frame from another
+release is refused explicitly instead of misread. The CRC-32 catches errors that TCP's checksum
+misses. A frame with one wrong byte can still be valid, and rows that it wrongly acknowledges would
+never be sent again.
 
-Rows go one by one, as arrays: most messages have a few, and to write and read columns costs more
-than a hundred microseconds however short they are. Deltas between replicas may be long: those of
-more than `LISTED_ROWS_MAX` rows go in columns (`crdt.packed_rows`).
+Each row is encoded as an array, because most messages have few rows and columns cost more than 100
+microseconds to write and read, however short they are. Deltas between replicas can be long: above
+`LISTED_ROWS_MAX` rows they are encoded in columns (`crdt.packed_rows`).
 """
 
 from __future__ import annotations
@@ -23,24 +23,24 @@ from presence_actors.errors import RemoteProtocolError, VersionRefused
 
 __all__ = ["VERSION", "decode_frame", "encode_frame"]
 
-#: Grows with the form of a message, and with the meaning of a row's status byte or value.
+#: Increment when a message's format changes, or the meaning of a row's status byte or value.
 VERSION: Final = 8
-#: Packed rows of one message that are not worth columns.
+#: Up to this many packed rows are encoded row by row instead of in columns.
 LISTED_ROWS_MAX: Final = 12
 
 
 def encode_frame(messages: list[PeerMessage]) -> bytes:
-    """The frame that carries these messages, in their order."""
+    """Encode the messages, in order, as one frame."""
     body = _ENCODER.encode(messages)
     return _ENCODER.encode((VERSION, (zlib.crc32(body), msgspec.Raw(body))))
 
 
 def decode_frame(data: bytes, *, peer: str = "peer") -> list[PeerMessage]:
-    """The messages of a frame; takes time and memory in proportion to its length.
+    """Decode a frame, in time and memory proportional to its length.
 
     Raises:
-        VersionRefused: It is of another version of this format.
-        RemoteProtocolError: It is no such frame. Nothing else is ever raised.
+        VersionRefused: The frame has another format version.
+        RemoteProtocolError: The frame is malformed. No other exception is raised.
     """
     try:
         version, checked = _HEAD.decode(data)
@@ -50,7 +50,7 @@ def decode_frame(data: bytes, *, peer: str = "peer") -> list[PeerMessage]:
     except (msgspec.DecodeError, ValueError, RecursionError) as error:
         raise _malformed(peer, error) from error
     if zlib.crc32(body) != checksum:
-        raise _malformed(peer, ValueError("its checksum is another one"))
+        raise _malformed(peer, ValueError("checksum mismatch"))
     try:
         return _BODY.decode(body)
     except (msgspec.DecodeError, ValueError, OverflowError, RecursionError) as error:
@@ -67,7 +67,7 @@ def _malformed(peer: str, error: Exception) -> RemoteProtocolError:
 
 
 class _Listed(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """Rows, one by one. What a type holds is looked up for structs once, for `list[Row]` always."""
+    """A list of rows. msgspec caches a struct's type information, but not that of `list[Row]`."""
 
     rows: list[Row]
 
@@ -104,9 +104,9 @@ def _from_plain(kind: type, value: object) -> object:
 
 
 def _rows_of(rows: list[Row]) -> Rows:
-    """What a gateway announces has no stamps yet: the replica gives them."""
+    """Check only that keys are unique. A gateway's rows get their stamps later, at the replica."""
     if len({row.key for row in rows}) < len(rows):
-        raise ValueError("a key comes twice")
+        raise ValueError("a key appears twice")
     return Rows.of(rows)
 
 

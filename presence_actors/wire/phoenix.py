@@ -1,15 +1,16 @@
-"""One connection of a Phoenix Channels client: frames to our vocabulary, and our answers to frames.
+"""Translates between the frames of one Phoenix Channels connection and the gateway's messages.
 
-Sans-I/O, and with a state: a socket carries up to a hundred channels, each with the `join_ref` of
-its present incarnation, and every frame with a `ref` gets its reply. A channel is a room: to join
-is `Set` and `Sub`, to track is `Set`, to untrack is `Unset`, to leave is `Unset` and `Unsub`. The
-join is answered when the machine has granted both; the `presence_state` comes on the next tick,
-like every snapshot, and the diffs behind it continue from it.
+The codec does no I/O but keeps state. A socket carries up to 100 channels, each with the `join_ref`
+of its current incarnation, and every frame with a `ref` gets a reply.
 
-A client that remembers no session is a guest of the machine (core/gateway/derived_sessions.py). It
-is introduced with its first join, since what it shows there helps to tell its tabs apart.
+A channel is a room: join maps to `Set` and `Sub`, track to `Set`, untrack to `Unset`, and leave to
+`Unset` and `Unsub`. A join is answered once the machine has granted both requests. `presence_state`
+follows on the next tick, like every snapshot, and later diffs apply to it.
 
-docs/phoenix.md says what is spoken, and what not.
+The client stores no session id, so it is a guest (core/gateway/derived_sessions.py). It is
+introduced to the machine at its first join, because that join's meta helps to distinguish its tabs.
+
+docs/phoenix.md lists what is supported.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from presence_actors.core.vocabulary import (
     Unsub,
 )
 from presence_actors.wire.identifiers import ROOM, room_topic
-from presence_actors.wire.phoenix_channels import Channel, Channels, is_stale, rejoined
+from presence_actors.wire.phoenix_channels import Channel, Channels, is_stale, join_ref_of
 from presence_actors.wire.phoenix_claims import Claims, checked_meta, fields_of
 from presence_actors.wire.phoenix_frames import JOIN, Frame, Version, decode_frame
 from presence_actors.wire.phoenix_presence import Rooms
@@ -49,17 +50,17 @@ _UNMATCHED: Final = "unmatched topic"
 
 
 class PhoenixDialog:
-    """One connection.
+    """Keeps the protocol state of one Phoenix connection.
 
     Args:
-        version: Of the framing.
-        namespace: Of the client's token.
-        params: The parameters of the socket's address.
-        rooms: What all connections of this gateway share.
-        small_frames: Whether the client takes no frame above 1 MiB.
+        version: The frame format.
+        namespace: The namespace of the client's token.
+        params: The query parameters of the socket URL.
+        rooms: Room state shared by all connections of this gateway.
+        small_frames: Whether the client rejects frames above 1 MiB.
 
     Raises:
-        FrameRefused: A parameter cannot be taken.
+        FrameRefused: A parameter is invalid.
     """
 
     def __init__(
@@ -78,13 +79,13 @@ class PhoenixDialog:
             version=version, namespace=namespace, rooms=rooms, small_frames=small_frames
         )
 
-    # What the client says.
+    # Frames from the client.
 
     def receive(self, data: str | bytes) -> Turn:
-        """A text frame came in, or a binary one as bytes.
+        """Handle a text frame (str) or a binary frame (bytes).
 
         Raises:
-            FrameRefused: It cannot even be answered.
+            FrameRefused: The frame is too malformed to reply to.
         """
         frame = decode_frame(self._version, data)
         if frame.refusal is not None:
@@ -112,7 +113,7 @@ class PhoenixDialog:
                 return self._channels.refuse(frame, f"unknown event {frame.event[:40]!r}", channel)
 
     def closed(self) -> None:
-        """The connection is gone."""
+        """Release all channels after the connection has closed."""
         self._channels.forget_all()
 
     def _control(self, frame: Frame) -> Turn:
@@ -122,7 +123,7 @@ class PhoenixDialog:
 
     def _join(self, frame: Frame) -> Turn:
         channels = self._channels
-        frame = msgspec.structs.replace(frame, join_ref=rejoined(frame))
+        frame = msgspec.structs.replace(frame, join_ref=join_ref_of(frame))
         if not frame.topic.startswith(ROOM):
             return channels.refuse(frame, _UNMATCHED)
         try:
@@ -136,18 +137,18 @@ class PhoenixDialog:
             return channels.refuse(frame, "too many channels joined")
         turn = Turn()
         if old is not None:
-            turn.frames.append(channels.closing(old))
+            turn.frames.append(channels.encode_close(old))
             channels.forget(old)
-            # A diff that was meant for it would continue nothing.
+            # Otherwise a diff for the old channel could reach the new one before its state.
             turn.messages.append(Unsub(topics=[room]))
         channel = channels.open(frame.topic, room, frame.join_ref, frame.ref)
-        channel.shown = None if params.get("track") is False else meta
+        channel.tracked = None if params.get("track") is False else meta
         channels.subscribe(channel)
         turn.introduction = self._introduction(room, meta)
-        if channel.shown is not None:
+        if channel.tracked is not None:
             request = channels.ask("join", channel, frame.ref)
             turn.messages.append(Set(id=request, topic=room, meta=meta))
-        elif old is not None and old.shown is not None:
+        elif old is not None and old.tracked is not None:
             turn.messages.append(Unset(topic=room))
         request = channels.ask("join", channel, frame.ref)
         turn.messages.append(Sub(id=request, topics=[room]))
@@ -159,8 +160,8 @@ class PhoenixDialog:
         if is_stale(frame, channel):
             return Turn()
         turn = self._channels.accept(frame, channel)
-        turn.frames.append(self._channels.closing(channel))
-        turn.messages = self._channels.give_up(channel, left=True)
+        turn.frames.append(self._channels.encode_close(channel))
+        turn.messages = self._channels.close(channel, left=True)
         return turn
 
     def _track(self, frame: Frame, channel: Channel) -> Turn:
@@ -168,13 +169,13 @@ class PhoenixDialog:
             meta = checked_meta(frame.payload)
         except FrameRefused as refused:
             return self._channels.refuse(frame, refused.message, channel)
-        channel.shown = meta
+        channel.tracked = meta
         request = self._channels.ask("track", channel, frame.ref)
         return Turn(messages=[Set(id=request, topic=channel.room, meta=meta)])
 
     def _untrack(self, frame: Frame, channel: Channel) -> Turn:
-        # Also if it has tracked nothing: it may have, before it lost its connection.
-        channel.shown = None
+        # Send `Unset` even if nothing is tracked: an earlier connection may have left an entry.
+        channel.tracked = None
         request = self._channels.ask("untrack", channel, frame.ref)
         return Turn(messages=[Unset(id=request, topic=channel.room)])
 
@@ -189,25 +190,25 @@ class PhoenixDialog:
             meta=meta,
         )
 
-    # What the machine says.
+    # Messages from the machine.
 
     def hear(self, message: ServerMessage) -> Turn:
-        """The machine has something for this client."""
+        """Translate a message from the machine for this client."""
         match message:
             case Ok(id=int(request)):
                 return self._channels.granted(request, joined={})
             case Err(id=int(request)):
                 return self._channels.denied(request, message)
             case Err(code=ErrorCode.KICKED):
-                return Turn(frames=self._channels.dismiss())
+                return Turn(frames=self._channels.close_all())
             case Snap() | Diff():
-                return self._channels.told(message)
+                return self._channels.publish(message)
             case _:
-                # Our own words for what Phoenix has none for: welcome, view, goaway, ...
+                # Phoenix has no equivalent of welcome, view, goaway and the like.
                 return Turn()
 
-    def hear_said(self, _said: Said) -> Turn:
-        """Nothing: no channel of this protocol listens."""
+    def hear_said(self, _broadcast: Said) -> Turn:
+        """Ignore a broadcast, since this protocol does not deliver them."""
         return Turn()
 
     def _channel_of(self, topic: str) -> Channel | None:

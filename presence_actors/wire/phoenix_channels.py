@@ -1,6 +1,6 @@
-"""The channels of one connection: incarnations, what they wait for, and the frames of both.
+"""Tracks the channels of one connection and their pending requests, and builds their frames.
 
-Phoenix Channels and Supabase's dialect of it have these in common. What a push means is theirs.
+The Phoenix and Supabase dialogs share this module. Each interprets pushes itself.
 """
 
 from __future__ import annotations
@@ -32,18 +32,18 @@ from presence_actors.wire.phoenix_frames import (
     Version,
     close_frame,
     error_frame,
-    glue,
+    push_frame,
     reply_frame,
 )
 from presence_actors.wire.phoenix_presence import STATE, Rooms
 from presence_actors.wire.turns import Turn
 
-__all__ = ["CHANNELS_MAX", "Channel", "Channels", "is_stale", "rejoined"]
+__all__ = ["CHANNELS_MAX", "Channel", "Channels", "is_stale", "join_ref_of"]
 
 CHANNELS_MAX: Final = ROOMS_PER_SESSION_MAX
 
-#: What a client is told with an "ok" that says it all.
-_NOTHING: Final[object] = {}
+#: The response in a plain "ok" reply.
+_EMPTY_RESPONSE: Final[object] = {}
 
 Kind = Literal["join", "track", "untrack", "broadcast"]
 
@@ -52,29 +52,29 @@ Kind = Literal["join", "track", "untrack", "broadcast"]
 class Channel:
     """One incarnation of a channel."""
 
-    #: As the client spells it, and as we do.
+    #: The topic as the client spells it, and the normalised room.
     topic: str
     room: str
     join_ref: Ref
-    #: Of the join, until it was answered.
+    #: The ref of the join frame, for the reply.
     ref: Ref
-    #: Grants that the join waits for.
+    #: The number of grants that the join still needs.
     missing: int = 0
-    #: What it shows of itself in the room, if anything.
-    shown: Meta | None = None
-    #: Whether it hears who is there, and what is said.
+    #: The meta that the client tracks in the room, if any.
+    tracked: Meta | None = None
+    #: Whether the channel receives presence, and whether it receives broadcasts.
     is_subscribed: bool = False
     is_listening: bool = False
-    #: Whether a state was sent; a diff before it has nothing that it could continue.
+    #: Set once a state has been sent. A client cannot apply a diff before that.
     is_synced: bool = False
-    #: Whether its broadcasts are answered, and whether it hears them itself.
+    #: Whether the channel's own broadcasts are acknowledged, and echoed back to it.
     wants_acks: bool = False
     wants_echoes: bool = False
 
 
 @dataclass(slots=True)
 class _Pending:
-    """A message whose answer is an answer to the client."""
+    """A request to the machine. Its result becomes a reply to the client."""
 
     kind: Kind
     channel: Channel
@@ -82,13 +82,13 @@ class _Pending:
 
 
 class Channels:
-    """The channels of one connection.
+    """Tracks the channels of one connection.
 
     Args:
-        version: Of the framing.
-        namespace: Of the client's token.
-        rooms: What all connections of this gateway share.
-        small_frames: Whether the client takes no frame above 1 MiB.
+        version: The frame format.
+        namespace: The namespace of the client's token.
+        rooms: Room state shared by all connections of this gateway.
+        small_frames: Whether the client rejects frames above 1 MiB.
     """
 
     def __init__(
@@ -107,39 +107,39 @@ class Channels:
         return len(self._channels)
 
     def get(self, room: str) -> Channel | None:
-        """The channel of a room."""
+        """Return the channel of a room, if any."""
         return self._channels.get(room)
 
     def joined_with(self, join_ref: Ref) -> Channel | None:
-        """The channel whose present incarnation began with this ref."""
+        """Return the channel with this `join_ref`, if any."""
         found = (one for one in self._channels.values() if str(one.join_ref) == str(join_ref))
         return next(found, None)
 
     @property
     def are_full(self) -> bool:
-        """Whether there can be no further one."""
+        """Whether the channel limit is reached."""
         return len(self._channels) >= CHANNELS_MAX
 
-    # Their lives.
+    # Lifecycle.
 
     def open(self, topic: str, room: str, join_ref: Ref, ref: Ref) -> Channel:
-        """A new incarnation."""
+        """Create a new incarnation of a channel."""
         channel = self._channels[room] = Channel(topic, room, join_ref, ref)
         return channel
 
     def subscribe(self, channel: Channel) -> None:
-        """It hears who is in the room from now on; its picture begins with the next state."""
+        """Subscribe the channel to the room's presence, starting with the next state."""
         channel.is_subscribed = True
         self._rooms.open(self.namespace, channel.room)
 
-    def give_up(self, channel: Channel, *, left: bool = False) -> list[ClientMessage | Talk]:
-        """The channel is no more; what the machine is to be told.
+    def close(self, channel: Channel, *, left: bool = False) -> list[ClientMessage | Talk]:
+        """Remove the channel and return the messages that undo it in the machine.
 
-        If the client has `left`, also that it shows nothing there any more where it has yet to show
-        something: it may have, before it lost its connection.
+        If the client has `left`, include `Unset` even if nothing is tracked: an earlier connection
+        may have left an entry.
         """
         messages: list[ClientMessage | Talk] = []
-        if left or channel.shown is not None:
+        if left or channel.tracked is not None:
             messages.append(Unset(topic=channel.room))
         if channel.is_subscribed:
             messages.append(Unsub(topics=[channel.room]))
@@ -149,7 +149,7 @@ class Channels:
         return messages
 
     def forget(self, channel: Channel) -> None:
-        """The channel is no more."""
+        """Remove the channel and its pending requests."""
         del self._channels[channel.room]
         if channel.is_subscribed:
             self._rooms.release(self.namespace, channel.room)
@@ -159,48 +159,48 @@ class Channels:
             if pending.channel is not channel
         }
 
-    def dismiss(self) -> list[bytes]:
-        """All of them are closed for good: no client joins such a one again by itself."""
-        frames = [self.closing(channel) for channel in self._channels.values()]
+    def close_all(self) -> list[bytes]:
+        """Remove all channels and return their `phx_close` frames. Clients do not rejoin these."""
+        frames = [self.encode_close(channel) for channel in self._channels.values()]
         self.forget_all()
         return frames
 
     def forget_all(self) -> None:
-        """The connection is gone."""
+        """Remove all channels."""
         for channel in list(self._channels.values()):
             self.forget(channel)
 
-    def begin_anew(self) -> list[ClientMessage | Talk]:
-        """The client is somebody else from now on; what tells the machine of all channels again."""
+    def restore_all(self) -> list[ClientMessage | Talk]:
+        """Return the messages that restore all channels in the machine after a change of user."""
         messages: list[ClientMessage | Talk] = []
         for channel in self._channels.values():
-            waits = self._stop_waiting(channel)
+            is_joining = self._cancel_join(channel)
             if channel.is_listening:
-                request = self.ask("join", channel, channel.ref) if waits else None
+                request = self.ask("join", channel, channel.ref) if is_joining else None
                 messages.append(Listen(id=request, topic=channel.room))
             if channel.is_subscribed:
-                request = self.ask("join", channel, channel.ref) if waits else None
+                request = self.ask("join", channel, channel.ref) if is_joining else None
                 messages.append(Sub(id=request, topics=[channel.room]))
-            if channel.shown is not None:
-                messages.append(Set(topic=channel.room, meta=channel.shown))
+            if channel.tracked is not None:
+                messages.append(Set(topic=channel.room, meta=channel.tracked))
         return messages
 
-    def _stop_waiting(self, channel: Channel) -> bool:
-        """Whether its join had yet to be answered; what was asked for it is asked no longer."""
-        asked = [
+    def _cancel_join(self, channel: Channel) -> bool:
+        """Drop the channel's pending join requests and return whether there were any."""
+        requests = [
             request
             for request, pending in self._pending.items()
             if pending.channel is channel and pending.kind == "join"
         ]
-        for request in asked:
+        for request in requests:
             del self._pending[request]
         channel.missing = 0
-        return bool(asked)
+        return bool(requests)
 
-    # What they wait for.
+    # Pending requests.
 
     def ask(self, kind: Kind, channel: Channel, ref: Ref) -> int:
-        """A number for a message; its answer is the answer to this ref."""
+        """Allocate the id of a request. Its result becomes the reply to `ref`."""
         self._last_id += 1
         self._pending[self._last_id] = _Pending(kind, channel, ref)
         if kind == "join":
@@ -208,11 +208,11 @@ class Channels:
         return self._last_id
 
     def granted(self, request: int, *, joined: object) -> Turn:
-        """The machine did what this message asked; `joined` is what a join is told."""
+        """Handle a granted request. `joined` is the response to a completed join."""
         pending = self._pending.pop(request, None)
         if pending is None:
             return Turn()
-        channel, response = pending.channel, _NOTHING
+        channel, response = pending.channel, _EMPTY_RESPONSE
         if pending.kind == "join":
             channel.missing -= 1
             if channel.missing:
@@ -221,7 +221,7 @@ class Channels:
         return Turn(frames=self._reply(pending, "ok", response))
 
     def denied(self, request: int, refusal: Err) -> Turn:
-        """It did not; a channel that could not be joined is no more."""
+        """Handle a refused request. A refused join removes the channel."""
         pending = self._pending.pop(request, None)
         if pending is None:
             return Turn()
@@ -230,13 +230,13 @@ class Channels:
             return Turn(frames=self._reply(pending, "ok", {}))
         turn = Turn(frames=self._reply(pending, "error", {"reason": refusal.message}))
         if pending.kind == "join":
-            turn.messages = self.give_up(channel)
+            turn.messages = self.close(channel)
         return turn
 
     # Frames.
 
-    def told(self, message: Snap | Diff) -> Turn:
-        """The machine told something of a room."""
+    def publish(self, message: Snap | Diff) -> Turn:
+        """Translate a room's snapshot or diff into pushes."""
         channel = self._channels.get(message.topic)
         if channel is None or not channel.is_subscribed:
             return Turn()
@@ -250,20 +250,22 @@ class Channels:
         if pushes and pushes[0][0] == STATE:
             channel.is_synced = True
         elif pushes and not channel.is_synced:
-            # It continues a state that this client never had: let it come again for one.
+            # The client lacks the state for this diff. Make it rejoin to get one.
             frame = error_frame(
                 self.version, join_ref=channel.join_ref, topic=channel.topic, reason="out of step"
             )
-            return Turn(frames=[frame], messages=self.give_up(channel))
-        return Turn(frames=[glue(self.version, channel.join_ref, shared) for _, shared in pushes])
+            return Turn(frames=[frame], messages=self.close(channel))
+        return Turn(
+            frames=[push_frame(self.version, channel.join_ref, shared) for _, shared in pushes]
+        )
 
-    def closing(self, channel: Channel) -> bytes:
-        """The frame that dismisses a channel for good."""
+    def encode_close(self, channel: Channel) -> bytes:
+        """Return the frame that closes a channel permanently."""
         return close_frame(self.version, join_ref=channel.join_ref, topic=channel.topic)
 
     def _reply(self, pending: _Pending, status: str, response: object) -> list[bytes]:
-        """The answer to a frame that was taken, if the client waits for one."""
-        if not _is_answered(pending.ref, is_join=pending.kind == "join"):
+        """Return the reply to a pending request, if the client expects one."""
+        if not _expects_reply(pending.ref, is_join=pending.kind == "join"):
             return []
         frame = reply_frame(
             self.version,
@@ -276,12 +278,12 @@ class Channels:
         return [frame]
 
     def accept(self, frame: Frame, channel: Channel | None = None) -> Turn:
-        """It is done, at once."""
+        """Reply "ok" immediately."""
         return self._answer(frame, "ok", {}, channel)
 
     def refuse(self, frame: Frame, reason: str, channel: Channel | None = None) -> Turn:
-        """It is not done; the client learns why if it waits for an answer."""
-        if not _is_answered(frame.ref, is_join=frame.event == JOIN):
+        """Reply with an error, if the client expects a reply."""
+        if not _expects_reply(frame.ref, is_join=frame.event == JOIN):
             return Turn()
         return self._answer(frame, "error", {"reason": reason}, channel)
 
@@ -299,16 +301,16 @@ class Channels:
         return Turn(frames=[answer])
 
 
-def _is_answered(ref: Ref, *, is_join: bool) -> bool:
-    """Whether a client waits for an answer: Supabase's client for Kotlin joins without a ref."""
+def _expects_reply(ref: Ref, *, is_join: bool) -> bool:
+    """Return whether the client expects a reply. Supabase's Kotlin client joins without a ref."""
     return is_join or ref is not None
 
 
 def is_stale(frame: Frame, channel: Channel) -> bool:
-    """Whether the frame was meant for an earlier incarnation of the channel."""
+    """Return whether the frame is for an earlier incarnation of the channel."""
     return frame.join_ref is not None and str(frame.join_ref) != str(channel.join_ref)
 
 
-def rejoined(frame: Frame) -> Ref:
-    """The ref of the incarnation that a join begins."""
+def join_ref_of(frame: Frame) -> Ref:
+    """Return the `join_ref` of the incarnation that a join frame starts."""
     return frame.ref if frame.join_ref is None else frame.join_ref

@@ -1,4 +1,4 @@
-"""What a Phoenix client says of itself: where it connects, in what it shows, and when it closes."""
+"""Interprets a Phoenix client's URL parameters, token, metas and close codes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from presence_actors.core.limits import DEVICE_CHARACTERS_MAX, META_BYTES_MAX, M
 from presence_actors.core.values import Device, Meta
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.wire.identifiers import plain_text
-from presence_actors.wire.numbers import check_exact, is_sound
+from presence_actors.wire.numbers import check_exact, is_representable
 from presence_actors.wire.phoenix_presence import cleaned
 from presence_actors.wire.refusals import FrameRefused
 
@@ -28,38 +28,38 @@ __all__ = [
     "takes_small_frames_only",
 ]
 
-#: The subprotocol that we answer with, and the prefix of the one that carries a token.
+#: The subprotocol that the server selects, and the prefix of the one that carries a token.
 PROTOCOL: Final = "phoenix"
 _BEARER_PREFIX: Final = "base64url.bearer.phx."
 _TOKEN_CHARACTERS_MAX: Final = 16 * 1024
 
 _DEVICE_DEFAULT: Final = "web"
-#: As clients say it; realtime-js 2.10 has the second.
-_HEARTBEAT_DEAD: Final = ("heartbeat timeout", "hearbeat timeout")
+#: Close reasons after a missed heartbeat. realtime-js 2.10 sends the misspelt one.
+_HEARTBEAT_TIMEOUTS: Final = ("heartbeat timeout", "hearbeat timeout")
 _CLOSE_NONE: Final = (0, 1005)
 _CLOSE_NORMAL: Final = 1000
-#: Parameters that differ from one attempt to the next, or say nothing of the device.
-_PASSING: Final = frozenset({"apikey", "token", "vsn"})
+#: Parameters that change between connection attempts or do not identify the device.
+_VOLATILE_PARAMS: Final = frozenset({"apikey", "token", "vsn"})
 _ENCODER: Final = msgspec.json.Encoder(order="deterministic")
 
 
 class Claims(msgspec.Struct, frozen=True, kw_only=True):
-    """What the parameters of the socket's address say of the client."""
+    """The client's description of itself, from the query parameters of the socket URL."""
 
     device: Device
-    #: What the client is to be known by, if it says so itself.
+    #: An explicit device id, or "" if the client gives none.
     device_id: str
-    #: All of its parameters that stay the same from one attempt to the next.
-    lasting: list[tuple[str, str]]
-    #: What it shows in rooms for which it says nothing else.
+    #: The parameters that stay the same between connection attempts.
+    stable_params: list[tuple[str, str]]
+    #: The default meta, for joins that have none.
     meta: Meta
 
     @classmethod
     def of(cls, params: Mapping[str, str]) -> Self:
-        """What these parameters say.
+        """Parse the query parameters.
 
         Raises:
-            FrameRefused: One of them cannot be taken.
+            FrameRefused: A parameter is invalid.
         """
         device = plain_text(
             params.get("device", _DEVICE_DEFAULT),
@@ -73,23 +73,25 @@ class Claims(msgspec.Struct, frozen=True, kw_only=True):
         return cls(
             device=device or _DEVICE_DEFAULT,
             device_id=params.get("device_id", ""),
-            lasting=sorted((name, value) for name, value in params.items() if name not in _PASSING),
+            stable_params=sorted(
+                (name, value) for name, value in params.items() if name not in _VOLATILE_PARAMS
+            ),
             meta=checked_meta(meta),
         )
 
     def family(self, key: str = "") -> str:
-        """A digest of what the client says of itself on every connection.
+        """Return a digest that identifies the client across connections.
 
-        With a `key` by which the client calls itself, that counts, unless it has a `device_id`.
+        It covers `device_id` if there is one, else the presence `key`, else the stable parameters.
         """
-        words: object = ["key", key] if key else ["params", self.lasting]
+        parts: object = ["key", key] if key else ["params", self.stable_params]
         if self.device_id:
-            words = ["id", self.device_id]
-        return hashlib.blake2b(_ENCODER.encode(words), digest_size=12).hexdigest()
+            parts = ["id", self.device_id]
+        return hashlib.blake2b(_ENCODER.encode(parts), digest_size=12).hexdigest()
 
 
 def _put(meta: Meta, path: list[str], value: str) -> None:
-    """`meta[place][floor]=2` is an object in an object, as the server of Phoenix reads it."""
+    """Store a value such as `meta[place][floor]=2` in nested objects, as a Phoenix server does."""
     for name in path[:-1]:
         inner = meta.setdefault(name, {})
         if not isinstance(inner, dict):
@@ -99,17 +101,17 @@ def _put(meta: Meta, path: list[str], value: str) -> None:
 
 
 def bearer_in(offered: list[str]) -> str | None:
-    """The token in the offered subprotocols; None if there is none that can be read.
+    """Return the token in the offered subprotocols, or None if none can be decoded.
 
     >>> bearer_in(["phoenix", "base64url.bearer.phx.ZGV2OmFsaWNl"])
     'dev:alice'
     """
-    for word in offered:
-        encoded = word.removeprefix(_BEARER_PREFIX)
-        if encoded == word or len(encoded) > _TOKEN_CHARACTERS_MAX:
+    for subprotocol in offered:
+        encoded = subprotocol.removeprefix(_BEARER_PREFIX)
+        if encoded == subprotocol or len(encoded) > _TOKEN_CHARACTERS_MAX:
             continue
         try:
-            # Despite its name the stock client's is the standard alphabet, without padding.
+            # Despite the prefix, the stock client uses the standard alphabet, without padding.
             standard = encoded.replace("-", "+").replace("_", "/") + "=" * (-len(encoded) % 4)
             return base64.b64decode(standard, validate=True).decode() or None
         except ValueError:
@@ -118,22 +120,22 @@ def bearer_in(offered: list[str]) -> str | None:
 
 
 def says_goodbye(code: int, reason: str) -> bool:
-    """Whether a client that closes like this is gone for good, so that no grace is due.
+    """Return whether this close is a deliberate disconnect, which gets no grace period.
 
-    Without a code is how `disconnect()` closes. 1000 is a goodbye, too, except when a client so
-    gives up a connection that it takes for dead; 1001 is a page that goes without a word of its
-    client. Phoenix's own calls `disconnect()` then.
+    `disconnect()` closes without a code. 1000 is deliberate too, except after a heartbeat timeout.
+    1001 means that a page unloaded without its client disconnecting; Phoenix's own client calls
+    `disconnect()` on unload.
 
     >>> says_goodbye(1005, ""), says_goodbye(1000, "heartbeat timeout"), says_goodbye(1001, "")
     (True, False, False)
     """
-    return code in _CLOSE_NONE or (code == _CLOSE_NORMAL and reason not in _HEARTBEAT_DEAD)
+    return code in _CLOSE_NONE or (code == _CLOSE_NORMAL and reason not in _HEARTBEAT_TIMEOUTS)
 
 
 def takes_small_frames_only(agent: str) -> bool:
-    """Whether a client that calls its program so closes the connection at a frame above 1 MiB.
+    """Return whether this user agent closes the connection on a frame above 1 MiB.
 
-    That is what Python's `websockets` does, with which the stock clients for Python connect.
+    The `websockets` library does, and the stock Python clients use it.
 
     >>> takes_small_frames_only("Python/3.11 websockets/15.0.1"), takes_small_frames_only("Mozilla")
     (True, False)
@@ -142,17 +144,17 @@ def takes_small_frames_only(agent: str) -> bool:
 
 
 def fields_of(value: object, what: str) -> dict[str, object]:
-    """The fields of a JSON object; raises `FrameRefused` if it is none."""
+    """Return the fields of a JSON object. Raise `FrameRefused` for any other value."""
     if not isinstance(value, dict):
         raise FrameRefused(ErrorCode.BAD_FRAME, f"{what} must be an object")
     return cast("dict[str, object]", value)
 
 
 def checked_meta(value: object) -> Meta:
-    """A meta that may be shown.
+    """Validate a meta and return it without reserved fields.
 
     Raises:
-        FrameRefused: It is no object, or too large, or holds what others could not read.
+        FrameRefused: The meta is not an object, is too large, or is unreadable for other clients.
     """
     meta = cleaned(fields_of(value, "a meta"))
     check_readable(meta, "a meta", depth_max=META_DEPTH_MAX, exact=True)
@@ -165,9 +167,9 @@ def checked_meta(value: object) -> Meta:
 
 
 def check_readable(value: object, what: str, *, depth_max: int, exact: bool = False) -> None:
-    """Raises `FrameRefused` for JSON that the parser of another client may stumble over.
+    """Raise `FrameRefused` for JSON that another client's parser may fail on.
 
-    Where `exact`, also for integers that browsers read as others.
+    With `exact`, also refuse integers that browsers would round.
     """
     level: list[object] = [value]
     depth = 0
@@ -178,7 +180,7 @@ def check_readable(value: object, what: str, *, depth_max: int, exact: bool = Fa
                 ErrorCode.BAD_FRAME, f"{what} is nested more than {depth_max} levels deep"
             )
         members = [member for container in level for member in _members(container)]
-        if not all(is_sound(member) for member in members):
+        if not all(is_representable(member) for member in members):
             raise FrameRefused(
                 ErrorCode.BAD_FRAME, f"a number in {what} is infinite or has more than 64 bits"
             )

@@ -1,4 +1,4 @@
-"""Frames of Phoenix Channels, versions 1 and 2 of the JSON serialiser; no state.
+"""Encodes and decodes Phoenix Channels frames, in versions 1 and 2 of the JSON serialiser.
 
 =========  =========================================================
 version 2  ``[join_ref, ref, topic, event, payload]``
@@ -14,11 +14,11 @@ kind  direction       sizes, then texts                                      pay
 4     to a client     topic, event, metadata; encoding                       bytes or JSON
 ====  ==============  =====================================================  ==================
 
-Kinds 3 and 4 are Supabase's broadcasts, with a byte that says how the payload is encoded. Kinds 1
-and 2 (a reply, a broadcast of bytes) a server sends if it answers in bytes: this one never does.
+Kinds 3 and 4 are Supabase's broadcasts, with a byte for the payload's encoding. This server never
+sends kinds 1 and 2, Phoenix's binary reply and binary broadcast.
 
-A ref is a client's counter and comes back as it was sent. What goes to many subscribers is encoded
-once: only the `join_ref`, at the very start of a frame, is a subscriber's own.
+A ref is a client's counter and is echoed unchanged. A push to many subscribers is encoded once:
+only the `join_ref` at the start of the frame differs between them.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ import msgspec
 
 from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX, ID_CHARACTERS_MAX
 from presence_actors.core.vocabulary import ErrorCode
-from presence_actors.wire.refusals import FrameRefused, why_no_json
+from presence_actors.wire.refusals import FrameRefused, json_error_reason
 
 __all__ = [
     "BROADCAST",
@@ -48,7 +48,7 @@ __all__ = [
     "decode_frame",
     "encode_json",
     "error_frame",
-    "glue",
+    "push_frame",
     "reply_frame",
     "tail",
     "version_of",
@@ -64,7 +64,7 @@ Ref = str | int | None
 _PUSH: Final = 0
 _USER_PUSH: Final = 3
 _USER_BROADCAST: Final = 4
-#: How many texts a kind begins with, and whether a byte for the encoding stands behind the sizes.
+#: Per kind: the number of leading strings, and whether an encoding byte follows their sizes.
 _TEXTS: Final = {_PUSH: (4, 0), _USER_PUSH: (5, 1)}
 _RAW: Final = 0
 _JSON: Final = 1
@@ -92,26 +92,27 @@ _LIST_HEAD: Final = msgspec.json.Decoder(
 
 
 class Version(enum.IntEnum):
-    """How frames are framed."""
+    """The version of the frame format."""
 
     V1 = 1
     V2 = 2
 
 
 class Spoken(msgspec.Struct, frozen=True):
-    """The payload of a broadcast in a binary frame: JSON, or any bytes if `binary`."""
+    """The event and payload of a broadcast. The payload is JSON, or raw bytes if `binary`."""
 
     event: str
     payload: bytes
     binary: bool
-    #: What the client asks of the server besides, as JSON.
+    #: The client's options for the server, as JSON.
     metadata: str = ""
 
 
 class Frame(msgspec.Struct, frozen=True, kw_only=True):
-    """What a client says; the payload is any JSON value, or the bytes of a binary frame.
+    """A frame from a client.
 
-    Of a broadcast in a binary frame it is `Spoken`.
+    The payload is any JSON value, the bytes of a binary push, or the `BroadcastPayload` of a binary
+    broadcast.
     """
 
     join_ref: Ref
@@ -124,7 +125,7 @@ class Frame(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def version_of(vsn: str | None) -> Version | None:
-    """The version that a client asks for by the parameter `vsn`; None for one we do not speak.
+    """Return the version that the `vsn` parameter requests, or None if it is unsupported.
 
     >>> version_of(None), version_of("2.0.0"), version_of("3.0.0")
     (<Version.V1: 1>, <Version.V2: 2>, None)
@@ -142,44 +143,44 @@ def version_of(vsn: str | None) -> Version | None:
 
 
 def decode_frame(version: Version, data: str | bytes) -> Frame:
-    """What a client says: a text frame, or a binary one as bytes.
+    """Decode a client's text frame (str) or binary frame (bytes).
 
-    Of one that is too long, or whose payload cannot be read, only who says it and what: enough for
-    an answer.
+    If the frame is too long or its payload is unreadable, decode only the refs, topic and event,
+    which suffice for a reply, and set `refusal`.
 
     Raises:
-        FrameRefused: It is no frame of this version.
+        FrameRefused: The data is not a frame of this version.
     """
     try:
         size = len(data.encode() if isinstance(data, str) else data)
     except UnicodeEncodeError as error:
         raise FrameRefused(ErrorCode.BAD_FRAME, "the frame is not UTF-8") from error
     if size > CLIENT_FRAME_BYTES_MAX:
-        words = f"the frame has {size} bytes; at most {CLIENT_FRAME_BYTES_MAX} are allowed"
+        reason = f"the frame has {size} bytes; at most {CLIENT_FRAME_BYTES_MAX} are allowed"
         try:
             head = _decode_head(version, data)
         except (FrameRefused, msgspec.DecodeError, UnicodeError, RecursionError) as error:
-            raise FrameRefused(ErrorCode.TOO_BIG, words) from error
-        return msgspec.structs.replace(head, payload=None, refusal=words)
+            raise FrameRefused(ErrorCode.TOO_BIG, reason) from error
+        return msgspec.structs.replace(head, payload=None, refusal=reason)
     if isinstance(data, bytes):
         return _decode_binary(version, data)
     try:
         parsed: object = _DECODER.decode(data)
     except (msgspec.DecodeError, UnicodeError) as error:
-        words = f"the frame is no JSON: {why_no_json(data, error)}"
-        return _decode_strange(version, data, words)
+        reason = f"the frame is not valid JSON: {json_error_reason(data, error)}"
+        return _decode_refused(version, data, reason)
     except RecursionError as error:
         raise FrameRefused(ErrorCode.BAD_FRAME, "the frame is nested too deep") from error
     return _decode_parsed(version, parsed)
 
 
-def _decode_strange(version: Version, data: str, words: str) -> Frame:
-    """A frame that is refused with these words, since it has NaN, say, or half a surrogate pair."""
+def _decode_refused(version: Version, data: str, reason: str) -> Frame:
+    """Decode a frame that has NaN, a lone surrogate or the like, and mark it as refused."""
     try:
         frame = _decode_parsed(version, json.loads(data))
     except (ValueError, RecursionError, FrameRefused) as error:
-        raise FrameRefused(ErrorCode.BAD_FRAME, words) from error
-    return msgspec.structs.replace(frame, payload=None, refusal=words)
+        raise FrameRefused(ErrorCode.BAD_FRAME, reason) from error
+    return msgspec.structs.replace(frame, payload=None, refusal=reason)
 
 
 def _decode_parsed(version: Version, parsed: object) -> Frame:
@@ -187,7 +188,7 @@ def _decode_parsed(version: Version, parsed: object) -> Frame:
 
 
 def _decode_head(version: Version, data: str | bytes) -> Frame:
-    """A frame without its payload, which costs next to nothing to pass over."""
+    """Decode a frame but skip its payload, which is cheap."""
     if isinstance(data, bytes):
         return _decode_binary(version, data)
     if version is Version.V1:
@@ -199,7 +200,7 @@ def _decode_list(parsed: object) -> Frame:
     if not isinstance(parsed, list) or len(parsed) < _FIELDS:
         raise FrameRefused(
             ErrorCode.BAD_FRAME,
-            "version 2 has arrays of five elements: join_ref, ref, topic, event, payload",
+            "a version 2 frame must be an array of join_ref, ref, topic, event, payload",
         )
     fields = cast("list[object]", parsed)
     return _frame(fields[0], fields[1], fields[2], fields[3], fields[4])
@@ -208,7 +209,8 @@ def _decode_list(parsed: object) -> Frame:
 def _decode_object(parsed: object) -> Frame:
     if not isinstance(parsed, dict):
         raise FrameRefused(
-            ErrorCode.BAD_FRAME, "version 1 has objects with topic, event, payload and ref"
+            ErrorCode.BAD_FRAME,
+            "a version 1 frame must be an object with topic, event, payload and ref",
         )
     fields = cast("dict[str, object]", parsed)
     return _frame(
@@ -228,7 +230,7 @@ def _decode_binary(version: Version, data: bytes) -> Frame:
     if not count or len(data) < start:
         raise FrameRefused(
             ErrorCode.BAD_FRAME,
-            "a binary frame starts with kind 0 (push) and four sizes, or with kind 3 (broadcast), "
+            "a binary frame must start with kind 0 (push) and four sizes, or kind 3 (broadcast), "
             "five sizes and an encoding",
         )
     texts: list[str] = []
@@ -247,7 +249,7 @@ def _decode_binary(version: Version, data: bytes) -> Frame:
         encoding = data[count + 1]
         if encoding not in (_RAW, _JSON):
             raise FrameRefused(
-                ErrorCode.BAD_FRAME, "the encoding of a broadcast is 0 (bytes) or 1 (JSON)"
+                ErrorCode.BAD_FRAME, "the encoding of a broadcast must be 0 (bytes) or 1 (JSON)"
             )
         payload = Spoken(event, data[start:], encoding == _RAW, *rest)
         event = BROADCAST
@@ -255,9 +257,9 @@ def _decode_binary(version: Version, data: bytes) -> Frame:
 
 
 def _text_of(piece: bytes, *, kind: int) -> str:
-    """A text of a binary frame.
+    """Decode a string in a binary frame.
 
-    Where a broadcast has no UTF-8, realtime-js before 2.111 wrote one byte for each character.
+    Broadcasts fall back to Latin-1, because realtime-js before 2.111 writes one byte per character.
     """
     try:
         return piece.decode()
@@ -293,39 +295,39 @@ def _ref(value: object, what: str) -> Ref:
 
 
 def encode_json(value: object) -> bytes:
-    """A value as JSON."""
+    """Encode a value as JSON."""
     return _ENCODER.encode(value)
 
 
-def _encode_said(value: object) -> bytes:
-    """What a client said, as it comes back to it, also with half a surrogate pair in it."""
+def _encode_echoed(value: object) -> bytes:
+    """Encode a value that is echoed to its sender, even if it has a lone surrogate."""
     try:
         return _ENCODER.encode(value)
     except UnicodeEncodeError:
         return json.dumps(value).encode()
 
 
-def reply_frame(  # the fields of the frame
+def reply_frame(
     version: Version, *, join_ref: Ref, ref: Ref, topic: str, status: str, response: object
 ) -> bytes:
-    """The answer to a frame; `response` is an object."""
+    """Encode the reply to a frame. `response` is an object."""
     payload = _ENCODER.encode({"status": status, "response": response})
-    return _whole(version, join_ref, ref, topic, "phx_reply", payload)
+    return _encode_frame(version, join_ref, ref, topic, "phx_reply", payload)
 
 
 def close_frame(version: Version, *, join_ref: Ref, topic: str) -> bytes:
-    """The channel is gone for good."""
-    return _whole(version, join_ref, join_ref, topic, CLOSE, b"{}")
+    """Encode `phx_close`, which ends a channel permanently."""
+    return _encode_frame(version, join_ref, join_ref, topic, CLOSE, b"{}")
 
 
 def error_frame(version: Version, *, join_ref: Ref, topic: str, reason: str) -> bytes:
-    """The channel is gone, and may be joined again."""
+    """Encode `phx_error`, which ends a channel but lets the client rejoin."""
     payload = _ENCODER.encode({"reason": reason})
-    return _whole(version, join_ref, join_ref, topic, ERROR, payload)
+    return _encode_frame(version, join_ref, join_ref, topic, ERROR, payload)
 
 
 def tail(version: Version, *, topic: str, event: str, payload: bytes) -> bytes:
-    """What a push has in common for all subscribers of a topic; `glue` makes a frame of it."""
+    """Encode the part of a push that all subscribers share. `push_frame` completes it."""
     if version is Version.V2:
         return b"".join(
             (b",null,", _ENCODER.encode(topic), b",", _ENCODER.encode(event), b",", payload, b"]")
@@ -333,41 +335,41 @@ def tail(version: Version, *, topic: str, event: str, payload: bytes) -> bytes:
     return _object(topic, event, payload, None)
 
 
-def glue(version: Version, join_ref: Ref, shared: bytes) -> bytes:
-    """One subscriber's push."""
+def push_frame(version: Version, join_ref: Ref, shared: bytes) -> bytes:
+    """Complete a shared push with one subscriber's `join_ref`."""
     if version is Version.V2:
         return b"[" + _ENCODER.encode(join_ref) + shared
     return shared
 
 
 def broadcast_frame(*, topic: str, event: str, payload: bytes) -> bytes:
-    """A broadcast of bytes, as a binary frame of version 2; the texts have 255 bytes at most."""
+    """Encode a binary broadcast in version 2. Topic and event have at most 255 bytes each."""
     texts = (topic.encode(), event.encode(), b"")
     sizes = bytes(len(text) for text in texts)
     return b"".join((bytes((_USER_BROADCAST,)), sizes, bytes((_RAW,)), *texts, payload))
 
 
-def _whole(  # the fields of the frame
+def _encode_frame(
     version: Version, join_ref: Ref, ref: Ref, topic: str, event: str, payload: bytes
 ) -> bytes:
     if version is Version.V1:
         return _object(topic, event, payload, ref)
-    head = _encode_said([join_ref, ref, topic, event])
+    head = _encode_echoed([join_ref, ref, topic, event])
     return b"".join((head[:-1], b",", payload, b"]"))
 
 
 def _object(topic: str, event: str, payload: bytes, ref: Ref) -> bytes:
-    # `ref` must be there even if it is null: the Python client's parser wants it.
+    # The Python client's parser requires `ref`, even if it is null.
     return b"".join(
         (
             b'{"topic":',
-            _encode_said(topic),
+            _encode_echoed(topic),
             b',"event":',
             _ENCODER.encode(event),
             b',"payload":',
             payload,
             b',"ref":',
-            _encode_said(ref),
+            _encode_echoed(ref),
             b"}",
         )
     )

@@ -1,12 +1,12 @@
-"""Rooms as Phoenix clients see them: keys with metas, states and netted diffs.
+"""Converts a room's snapshots and diffs to Phoenix's `presence_state` and `presence_diff`.
 
-A meta's `phx_ref` is a digest of the entry's ref and of what is shown of it. So it is the same at
-every gateway and after every reconnect; a change gives a new one; and a change that is taken back
-gives the old one again. A diff has the new metas in `joins` and the old ones in `leaves`, and no
-ref in both: the stock client applies leaves last, and would lose it.
+A meta's `phx_ref` is a digest of the entry's ref and visible content. It is therefore the same at
+every gateway and after every reconnect, and reverting a change restores it. A diff has the new
+metas in `joins` and the old ones in `leaves`. No ref is in both: the stock client applies leaves
+last and would lose the meta.
 
-All subscribers of a gateway hear the same frames of a room in the same order, so one picture per
-room serves them all. It begins with a snapshot and ends with the last subscriber.
+All of a gateway's subscribers to a room receive the same frames in the same order, so they share
+one view. The view starts with a snapshot and is dropped with the last subscriber.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ __all__ = [
 
 STATE: Final = "presence_state"
 DIFF: Final = "presence_diff"
-#: What stands in the frames of clients that take none above 1 MiB: the rest is for the envelope.
+#: The payload limit for clients that reject frames above 1 MiB. The rest is for the envelope.
 SMALL_FRAME_BYTES_MAX: Final = 1000 * 1024
-#: What a change costs besides its keys and metas.
+#: The overhead of a change, on top of its keys and metas.
 _CHANGE_BYTES: Final = 32
 
 _REF_PREFIX: Final = "phx_ref"
 _ESCAPE: Final = "~"
-#: Names that every JavaScript object has: as keys they throw in the handlers of older clients.
+#: Properties of every JavaScript object. As keys they make the handlers of older clients throw.
 _PROTOTYPE_NAMES: Final = frozenset(
     {
         "__defineGetter__",
@@ -63,7 +63,7 @@ _ENCODER: Final = msgspec.json.Encoder(order="deterministic")
 
 
 def presence_key(user: UserId) -> str:
-    """The key under which a user's metas stand; differs from the user's name only where it must.
+    """Return the key for a user's metas: the user id, escaped only if necessary.
 
     >>> presence_key(UserId("alice")), presence_key(UserId("constructor"))
     ('alice', '~constructor')
@@ -72,7 +72,7 @@ def presence_key(user: UserId) -> str:
 
 
 def cleaned(meta: Meta) -> Meta:
-    """A meta without what only the server may say.
+    """Return the meta without the fields that are reserved for the server.
 
     >>> cleaned({"mood": "fine", "phx_ref": "forged", "phx_ref_prev": "forged"})
     {'mood': 'fine'}
@@ -81,14 +81,14 @@ def cleaned(meta: Meta) -> Meta:
 
 
 def phx_ref(entry: Entry) -> str:
-    """The name of what is shown of an entry now."""
+    """Return the digest of an entry's ref and visible content."""
     status = [entry.status, entry.intent] if entry.intent else entry.status
-    shown = _ENCODER.encode([entry.ref, status, entry.device, cleaned(entry.meta)])
-    return hashlib.blake2b(shown, digest_size=9).hexdigest()
+    content = _ENCODER.encode([entry.ref, status, entry.device, cleaned(entry.meta)])
+    return hashlib.blake2b(content, digest_size=9).hexdigest()
 
 
-class _Shown(msgspec.Struct, frozen=True):
-    """One entry as it was told."""
+class _Published(msgspec.Struct, frozen=True):
+    """An entry as published to subscribers."""
 
     key: str
     since: int
@@ -96,119 +96,121 @@ class _Shown(msgspec.Struct, frozen=True):
     meta: Meta
 
     def encode(self, previous: str | None = None) -> bytes:
-        """The meta as JSON."""
+        """Encode the meta as JSON, with its refs."""
         refs = {"phx_ref": self.ref}
         if previous is not None:
             refs["phx_ref_prev"] = previous
         return _ENCODER.encode({**self.meta, **refs})
 
 
-def _shown(entry: Entry) -> _Shown:
-    # What the application says itself wins over what the gateway knows of the device.
-    known = {"status": entry.status, "device": entry.device}
+def _published(entry: Entry) -> _Published:
+    # The application's meta overrides the fields that the gateway adds.
+    defaults = {"status": entry.status, "device": entry.device}
     if entry.intent:
-        known["intent"] = entry.intent
-    meta = {**known, **cleaned(entry.meta)}
-    return _Shown(presence_key(entry.key), entry.since, phx_ref(entry), meta)
+        defaults["intent"] = entry.intent
+    meta = {**defaults, **cleaned(entry.meta)}
+    return _Published(presence_key(entry.key), entry.since, phx_ref(entry), meta)
 
 
 class _Change(msgspec.Struct, frozen=True):
-    """What happened to one key: a meta that came, one that went, or one in the place of another."""
+    """A change to one key: a meta was added, removed or replaced."""
 
     key: str
-    came: bytes | None = None
-    went: bytes | None = None
+    added: bytes | None = None
+    removed: bytes | None = None
 
     @property
     def size(self) -> int:
-        """About how many bytes it takes in a frame."""
-        return _CHANGE_BYTES + 2 * len(self.key) + len(self.came or b"") + len(self.went or b"")
+        """The approximate size in a frame, in bytes."""
+        return _CHANGE_BYTES + 2 * len(self.key) + len(self.added or b"") + len(self.removed or b"")
 
 
-class _Made(msgspec.Struct, frozen=True):
-    """What a message makes."""
+class _Update(msgspec.Struct, frozen=True):
+    """The state or diff that results from a message."""
 
     is_state: bool
     changes: list[_Change]
 
     def pushes(self, *, small: bool) -> list[tuple[str, bytes]]:
-        """Events and payloads; a single one unless the frames have to be small.
+        """Return the (event, payload) pairs: only one, unless frames must be `small`.
 
-        A state in parts is a state of the first of its metas, and then diffs in which the others
-        come. To a client that has a state already it looks as if those had been away.
+        A large state is split into a state with the first metas and diffs that add the rest. A
+        client that already has a state sees the rest leave and rejoin.
         """
         parts = _parts(self.changes) if small else [self.changes]
         found = [(DIFF, _diff_of(part)) for part in parts]
         if self.is_state:
-            found[0] = (STATE, _presences((one.key, one.came) for one in parts[0]))
+            found[0] = (STATE, _presences((one.key, one.added) for one in parts[0]))
         return found
 
 
 class _Room:
-    """One room, as all subscribers of this gateway know it."""
+    """The view of one room, shared by all its subscribers on this gateway."""
 
     def __init__(self) -> None:
         self.subscribers = 0
-        #: By the ref of the entry.
-        self.shown: dict[str, _Shown] = {}
-        self._gathered: dict[str, _Shown] = {}
-        #: The message that was taken in last, and what it makes, if anything.
+        #: Published entries by entry ref.
+        self.published: dict[str, _Published] = {}
+        self._partial_snapshot: dict[str, _Published] = {}
+        #: The last message applied, and the resulting update, if any.
         self._last: Snap | Diff | None = None
-        self._made: _Made | None = None
+        self._update: _Update | None = None
         self._tails: dict[tuple[Version, str, bool], list[tuple[str, bytes]]] = {}
 
-    def take(self, message: Snap | Diff) -> None:
-        """Takes a message in; once, however many subscribers hear it."""
+    def apply(self, message: Snap | Diff) -> None:
+        """Apply a message once, however many subscribers receive it."""
         if message is not self._last:
             self._last = message
             self._tails = {}
-            self._made = self._snap(message) if isinstance(message, Snap) else self._diff(message)
+            self._update = self._snap(message) if isinstance(message, Snap) else self._diff(message)
 
     def tails(self, version: Version, topic: str, *, small: bool) -> list[tuple[str, bytes]]:
-        """The shared parts of what it makes, for subscribers that spell the topic so."""
-        if self._made is None:
+        """Return the last update's events and shared frame parts for this spelling of the topic."""
+        if self._update is None:
             return []
         shared = self._tails.get((version, topic, small))
         if shared is None:
             shared = self._tails[version, topic, small] = [
                 (event, tail(version, topic=topic, event=event, payload=payload))
-                for event, payload in self._made.pushes(small=small)
+                for event, payload in self._update.pushes(small=small)
             ]
         return shared
 
-    def _snap(self, snap: Snap) -> _Made | None:
+    def _snap(self, snap: Snap) -> _Update | None:
         if snap.part == 0:
-            self._gathered = {}
-        self._gathered.update({entry.ref: _shown(entry) for entry in snap.state})
+            self._partial_snapshot = {}
+        self._partial_snapshot.update({entry.ref: _published(entry) for entry in snap.state})
         if not snap.last:
             return None
-        self.shown, self._gathered = self._gathered, {}
+        self.published, self._partial_snapshot = self._partial_snapshot, {}
         return self._state()
 
-    def _diff(self, diff: Diff) -> _Made | None:
+    def _diff(self, diff: Diff) -> _Update | None:
         changes: list[_Change] = []
         for entry in (*diff.joins, *diff.updates):
-            new, old = _shown(entry), self.shown.get(entry.ref)
-            self.shown[entry.ref] = new
+            new, old = _published(entry), self.published.get(entry.ref)
+            self.published[entry.ref] = new
             if old is None:
-                changes.append(_Change(new.key, came=new.encode()))
+                changes.append(_Change(new.key, added=new.encode()))
             elif old.ref != new.ref:
-                changes.append(_Change(new.key, came=new.encode(old.ref), went=old.encode()))
+                changes.append(_Change(new.key, added=new.encode(old.ref), removed=old.encode()))
         for leave in diff.leaves:
-            gone = self.shown.pop(leave.ref, None)
+            gone = self.published.pop(leave.ref, None)
             if gone is not None:
-                changes.append(_Change(gone.key, went=gone.encode()))
+                changes.append(_Change(gone.key, removed=gone.encode()))
         if diff.resumed:
             return self._state()
-        return _Made(is_state=False, changes=changes) if changes else None
+        return _Update(is_state=False, changes=changes) if changes else None
 
-    def _state(self) -> _Made:
-        shown = sorted(self.shown.values(), key=lambda shown: (shown.since, shown.ref))
-        return _Made(is_state=True, changes=[_Change(one.key, came=one.encode()) for one in shown])
+    def _state(self) -> _Update:
+        published = sorted(self.published.values(), key=lambda one: (one.since, one.ref))
+        return _Update(
+            is_state=True, changes=[_Change(one.key, added=one.encode()) for one in published]
+        )
 
 
 class Rooms:
-    """The pictures of all rooms that Phoenix clients of one gateway are in."""
+    """Keeps a view of each room that has Phoenix subscribers on this gateway."""
 
     def __init__(self) -> None:
         self._rooms: dict[tuple[Namespace, str], _Room] = {}
@@ -217,14 +219,14 @@ class Rooms:
         return len(self._rooms)
 
     def open(self, namespace: Namespace, room: str) -> None:
-        """One subscriber more."""
+        """Add a subscriber."""
         self._rooms.setdefault((namespace, room), _Room()).subscribers += 1
 
     def release(self, namespace: Namespace, room: str) -> None:
-        """One subscriber less; with the last one, what is known of the room goes."""
-        picture = self._rooms[namespace, room]
-        picture.subscribers -= 1
-        if picture.subscribers == 0:
+        """Remove a subscriber, and drop the room's view with the last one."""
+        view = self._rooms[namespace, room]
+        view.subscribers -= 1
+        if view.subscribers == 0:
             del self._rooms[namespace, room]
 
     def push(
@@ -236,13 +238,13 @@ class Rooms:
         topic: str,
         small: bool = False,
     ) -> list[tuple[str, bytes]]:
-        """The events that a message makes and their shared parts.
+        """Apply a message and return the resulting events with their shared frame parts.
 
-        With `small`, of at most `SMALL_FRAME_BYTES_MAX` bytes each.
+        With `small`, each payload has at most `SMALL_FRAME_BYTES_MAX` bytes.
         """
-        picture = self._rooms[namespace, message.topic]
-        picture.take(message)
-        return picture.tails(version, topic, small=small)
+        view = self._rooms[namespace, message.topic]
+        view.apply(message)
+        return view.tails(version, topic, small=small)
 
 
 def _parts(changes: list[_Change]) -> list[list[_Change]]:
@@ -258,8 +260,8 @@ def _parts(changes: list[_Change]) -> list[list[_Change]]:
 
 
 def _diff_of(changes: list[_Change]) -> bytes:
-    joins = _presences((one.key, one.came) for one in changes)
-    leaves = _presences((one.key, one.went) for one in changes)
+    joins = _presences((one.key, one.added) for one in changes)
+    leaves = _presences((one.key, one.removed) for one in changes)
     return b'{"joins":' + joins + b',"leaves":' + leaves + b"}"
 
 

@@ -1,4 +1,4 @@
-"""What a frame from a client is refused with."""
+"""The error for an invalid client frame."""
 
 from __future__ import annotations
 
@@ -8,21 +8,21 @@ from typing import Final
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.errors import PresenceError
 
-__all__ = ["HALF_PAIR", "FrameRefused", "why_no_json"]
+__all__ = ["LONE_SURROGATE", "FrameRefused", "json_error_reason"]
 
-#: Said of a text that no UTF-8 can carry.
-HALF_PAIR: Final = (
-    r"a text has half of a surrogate pair, such as \ud83d; write both halves, or the character"
+#: The message for a string that UTF-8 cannot encode.
+LONE_SURROGATE: Final = (
+    r"a string has half of a surrogate pair, such as \ud83d; write both halves, or the character"
 )
 
 
 class FrameRefused(PresenceError):
-    """A frame that cannot be taken; what it asked for has certainly not happened.
+    """A frame was refused and had no effect.
 
     Attributes:
-        code: Why, for programs.
-        message: What is wrong, where, and what is allowed; for people.
-        id: The request id of the frame, as far as it could be read.
+        code: The machine-readable cause.
+        message: A human-readable account of what is wrong, where, and what is allowed.
+        id: The frame's request id, if it could be read.
     """
 
     definite = True
@@ -37,18 +37,18 @@ class FrameRefused(PresenceError):
         return f"{self.code}: {self.message}"
 
 
-def why_no_json(data: str | bytes, error: Exception) -> str:
-    """Names what is wrong with JSON that `msgspec` refuses with this error.
+def json_error_reason(data: str | bytes, error: Exception) -> str:
+    """Return a clear reason for JSON that `msgspec` refused with `error`.
 
-    Of half a surrogate pair it says that the input was truncated, and of NaN, which Python writes,
-    that a character is invalid.
+    `msgspec` reports a lone surrogate as truncated input, and NaN, which Python's `json` writes, as
+    an invalid character.
     """
-    strange: list[str] = []
+    constants: list[str] = []
     try:
-        read = json.loads(data, parse_constant=strange.append)
-        json.dumps(read, ensure_ascii=False).encode()
+        parsed = json.loads(data, parse_constant=constants.append)
+        json.dumps(parsed, ensure_ascii=False).encode()
     except UnicodeEncodeError:
-        return HALF_PAIR
+        return LONE_SURROGATE
     except (ValueError, RecursionError):
         pass
-    return f"{strange[0]} is no JSON value" if strange else str(error)
+    return f"{constants[0]} is not a JSON value" if constants else str(error)

@@ -1,7 +1,7 @@
-"""The bodies of requests over HTTP: JSON objects, judged as the frames that would ask the same.
+"""Decodes the JSON bodies of HTTP requests and validates them like the equivalent frames.
 
-Unlike frames they are refused for a field that is not known: whoever writes a request by hand
-learns of a slip of the pen at once, and nothing is done by half.
+Unlike a frame, a body with an unknown field is refused. A typo in a handwritten request is then
+reported immediately, and no request is applied in part.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from presence_actors.core.vocabulary import ErrorCode, Hello, Intent, Set
 from presence_actors.errors import ConfigError
 from presence_actors.wire.identifiers import plain_text
 from presence_actors.wire.native import decode_client, encode_client
-from presence_actors.wire.native_messages import NamedTwice, once
-from presence_actors.wire.refusals import FrameRefused, why_no_json
+from presence_actors.wire.native_messages import DuplicateField, unique_fields
+from presence_actors.wire.refusals import FrameRefused, json_error_reason
 
 __all__ = [
     "HeartbeatBody",
@@ -49,79 +49,79 @@ __all__ = [
 Body = TypeVar("Body", bound=msgspec.Struct)
 
 _REF_CHARACTERS: Final = 16
-#: A number without a unit counts milliseconds. A shorter choice than this was meant in seconds.
+#: A number without a unit is in milliseconds. An intent shorter than this was meant in seconds.
 _BARE_MS_MIN: Final = 1_000
-#: Begins what `msgspec` says of a field that is not known.
+#: The start of `msgspec`'s error for an unknown field.
 _UNKNOWN: Final = "Object contains unknown field"
 
 
 class PresenceBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What a device without a socket shows; all of it, so what is not named is not so."""
+    """The complete presence of a device without a socket. Omitted fields take their defaults."""
 
     rooms: dict[str, Meta] = {}
     status: str = "online"
     device: str = "web"
-    #: How long this holds if nothing more comes; such as `90s`. Default: three beats.
+    #: How long the presence lasts without renewal, such as `90s`. Default: three heartbeats.
     lease: str | None = None
 
 
 class HeartbeatBody(PresenceBody, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The same, said by the device itself."""
+    """The complete presence of a device without a socket, sent by the device itself."""
 
-    #: What the device calls itself among those of its user, always the same.
+    #: A stable name that distinguishes the device from the user's other devices.
     session: str
 
 
 class IntentBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What a user shows on all devices; an empty status takes the choice back."""
+    """The status that a user shows on all devices. An empty status clears the intent."""
 
     status: str
     text: str = ""
     emoji: str = ""
-    #: When it ends by itself: a time, or from now on, such as `30m`. Never both.
+    #: The expiry: either a time (`until`) or a duration such as `30m` (`for`).
     until: int | None = None
     lasting: str | None = msgspec.field(default=None, name="for")
 
 
 def decode_body(data: bytes, kind: type[Body]) -> Body:
-    """A body of this kind.
+    """Decode a body of the given type.
 
     Raises:
-        FrameRefused: It is none, or too big to be read.
+        FrameRefused: The body is invalid or too big.
     """
     if len(data) > CLIENT_FRAME_BYTES_MAX:
         raise FrameRefused(
             ErrorCode.TOO_BIG,
-            f"the body has more than {CLIENT_FRAME_BYTES_MAX} bytes, which is all that is allowed",
+            f"the body exceeds the limit of {CLIENT_FRAME_BYTES_MAX} bytes",
         )
     if not data.strip():
-        raise FrameRefused(ErrorCode.BAD_FRAME, "the body is empty; it is to be JSON")
+        raise FrameRefused(ErrorCode.BAD_FRAME, "the body is empty; it must be JSON")
     try:
         body = msgspec.json.decode(data, type=kind)
-        json.loads(data, object_pairs_hook=once)
-    except NamedTwice as twice:
+        json.loads(data, object_pairs_hook=unique_fields)
+    except DuplicateField as duplicate:
         raise FrameRefused(
-            ErrorCode.BAD_FRAME, f"the body: the field {twice} comes twice"
-        ) from twice
+            ErrorCode.BAD_FRAME, f"the body: the field {duplicate} appears twice"
+        ) from duplicate
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-        words = f"the body: {why_no_json(data, error)}"
-        if _UNKNOWN in words:
-            words += f"; known are {', '.join(kind.__struct_encode_fields__)}"
-        raise FrameRefused(ErrorCode.BAD_FRAME, words) from error
+        reason = f"the body: {json_error_reason(data, error)}"
+        if _UNKNOWN in reason:
+            reason += f"; expected one of {', '.join(kind.__struct_encode_fields__)}"
+        raise FrameRefused(ErrorCode.BAD_FRAME, reason) from error
     return body
 
 
 def presence_of(body: PresenceBody, user: UserId, session: str, *, lease_ms: int) -> Publish:
-    """What the body of a device asks.
+    """Convert a presence body to a `Publish` command.
 
     Args:
-        body: What it shows.
-        user: Whose it is.
-        session: What the device calls itself.
-        lease_ms: How long it holds where the body does not say.
+        body: The device's presence.
+        user: The device's user.
+        session: The device's session name.
+        lease_ms: The lease to use if the body gives none.
 
     Raises:
-        FrameRefused: It cannot be asked so.
+        FrameRefused: The body or the session name is invalid.
     """
     if len(body.rooms) > ROOMS_PER_SESSION_MAX:
         raise FrameRefused(
@@ -143,78 +143,78 @@ def presence_of(body: PresenceBody, user: UserId, session: str, *, lease_ms: int
                 ErrorCode.BAD_FRAME,
                 f"lease is {lease_ms} ms; give {CARRIED_LEASE_MS_MIN} to {CARRIED_LEASE_MS_MAX} ms",
             )
-    named = http_session_id(str(checked.session))
-    return Publish(user, named, checked.status, checked.device, rooms, lease_ms)
+    session_id = http_session_id(str(checked.session))
+    return Publish(user, session_id, checked.status, checked.device, rooms, lease_ms)
 
 
 def session_named(name: str) -> SessionId:
-    """The session of a device that calls itself so.
+    """Return the id of the HTTP session with this name.
 
     Raises:
-        FrameRefused: None can.
+        FrameRefused: The name is invalid.
     """
     hello = cast("Hello", decode_client(encode_client(Hello(session=SessionId(name)))))
     return http_session_id(str(hello.session))
 
 
 def heartbeat_of(body: HeartbeatBody, user: UserId, *, lease_ms: int) -> Publish:
-    """What a device asks for itself.
+    """Convert a device's own heartbeat to a `Publish` command.
 
     Raises:
-        FrameRefused: It cannot be asked so.
+        FrameRefused: The body is invalid.
     """
     return presence_of(body, user, body.session, lease_ms=lease_ms)
 
 
 def intent_of(body: IntentBody, wall: WallMs) -> Intent:
-    """The choice that a body asks for.
+    """Convert a body to an `Intent`.
 
     Raises:
-        FrameRefused: It cannot be chosen.
+        FrameRefused: The body is invalid.
     """
     until = body.until
     if body.lasting is not None:
         if until is not None:
             raise FrameRefused(ErrorCode.BAD_FRAME, "give until, or for, not both")
-        until = wall + _lasting_ms(body.lasting)
+        until = wall + _duration_ms(body.lasting)
     intent = Intent(status=body.status, text=body.text, emoji=body.emoji, until=until)
     return cast("Intent", decode_client(encode_client(intent)))
 
 
 def kick_text(text: str | None) -> str:
-    """Why, in words for the user.
+    """Validate the reason that is shown to a kicked user.
 
     Raises:
-        FrameRefused: They cannot be shown.
+        FrameRefused: The text is too long or has a control character.
     """
     return plain_text(text or "", what="reason", characters_max=TEXT_CHARACTERS_MAX)
 
 
 def is_ref(text: str) -> bool:
-    """Whether an entry can have this ref."""
+    """Return whether the text has the format of an entry's ref."""
     return len(text) == _REF_CHARACTERS and set(text) <= set("0123456789abcdef")
 
 
 def ref_of(text: str) -> str:
-    """The ref of an entry, as answers have it.
+    """Validate an entry's ref, in the format that responses use.
 
     Raises:
-        FrameRefused: It is none.
+        FrameRefused: The text is not a ref.
     """
     if not is_ref(text):
         raise FrameRefused(
             ErrorCode.BAD_FRAME,
-            f"{text[:ID_CHARACTERS_MAX]!r} is no ref; give that of an entry, such as "
+            f"{text[:ID_CHARACTERS_MAX]!r} is not a valid ref; give an entry's ref, such as "
             "0123456789abcdef",
         )
     return text
 
 
 def span_of(name: str, text: str) -> int:
-    """Milliseconds of a span in a request.
+    """Parse a duration in a request and return it in milliseconds.
 
     Raises:
-        FrameRefused: It is none.
+        FrameRefused: The text is not a duration.
     """
     try:
         return parse_duration(name, text[:40])
@@ -222,7 +222,7 @@ def span_of(name: str, text: str) -> int:
         raise FrameRefused(ErrorCode.BAD_FRAME, str(error)) from error
 
 
-def _lasting_ms(text: str) -> int:
+def _duration_ms(text: str) -> int:
     span_ms = span_of("for", text)
     if text.strip().isdigit() and 0 < span_ms < _BARE_MS_MIN:
         raise FrameRefused(

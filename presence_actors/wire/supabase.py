@@ -1,18 +1,18 @@
-"""One connection of a Supabase Realtime client: Phoenix channels with events of their own.
+"""Translates one Supabase Realtime connection: Phoenix channels with Supabase's own events.
 
 ::
 
     phx_join      params.config: presence, broadcast, postgres_changes
     presence      track (Set), untrack (Unset)
-    broadcast     said to all who listen in the room (Broadcast)
+    broadcast     sent to all listeners in the room (Broadcast)
     access_token  a newer token
 
-A channel listens from its join on, and hears who is in the room unless it says that it does not
-want to. It shows itself when it tracks, and not before. A topic `realtime:lobby` is the room
-`room:lobby` of everybody else.
+A joined channel receives broadcasts, and also presence unless it opts out. The client appears in
+the room only once it tracks. The topic `realtime:lobby` is the room `room:lobby` of other
+protocols.
 
-The key under which a client shows itself is the user of its token. The `key` of its config is what
-this device is known by when it comes back (core/gateway/derived_sessions.py).
+A client's presence key is the user of its token. The `key` in its config only identifies the device
+on a reconnect (core/gateway/derived_sessions.py).
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from presence_actors.core.vocabulary import (
     Sub,
     Unset,
 )
-from presence_actors.wire.phoenix_channels import Channel, Channels, is_stale, rejoined
+from presence_actors.wire.phoenix_channels import Channel, Channels, is_stale, join_ref_of
 from presence_actors.wire.phoenix_claims import Claims, checked_meta, fields_of
 from presence_actors.wire.phoenix_frames import (
     BROADCAST,
@@ -48,12 +48,12 @@ from presence_actors.wire.phoenix_frames import (
     Version,
     decode_frame,
     encode_json,
-    glue,
+    push_frame,
     tail,
 )
 from presence_actors.wire.phoenix_presence import Rooms
 from presence_actors.wire.refusals import FrameRefused
-from presence_actors.wire.supabase_broadcasts import PREFIX, Hall, channel_room, spoken
+from presence_actors.wire.supabase_broadcasts import PREFIX, Hall, channel_room, checked_broadcast
 from presence_actors.wire.turns import Introduction, Turn
 
 __all__ = ["SupabaseDialog", "Verify", "is_key", "room_of"]
@@ -63,31 +63,32 @@ _CONTROL_TOPIC: Final = "phoenix"
 _UNMATCHED: Final = "unmatched topic"
 _GRANTED: Final[dict[str, list[object]]] = {"postgres_changes": []}
 _EXPIRED: Final = "the token has expired: join with a newer one"
-_NO_USER: Final = "the apikey says nothing of a user: join with an access_token"
+_NO_USER: Final = "the apikey does not identify a user: join with an access_token"
+#: The golden frames contain this text, so it must not change.
 _NO_CHANGES: Final = "postgres_changes are not spoken here: this gateway has no database"
-_NO_REPLAY: Final = "replay is not spoken here: broadcasts are kept nowhere"
-_NO_REPLICATION: Final = "replication_ready is not spoken here: this gateway has no database"
+_NO_REPLAY: Final = "replay is not supported: broadcasts are not stored"
+_NO_REPLICATION: Final = "replication_ready is not supported: this gateway has no database"
 _NOT_PRIVATE: Final = (
-    "private channels are not spoken here: every token of a namespace opens all of its channels"
+    "private channels are not supported: every token of a namespace opens all of its channels"
 )
 
 
 class Verify(Protocol):
-    """Tells who the bearer of a token is; raises `FrameRefused`."""
+    """Verifies tokens."""
 
     def __call__(self, token: str) -> Identity:
-        """Who it is."""
+        """Return the token's identity, or raise `FrameRefused`."""
         ...
 
 
 def room_of(topic: str) -> str:
-    """The room of a channel's topic.
+    """Return the room for a channel's topic.
 
     >>> room_of("realtime:lobby")
     'room:lobby'
 
     Raises:
-        FrameRefused: It is the topic of no room.
+        FrameRefused: The topic does not name a room.
     """
     if not topic.startswith(PREFIX):
         raise FrameRefused(ErrorCode.NOT_JOINED, _UNMATCHED)
@@ -95,14 +96,14 @@ def room_of(topic: str) -> str:
 
 
 def is_key(token: str) -> bool:
-    """Whether it is a key of a project, which says nothing of a user."""
+    """Return whether the token is a project's API key, which identifies no user."""
     return token.startswith(_KEY_PREFIXES)
 
 
 class _Config(msgspec.Struct, frozen=True, kw_only=True):
-    """What a join asks for."""
+    """The options of a join."""
 
-    hears_presence: bool
+    wants_presence: bool
     key: str
     wants_acks: bool
     wants_echoes: bool
@@ -110,19 +111,19 @@ class _Config(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SupabaseDialog:
-    """One connection.
+    """Keeps the protocol state of one Supabase connection.
 
     Args:
-        version: Of the framing.
-        identity: Who it is, by the token with which it connected; None if that has expired.
-        params: The parameters of the socket's address.
-        rooms: What all connections of this gateway share, with those of Phoenix.
-        hall: What all connections of this gateway share.
-        verify: Tells who the bearer of a newer token is.
-        small_frames: Whether it is Python's client, which takes no frame above 1 MiB.
+        version: The frame format.
+        identity: The identity from the URL's token; None if that has expired or names no user.
+        params: The query parameters of the socket URL.
+        rooms: Room state shared by all Supabase and Phoenix connections of this gateway.
+        broadcasts: Encoded broadcasts shared by all connections of this gateway.
+        verify: Verifies tokens that the client sends later.
+        small_frames: Whether this is the Python client, which rejects frames above 1 MiB.
 
     Raises:
-        FrameRefused: A parameter cannot be taken.
+        FrameRefused: A parameter is invalid.
     """
 
     def __init__(
@@ -140,10 +141,10 @@ class SupabaseDialog:
         self._identity = identity
         self._token = params.get("apikey", "")
         self._claims = Claims.of(params)
-        self._hall = hall
+        self._broadcasts = hall
         self._verify = verify
         self._is_python = small_frames
-        #: What the client is known by, once it has joined a channel.
+        #: Identifies the client across connections. Set by the first join.
         self._family: str | None = None
         self._introduced = False
         self._channels = Channels(
@@ -153,13 +154,13 @@ class SupabaseDialog:
             small_frames=small_frames,
         )
 
-    # What the client says.
+    # Frames from the client.
 
     def receive(self, data: str | bytes) -> Turn:
-        """A text frame came in, or a binary one as bytes.
+        """Handle a text frame (str) or a binary frame (bytes).
 
         Raises:
-            FrameRefused: It cannot even be answered.
+            FrameRefused: The frame is too malformed to reply to.
         """
         frame = decode_frame(self._version, data)
         if frame.refusal is not None:
@@ -176,7 +177,7 @@ class SupabaseDialog:
         channel = self._channel_of(frame.topic)
         if channel is None and isinstance(frame.payload, Spoken):
             channel = self._channels.joined_with(frame.join_ref)
-            frame = frame if channel is None else _widened(frame, frame.payload, channel)
+            frame = frame if channel is None else _repair_broadcast(frame, frame.payload, channel)
         if frame.event == "phx_leave":
             return self._leave(frame, channel)
         if channel is None:
@@ -189,11 +190,11 @@ class SupabaseDialog:
             return self._channels.refuse(frame, refused.message, channel)
 
     def closed(self) -> None:
-        """The connection is gone."""
+        """Release all channels after the connection has closed."""
         self._channels.forget_all()
 
     def _heartbeat(self, frame: Frame) -> Turn:
-        # Python's client sends no ref, and waits for an answer with none.
+        # The Python client sends no ref but still expects a reply, also without a ref.
         return self._channels.accept(frame)
 
     def _push(self, frame: Frame, channel: Channel) -> Turn:
@@ -209,7 +210,7 @@ class SupabaseDialog:
 
     def _join(self, frame: Frame) -> Turn:
         channels = self._channels
-        frame = msgspec.structs.replace(frame, join_ref=rejoined(frame))
+        frame = msgspec.structs.replace(frame, join_ref=join_ref_of(frame))
         turn = Turn()
         try:
             room = room_of(frame.topic)
@@ -222,16 +223,16 @@ class SupabaseDialog:
             return channels.refuse(frame, refused.message)
         if old is not None:
             if self._version is not Version.V1:
-                # There a client may take it for the end of the channel that it has just joined.
-                turn.frames.append(channels.closing(old))
-            turn.messages += channels.give_up(old)
-        self._take(identity, turn)
+                # A version 1 client could apply this close to the channel that it has just joined.
+                turn.frames.append(channels.encode_close(old))
+            turn.messages += channels.close(old)
+        self._adopt_identity(identity, turn)
         channel = channels.open(frame.topic, room, frame.join_ref, frame.ref)
         channel.wants_acks, channel.wants_echoes = config.wants_acks, config.wants_echoes
         turn.introduction = self._introduction(room, config.key)
         channel.is_listening = True
         turn.messages.append(Listen(id=channels.ask("join", channel, frame.ref), topic=room))
-        if config.hears_presence:
+        if config.wants_presence:
             channels.subscribe(channel)
             turn.messages.append(Sub(id=channels.ask("join", channel, frame.ref), topics=[room]))
         return turn
@@ -243,10 +244,10 @@ class SupabaseDialog:
             return Turn()
         turn = self._channels.accept(frame, channel)
         if not self._is_python or self._version is not Version.V1:
-            # Clients for Swift and Kotlin wait for it. Python's would take it for the end of the
-            # channel that it has joined since, of which version 1 says nothing.
-            turn.frames.append(self._channels.closing(channel))
-        turn.messages = self._channels.give_up(channel, left=True)
+            # The Swift and Kotlin clients wait for `phx_close`. The Python client would apply it to
+            # a join_ref_of channel, because version 1 has no `join_ref` in this frame.
+            turn.frames.append(self._channels.encode_close(channel))
+        turn.messages = self._channels.close(channel, left=True)
         return turn
 
     def _presence(self, frame: Frame, channel: Channel) -> Turn:
@@ -259,51 +260,52 @@ class SupabaseDialog:
                 if not channel.is_subscribed:
                     channels.subscribe(channel)
                     turn.messages.append(Sub(topics=[channel.room]))
-                channel.shown = meta
+                channel.tracked = meta
                 request = channels.ask("track", channel, frame.ref)
                 turn.messages.append(Set(id=request, topic=channel.room, meta=meta))
                 return turn
             case "untrack":
-                # Also if it has tracked nothing: it may have, before it lost its connection.
-                channel.shown = None
+                # Sent even if nothing is tracked: an earlier connection may have left an entry.
+                channel.tracked = None
                 request = channels.ask("untrack", channel, frame.ref)
                 return Turn(messages=[Unset(id=request, topic=channel.room)])
             case _:
-                return channels.refuse(frame, "presence has the events track and untrack", channel)
+                return channels.refuse(frame, "a presence event must be track or untrack", channel)
 
     def _broadcast(self, frame: Frame, channel: Channel) -> Turn:
-        said = spoken(frame.payload, topic=channel.topic)
+        broadcast = checked_broadcast(frame.payload, topic=channel.topic)
         request: int | None = None
         if channel.wants_acks and frame.ref is not None:
             request = self._channels.ask("broadcast", channel, frame.ref)
-        word = Broadcast(
+        message = Broadcast(
             topic=channel.room,
-            event=said.event,
-            payload=said.payload,
-            binary=said.binary,
+            event=broadcast.event,
+            payload=broadcast.payload,
+            binary=broadcast.binary,
             echo=channel.wants_echoes,
             id=request,
         )
-        return Turn(messages=[word])
+        return Turn(messages=[message])
 
     def _access_token(self, frame: Frame, channel: Channel) -> Turn:
-        """A newer token; nobody waits for an answer. A bad one ends the channel, and says why."""
+        """Apply a newer token, without a reply. A bad token closes the channel with a reason."""
         fields = fields_of(frame.payload, "the payload of access_token")
         turn = Turn()
         try:
-            self._take(self._identify(_token(fields)), turn)
+            self._adopt_identity(self._identify(_token(fields)), turn)
         except FrameRefused as refused:
-            turn.frames += self._dismissal(channel, refused.message)
-            turn.messages += self._channels.give_up(channel)
+            turn.frames += self._close_with_error(channel, refused.message)
+            turn.messages += self._channels.close(channel)
         else:
             turn.introduction = self._introduction(channel.room)
         return turn
 
     def _identify(self, token: str | None) -> Identity | None:
-        """Who comes with this token; None if it is known already, or says nothing of a user.
+        """Return the token's identity, or None if the token is absent, unchanged or an API key.
 
         Raises:
-            FrameRefused: It is refused, or of another namespace, where the rooms are others.
+            FrameRefused: The token is invalid or for another namespace, or the connection would be
+                left without an identity.
         """
         if token is None or token == self._token or is_key(token):
             if self._identity is None:
@@ -315,23 +317,23 @@ class SupabaseDialog:
         if self._introduced and identity.namespace != self._channels.namespace:
             raise FrameRefused(
                 ErrorCode.FORBIDDEN,
-                f"this connection is of namespace {self._channels.namespace!r}: open another one",
+                f"this connection is in namespace {self._channels.namespace!r}: open another one",
             )
         self._token = token
         return identity
 
-    def _take(self, identity: Identity | None, turn: Turn) -> None:
-        """The client is known by a newer token; if that is another user's, its channels go on.
+    def _adopt_identity(self, identity: Identity | None, turn: Turn) -> None:
+        """Adopt the identity of a newer token. If the user changes, the channels carry over.
 
-        So clients do that connect with one key for all, and have somebody sign in later.
+        This happens when a client connects with a shared key and a user signs in later.
         """
         if identity is None:
             return
         turn.identity = identity
         if self._introduced and self._identity is not None and identity.user != self._identity.user:
             self._introduced = False
-            # Whoever it was is gone, and all that was there of it.
-            turn.messages = self._channels.begin_anew()
+            # The previous user's session ends, along with its entries and subscriptions.
+            turn.messages = self._channels.restore_all()
         self._identity, self._channels.namespace = identity, identity.namespace
 
     def _introduction(self, room: str, key: str = "") -> Introduction | None:
@@ -341,36 +343,36 @@ class SupabaseDialog:
         self._family = self._family or self._claims.family(key)
         return Introduction(family=self._family, device=self._claims.device, topic=room, meta={})
 
-    # What the machine says.
+    # Messages from the machine.
 
     def hear(self, message: ServerMessage) -> Turn:
-        """The machine has something for this client."""
+        """Translate a message from the machine for this client."""
         match message:
             case Ok(id=int(request)):
                 return self._channels.granted(request, joined=_GRANTED)
             case Err(id=int(request)):
                 return self._channels.denied(request, message)
             case Err(code=ErrorCode.KICKED):
-                return Turn(frames=self._channels.dismiss())
+                return Turn(frames=self._channels.close_all())
             case Snap() | Diff():
-                return self._channels.told(message)
+                return self._channels.publish(message)
             case _:
-                # Our own words for what this protocol has none for: welcome, view, goaway, ...
+                # This protocol has no equivalent of welcome, view, goaway and the like.
                 return Turn()
 
-    def hear_said(self, said: Said) -> Turn:
-        """Somebody said something in a room."""
-        channel = self._channels.get(said.topic.partition("/")[2])
+    def hear_said(self, broadcast: Said) -> Turn:
+        """Translate a broadcast for this client, if it has joined the room."""
+        channel = self._channels.get(broadcast.topic.partition("/")[2])
         if channel is None or channel.missing:
             return Turn()
-        made = self._hall.frame(said, version=self._version, topic=channel.topic)
-        if made is None:
+        encoded = self._broadcasts.frame(broadcast, version=self._version, topic=channel.topic)
+        if encoded is None:
             return Turn()
-        if said.binary:
-            return Turn(frames=[made], binary=True)
-        return Turn(frames=[glue(self._version, channel.join_ref, made)])
+        if broadcast.binary:
+            return Turn(frames=[encoded], binary=True)
+        return Turn(frames=[push_frame(self._version, channel.join_ref, encoded)])
 
-    # Small things.
+    # Helpers.
 
     def _channel_of(self, topic: str) -> Channel | None:
         try:
@@ -378,22 +380,25 @@ class SupabaseDialog:
         except FrameRefused:
             return None
 
-    def _dismissal(self, channel: Channel, message: str) -> list[bytes]:
-        words = {"extension": "system", "status": "error", "message": message}
-        payload = encode_json({**words, "channel": channel.topic.removeprefix(PREFIX)})
+    def _close_with_error(self, channel: Channel, message: str) -> list[bytes]:
+        fields = {"extension": "system", "status": "error", "message": message}
+        payload = encode_json({**fields, "channel": channel.topic.removeprefix(PREFIX)})
         shared = tail(self._version, topic=channel.topic, event="system", payload=payload)
-        return [glue(self._version, channel.join_ref, shared), self._channels.closing(channel)]
+        return [
+            push_frame(self._version, channel.join_ref, shared),
+            self._channels.encode_close(channel),
+        ]
 
 
-def _widened(frame: Frame, said: Spoken, channel: Channel) -> Frame:
-    """A broadcast whose topic has one byte for each character, as it was meant.
+def _repair_broadcast(frame: Frame, broadcast: Spoken, channel: Channel) -> Frame:
+    """Restore the topic and event of a broadcast written with one byte per character.
 
-    So realtime-js before 2.111 writes it, but counts an emoji as two. Then the event begins too
-    early, and zeros fill the end.
+    realtime-js before 2.111 writes such frames, but counts an emoji as two bytes. The event then
+    starts too early, and its end is padded with zeros.
     """
-    event = (frame.topic + said.event)[len(channel.topic) :].rstrip("\0")
-    said = msgspec.structs.replace(said, event=event)
-    return msgspec.structs.replace(frame, topic=channel.topic, payload=said)
+    event = (frame.topic + broadcast.event)[len(channel.topic) :].rstrip("\0")
+    broadcast = msgspec.structs.replace(broadcast, event=event)
+    return msgspec.structs.replace(frame, topic=channel.topic, payload=broadcast)
 
 
 def _config(payload: object) -> _Config:
@@ -410,8 +415,8 @@ def _config(payload: object) -> _Config:
         raise FrameRefused(ErrorCode.BAD_FRAME, _NOT_PRIVATE)
     key = presence.get("key")
     return _Config(
-        # Clients that are older than the switch want to hear it.
-        hears_presence=_flag(presence.get("enabled"), default=True),
+        # Clients that predate this option expect presence.
+        wants_presence=_flag(presence.get("enabled"), default=True),
         key=key if isinstance(key, str) else "",
         wants_acks=_flag(broadcast.get("ack"), default=False),
         wants_echoes=_flag(broadcast.get("self"), default=False),
@@ -425,7 +430,7 @@ def _part(fields: dict[str, object], name: str) -> dict[str, object]:
 
 
 def _flag(value: object, *, default: bool) -> bool:
-    """A switch, which some clients write as a text."""
+    """Parse a boolean option, which some clients send as a string."""
     if isinstance(value, str):
         return value.lower() == "true"
     return value if isinstance(value, bool) else default

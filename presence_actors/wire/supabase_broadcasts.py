@@ -1,10 +1,10 @@
-"""Broadcasts in Supabase's dialect: what a client says, and the frames in which others hear it.
+"""Validates Supabase broadcasts and encodes them for their recipients.
 
-A payload is JSON, which everybody hears as text, or bytes, which go in binary frames to clients of
-version 2; version 1 has no way to say bytes, so its clients do not hear them.
+A JSON payload is delivered in text frames. A binary payload is delivered in binary frames, and only
+to version 2 clients, because version 1 has no binary frames.
 
-What is said once is encoded once: only the `join_ref`, at the very start of a text frame, is a
-subscriber's own.
+Each broadcast is encoded once: only the `join_ref` at the start of a text frame differs between
+subscribers.
 """
 
 from __future__ import annotations
@@ -27,122 +27,133 @@ from presence_actors.wire.phoenix_frames import (
     encode_json,
     tail,
 )
-from presence_actors.wire.refusals import FrameRefused, why_no_json
+from presence_actors.wire.refusals import FrameRefused, json_error_reason
 
-__all__ = ["POSTED_MAX", "PREFIX", "Hall", "broadcast_of", "channel_room", "posted", "spoken"]
+__all__ = [
+    "POSTED_MAX",
+    "PREFIX",
+    "Hall",
+    "broadcast_of",
+    "channel_room",
+    "checked_broadcast",
+    "posted",
+]
 
 PREFIX: Final = "realtime:"
-#: Broadcasts in one request. Beyond: HTTP 400.
+#: The maximum number of broadcasts in one request. More get HTTP 400.
 POSTED_MAX: Final = BROADCASTS_PER_SECOND_MAX
 
 _DECODER: Final = msgspec.json.Decoder()
-#: What clients may ask for a broadcast, and why they do not get it.
-_UNKEPT: Final = {
-    "persist": "persist is not spoken here: broadcasts are kept nowhere",
-    "private": "private broadcasts are not spoken here: every token of a namespace hears them",
+#: Unsupported broadcast options, with their error messages.
+_UNSUPPORTED: Final = {
+    "persist": "persist is not supported: broadcasts are not stored",
+    "private": "private broadcasts are not supported: every token of a namespace receives them",
 }
 
 
-def spoken(payload: object, *, topic: str) -> Spoken:
-    """The broadcast in the payload of a frame: a text's fields, or what a binary frame brought.
+def checked_broadcast(payload: object, *, topic: str) -> Spoken:
+    """Validate the broadcast in the payload of a text or binary frame.
 
-    JSON comes out as we write it ourselves, so that nobody hears what a parser may stumble over.
+    JSON is re-encoded, so that recipients get nothing that their parsers may fail on.
 
     Raises:
-        FrameRefused: It can be said to nobody.
+        FrameRefused: The broadcast is invalid.
     """
     if isinstance(payload, Spoken):
-        _check_wishes(_decoded(payload.metadata.encode() or b"{}", "the metadata"))
-        said = (
+        _check_options(_decoded(payload.metadata.encode() or b"{}", "the metadata"))
+        broadcast = (
             payload
             if payload.binary
             else _json(payload.event, _decoded(payload.payload, "the payload"))
         )
     else:
         fields = fields_of(payload, "the payload of a broadcast")
-        _check_wishes(fields)
+        _check_options(fields)
         event = fields.get("event")
         if not isinstance(event, str):
-            raise FrameRefused(ErrorCode.BAD_FRAME, "a broadcast has an event, which is a string")
-        said = _json(event, fields.get("payload", {}))
-    if len(said.event.encode()) > TEXT_BYTES_MAX:
+            raise FrameRefused(ErrorCode.BAD_FRAME, "the event of a broadcast must be a string")
+        broadcast = _json(event, fields.get("payload", {}))
+    if len(broadcast.event.encode()) > TEXT_BYTES_MAX:
         raise FrameRefused(
-            ErrorCode.TOO_LONG, f"the event of a broadcast has at most {TEXT_BYTES_MAX} bytes"
+            ErrorCode.TOO_LONG, f"the event of a broadcast may have at most {TEXT_BYTES_MAX} bytes"
         )
-    if said.binary and len(topic.encode()) > TEXT_BYTES_MAX:
+    if broadcast.binary and len(topic.encode()) > TEXT_BYTES_MAX:
         raise FrameRefused(
             ErrorCode.TOO_LONG,
-            f"bytes can be said in rooms whose name has at most {TEXT_BYTES_MAX} bytes",
+            f"a binary broadcast requires a topic of at most {TEXT_BYTES_MAX} bytes",
         )
-    return said
+    return broadcast
 
 
 def posted(body: bytes) -> list[Broadcast]:
-    """The broadcasts in the body of a request: ``{"messages": [{topic, event, payload}]}``.
+    """Decode the broadcasts in a request body: ``{"messages": [{topic, event, payload}]}``.
 
     Raises:
-        FrameRefused: One of them can be said to nobody; then none is.
+        FrameRefused: Any broadcast is invalid. None is sent in that case.
     """
     messages = fields_of(_decoded(body, "the body"), "the body").get("messages")
     if not isinstance(messages, list) or not 0 < len(messages) <= POSTED_MAX:
         raise FrameRefused(
-            ErrorCode.BAD_FRAME, f"the body has a list of 1 to {POSTED_MAX} messages"
+            ErrorCode.BAD_FRAME, f"the body must have a list of 1 to {POSTED_MAX} messages"
         )
-    said: list[Broadcast] = []
+    broadcasts: list[Broadcast] = []
     for message in messages:
         fields = fields_of(message, "a message")
         topic = fields.get("topic")
         if not isinstance(topic, str):
-            raise FrameRefused(ErrorCode.BAD_FRAME, "a message has a topic, which is a string")
-        said.append(broadcast_of(topic, fields))
-    return said
+            raise FrameRefused(ErrorCode.BAD_FRAME, "the topic of a message must be a string")
+        broadcasts.append(broadcast_of(topic, fields))
+    return broadcasts
 
 
 def channel_room(name: str) -> str:
-    """The room of a channel of this name.
+    """Return the room for a channel name.
 
-    Topics of users are our own affair: to these clients `user:42` is a name like any other.
+    Supabase clients have no user topics, so `user:42` is an ordinary room name.
 
     >>> channel_room("lobby"), channel_room("room:lobby"), channel_room("user:42")
     ('room:lobby', 'room:lobby', 'room:user:42')
 
     Raises:
-        FrameRefused: No room can be called so.
+        FrameRefused: The name is invalid.
     """
     return room_topic(ROOM + name if name.startswith(USER) else name)
 
 
 def broadcast_of(topic: str, payload: object) -> Broadcast:
-    """A broadcast of somebody who has joined no channel; the prefix of the topic may be left out.
+    """Build a broadcast that is sent without joining a channel. The topic's prefix is optional.
 
     Raises:
-        FrameRefused: It can be said to nobody.
+        FrameRefused: The broadcast is invalid.
     """
     name = topic.removeprefix(PREFIX)
-    said = spoken(payload, topic=PREFIX + name)
+    broadcast = checked_broadcast(payload, topic=PREFIX + name)
     return Broadcast(
-        topic=channel_room(name), event=said.event, payload=said.payload, binary=said.binary
+        topic=channel_room(name),
+        event=broadcast.event,
+        payload=broadcast.payload,
+        binary=broadcast.binary,
     )
 
 
-def _check_wishes(fields: object) -> None:
-    """Raises `FrameRefused` if the client relies on what a broadcast does not get here."""
-    wishes = cast("dict[str, object]", fields) if isinstance(fields, dict) else {}
-    for name, why in _UNKEPT.items():
-        if wishes.get(name) not in (None, False, "false"):
-            raise FrameRefused(ErrorCode.BAD_FRAME, why)
+def _check_options(fields: object) -> None:
+    """Raise `FrameRefused` if the client requests an unsupported option."""
+    options = cast("dict[str, object]", fields) if isinstance(fields, dict) else {}
+    for name, reason in _UNSUPPORTED.items():
+        if options.get(name) not in (None, False, "false"):
+            raise FrameRefused(ErrorCode.BAD_FRAME, reason)
 
 
 def _decoded(data: bytes, what: str) -> object:
     try:
         return _DECODER.decode(data)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-        words = f"{what} of the broadcast is no JSON: {why_no_json(data, error)}"
-        raise FrameRefused(ErrorCode.BAD_FRAME, words) from error
+        reason = f"{what} of the broadcast is not valid JSON: {json_error_reason(data, error)}"
+        raise FrameRefused(ErrorCode.BAD_FRAME, reason) from error
 
 
 def _json(event: str, payload: object) -> Spoken:
-    # One level for the list around it: a payload may be no object at all.
+    # The payload may be a scalar, so wrap it in a list and allow one more level.
     check_readable([payload], "a broadcast", depth_max=BROADCAST_DEPTH_MAX + 1)
     try:
         event.encode()
@@ -152,35 +163,38 @@ def _json(event: str, payload: object) -> Spoken:
 
 
 class Hall:
-    """The frames of what was said last; one for all connections of a gateway."""
+    """Caches the encodings of the latest broadcast for all connections of a gateway."""
 
     def __init__(self) -> None:
         self._last: Said | None = None
-        self._made: dict[tuple[Version, str], bytes] = {}
+        self._encoded: dict[tuple[Version, str], bytes] = {}
 
-    def frame(self, said: Said, *, version: Version, topic: str) -> bytes | None:
-        """What subscribers that spell the topic so have in common; None if it cannot be said.
+    def frame(self, broadcast: Said, *, version: Version, topic: str) -> bytes | None:
+        """Encode a broadcast for this version and topic spelling. Return None if impossible.
 
-        For text it is the shared part, which `glue` makes a frame of; for bytes it is the frame.
+        A binary broadcast gives a whole frame. A JSON broadcast gives the shared part, which
+        `push_frame` completes.
         """
-        if said.binary and (version is Version.V1 or len(topic.encode()) > TEXT_BYTES_MAX):
-            return None  # The one who spoke may have a shorter name for the room.
-        if said is not self._last:
-            self._last, self._made = said, {}
-        made = self._made.get((version, topic))
-        if made is None:
-            made = self._made[version, topic] = _made(said, version=version, topic=topic)
-        return made
+        if broadcast.binary and (version is Version.V1 or len(topic.encode()) > TEXT_BYTES_MAX):
+            return None  # The sender may use a shorter spelling of the topic.
+        if broadcast is not self._last:
+            self._last, self._encoded = broadcast, {}
+        encoded = self._encoded.get((version, topic))
+        if encoded is None:
+            encoded = self._encoded[version, topic] = _encode(
+                broadcast, version=version, topic=topic
+            )
+        return encoded
 
 
-def _made(said: Said, *, version: Version, topic: str) -> bytes:
-    if said.binary:
-        return broadcast_frame(topic=topic, event=said.event, payload=said.payload)
+def _encode(broadcast: Said, *, version: Version, topic: str) -> bytes:
+    if broadcast.binary:
+        return broadcast_frame(topic=topic, event=broadcast.event, payload=broadcast.payload)
     pieces = (
         b'{"type":"broadcast","event":',
-        encode_json(said.event),
+        encode_json(broadcast.event),
         b',"payload":',
-        said.payload,
+        broadcast.payload,
         b"}",
     )
     return tail(version, topic=topic, event=BROADCAST, payload=b"".join(pieces))

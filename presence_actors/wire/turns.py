@@ -1,4 +1,4 @@
-"""What a dialog asks its driver for: frames out, messages in."""
+"""The output of a dialog: frames for the client and messages for the machine."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ __all__ = ["Introduction", "Turn"]
 
 
 class Introduction(msgspec.Struct, frozen=True, kw_only=True):
-    """Enough to tell which session a guest carries on."""
+    """The data from which the gateway derives a guest's session."""
 
     family: str
     device: Device
@@ -20,15 +20,15 @@ class Introduction(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Turn(msgspec.Struct, kw_only=True):
-    """What one frame, or one message, leads to; in this order."""
+    """The result of one frame or message. The driver applies the fields in order."""
 
-    #: To the client.
+    #: Frames for the client.
     frames: list[bytes] = []
-    #: Whether those are binary frames, and no text.
+    #: Whether the frames are binary.
     binary: bool = False
-    #: Who the client is now, since it has shown a newer token.
+    #: The client's identity, if it has presented a newer token.
     identity: Identity | None = None
-    #: Before the first of the messages, once in a connection.
+    #: Precedes the first message of a connection, and the first after a change of user.
     introduction: Introduction | None = None
-    #: To the machine.
+    #: Messages for the machine.
     messages: list[ClientMessage | Talk] = []

@@ -1,8 +1,8 @@
-"""What the golden frames say: for each file, the message that it must decode to for ever.
+"""The message that each golden frame must always decode to.
 
-A new kind of frame gets an entry here, and its file by ``python -m tests.golden.regenerate``.
-A file that a release has shipped is never written again: if its test fails, old clients (or a node
-of the release before) fail, too.
+For a new kind of frame, add an entry here and run ``python -m tests.golden.regenerate``. Never
+rewrite a file that a release has shipped: if its test fails, so do old clients and nodes of the
+previous release.
 """
 
 from typing import Final

@@ -1,4 +1,4 @@
-"""What the golden peer frames say; see `tests.golden.frames`."""
+"""The messages of the golden peer frames; see `tests.golden.frames`."""
 
 from typing import Final
 

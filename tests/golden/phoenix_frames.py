@@ -1,6 +1,6 @@
-"""What the golden frames of Phoenix clients say, and a conversation that makes those of a gateway.
+"""The golden frames of Phoenix clients, and an exchange that produces the gateway's.
 
-See frames.py for how they are written; once a release has shipped them they stay.
+See frames.py for how the files are written. Released files must not change.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ CLIENT_V1: Final = {
 
 
 def encoded(version: Version, frame: Frame) -> dict[str, object] | list[object]:
-    """The frame as a client of this version would say it."""
+    """Return the JSON value that a client of this version sends for the frame."""
     if version is Version.V1:
         return {
             "topic": frame.topic,
@@ -59,7 +59,7 @@ def encoded(version: Version, frame: Frame) -> dict[str, object] | list[object]:
 
 
 def server_frames(version: Version) -> dict[str, bytes]:
-    """What a gateway says in a short conversation, by the names of the golden files."""
+    """Return the gateway's frames in a short exchange, by golden file name."""
     return dict(_conversation(version))
 
 

@@ -1,6 +1,6 @@
 """Write the golden frames that do not exist yet: ``python -m tests.golden.regenerate``.
 
-With ``--replace`` also those that exist. Do that only for frames that no release has shipped.
+``--replace`` also overwrites existing files. Use it only for frames that no release has shipped.
 """
 
 import sys
@@ -19,7 +19,7 @@ FOLDER = Path(__file__).parent
 
 
 def main() -> None:
-    """Write them."""
+    """Write the golden files and print their paths."""
     contents: dict[Path, bytes] = {}
     for name, said in NATIVE_CLIENT.items():
         contents[FOLDER / "native-v1" / f"client-{name}.json"] = (

@@ -1,6 +1,6 @@
-"""A conversation that makes the golden frames of Supabase clients, and of a gateway with them.
+"""The golden frames of Supabase clients, and an exchange that produces the gateway's.
 
-See frames.py for how they are written; once a release has shipped them they stay.
+See frames.py for how the files are written. Released files must not change.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ CLIENT_V2: Final[dict[str, list[object]]] = {
     ],
     "access-token": ["1", "5", LOBBY, "access_token", {"access_token": "default/alice"}],
 }
-#: Its name in the folder of version 2.
+#: The name of the only binary frame, in the folder of version 2.
 SERVER_BINARY: Final = "broadcast-bytes"
 
 
 def encoded(version: Version, frame: list[object]) -> bytes:
-    """The frame as a client of this version would say it."""
+    """Encode the frame as a client of this version does."""
     join_ref, ref, topic, event, payload = frame
     value: object = frame
     if version is Version.V1:
@@ -56,7 +56,7 @@ def encoded(version: Version, frame: list[object]) -> bytes:
 
 
 def server_frames(version: Version) -> dict[str, bytes]:
-    """What a gateway says in a short conversation, by the names of the golden files."""
+    """Return the gateway's frames in a short exchange, by golden file name."""
     return dict(_conversation(version))
 
 

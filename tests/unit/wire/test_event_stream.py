@@ -1,4 +1,4 @@
-"""Events as readers of streams split them: by lines, whatever is in the data."""
+"""Tests server-sent events by splitting them into lines, as their readers do."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from presence_actors.wire.refusals import FrameRefused
 
 
 def fields(event: bytes) -> dict[str, str]:
-    """The fields of one event; there must be exactly one."""
+    """Parse exactly one event into its fields."""
     assert event.endswith(b"\n\n")
     lines = event.decode()[:-2].split("\n")
     pairs = [line.partition(": ") for line in lines]
@@ -40,15 +40,14 @@ def test_no_text_of_a_client_can_make_an_event_of_its_own(text: str) -> None:
         assert msgspec.json.decode(found["data"], type=type(message)) == message
 
 
-def test_an_event_says_what_a_frame_says() -> None:
+def test_an_event_has_the_native_frame_as_its_data() -> None:
     """Its name is the type of the frame."""
     event = EventAdapter().encode(Err(code=ErrorCode.TOO_MANY, message="too many"))
     assert event == b'event: err\ndata: {"type":"err","code":"too_many","message":"too many"}\n\n'
     assert fields(EventAdapter().encode(Goaway(reason="restart")))["event"] == "goaway"
 
 
-def test_what_is_no_message_has_events_of_its_own() -> None:
-    """From where to go on, why it ends, and when to come again."""
+def test_cursor_close_and_retry_have_their_own_events() -> None:
     assert fields(mark_event("gQA~1f")) == {"id": "gQA~1f", "event": "mark", "data": "{}"}
     assert fields(close_event(1012, "drain")) == {
         "event": "close",
@@ -57,7 +56,6 @@ def test_what_is_no_message_has_events_of_its_own() -> None:
     assert retry_event(2_000) == b"retry: 2000\n\n"
 
 
-def test_nothing_can_be_said_on_a_stream() -> None:
-    """It is for listening."""
+def test_an_event_stream_refuses_input() -> None:
     with pytest.raises(FrameRefused):
         EventAdapter().decode("{}")

@@ -1,4 +1,4 @@
-"""How ids may be spelt, and that two spellings that look the same are the same."""
+"""Tests the validation and normalisation of ids."""
 
 import pytest
 
@@ -15,12 +15,11 @@ def test_an_id_that_is_fine_stays_as_it_is() -> None:
 
 
 def test_two_spellings_that_look_the_same_become_one() -> None:
-    """An e with a combining diaeresis and the one letter are the same user."""
+    """An e with a combining diaeresis equals the precomposed letter."""
     assert identifier("Zoe\u0308", what="user") == identifier("Zo\u00eb", what="user")
 
 
-def test_the_length_is_that_of_the_one_spelling() -> None:
-    """What is long only because of how it was typed is not too long."""
+def test_length_is_measured_after_normalisation() -> None:
     assert len(identifier("e\u0308" * ID_CHARACTERS_MAX, what="user")) == ID_CHARACTERS_MAX
 
 
@@ -39,7 +38,7 @@ def test_the_length_is_that_of_the_one_spelling() -> None:
     ],
 )
 def test_a_bad_id_is_refused_by_name(text: str, code: ErrorCode) -> None:
-    """The refusal says which field it is about."""
+    """The refusal names the field."""
     with pytest.raises(FrameRefused) as refused:
         identifier(text, what="users[3]")
     assert refused.value.code is code
@@ -58,7 +57,7 @@ def test_the_prefix_does_not_count_towards_the_length() -> None:
     assert room_topic(name) == room_topic(f"room:{name}")
 
 
-def test_nobody_may_be_in_the_topic_of_a_user() -> None:
+def test_a_user_topic_cannot_be_joined() -> None:
     """`user:` topics are written by the gateway alone."""
     with pytest.raises(FrameRefused) as refused:
         room_topic("user:alice")
@@ -71,8 +70,8 @@ def test_a_room_without_a_name_is_refused() -> None:
         room_topic("room:")
 
 
-def test_what_is_watched_is_sorted_into_rooms_and_users_each_once() -> None:
-    """Order is kept, doubles go, and `user:bob` among the topics is the user bob."""
+def test_a_subscription_is_split_into_rooms_and_users() -> None:
+    """Order is kept, duplicates are dropped, and the topic `user:bob` is the user bob."""
     rooms, users = split_watched(
         ["design", "room:lobby", "user:bob", "lobby", "room:design"], ["alice", "bob", "alice"]
     )
@@ -80,7 +79,7 @@ def test_what_is_watched_is_sorted_into_rooms_and_users_each_once() -> None:
     assert users == ["alice", "bob"]
 
 
-def test_a_text_for_people_may_be_empty_but_not_long() -> None:
+def test_plain_text_may_be_empty_but_not_long() -> None:
     """The limit is in characters, after normalisation."""
     assert plain_text("", what="text", characters_max=3) == ""
     assert plain_text("e\u0308" * 3, what="text", characters_max=3) == "ë" * 3

@@ -1,4 +1,4 @@
-"""The native protocol: each frame, each way to get one wrong, and that nothing else comes out."""
+"""Tests the native protocol with valid, invalid and arbitrary frames."""
 
 import json
 import re
@@ -55,7 +55,7 @@ LONG = "x" * (ID_CHARACTERS_MAX + 1)
 
 
 def refusal(frame: object) -> FrameRefused:
-    """What a frame is refused with; a text as it is, anything else as JSON."""
+    """Return the refusal of a frame. Anything but str and bytes is first encoded as JSON."""
     text = frame if isinstance(frame, str | bytes) else json.dumps(frame)
     with pytest.raises(FrameRefused) as refused:
         decode_client(text)
@@ -63,14 +63,14 @@ def refusal(frame: object) -> FrameRefused:
 
 
 def nested(levels: int) -> object:
-    """Objects in objects, so many levels deep."""
+    """Return objects nested this many levels deep."""
     value: object = 1
     for _ in range(levels):
         value = {"a": value}
     return value
 
 
-# --- each frame ---------------------------------------------------------------------------------
+# --- valid frames -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("name", NATIVE_CLIENT)
@@ -83,14 +83,14 @@ def test_a_golden_frame_of_a_client_decodes_for_ever(name: str) -> None:
 
 @pytest.mark.parametrize("name", NATIVE_SERVER)
 def test_a_golden_frame_of_a_gateway_decodes_for_ever(name: str) -> None:
-    """A client of today understands a gateway of the release before."""
+    """A current client can read the frames of an older gateway."""
     frame = (GOLDEN / f"server-{name}.json").read_text(encoding="utf-8")
     assert decode_server(frame) == NATIVE_SERVER[name]
     assert decode_server(encode_server(NATIVE_SERVER[name])) == NATIVE_SERVER[name]
 
 
 def test_the_document_shows_each_golden_frame_and_no_other() -> None:
-    """What an author of a client copies from docs/protocol.md is what the tests run."""
+    """The examples that client authors copy from docs/protocol.md are tested."""
     document = (GOLDEN.parents[2] / "docs" / "protocol.md").read_text(encoding="utf-8")
     blocks = re.findall(r"^```json\n(.*?)^```$", document, re.MULTILINE | re.DOTALL)
     shown = [line for block in blocks for line in block.splitlines()]
@@ -99,7 +99,6 @@ def test_the_document_shows_each_golden_frame_and_no_other() -> None:
 
 
 def test_each_golden_file_is_checked() -> None:
-    """No file lies there that no test reads."""
     expected = {f"client-{name}.json" for name in NATIVE_CLIENT} | {
         f"server-{name}.json" for name in NATIVE_SERVER
     }
@@ -107,13 +106,12 @@ def test_each_golden_file_is_checked() -> None:
 
 
 def test_each_kind_of_frame_has_a_golden_example() -> None:
-    """A new frame without an example does not get in."""
     assert {type(message) for message in NATIVE_CLIENT.values()} == set(get_args(ClientMessage))
     assert {type(message) for message in NATIVE_SERVER.values()} == set(get_args(ServerMessage))
 
 
-def test_the_adapter_is_the_two_functions_of_a_gateway() -> None:
-    """The edge asks every protocol for the same two."""
+def test_the_adapter_decodes_and_encodes() -> None:
+    """The edge uses these two methods for every protocol."""
     adapter = NativeAdapter()
     message = NATIVE_SERVER["ok"]
     assert adapter.decode('{"type":"bye"}') == NATIVE_CLIENT["bye"]
@@ -126,7 +124,7 @@ def test_bytes_and_text_are_read_alike() -> None:
 
 
 def test_a_field_that_is_not_known_is_ignored() -> None:
-    """A newer client may say more than this gateway understands."""
+    """A newer client may send additional fields."""
     assert decode_client('{"type":"ping","t":1,"new":[1]}') == Ping(t=1)
     heard = decode_server('{"type":"pong","t":1,"server_ms":2,"new":{}}')
     assert heard == Pong(t=1, server_ms=WallMs(2))
@@ -141,7 +139,9 @@ def test_a_field_that_is_not_known_is_ignored() -> None:
         ('{"type":"intent","status":"online"}', Intent()),
     ],
 )
-def test_a_frame_means_what_its_author_meant(frame: str, meant: ClientMessage) -> None:
+def test_negative_ages_and_the_online_intent_are_normalised(
+    frame: str, meant: ClientMessage
+) -> None:
     assert decode_client(frame) == meant
 
 
@@ -166,11 +166,10 @@ def test_topics_come_out_with_their_prefix_and_each_once() -> None:
 
 
 def test_a_hello_may_repeat_the_version() -> None:
-    """It is then checked once more."""
     assert decode_client(json.dumps({"type": "hello", "version": VERSION})) == Hello()
 
 
-# --- each way to get one wrong ------------------------------------------------------------------
+# --- invalid frames -----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -187,7 +186,7 @@ def test_a_hello_may_repeat_the_version() -> None:
         pytest.param('{"type":7}', id="a type that is a number"),
         pytest.param('{"type":"ping","t":NaN}', id="NaN"),
         pytest.param('{"type":"ping","t":Infinity}', id="Infinity"),
-        pytest.param('{"type":"ping","t":1e999}', id="a number beyond all"),
+        pytest.param('{"type":"ping","t":1e999}', id="a number that overflows"),
         pytest.param('{"type":"ping","t":9223372036854775808}', id="an integer of 65 bits"),
         pytest.param('{"type":"patch","topic":"a","meta":{"b":[-9007199254740992]}}', id="inexact"),
         pytest.param('{"type":"ping","t":1,"t":2}', id="a field twice"),
@@ -197,7 +196,7 @@ def test_a_hello_may_repeat_the_version() -> None:
         pytest.param('{"type":"set","topic":5}', id="a topic that is a number"),
         pytest.param('{"type":"set","topic":"a","meta":[]}', id="a meta that is a list"),
         pytest.param('{"type":"sub","topics":"a"}', id="topics that are no list"),
-        pytest.param('{"type":"sub","topics":[1]}', id="a topic among them that is none"),
+        pytest.param('{"type":"sub","topics":[1]}', id="a number among the topics"),
         pytest.param('{"type":"sub","id":{}}', id="an id that is an object"),
         pytest.param('{"type":"patch","topic":"a"}', id="a patch without meta"),
         pytest.param('{"type":"patch","meta":{}}', id="a patch without topic"),
@@ -207,9 +206,9 @@ def test_a_hello_may_repeat_the_version() -> None:
         pytest.param('{"type":"set","topic":"a\\u0000"}', id="a control character"),
         pytest.param('{"type":"set","topic":""}', id="an empty topic"),
         pytest.param('{"type":"set","topic":"a","meta":{"b":"\\ud800"}}', id="half a pair"),
-        pytest.param('{"type":"set","status":"offline"}', id="a status of the fold"),
-        pytest.param('{"type":"hello","status":"busy"}', id="a status that is none"),
-        pytest.param('{"type":"hello","intent":{"status":"busy"}}', id="a choice that is none"),
+        pytest.param('{"type":"set","status":"offline"}', id="a status that only users have"),
+        pytest.param('{"type":"hello","status":"busy"}', id="an unknown status"),
+        pytest.param('{"type":"hello","intent":{"status":"busy"}}', id="bad intent in hello"),
         pytest.param('{"type":"hello","device":""}', id="an empty device"),
         pytest.param('{"type":"hello","device":"a\\nb"}', id="a device of two lines"),
         pytest.param('{"type":"hello","session":""}', id="an empty session"),
@@ -217,18 +216,18 @@ def test_a_hello_may_repeat_the_version() -> None:
         pytest.param(f'{{"type":"hello","resume":{RESUME_MAX + 1}}}', id="a resume too great"),
         pytest.param('{"type":"hello","resume":true}', id="a resume that is no number"),
         pytest.param('{"type":"hello","caps":[""]}', id="an empty capability"),
-        pytest.param('{"type":"intent","status":"sleepy"}', id="an intent that is none"),
+        pytest.param('{"type":"intent","status":"sleepy"}', id="an unknown intent"),
         pytest.param('{"type":"intent","until":-5}', id="an end before 1970"),
         pytest.param('{"type":"intent","until":1798054453}', id="an end in seconds"),
         pytest.param('{"type":"set","topic":"a","since":281474976710656}', id="a since of 49 bits"),
-        pytest.param("[" * 60_000, id="nested beyond all"),
+        pytest.param("[" * 60_000, id="nested too deep"),
         pytest.param(b'{"type":"\xff"}', id="no UTF-8"),
         pytest.param("\ud800", id="no Unicode"),
         pytest.param('{"type":"ping","t":' + "1" * 5_000 + "}", id="a number of 5,000 digits"),
     ],
 )
-def test_what_is_no_proper_frame_is_a_bad_frame(frame: str) -> None:
-    """Each is answered with a sentence that says what is wrong."""
+def test_a_malformed_frame_is_refused_as_bad_frame(frame: str) -> None:
+    """Each refusal has an explanatory message."""
     refused = refusal(frame)
     assert refused.code is ErrorCode.BAD_FRAME
     assert len(refused.message) > 10
@@ -239,7 +238,7 @@ def test_what_is_no_proper_frame_is_a_bad_frame(frame: str) -> None:
     [(0, "seconds"), (1_798_054_453, "seconds"), (1_798_054_453_000_000, "microseconds")],
 )
 def test_an_end_in_another_unit_is_refused_and_names_the_right_one(until: int, other: str) -> None:
-    """It would be over at once, or never."""
+    """The intent would expire immediately or never."""
     assert refusal({"type": "intent", "status": "dnd", "until": until}).message == (
         f"until is {until}; give milliseconds since 1 January 1970, and not {other}"
     )
@@ -290,7 +289,7 @@ def test_a_meta_may_be_nested_to_the_limit_and_not_deeper() -> None:
     assert refusal(frame).code is ErrorCode.BAD_FRAME
 
 
-def test_one_frame_may_watch_so_many_and_no_more() -> None:
+def test_subscriptions_per_frame_are_limited() -> None:
     """Topics and users count together."""
     names = [f"n{index}" for index in range(SUBSCRIPTIONS_PER_CONNECTION_MAX)]
     assert isinstance(decode_client(json.dumps({"type": "sub", "users": names})), Sub)
@@ -305,8 +304,7 @@ def test_a_client_may_name_few_capabilities() -> None:
     assert refused.code is ErrorCode.TOO_MANY
 
 
-def test_an_unknown_type_is_named_and_cut() -> None:
-    """A long one does not come back whole."""
+def test_an_unknown_type_is_truncated_in_the_refusal() -> None:
     refused = refusal({"type": "y" * 5_000})
     assert refused.code is ErrorCode.UNKNOWN_TYPE
     assert "yyyy" in refused.message
@@ -314,8 +312,7 @@ def test_an_unknown_type_is_named_and_cut() -> None:
 
 
 @pytest.mark.parametrize("version", [0, 2, "1", None, [1]])
-def test_another_version_is_refused_with_what_is_spoken(version: object) -> None:
-    """The client learns what to connect with."""
+def test_a_version_refusal_names_the_supported_subprotocol(version: object) -> None:
     refused = refusal({"type": "hello", "version": version})
     assert refused.code is ErrorCode.BAD_VERSION
     assert SUBPROTOCOL in refused.message
@@ -334,12 +331,12 @@ def test_the_topic_of_a_user_is_for_watching_only(kind: str) -> None:
     ids=str,
 )
 def test_a_refusal_names_the_request_where_it_can(id_: object, expected: object) -> None:
-    """So the client knows which of its requests it was."""
+    """The client can then match the refusal to its request."""
     assert refusal({"type": "set", "id": id_, "topic": 5}).id == expected
 
 
-def test_a_client_that_talks_to_something_else_hears_so() -> None:
-    """An error says what came and what to check, and names no frame."""
+def test_a_frame_of_another_protocol_raises_in_the_client() -> None:
+    """The error suggests checking the address."""
     for frame in ("<html>", '{"type":"pong"}', "[]", '{"no":"type"}', b"\xff", "[" * 9_000):
         with pytest.raises(RemoteProtocolError, match="presence gateway"):
             decode_server(frame)
@@ -357,7 +354,7 @@ def test_the_errors_that_end_a_connection_do_so_by_their_code() -> None:
     }
 
 
-# --- whatever comes -----------------------------------------------------------------------------
+# --- arbitrary input ----------------------------------------------------------------------------
 
 JSON_VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=20),
@@ -396,7 +393,7 @@ NEARLY_FRAMES = st.builds(
 
 
 def decode_or_refuse(frame: str | bytes) -> None:
-    """A frame gives a message that can be encoded again, or a refusal, and nothing else."""
+    """Check that a frame is either refused or decodes to a message that round-trips."""
     refused: FrameRefused | None = None
     message: ClientMessage | None = None
     try:
@@ -408,31 +405,30 @@ def decode_or_refuse(frame: str | bytes) -> None:
         assert len(refused.message) < 1_000
     if message is not None:
         assert decode_client(encode_client(message)) == message
-        # What is accepted can be carried on in MessagePack, too.
+        # An accepted message must also be encodable in MessagePack.
         msgspec.msgpack.encode(message)
 
 
 @given(st.text())
 def test_any_text_is_a_message_or_a_refusal(text: str) -> None:
-    """Nothing that a client can say ends the gateway."""
+    """No client input can crash the gateway."""
     decode_or_refuse(text)
 
 
 @given(st.binary())
 def test_any_bytes_are_a_message_or_a_refusal(data: bytes) -> None:
-    """As above, for what is not even text."""
     decode_or_refuse(data)
 
 
 @given(NEARLY_FRAMES)
 def test_any_object_is_a_message_or_a_refusal(frame: dict[str, object]) -> None:
-    """As above, for what looks right at first sight."""
+    """These objects have valid types and field names, but arbitrary values."""
     decode_or_refuse(json.dumps(frame))
 
 
 @given(st.text() | st.binary() | JSON_VALUES.map(json.dumps))
 def test_whatever_a_gateway_sends_is_a_message_or_a_protocol_error(frame: str | bytes) -> None:
-    """Nothing that a gateway can say ends the client."""
+    """No gateway output can crash the client."""
     try:
         decode_server(frame)
     except RemoteProtocolError:
@@ -441,7 +437,7 @@ def test_whatever_a_gateway_sends_is_a_message_or_a_protocol_error(frame: str | 
 
 @given(st.dictionaries(st.text(), JSON_VALUES, max_size=3))
 def test_a_snapshot_comes_back_as_it_was_sent(meta: dict[str, object]) -> None:
-    """Whatever an application puts into its meta, as far as JSON can hold it."""
+    """Any meta that the gateway accepts survives the round trip."""
     try:
         frame = json.dumps({"type": "set", "topic": "a", "meta": meta})
         said = decode_client(frame)

@@ -1,4 +1,4 @@
-"""The native protocol in MessagePack: the frames of the JSON one, judged alike."""
+"""Tests that the MessagePack encoding has the same frames and validation as JSON."""
 
 import contextlib
 import json
@@ -28,7 +28,7 @@ GOLDEN = Path(__file__).parents[2] / "golden" / "native-v1-msgpack"
 
 
 def refusal(frame: bytes) -> FrameRefused:
-    """What a frame is refused with."""
+    """Return the refusal of a frame."""
     with pytest.raises(FrameRefused) as refused:
         decode_client(frame)
     return refused.value
@@ -44,14 +44,13 @@ def test_a_golden_frame_of_a_client_decodes_for_ever(name: str) -> None:
 
 @pytest.mark.parametrize("name", NATIVE_SERVER)
 def test_a_golden_frame_of_a_gateway_decodes_for_ever(name: str) -> None:
-    """A client of today understands a gateway of the release before."""
+    """A current client can read the frames of an older gateway."""
     frame = (GOLDEN / f"server-{name}.bin").read_bytes()
     assert decode_server(frame) == NATIVE_SERVER[name]
     assert decode_server(encode_server(NATIVE_SERVER[name])) == NATIVE_SERVER[name]
 
 
 def test_each_golden_file_is_checked() -> None:
-    """No file lies there that no test reads."""
     expected = {f"client-{name}.bin" for name in NATIVE_CLIENT} | {
         f"server-{name}.bin" for name in NATIVE_SERVER
     }
@@ -66,7 +65,6 @@ def test_a_frame_has_the_fields_of_its_sibling_in_json(name: str) -> None:
 
 
 def test_the_adapter_takes_binary_frames_only() -> None:
-    """Who agreed on MessagePack and sends text is told so."""
     adapter = MsgpackAdapter()
     assert adapter.binary
     assert adapter.decode(encode_client(NATIVE_CLIENT["bye"])) == NATIVE_CLIENT["bye"]
@@ -77,10 +75,10 @@ def test_the_adapter_takes_binary_frames_only() -> None:
 
 
 def test_a_heartbeat_is_read_with_and_without_its_time() -> None:
-    """The short way for the most frequent frame ends where the long one does."""
+    """The fast path gives the same result as the full parser."""
     for t in (None, 0, 7, 1.5, 2**40):
         assert decode_client(encode_client(Ping(t=t))) == Ping(t=t)
-    # Not the short way: the fields in another order, and one more.
+    # Another field order or an extra field bypasses the fast path.
     assert decode_client(msgpack.packb({"t": 7, "type": "ping"})) == Ping(t=7)
     assert decode_client(msgpack.packb({"type": "ping", "t": 7, "new": [1]})) == Ping(t=7)
 
@@ -88,32 +86,32 @@ def test_a_heartbeat_is_read_with_and_without_its_time() -> None:
 @pytest.mark.parametrize(
     ("frame", "says"),
     [
-        (b"", "no MessagePack"),
-        (b"\xc1", "no MessagePack"),
-        (msgpack.packb({"type": "ping"}) + b"\x01", "no MessagePack"),
-        (msgpack.packb([1, 2]), "no MessagePack map but a list"),
-        (b"\x82\xa4type\xa3bye\xa4type\xa3bye", "'type' comes twice"),
+        (b"", "not valid MessagePack"),
+        (b"\xc1", "not valid MessagePack"),
+        (msgpack.packb({"type": "ping"}) + b"\x01", "not valid MessagePack"),
+        (msgpack.packb([1, 2]), "must be a MessagePack map, not a list"),
+        (b"\x82\xa4type\xa3bye\xa4type\xa3bye", "'type' appears twice"),
         (b"\x81\xa4type\xa2\xff\xfe", "not UTF-8"),
-        (msgpack.packb({"type": "ping", 7: 7}), "no MessagePack"),
-        (msgpack.packb({b"type": "ping"}), "the name of a field is no string"),
+        (msgpack.packb({"type": "ping", 7: 7}), "not valid MessagePack"),
+        (msgpack.packb({b"type": "ping"}), "a field name is not a string"),
         (msgpack.packb({"type": "ping", "t": float("nan")}), "NaN, infinite or has more than 64"),
         (msgpack.packb({"type": "ping", "t": 2**64 - 1}), "infinite or has more than 64"),
         (
             msgpack.packb({"type": "set", "topic": "a", "meta": {"a": [b"x"]}}),
-            "cannot carry on a value of the kind bytes",
+            "cannot represent a value of type bytes",
         ),
         (
             msgpack.packb({"type": "set", "topic": "a", "meta": {"a": msgpack.ExtType(5, b"x")}}),
-            "cannot carry on a value of the kind ExtType",
+            "cannot represent a value of type ExtType",
         ),
         (
             msgpack.packb({"type": "set", "topic": "a", "meta": {"a": msgpack.Timestamp(1)}}),
-            "cannot carry on a value of the kind Timestamp",
+            "cannot represent a value of type Timestamp",
         ),
     ],
 )
-def test_a_frame_that_cannot_be_taken_says_why(frame: bytes, says: str) -> None:
-    """One clear reason each, and the connection goes on."""
+def test_an_invalid_frame_is_refused_with_a_reason(frame: bytes, says: str) -> None:
+    """The code is `bad_frame`, which keeps the connection open."""
     refused = refusal(frame)
     assert refused.code is ErrorCode.BAD_FRAME
     assert says in refused.message
@@ -132,8 +130,8 @@ def test_a_frame_is_neither_too_big_nor_too_deep() -> None:
     assert refusal(b"\x91" * 60_000).code is ErrorCode.BAD_FRAME
 
 
-def test_what_a_newer_side_says_is_passed_over() -> None:
-    """Optional frames of clients, and all of a gateway's that are not known."""
+def test_frames_of_a_newer_release_are_ignored() -> None:
+    """This covers a client's optional frames and all unknown frames of a gateway."""
     assert decode_client(msgpack.packb({"type": "wave", "opt": 1})) is None
     assert decode_server(msgpack.packb({"type": "wave"})) is None
     with pytest.raises(RemoteProtocolError, match=r"presence\.v1\.msgpack"):
@@ -148,8 +146,8 @@ JSON_VALUES = st.recursive(
 
 
 @given(st.dictionaries(st.text(max_size=4), JSON_VALUES, max_size=3))
-def test_both_encodings_are_judged_alike(meta: dict[str, object]) -> None:
-    """A room's meta gets in by one wire exactly if it gets in by the other."""
+def test_both_encodings_are_validated_alike(meta: dict[str, object]) -> None:
+    """A meta is accepted in one encoding if and only if it is accepted in the other."""
     said: list[ClientMessage | ErrorCode | None] = []
     fields = {"type": "set", "topic": "a", "meta": meta}
     try:
@@ -169,7 +167,7 @@ def test_both_encodings_are_judged_alike(meta: dict[str, object]) -> None:
 
 @given(st.binary() | JSON_VALUES.map(lambda value: json.dumps(value).encode()))
 def test_any_bytes_are_a_message_or_a_refusal(data: bytes) -> None:
-    """Nothing that either side can say ends the other."""
+    """Neither side can crash the other."""
     refused: FrameRefused | None = None
     message: ClientMessage | None = None
     try:

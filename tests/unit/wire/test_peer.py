@@ -1,4 +1,4 @@
-"""Peer frames: the golden ones decode for ever, and no bytes raise anything but what is said."""
+"""Tests that golden peer frames decode and that bad input raises only the documented errors."""
 
 import zlib
 from pathlib import Path
@@ -20,31 +20,29 @@ FRAMES = [encode_frame(messages) for messages in PEER.values()]
 
 
 def summed(body: bytes) -> bytes:
-    """A frame of our version with these bytes in it, and the checksum of them."""
+    """Return a frame of the current version with this body and a valid checksum."""
     head = msgspec.msgpack.encode([VERSION, [zlib.crc32(body), None]])
     return head[:-1] + body
 
 
 @pytest.mark.parametrize("name", PEER)
 def test_a_golden_peer_frame_decodes_for_ever(name: str) -> None:
-    """During a rolling upgrade two releases speak to each other."""
+    """Two releases exchange frames during a rolling upgrade."""
     assert decode_frame((GOLDEN / f"{name}.bin").read_bytes()) == PEER[name]
     assert decode_frame(encode_frame(PEER[name])) == PEER[name]
 
 
 def test_each_golden_peer_file_is_checked() -> None:
-    """No file lies there that no test reads."""
     assert {path.name for path in GOLDEN.iterdir()} == {f"{name}.bin" for name in PEER}
 
 
 def test_each_kind_of_message_has_a_golden_frame() -> None:
-    """A new message without an example does not get in."""
     kinds = {type(message) for messages in PEER.values() for message in messages}
     assert kinds == set(get_args(PeerMessage))
 
 
 def test_another_version_is_refused_by_name() -> None:
-    """Before anything else of the frame is looked at."""
+    """The version is checked before the rest of the frame."""
     frame = msgspec.msgpack.encode([VERSION + 1, {"quite": "different"}])
     with pytest.raises(VersionRefused) as refused:
         decode_frame(frame, peer="a/w1/00")
@@ -71,12 +69,12 @@ def test_a_peer_that_hides_users_by_a_flag_in_their_entries_is_refused() -> None
         pytest.param(summed(b"\xdd\xff\xff\xff\xff"), id="a list that claims 4 billion members"),
         pytest.param(summed(b"\x91\x80"), id="a message without a type"),
         pytest.param(summed(b"\x91\x81\xa4type\xa4Wave"), id="a message of an unknown type"),
-        pytest.param(summed(b"\x91" * 50_000), id="nested beyond all"),
+        pytest.param(summed(b"\x91" * 50_000), id="nested too deep"),
         pytest.param(summed(b"\x91\xd4\x05\x00"), id="an extension"),
     ],
 )
-def test_what_is_no_peer_frame_is_the_fault_of_the_peer(frame: bytes) -> None:
-    """It is refused with a word for counters and a sentence for people."""
+def test_a_malformed_frame_raises_a_remote_protocol_error(frame: bytes) -> None:
+    """The error names the peer and has a code for counters."""
     with pytest.raises(RemoteProtocolError) as refused:
         decode_frame(frame, peer="a/w1/00")
     assert refused.value.peer == "a/w1/00"
@@ -88,9 +86,9 @@ def test_what_is_no_peer_frame_is_the_fault_of_the_peer(frame: bytes) -> None:
 def test_one_wrong_byte_is_refused_or_changes_nothing(
     frame: bytes, place: int, change: int
 ) -> None:
-    """It may well decode as other rows, or as a vector that claims what was never sent.
+    """Without the checksum it could decode as other rows, or as a vector that covers unsent rows.
 
-    Of the checksum itself a byte may say the same in another way: as a number with a sign.
+    One change is harmless: the checksum can become a signed integer of the same value.
     """
     damaged = bytearray(frame)
     damaged[place % len(damaged)] ^= change
@@ -103,7 +101,6 @@ def test_one_wrong_byte_is_refused_or_changes_nothing(
 
 @pytest.mark.parametrize("count", [0, 1, LISTED_ROWS_MAX, LISTED_ROWS_MAX + 1])
 def test_a_delta_is_the_same_whether_its_rows_go_one_by_one_or_in_columns(count: int) -> None:
-    """The receiver cannot tell."""
     (gossip,) = PEER["gossip-delta"]
     assert isinstance(gossip, GossipDelta)
     rows = [ALICE._replace(key=(LOBBY, f"user{number}", "0")) for number in range(count)]
@@ -113,23 +110,23 @@ def test_a_delta_is_the_same_whether_its_rows_go_one_by_one_or_in_columns(count:
 
 
 def test_rows_of_which_two_have_one_key_are_refused() -> None:
-    """Which of them a gateway means, nobody could say."""
+    """It would be ambiguous which row applies."""
     (segment,) = PEER["segment-operations"]
     assert isinstance(segment, Segment)
     assert isinstance(segment.body, Operations)
     body = msgspec.structs.replace(segment.body, rows=Rows.of([UNSTAMPED, UNSTAMPED]))
-    with pytest.raises(RemoteProtocolError, match="a key comes twice"):
+    with pytest.raises(RemoteProtocolError, match="a key appears twice"):
         decode_frame(encode_frame([msgspec.structs.replace(segment, body=body)]))
 
 
-def test_nothing_but_what_the_messages_hold_is_encoded() -> None:
-    """A mistake of ours shows at the sender."""
+def test_an_unsupported_type_cannot_be_encoded() -> None:
+    """Such a bug raises in the sender."""
     with pytest.raises(NotImplementedError):
         encode_frame([object()])  # type: ignore[list-item]
 
 
 def decode_or_refuse(frame: bytes) -> None:
-    """Messages, or the one error."""
+    """Decode a frame, ignoring only `RemoteProtocolError`."""
     try:
         decode_frame(frame)
     except RemoteProtocolError:
@@ -138,7 +135,7 @@ def decode_or_refuse(frame: bytes) -> None:
 
 @given(st.binary())
 def test_any_bytes_are_messages_or_a_protocol_error(frame: bytes) -> None:
-    """Nothing that a peer can send ends this process."""
+    """No peer input can crash this process."""
     decode_or_refuse(frame)
 
 
@@ -150,7 +147,6 @@ def test_any_bytes_are_messages_or_a_protocol_error(frame: bytes) -> None:
 def test_any_damage_to_a_frame_gives_messages_or_a_protocol_error(
     frame: bytes, changes: list[tuple[int, int]], length: int
 ) -> None:
-    """As above, for frames that were right once."""
     damaged = bytearray(frame)
     for place, value in changes:
         damaged[place % len(damaged)] = value

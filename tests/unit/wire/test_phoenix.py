@@ -1,4 +1,4 @@
-"""One Phoenix connection as transcripts: frames in; frames out, and what the machine is told."""
+"""Tests one Phoenix connection: frames in, frames and machine messages out."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ OK = {"status": "ok", "response": {}}
 
 
 def error(reason: str) -> dict[str, object]:
-    """The payload of a refusal."""
+    """Return the payload of a refusal."""
     return {"status": "error", "response": {"reason": reason}}
 
 
@@ -41,14 +41,13 @@ def error(reason: str) -> dict[str, object]:
 
 @pytest.mark.parametrize("ref", ["7", 7, None])
 def test_a_heartbeat_is_answered_with_its_own_ref(ref: object) -> None:
-    """The client takes the connection for dead otherwise; the Python one sends null."""
+    """Otherwise the client treats the connection as dead. The Python client sends null."""
     assert line().answers(None, ref, "phoenix", "heartbeat", {}) == [
         [None, ref, "phoenix", "phx_reply", OK]
     ]
 
 
-def test_nothing_else_is_known_on_the_topic_of_heartbeats() -> None:
-    """It is no channel."""
+def test_the_heartbeat_topic_cannot_be_joined() -> None:
     answer = [None, "7", "phoenix", "phx_reply", error("unmatched topic")]
     assert line().answers(None, "7", "phoenix", "phx_join", {}) == [answer]
 
@@ -56,8 +55,8 @@ def test_nothing_else_is_known_on_the_topic_of_heartbeats() -> None:
 # --- join ---------------------------------------------------------------------------------------
 
 
-def test_a_join_is_to_be_there_and_to_watch() -> None:
-    """The first one introduces the client; the reply waits until both are granted."""
+def test_a_join_sets_an_entry_and_subscribes() -> None:
+    """The first join introduces the client. The reply waits until both requests are granted."""
     alice = line(device="tablet", device_id="d1")
     turn = alice.say("3", "4", LOBBY, "phx_join", {"meta": {"mood": "fine"}})
     assert turn.frames == []
@@ -73,8 +72,8 @@ def test_a_join_is_to_be_there_and_to_watch() -> None:
     assert alice.hear(Ok(id=2)) == [["3", "4", LOBBY, "phx_reply", OK]]
 
 
-def test_a_second_channel_introduces_nobody() -> None:
-    """One session for the whole socket."""
+def test_a_second_channel_has_no_introduction() -> None:
+    """All channels of a socket share one session."""
     alice = line().joined()
     turn = alice.say("5", "5", "room:side", "phx_join", {})
     assert turn.introduction is None
@@ -88,8 +87,8 @@ def test_a_join_without_join_ref_is_known_by_its_ref() -> None:
     assert alice.hear(snap())[0][0] == "9"
 
 
-def test_who_only_looks_on_is_in_no_room() -> None:
-    """`track: false` watches, until a push tracks."""
+def test_a_join_without_tracking_only_subscribes() -> None:
+    """With `track: false` the client has no entry until it pushes `track`."""
     alice = line()
     turn = alice.say("3", "3", LOBBY, "phx_join", {"track": False})
     assert turn.messages == [Sub(id=1, topics=[LOBBY])]
@@ -99,8 +98,8 @@ def test_who_only_looks_on_is_in_no_room() -> None:
     ]
 
 
-def test_socket_params_give_the_meta_of_joins_that_say_none() -> None:
-    """As `meta[mood]=fine`, which is how the client spells nested params."""
+def test_socket_params_give_the_default_meta() -> None:
+    """The client encodes nested params as `meta[mood]=fine`."""
     params: Any = {"meta[mood]": "fine", "meta[n]": "1"}
     alice = line(**params)
     assert alice.say("3", "3", LOBBY, "phx_join", {}).messages[0] == Set(
@@ -110,7 +109,7 @@ def test_socket_params_give_the_meta_of_joins_that_say_none() -> None:
 
 @pytest.mark.parametrize("topic", ["user:alice", "lobby", "realtime:lobby", "", "room", "rooms:x"])
 def test_only_rooms_can_be_joined(topic: str) -> None:
-    """Not the topics of users, which only gateways write."""
+    """This excludes user topics, which only gateways write."""
     answer = ["3", "4", topic, "phx_reply", error("unmatched topic")]
     assert line().answers("3", "4", topic, "phx_join", {}) == [answer]
 
@@ -129,8 +128,8 @@ def test_only_rooms_can_be_joined(topic: str) -> None:
         (LOBBY, {"meta": {"a": 1 << 53}}),
     ],
 )
-def test_a_join_that_cannot_be_taken_is_refused_with_a_reason(topic: str, params: object) -> None:
-    """And leaves nothing behind: the same topic can be joined afterwards."""
+def test_an_invalid_join_is_refused_with_a_reason(topic: str, params: object) -> None:
+    """It leaves no state behind, so a later join succeeds."""
     alice = line()
     [(join_ref, ref, same, event, payload)] = alice.answers("3", "4", topic, "phx_join", params)
     assert (join_ref, ref, same, event) == ("3", "4", topic, "phx_reply")
@@ -140,7 +139,7 @@ def test_a_join_that_cannot_be_taken_is_refused_with_a_reason(topic: str, params
 
 
 def test_the_join_of_one_channel_too_many_is_refused() -> None:
-    """The hundredth is fine, and those before it stay; a place that was left can be taken."""
+    """Existing channels stay open, and leaving one frees a slot."""
     alice = line()
     for number in range(CHANNELS_MAX):
         alice.joined(f"room:{number}", ref=str(number))
@@ -152,7 +151,7 @@ def test_the_join_of_one_channel_too_many_is_refused() -> None:
 
 
 def test_what_the_machine_refuses_is_refused_to_the_client() -> None:
-    """And what was granted of the join is taken back."""
+    """Any part of the join that was granted is undone."""
     alice = line()
     turn = alice.say("3", "3", LOBBY, "phx_join", {})
     assert [type(message) for message in turn.messages] == [Set, Sub]
@@ -164,7 +163,7 @@ def test_what_the_machine_refuses_is_refused_to_the_client() -> None:
 
 
 def test_a_second_join_closes_the_first_incarnation() -> None:
-    """With its own join_ref, before the reply to the new one; then a state comes anew."""
+    """The close has the old `join_ref` and precedes the reply. The new channel needs a state."""
     alice = line().joined(ref="3")
     alice.hear(snap(entry("alice")))
     frames = alice.answers("8", "8", LOBBY, "phx_join", {"meta": {"again": True}})
@@ -176,9 +175,9 @@ def test_a_second_join_closes_the_first_incarnation() -> None:
 
 
 def test_a_second_join_that_does_not_track_takes_the_entry_back() -> None:
-    """The old incarnation was in the room, the new one only looks on.
+    """The old incarnation had an entry, and the new one only subscribes.
 
-    And no diff comes that was meant for the old one: it would put the new one out of step.
+    `Unsub` comes first. Otherwise a diff for the old one could reach the new one before its state.
     """
     alice = line().joined()
     turn = alice.say("8", "8", LOBBY, "phx_join", {"track": False})
@@ -193,7 +192,7 @@ def test_a_second_join_that_does_not_track_takes_the_entry_back() -> None:
 
 
 def test_track_and_untrack_are_answered_when_they_are_granted() -> None:
-    """With the ref of the push and the join_ref of the channel."""
+    """The reply has the push's ref and the channel's `join_ref`."""
     alice = line().joined()
     track = alice.say("3", "4", LOBBY, "track", {"mood": "new"})
     assert track.messages == [Set(id=3, topic=LOBBY, meta={"mood": "new"})]
@@ -205,7 +204,6 @@ def test_track_and_untrack_are_answered_when_they_are_granted() -> None:
 
 
 def test_a_push_without_ref_gets_no_reply() -> None:
-    """Nobody waits for it."""
     alice = line().joined()
     assert alice.answers("3", None, LOBBY, "track", {}) == []
     assert alice.answers("3", None, LOBBY, "dance", {}) == []
@@ -213,7 +211,7 @@ def test_a_push_without_ref_gets_no_reply() -> None:
 
 
 def test_an_untrack_that_comes_too_late_is_fine() -> None:
-    """The entry may have been ended by somebody else; other refusals are told."""
+    """The entry may already have been removed. Other refusals reach the client."""
     alice = line().joined()
     alice.say("3", "4", LOBBY, "untrack", {})
     gone = Err(id=3, code=ErrorCode.NOT_JOINED, message="not in it")
@@ -224,7 +222,7 @@ def test_an_untrack_that_comes_too_late_is_fine() -> None:
 
 
 def test_a_ref_of_the_server_cannot_be_forged() -> None:
-    """What only the server may say is taken out of metas."""
+    """Fields reserved for the server are removed from metas."""
     alice = line().joined()
     forged = {"mood": "fine", "phx_ref": "x", "phx_ref_prev": "y", "phx_refs": 1}
     assert alice.say("3", "4", LOBBY, "track", forged).messages == [
@@ -234,7 +232,7 @@ def test_a_ref_of_the_server_cannot_be_forged() -> None:
 
 @pytest.mark.parametrize("payload", [None, [], "x", {"a": "x" * META_BYTES_MAX}])
 def test_a_meta_that_cannot_be_shown_is_refused(payload: object) -> None:
-    """The channel stays, and so does the meta before."""
+    """The channel and its previous meta remain."""
     alice = line().joined()
     [answer] = alice.answers("3", "4", LOBBY, "track", payload)
     assert answer[4]["status"] == "error"
@@ -242,7 +240,7 @@ def test_a_meta_that_cannot_be_shown_is_refused(payload: object) -> None:
 
 
 def test_an_unknown_event_is_refused_and_harms_nothing() -> None:
-    """We have presence only."""
+    """Only presence events are supported."""
     alice = line().joined()
     answer = ["3", "4", LOBBY, "phx_reply", error("unknown event 'shout'")]
     assert alice.answers("3", "4", LOBBY, "shout", {"a": 1}) == [answer]
@@ -250,14 +248,14 @@ def test_an_unknown_event_is_refused_and_harms_nothing() -> None:
 
 
 def test_a_push_to_a_topic_that_is_not_joined_is_refused() -> None:
-    """In the words of Phoenix."""
+    """The reason is the one that Phoenix gives."""
     answer = ["3", "4", LOBBY, "phx_reply", error("unmatched topic")]
     assert line().answers("3", "4", LOBBY, "track", {}) == [answer]
 
 
 @pytest.mark.parametrize("event", ["track", "untrack", "shout", "phx_leave"])
 def test_what_was_meant_for_an_earlier_incarnation_is_dropped(event: str) -> None:
-    """Without an answer: who would have waited for it is gone."""
+    """There is no reply, since the channel that would wait for it is gone."""
     alice = line().joined(ref="8")
     assert alice.say("3", "4", LOBBY, event, {}) == Turn()
 
@@ -266,7 +264,7 @@ def test_what_was_meant_for_an_earlier_incarnation_is_dropped(event: str) -> Non
 
 
 def test_a_leave_is_answered_and_closes_the_channel() -> None:
-    """At once: what the machine is told cannot fail."""
+    """The reply is immediate and does not wait for the machine."""
     alice = line().joined()
     turn = alice.say("3", "9", LOBBY, "phx_leave", {})
     assert frames_of(turn) == [
@@ -277,8 +275,8 @@ def test_a_leave_is_answered_and_closes_the_channel() -> None:
     assert alice.hear(snap()) == []
 
 
-def test_who_goes_shows_nothing_even_from_before_its_connection_was_lost() -> None:
-    """This connection has shown nothing; what the one before did is not to wait for its grace."""
+def test_untrack_and_leave_remove_the_entry_of_an_earlier_connection() -> None:
+    """This connection tracked nothing, but an earlier entry may still be in its grace period."""
     alice = line().joined(track=False)
     assert alice.say("3", "8", LOBBY, "untrack", {}).messages == [Unset(id=2, topic=LOBBY)]
     nothing = Err(id=2, code=ErrorCode.NOT_JOINED, message="not in room:lobby")
@@ -288,12 +286,12 @@ def test_who_goes_shows_nothing_even_from_before_its_connection_was_lost() -> No
 
 
 def test_leaving_a_topic_that_is_not_joined_is_fine() -> None:
-    """A client that gave up waiting for its join says so."""
+    """A client sends this after its join times out."""
     assert line().answers("3", "9", LOBBY, "phx_leave", {}) == [["3", "9", LOBBY, "phx_reply", OK]]
 
 
 def test_two_spellings_of_a_room_are_one_channel() -> None:
-    """What looks the same is the same; the client hears its own spelling."""
+    """Topics are normalised, but frames use the client's own spelling."""
     composed, decomposed = "room:Zo\u00eb", "room:Zoe\u0308"
     alice = line().joined(decomposed)
     answers = alice.answers("5", "5", composed, "phx_join", {})
@@ -306,7 +304,7 @@ def test_two_spellings_of_a_room_are_one_channel() -> None:
 
 
 def test_the_state_comes_with_the_join_ref_of_its_join() -> None:
-    """And the diffs behind it, too."""
+    """So do the diffs that follow."""
     alice = line().joined()
     here = entry("alice", mood="fine")
     [state] = alice.hear(snap(here))
@@ -321,7 +319,7 @@ def test_the_state_comes_with_the_join_ref_of_its_join() -> None:
 
 
 def test_a_diff_that_continues_no_state_ends_the_channel() -> None:
-    """The client is told to come again, and gets a state then."""
+    """`phx_error` makes the client rejoin and get a state."""
     alice = line().joined()
     turn = alice.dialog.hear(diff(joins=(entry("bob"),)))
     assert frames_of(turn) == [["3", "3", LOBBY, "phx_error", {"reason": "out of step"}]]
@@ -329,15 +327,15 @@ def test_a_diff_that_continues_no_state_ends_the_channel() -> None:
     alice.joined(ref="4")
 
 
-def test_nothing_is_said_of_rooms_that_are_not_joined() -> None:
-    """Late news of a room that was left."""
+def test_nothing_is_sent_for_rooms_that_are_not_joined() -> None:
+    """Changes can still arrive after a leave."""
     alice = line().joined("room:other")
     assert alice.hear(snap(entry("bob"))) == []
     assert alice.hear(diff(joins=(entry("bob"),))) == []
 
 
-def test_what_phoenix_has_no_words_for_is_not_said() -> None:
-    """Older clients take unknown events for mistakes."""
+def test_messages_without_a_phoenix_equivalent_are_dropped() -> None:
+    """Older clients treat unknown events as errors."""
     alice = line().joined()
     for message in (
         Pong(t=None, server_ms=1),  # type: ignore[arg-type]
@@ -352,7 +350,7 @@ def test_what_phoenix_has_no_words_for_is_not_said() -> None:
 
 
 def test_a_room_is_forgotten_with_its_last_channel() -> None:
-    """By a leave, by a second join and by the end of a connection."""
+    """A leave, a second join and a disconnect each release a channel."""
     rooms = Rooms()
     alice, bob = line(rooms=rooms).joined(), line(rooms=rooms).joined()
     alice.joined("room:side", ref="4")
@@ -371,7 +369,7 @@ def test_a_room_is_forgotten_with_its_last_channel() -> None:
 
 
 def test_version_1_has_objects_without_join_ref() -> None:
-    """And `ref` is always there: the Python client's parser wants it."""
+    """`ref` is always present, because the Python client's parser requires it."""
     alice = line(Version.V1)
     join = {"topic": LOBBY, "event": "phx_join", "payload": {}, "ref": "1"}
     assert alice.answers(join) == [
@@ -388,8 +386,8 @@ def test_version_1_has_objects_without_join_ref() -> None:
     }
 
 
-def test_two_versions_in_a_room_hear_the_same() -> None:
-    """Each in its own framing; the payload is made once."""
+def test_both_versions_receive_the_same_payloads() -> None:
+    """Only the framing differs."""
     rooms = Rooms()
     old, new = line(Version.V1, rooms=rooms), line(rooms=rooms).joined()
     old.answers({"topic": LOBBY, "event": "phx_join", "payload": {}, "ref": "1"})
@@ -400,13 +398,13 @@ def test_two_versions_in_a_room_hear_the_same() -> None:
 
 
 def binary(join_ref: str, ref: str, topic: str, event: str, payload: bytes) -> bytes:
-    """A binary push of a client."""
+    """Encode a client's binary push."""
     texts = [text.encode() for text in (join_ref, ref, topic, event)]
     return bytes([0, *map(len, texts)]) + b"".join(texts) + payload
 
 
-def test_a_binary_push_is_answered_politely() -> None:
-    """It is read and refused: there is nothing here that takes bytes."""
+def test_a_binary_push_gets_an_error_reply() -> None:
+    """No event accepts a binary payload."""
     alice = line().joined()
     turn = alice.dialog.receive(binary("3", "4", LOBBY, "shout", b"\x00\xff"))
     answer = ["3", "4", LOBBY, "phx_reply", error("unknown event 'shout'")]
@@ -419,16 +417,16 @@ def test_a_binary_push_is_answered_politely() -> None:
 @pytest.mark.parametrize(
     ("topic", "payload", "reason"),
     [
-        # What JavaScript makes of an emoji that was cut in two, and Python of a missing number.
+        # JavaScript sends a lone surrogate for a split emoji, and Python NaN for a missing number.
         (LOBBY, {"mood": "\ud83d"}, "half of a surrogate pair"),
         ("room:\ud83d", {}, "half of a surrogate pair"),
-        (LOBBY, {"temperature": float("nan")}, "NaN is no JSON value"),
+        (LOBBY, {"temperature": float("nan")}, "NaN is not a JSON value"),
     ],
 )
 def test_a_frame_that_others_could_not_read_is_refused_with_the_reason(
     version: Version, topic: str, payload: object, reason: str
 ) -> None:
-    """Otherwise the client would wait for its answer in vain, and be closed after the sixth."""
+    """Otherwise the client would get no reply, and be disconnected after the sixth such frame."""
     if version is Version.V1:
         frame = {"topic": topic, "event": "phx_join", "payload": payload, "ref": "4"}
         (refused,) = line(version).answers(frame)
@@ -471,7 +469,7 @@ def test_a_frame_that_others_could_not_read_is_refused_with_the_reason(
         (Version.V1, b"\x00\x00\x00\x00\x00"),
     ],
 )
-def test_a_frame_that_says_nothing_is_refused(version: Version, frame: str | bytes) -> None:
+def test_a_malformed_frame_is_refused(version: Version, frame: str | bytes) -> None:
     """There is no ref to answer to; the edge counts such frames."""
     with pytest.raises(FrameRefused) as refused:
         line(version).dialog.receive(frame)
@@ -480,12 +478,12 @@ def test_a_frame_that_says_nothing_is_refused(version: Version, frame: str | byt
 
 
 def test_elements_behind_the_fifth_are_ignored() -> None:
-    """A newer client may say more."""
+    """A newer client may send more."""
     assert line().answers(None, "1", "phoenix", "heartbeat", {}, "more") != []
 
 
 def test_a_frame_above_the_limit_that_cannot_be_read_is_too_big() -> None:
-    """Nobody can be answered; it ends the connection."""
+    """No reply is possible, and this code closes the connection."""
     with pytest.raises(FrameRefused) as refused:
         line().dialog.receive(" " * (CLIENT_FRAME_BYTES_MAX + 1))
     assert refused.value.code is ErrorCode.TOO_BIG
@@ -495,7 +493,7 @@ def test_a_frame_above_the_limit_that_cannot_be_read_is_too_big() -> None:
 
 
 def test_a_kick_closes_every_channel_for_good() -> None:
-    """By `phx_close`: a stock client joins such a channel never again by itself."""
+    """A stock client does not rejoin after `phx_close`."""
     alice = line()
     for ref, room in (("1", LOBBY), ("2", "room:yard")):
         alice.say(ref, ref, room, "phx_join", {})

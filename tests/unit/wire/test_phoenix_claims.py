@@ -1,4 +1,4 @@
-"""What a Phoenix client says of itself: params, metas, tokens in subprotocols, goodbyes."""
+"""Tests a Phoenix client's params, metas, subprotocol tokens and close codes."""
 
 from __future__ import annotations
 
@@ -18,32 +18,32 @@ from presence_actors.wire.phoenix_claims import (
 from presence_actors.wire.refusals import FrameRefused
 
 
-def test_params_say_what_a_client_is() -> None:
-    """The token is no part of it: it differs from one attempt to the next."""
+def test_params_describe_the_client() -> None:
+    """The token is excluded, because it changes between connection attempts."""
     claims = Claims.of({"token": "t", "vsn": "2.0.0", "device": "tv", "app": "x", "meta[a]": "1"})
     assert claims.device == "tv"
     assert claims.meta == {"a": "1"}
-    assert claims.lasting == [("app", "x"), ("device", "tv"), ("meta[a]", "1")]
+    assert claims.stable_params == [("app", "x"), ("device", "tv"), ("meta[a]", "1")]
     assert Claims.of({}).device == Claims.of({"device": ""}).device == "web"
 
 
 def test_a_meta_in_the_address_may_be_nested() -> None:
-    """The stock client spells objects and lists so; of two that disagree the first is kept."""
+    """The stock client encodes objects and lists this way. In this conflict the first wins."""
     params = {"meta[at][x]": "1", "meta[at][y]": "2", "meta[tags][0]": "a", "meta[n]": "3"}
     found = Claims.of({**params, "meta[n][m]": "4"}).meta
     assert found == {"at": {"x": "1", "y": "2"}, "tags": {"0": "a"}, "n": "3"}
 
 
-def test_who_says_the_same_is_of_one_family() -> None:
-    """In whatever order, under whatever token."""
+def test_equal_params_give_the_same_family() -> None:
+    """Their order and the token do not matter."""
     one = Claims.of({"token": "t", "app": "x", "tab": "1"})
     assert one.family() == Claims.of({"tab": "1", "app": "x", "token": "u"}).family()
     assert one.family() != Claims.of({"app": "x", "tab": "2"}).family()
     assert one.family() != Claims.of({}).family()
 
 
-def test_who_names_a_device_id_is_known_by_it_alone() -> None:
-    """So that an application may change everything else."""
+def test_a_device_id_alone_determines_the_family() -> None:
+    """An application can then change all other params."""
     one = Claims.of({"device_id": "d1", "app": "x"})
     assert one.family() == Claims.of({"device_id": "d1", "app": "y"}).family()
     assert one.family() != Claims.of({"device_id": "d2", "app": "x"}).family()
@@ -58,14 +58,14 @@ def test_who_names_a_device_id_is_known_by_it_alone() -> None:
         {"meta" + "[a]" * 3_000: "1"},
     ],
 )
-def test_params_that_cannot_be_taken_are_refused(params: dict[str, str]) -> None:
-    """Before there is a socket."""
+def test_invalid_params_are_refused(params: dict[str, str]) -> None:
+    """This happens before the WebSocket upgrade."""
     with pytest.raises(FrameRefused):
         Claims.of(params)
 
 
 def test_a_meta_is_an_object_within_bounds() -> None:
-    """So deep and no deeper, and with numbers that JavaScript can hold."""
+    """Its depth is limited, and JavaScript must be able to represent its numbers."""
     deep: object = 1
     for _ in range(META_DEPTH_MAX):
         deep = {"a": deep}
@@ -89,8 +89,7 @@ def test_a_token_comes_in_a_subprotocol() -> None:
 
 
 @pytest.mark.parametrize("encoded", ["A", "/w", "\u00e9", "A" * 20_000, "!!!!!"])
-def test_a_subprotocol_that_is_no_token_is_none(encoded: str) -> None:
-    """And is refused as one that is missing."""
+def test_an_undecodable_token_counts_as_missing(encoded: str) -> None:
     assert bearer_in(["base64url.bearer.phx." + encoded]) is None
 
 
@@ -106,12 +105,14 @@ def test_a_subprotocol_that_is_no_token_is_none(encoded: str) -> None:
         (4000, "", False),
     ],
 )
-def test_only_a_goodbye_needs_no_grace(code: int, reason: str, *, is_goodbye: bool) -> None:
-    """A connection that was lost, or is taken for lost, may come back."""
+def test_only_a_deliberate_close_skips_the_grace_period(
+    code: int, reason: str, *, is_goodbye: bool
+) -> None:
+    """A client may reconnect after a lost connection or a heartbeat timeout."""
     assert says_goodbye(code, reason) is is_goodbye
 
 
 @pytest.mark.parametrize("reason", ["heartbeat timeout", "hearbeat timeout"])
-def test_who_takes_the_connection_for_dead_says_no_goodbye(reason: str) -> None:
-    """However it is spelt: realtime-js 2.10 has the second."""
+def test_a_heartbeat_timeout_is_not_a_deliberate_close(reason: str) -> None:
+    """The misspelt reason comes from realtime-js 2.10."""
     assert not says_goodbye(1000, reason)

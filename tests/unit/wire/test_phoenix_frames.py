@@ -1,4 +1,4 @@
-"""Frames of Phoenix Channels: versions, golden examples, and that they decode for ever."""
+"""Tests the versions and the golden examples of Phoenix Channels frames."""
 
 from __future__ import annotations
 
@@ -34,20 +34,19 @@ GOLDEN = Path(__file__).parents[2] / "golden"
     ],
 )
 def test_the_parameter_vsn_chooses_the_framing(vsn: str | None, version: Version | None) -> None:
-    """Absent means the first; what we do not speak is refused and never guessed."""
+    """The default is version 1. An unsupported version is refused."""
     assert version_of(vsn) is version
 
 
 @pytest.mark.parametrize("name", CLIENT_V2)
 def test_a_golden_frame_of_a_client_of_version_2_decodes_for_ever(name: str) -> None:
-    """Stock clients that are out there keep working."""
+    """Deployed stock clients keep working."""
     text = (GOLDEN / "phoenix-v2" / f"client-{name}.json").read_text(encoding="utf-8")
     assert decode_frame(Version.V2, text) == CLIENT_V2[name]
 
 
 @pytest.mark.parametrize("name", CLIENT_V1)
 def test_a_golden_frame_of_a_client_of_version_1_decodes_for_ever(name: str) -> None:
-    """As version 2."""
     text = (GOLDEN / "phoenix-v1" / f"client-{name}.json").read_text(encoding="utf-8")
     assert decode_frame(Version.V1, text) == CLIENT_V1[name]
 
@@ -61,10 +60,7 @@ def test_a_golden_frame_of_a_client_of_version_1_decodes_for_ever(name: str) -> 
     ],
     ids=["version 1", "version 2", "binary"],
 )
-def test_of_a_frame_that_is_too_long_enough_is_read_for_an_answer(
-    version: Version, frame: bytes
-) -> None:
-    """Whatever its payload is."""
+def test_an_oversized_frame_is_decoded_enough_for_a_reply(version: Version, frame: bytes) -> None:
     data = frame % (b"x" * CLIENT_FRAME_BYTES_MAX)
     found = decode_frame(version, data if frame[0] == 3 else data.decode())
     assert (found.ref, found.topic, found.event, found.payload) == ("4", "t", "broadcast", None)
@@ -73,15 +69,14 @@ def test_of_a_frame_that_is_too_long_enough_is_read_for_an_answer(
 
 
 @pytest.mark.parametrize("version", Version)
-def test_what_clients_hear_stays_as_the_golden_frames_have_it(version: Version) -> None:
-    """Byte for byte: watchers of two releases in one room hold the same refs."""
+def test_server_frames_match_the_golden_frames(version: Version) -> None:
+    """They match byte for byte, so that two releases serving one room give the same refs."""
     folder = GOLDEN / f"phoenix-v{version}"
     found = {path.stem: path.read_bytes().strip() for path in folder.glob("server-*.json")}
     assert found == {f"server-{name}": frame for name, frame in server_frames(version).items()}
 
 
 def test_each_golden_file_is_checked() -> None:
-    """No file lies there that no test reads."""
     for version, names in ((1, CLIENT_V1), (2, CLIENT_V2)):
         folder = GOLDEN / f"phoenix-v{version}"
         files = {path.name for path in folder.iterdir() if path.name.startswith("client-")}
@@ -89,7 +84,7 @@ def test_each_golden_file_is_checked() -> None:
 
 
 def test_the_document_shows_golden_frames() -> None:
-    """What docs/phoenix.md shows of version 2 is what the tests run."""
+    """The version 2 examples in docs/phoenix.md are tested."""
     document = (GOLDEN.parents[1] / "docs" / "phoenix.md").read_text(encoding="utf-8")
     blocks = re.findall(r"^```json\n(.*?)^```$", document, re.MULTILINE | re.DOTALL)
     shown = {line for block in blocks for line in block.splitlines()}
@@ -101,6 +96,6 @@ def test_the_document_shows_golden_frames() -> None:
 
 
 def test_json_is_written_without_white_space() -> None:
-    """Pieces of frames are glued together as bytes."""
+    """Parts of frames are concatenated as bytes."""
     assert encode_json({"a": [1, None]}) == b'{"a":[1,null]}'
     assert json.loads(encode_json("room:\u2028")) == "room:\u2028"

@@ -1,4 +1,4 @@
-"""Rooms as Phoenix clients see them: stable refs, netted diffs, keys that harm nobody."""
+"""Tests the Phoenix view of a room: stable refs, net diffs and safe keys."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Watcher:
         self.state: dict[str, list[dict[str, Any]]] = {}
 
     def hear(self, message: Snap | Diff) -> tuple[str, Any] | None:
-        """What is pushed, decoded; and the state moves on by it."""
+        """Apply a message's push to the state, and return the decoded push."""
         pushed = self.rooms.push(NAMESPACE, message, version=Version.V2, topic=LOBBY)
         if not pushed:
             return None
@@ -47,7 +47,7 @@ class Watcher:
         return event, payload
 
     def _sync(self, payload: Any) -> None:
-        """As the stock client does it: joins first, then leaves."""
+        """Apply a diff like the stock client: joins first, then leaves."""
         for key, presence in payload["joins"].items():
             self.state.setdefault(key, []).extend(presence["metas"])
         for key, presence in payload["leaves"].items():
@@ -63,8 +63,8 @@ class Watcher:
         return {key: {meta["phx_ref"] for meta in metas} for key, metas in self.state.items()}
 
 
-def test_a_ref_says_which_entry_and_what_is_shown_of_it() -> None:
-    """Not since when: another gateway may know that less well."""
+def test_a_ref_depends_on_the_entry_and_its_visible_content() -> None:
+    """It excludes `since`, which may differ between gateways."""
     same = msgspec.structs.replace(ALICE, since=WallMs(1))
     assert phx_ref(same) == phx_ref(ALICE)
     others = [
@@ -77,8 +77,8 @@ def test_a_ref_says_which_entry_and_what_is_shown_of_it() -> None:
     assert len({phx_ref(one) for one in (ALICE, *others)}) == 6
 
 
-def test_a_meta_has_what_the_user_chose_beside_the_devices_status() -> None:
-    """Left out if there is none."""
+def test_a_meta_has_the_intent_beside_the_device_status() -> None:
+    """The field is omitted if there is no intent."""
     watcher = Watcher()
     busy = msgspec.structs.replace(entry("bob"), intent="dnd")
     watcher.hear(snap(ALICE, busy))
@@ -97,7 +97,7 @@ def test_the_order_of_a_meta_does_not_matter() -> None:
 
 
 def test_devices_of_one_user_stand_under_one_key() -> None:
-    """In the order in which they came."""
+    """They are ordered by join time."""
     second = msgspec.structs.replace(entry("alice", "alice-2", n=2), since=WallMs(ALICE.since - 5))
     watcher = Watcher()
     event, payload = watcher.hear(snap(ALICE, second, entry("bob"))) or ("", {})
@@ -107,7 +107,7 @@ def test_devices_of_one_user_stand_under_one_key() -> None:
 
 
 def test_an_update_is_the_new_meta_in_joins_and_the_old_one_in_leaves() -> None:
-    """With the ref of before; and no ref is in both."""
+    """The new meta has the old ref in `phx_ref_prev`, and no ref is in both."""
     watcher = Watcher()
     watcher.hear(snap(ALICE))
     event, payload = watcher.hear(diff(updates=(entry("alice", mood="new"),))) or ("", {})
@@ -118,7 +118,7 @@ def test_an_update_is_the_new_meta_in_joins_and_the_old_one_in_leaves() -> None:
     assert [meta["mood"] for meta in watcher.state["alice"]] == ["new"]
 
 
-def test_a_change_that_shows_nothing_new_is_not_told() -> None:
+def test_a_change_without_visible_effect_is_not_published() -> None:
     """The same ref in joins and leaves would make the stock client lose it."""
     watcher = Watcher()
     watcher.hear(snap(ALICE))
@@ -130,7 +130,7 @@ def test_a_change_that_shows_nothing_new_is_not_told() -> None:
     assert watcher.state == {}
 
 
-def test_a_leave_of_an_entry_that_was_never_shown_is_not_told() -> None:
+def test_a_leave_of_an_unpublished_entry_is_not_published() -> None:
     """The stock client would report a leave all the same."""
     watcher = Watcher()
     watcher.hear(snap(ALICE))
@@ -138,15 +138,15 @@ def test_a_leave_of_an_entry_that_was_never_shown_is_not_told() -> None:
 
 
 def test_a_state_comes_in_one_piece() -> None:
-    """Parts would be taken for states of their own."""
+    """A client would treat each part as a complete state."""
     watcher = Watcher()
     assert watcher.hear(Snap(topic=LOBBY, state=[ALICE], part=0, last=False)) is None
     watcher.hear(Snap(topic=LOBBY, state=[entry("bob")], part=1, last=True))
     assert set(watcher.state) == {"alice", "bob"}
 
 
-def test_a_continuation_is_a_second_state() -> None:
-    """From which the stock client itself makes the net change."""
+def test_a_resumed_diff_becomes_a_state() -> None:
+    """The stock client computes the net change from it."""
     watcher = Watcher()
     watcher.hear(snap(ALICE))
     missed = Diff(
@@ -160,8 +160,8 @@ def test_a_continuation_is_a_second_state() -> None:
     assert set(payload) == {"bob"}
 
 
-def test_one_picture_serves_all_subscribers_of_a_room() -> None:
-    """A message is taken in once, and every subscriber hears the same of it."""
+def test_one_view_serves_all_subscribers_of_a_room() -> None:
+    """A message is applied once, and every subscriber receives the same push."""
     rooms = Rooms()
     first, second = Watcher(rooms), Watcher(rooms)
     for message in (snap(ALICE), diff(updates=(entry("alice", mood="new"),))):
@@ -172,7 +172,7 @@ def test_one_picture_serves_all_subscribers_of_a_room() -> None:
 
 
 def test_rooms_of_two_namespaces_do_not_meet() -> None:
-    """Whatever they are called."""
+    """This holds even if the rooms have the same name."""
     rooms = Rooms()
     rooms.open(NAMESPACE, LOBBY)
     rooms.open("other", LOBBY)  # type: ignore[arg-type]
@@ -196,12 +196,12 @@ def test_rooms_of_two_namespaces_do_not_meet() -> None:
     ],
 )
 def test_no_key_is_a_name_that_every_object_has(user: str, key: str) -> None:
-    """Such a key throws in the handlers of everybody else; and no two users share one."""
+    """Such a key makes other clients' handlers throw. Escaped keys must not collide."""
     assert presence_key(UserId(user)) == key
 
 
 def test_a_member_with_such_a_name_is_seen_by_all() -> None:
-    """In states and in diffs."""
+    """The escaped key is used in states and in diffs."""
     watcher = Watcher()
     watcher.hear(snap(entry("constructor")))
     watcher.hear(diff(joins=(entry("__proto__"),)))
@@ -211,7 +211,7 @@ def test_a_member_with_such_a_name_is_seen_by_all() -> None:
 
 
 def test_a_native_client_cannot_forge_a_ref_either() -> None:
-    """What is shown is cleaned, whoever wrote it."""
+    """Reserved fields are removed from every published meta."""
     forged = entry("mallory", phx_ref="c1e04986c943835b80", phx_ref_prev="x")
     watcher = Watcher()
     watcher.hear(snap(forged))
@@ -219,15 +219,14 @@ def test_a_native_client_cannot_forge_a_ref_either() -> None:
     assert cleaned(forged.meta) == {}
 
 
-def test_what_an_application_says_wins_over_what_the_gateway_knows() -> None:
-    """`status` and `device` are there for clients that say nothing of them."""
+def test_the_meta_overrides_the_fields_that_the_gateway_adds() -> None:
+    """The gateway supplies `status` and `device` only as defaults."""
     [state] = line().joined().hear(snap(entry("alice", status="away"), entry("bob", device="tv")))
     assert state[4]["alice"]["metas"][0]["status"] == "away"
     assert state[4]["bob"]["metas"][0]["device"] == "tv"
 
 
-def test_an_entry_keeps_its_name_whatever_happens_in_between() -> None:
-    """Gone and come back as it was: the ref of before."""
+def test_an_entry_that_rejoins_unchanged_keeps_its_ref() -> None:
     watcher = Watcher()
     watcher.hear(snap(ALICE))
     before = watcher.refs
@@ -238,7 +237,7 @@ def test_an_entry_keeps_its_name_whatever_happens_in_between() -> None:
 
 
 def test_a_large_room_comes_in_frames_that_python_clients_take() -> None:
-    """A state, and then what else there is as joins; the same picture as in one frame."""
+    """A partial state followed by joins gives the same view as a single frame."""
     rooms = Rooms()
     rooms.open(NAMESPACE, LOBBY)
     crowd = [entry(f"user-{number}", text="x" * 300) for number in range(6_000)]
@@ -260,15 +259,14 @@ def test_a_large_room_comes_in_frames_that_python_clients_take() -> None:
         met |= payload["joins"]
     assert met == state
 
-    # An update stays in one frame: a leave in an earlier one would be a moment of absence.
+    # An update is never split. A leave in an earlier frame would briefly show the user as absent.
     changed = diff(updates=tuple(entry(f"user-{n}", text="y" * 300) for n in range(6_000)))
     for kind, payload in pushed(changed, small=True):
         assert kind == "presence_diff"
         assert list(payload["joins"]) == list(payload["leaves"]) != []
 
 
-def test_a_small_room_is_one_frame_for_everybody() -> None:
-    """Whatever the client takes."""
+def test_a_small_room_is_one_frame_for_every_client() -> None:
     rooms = Rooms()
     rooms.open(NAMESPACE, LOBBY)
     message = snap(ALICE)

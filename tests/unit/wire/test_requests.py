@@ -1,4 +1,4 @@
-"""Bodies of requests: what is taken, and that each refusal is one clear sentence."""
+"""Tests the validation of HTTP request bodies and its error messages."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ NOW = WallMs(1_764_000_000_000)
 
 
 def beat(**fields: Any) -> Publish:
-    """What a heartbeat with these fields asks."""
+    """Decode a heartbeat body with these fields."""
     body = decode_body(json.dumps({"session": "door", **fields}).encode(), HeartbeatBody)
     return heartbeat_of(body, ALICE, lease_ms=60_000)
 
 
 def chosen(**fields: Any) -> Intent:
-    """What an intent with these fields asks."""
+    """Decode an intent body with these fields."""
     return intent_of(decode_body(json.dumps(fields).encode(), IntentBody), NOW)
 
 
@@ -48,8 +48,8 @@ def test_a_heartbeat_needs_no_more_than_the_name_of_its_device() -> None:
     assert beat() == Publish(ALICE, http_session_id("door"), "online", "web", {}, 60_000)
 
 
-def test_a_heartbeat_says_all_that_the_device_shows() -> None:
-    """Rooms come with or without their prefix, a lease as people write it."""
+def test_a_heartbeat_carries_the_complete_presence() -> None:
+    """The room prefix is optional, and the lease is a duration string."""
     asked = beat(
         rooms={"lobby": {"a": 1}, "room:yard": {}}, status="dnd", device="door", lease="90s"
     )
@@ -63,8 +63,8 @@ def test_a_heartbeat_says_all_that_the_device_shows() -> None:
     )
 
 
-def test_an_app_server_says_the_same_without_the_name() -> None:
-    """That stands in the address."""
+def test_a_presence_body_has_no_session_name() -> None:
+    """An app server gives the name in the URL."""
     body = decode_body(b'{"status":"away"}', PresenceBody)
     asked = presence_of(body, ALICE, "door", lease_ms=60_000)
     assert (asked.session, asked.status) == (session_named("door"), "away")
@@ -73,7 +73,11 @@ def test_an_app_server_says_the_same_without_the_name() -> None:
 @pytest.mark.parametrize(
     ("fields", "code", "words"),
     [
-        ({"sesion": "x"}, "bad_frame", "`sesion`; known are rooms, status, device, lease, session"),
+        (
+            {"sesion": "x"},
+            "bad_frame",
+            "`sesion`; expected one of rooms, status, device, lease, session",
+        ),
         ({"session": ""}, "bad_frame", "empty"),
         ({"session": "x" * 129}, "too_long", "129"),
         ({"session": "a\x1fb"}, "bad_frame", "control character"),
@@ -87,7 +91,7 @@ def test_an_app_server_says_the_same_without_the_name() -> None:
         ({"rooms": {"lobby": {}, "room:lobby": {}}}, "bad_frame", "twice"),
         ({"rooms": {"lobby": {"a": "x" * 5_000}}}, "too_long", "meta"),
         ({"rooms": {"lobby": {"a": 1 << 70}}}, "bad_frame", "64 bits"),
-        ({"rooms": {"lobby": {"id": 800356270543470622}}}, "bad_frame", "give it as a text"),
+        ({"rooms": {"lobby": {"id": 800356270543470622}}}, "bad_frame", "send it as a string"),
         ({"rooms": {str(number): {} for number in range(101)}}, "too_many", "101"),
         ({"lease": "soon"}, "bad_frame", "duration"),
         ({"lease": "1s"}, "bad_frame", "5000"),
@@ -104,8 +108,8 @@ def test_a_bad_heartbeat_is_refused_with_a_code_and_a_sentence(
     assert words in refused.value.message
 
 
-def test_a_choice_ends_at_a_time_or_after_a_while() -> None:
-    """`for` counts from the moment at which it is asked."""
+def test_an_intent_expires_at_a_time_or_after_a_duration() -> None:
+    """`for` counts from the time of the request."""
     assert chosen(status="dnd", text="in class") == Intent(status="dnd", text="in class")
     assert chosen(status="away", until=NOW + 5) == Intent(status="away", until=NOW + 5)
     assert chosen(status="invisible", **{"for": "30m"}).until == NOW + 1_800_000
@@ -128,22 +132,21 @@ def test_a_choice_ends_at_a_time_or_after_a_while() -> None:
         {"status": "dnd", "color": "red"},
     ],
 )
-def test_a_bad_choice_is_refused(fields: dict[str, Any]) -> None:
-    """Whole or not at all."""
+def test_a_bad_intent_is_refused(fields: dict[str, Any]) -> None:
     with pytest.raises(FrameRefused):
         chosen(**fields)
 
 
 @pytest.mark.parametrize("ref", ["", "0123456789abcde", "0123456789ABCDEF", "0123456789abcdeg"])
-def test_a_ref_is_what_answers_have(ref: str) -> None:
-    """Anything else is a mistake, and not a session that is nowhere."""
+def test_a_malformed_ref_is_refused(ref: str) -> None:
+    """It is reported as an invalid request, not as an unknown session."""
     assert ref_of("0123456789abcdef") == "0123456789abcdef"
     with pytest.raises(FrameRefused):
         ref_of(ref)
 
 
-def test_the_words_of_a_kick_can_be_shown() -> None:
-    """Short, and without what would garble a terminal."""
+def test_a_kick_reason_is_safe_to_display() -> None:
+    """It must be short and free of control characters."""
     assert kick_text(None) == ""
     assert kick_text("take a break") == "take a break"
     for text in ("x" * 141, "a\nb"):
@@ -159,7 +162,7 @@ def test_any_bytes_are_taken_or_refused(data: bytes) -> None:
 
 
 def test_a_body_beyond_the_limit_is_not_even_read() -> None:
-    """As a frame on a socket."""
+    """WebSocket frames have the same limit."""
     with pytest.raises(FrameRefused) as refused:
         decode_body(b" " * 65_537, HeartbeatBody)
     assert refused.value.code is ErrorCode.TOO_BIG
@@ -172,14 +175,14 @@ def test_a_body_beyond_the_limit_is_not_even_read() -> None:
     ("data", "words"),
     [
         (b" \n", "the body is empty"),
-        (b'{"session":"x","session":"y"}', "the field 'session' comes twice"),
-        (b'{"session":"x","rooms":{"a":{"n":1,"n":2}}}', "the field 'n' comes twice"),
+        (b'{"session":"x","session":"y"}', "the field 'session' appears twice"),
+        (b'{"session":"x","rooms":{"a":{"n":1,"n":2}}}', "the field 'n' appears twice"),
         (rb'{"session":"\ud83d"}', "half of a surrogate pair"),
         (rb'{"session":"x","device":"\udc4b, and more"}', "half of a surrogate pair"),
-        (b'{"session":"x","rooms":{"a":{"n":NaN}}}', "NaN is no JSON value"),
+        (b'{"session":"x","rooms":{"a":{"n":NaN}}}', "NaN is not a JSON value"),
     ],
 )
 def test_a_body_that_readers_may_disagree_on_is_refused(data: bytes, words: str) -> None:
-    """As a frame on a socket is."""
+    """WebSocket frames follow the same rules."""
     with pytest.raises(FrameRefused, match=words):
         decode_body(data, HeartbeatBody)

@@ -40,12 +40,12 @@ ROOM = "room:lobby"
 
 
 def error(reason: str) -> dict[str, object]:
-    """The payload of a refusal."""
+    """Return the payload of a refusal."""
     return {"status": "error", "response": {"reason": reason}}
 
 
 def joined(one: Line | None = None, ref: str = "1", **params: Any) -> Line:
-    """Somebody in the lobby."""
+    """Return a connection that has joined the lobby."""
     one = line() if one is None else one
     assert one.answers(ref, ref, LOBBY, "phx_join", join_params(**params)) == [
         [ref, ref, LOBBY, "phx_reply", JOINED]
@@ -56,8 +56,8 @@ def joined(one: Line | None = None, ref: str = "1", **params: Any) -> Line:
 # --- joining ------------------------------------------------------------------------------------
 
 
-def test_a_join_listens_and_hears_who_is_there_and_shows_nothing() -> None:
-    """The reply waits until the machine has granted both; it names no changes of a database."""
+def test_a_join_listens_and_subscribes_but_does_not_track() -> None:
+    """The reply waits until both requests are granted, and lists no `postgres_changes`."""
     one = line()
     turn = one.say("1", "1", LOBBY, "phx_join", join_params())
     assert turn.frames == []
@@ -82,15 +82,15 @@ def test_one_room_looks_the_same_to_both_dialects() -> None:
     ("enabled", "hears"),
     [({}, True), (True, True), ("true", True), (False, False), ("false", False), (None, True)],
 )
-def test_whoever_does_not_say_otherwise_hears_who_is_there(enabled: Any, hears: bool) -> None:
-    """Clients from before the switch say nothing, and some write it as a text."""
+def test_presence_is_enabled_by_default(enabled: Any, hears: bool) -> None:
+    """Older clients omit the option, and some send it as a string."""
     presence = {} if enabled == {} else {"enabled": enabled}
     turn = line().say("1", "1", LOBBY, "phx_join", join_params(presence=presence))
     assert (Sub in map(type, turn.messages)) is hears
 
 
-def test_without_presence_a_channel_hears_who_is_there_once_it_tracks() -> None:
-    """And no state before that, though the room is known to others of the gateway."""
+def test_tracking_subscribes_a_channel_that_disabled_presence() -> None:
+    """Until then it gets no state, even if the gateway has one for the room."""
     one = joined(presence={"enabled": False})
     assert one.hear(snap(entry("bob"))) == []
     turn = one.say("1", "2", LOBBY, "presence", TRACK)
@@ -106,13 +106,13 @@ def test_without_presence_a_channel_hears_who_is_there_once_it_tracks() -> None:
     ("asked", "reason"),
     [
         ({"changes": [{"event": "*"}]}, "postgres_changes are not spoken here: this gateway has"),
-        ({"broadcast": {"replay": {"since": 1}}}, "replay is not spoken here: broadcasts are kept"),
-        ({"broadcast": {"replication_ready": True}}, "replication_ready is not spoken here: this"),
-        ({"private": True}, "private channels are not spoken here: every token of a namespace"),
+        ({"broadcast": {"replay": {"since": 1}}}, "replay is not supported: broadcasts are not"),
+        ({"broadcast": {"replication_ready": True}}, "replication_ready is not supported: this"),
+        ({"private": True}, "private channels are not supported: every token of a namespace"),
     ],
 )
-def test_what_an_app_would_rely_on_is_refused_by_name(asked: Any, reason: str) -> None:
-    """Otherwise it would wait for what never comes, or take for private what is not."""
+def test_an_unsupported_option_is_refused_by_name(asked: Any, reason: str) -> None:
+    """Otherwise an app would wait for events that never come, or treat a channel as private."""
     one = line()
     (answer,) = one.answers("1", "1", LOBBY, "phx_join", join_params(**asked))
     assert answer[4]["status"] == "error"
@@ -121,10 +121,10 @@ def test_what_an_app_would_rely_on_is_refused_by_name(asked: Any, reason: str) -
 
 
 def test_a_broadcast_that_is_to_be_kept_is_refused() -> None:
-    """With the reason, if the client waits for an answer."""
+    """The client gets the reason if it expects a reply."""
     one = joined(broadcast={"ack": True})
     shout = {"type": "broadcast", "event": "shout", "payload": {}}
-    reason = "persist is not spoken here: broadcasts are kept nowhere"
+    reason = "persist is not supported: broadcasts are not stored"
     assert one.answers("1", "2", LOBBY, "broadcast", {**shout, "persist": {"ttl": 60}}) == [
         ["1", "2", LOBBY, "phx_reply", error(reason)]
     ]
@@ -138,20 +138,20 @@ def test_a_broadcast_that_is_to_be_kept_is_refused() -> None:
 
 
 @pytest.mark.parametrize("topic", ["room:lobby", "lobby", "realtime:"])
-def test_what_is_no_room_is_refused(topic: str) -> None:
+def test_a_topic_that_names_no_room_is_refused(topic: str) -> None:
     """Only `realtime:` names rooms here."""
     (answer,) = line().answers("1", "1", topic, "phx_join", join_params())
     assert answer[4]["status"] == "error"
 
 
 def test_a_channel_may_be_called_like_a_user() -> None:
-    """Notifications to one user have such names; what the gateway knows of users is elsewhere."""
+    """Apps use such names for notifications. They are separate from the gateway's user topics."""
     turn = line().say("1", "1", "realtime:user:42", "phx_join", join_params())
     assert turn.messages == [Listen(id=1, topic="room:user:42"), Sub(id=2, topics=["room:user:42"])]
 
 
 def test_one_channel_too_many_is_refused() -> None:
-    """And the token in its payload counts for nothing."""
+    """The token in the refused join is ignored."""
     one = line()
     for number in range(CHANNELS_MAX):
         one.say(str(number), str(number), f"realtime:{number}", "phx_join", join_params())
@@ -161,7 +161,7 @@ def test_one_channel_too_many_is_refused() -> None:
 
 
 def test_a_second_join_closes_the_first_incarnation() -> None:
-    """With its own ref; what it showed and heard ends with it."""
+    """The close has the old ref, and the old entry and subscriptions end."""
     one = joined()
     one.answers("1", "2", LOBBY, "presence", TRACK)
     turn = one.say("5", "5", LOBBY, "phx_join", join_params())
@@ -171,7 +171,7 @@ def test_a_second_join_closes_the_first_incarnation() -> None:
 
 
 def test_a_refused_join_leaves_nothing_behind() -> None:
-    """Neither the half that was granted nor a channel."""
+    """The granted part is undone and the channel is removed."""
     one = line()
     one.say("1", "1", LOBBY, "phx_join", join_params())
     one.hear(Ok(id=1))
@@ -184,7 +184,7 @@ def test_a_refused_join_leaves_nothing_behind() -> None:
 
 
 def test_a_leave_is_answered_and_ends_all() -> None:
-    """The client waits for the answer; a channel that was never joined is left, too."""
+    """The client waits for the reply, so a leave without a channel also succeeds."""
     one = joined()
     one.answers("1", "2", LOBBY, "presence", TRACK)
     turn = one.say("1", "3", LOBBY, "phx_leave", {})
@@ -200,7 +200,7 @@ def test_a_leave_is_answered_and_ends_all() -> None:
 
 
 @pytest.mark.parametrize("word", ["track", "TRACK"])
-def test_to_track_is_to_be_there(word: str) -> None:
+def test_track_sets_an_entry(word: str) -> None:
     """The promise of `track()` waits for the answer."""
     one = joined()
     turn = one.say("1", "2", LOBBY, "presence", {**TRACK, "event": word})
@@ -208,8 +208,8 @@ def test_to_track_is_to_be_there(word: str) -> None:
     assert one.hear(Ok(id=3)) == [["1", "2", LOBBY, "phx_reply", OK]]
 
 
-def test_to_untrack_is_to_be_there_no_longer_and_to_look_on() -> None:
-    """Whoever was not there is answered, too: it may have been, on a connection before."""
+def test_untrack_removes_the_entry_and_keeps_the_subscription() -> None:
+    """`Unset` is sent even if nothing is tracked: an earlier connection may have left an entry."""
     one = joined()
     untrack = {"type": "presence", "event": "untrack"}
     one.answers("1", "3", LOBBY, "presence", TRACK)
@@ -220,19 +220,19 @@ def test_to_untrack_is_to_be_there_no_longer_and_to_look_on() -> None:
         assert one.hear(gone) == [["1", ref, LOBBY, "phx_reply", OK]]
 
 
-def test_a_meta_that_nobody_should_see_is_refused() -> None:
-    """The client hears why, and its channel goes on."""
+def test_an_invalid_presence_push_is_refused() -> None:
+    """The client receives the reason, and its channel stays open."""
     one = joined()
     huge = {**TRACK, "payload": {"a": "x" * 5_000}}
     (answer,) = one.answers("1", "2", LOBBY, "presence", huge)
     assert answer[4]["status"] == "error"
     (answer,) = one.answers("1", "3", LOBBY, "presence", {"event": "dance"})
-    assert answer[4] == error("presence has the events track and untrack")
+    assert answer[4] == error("a presence event must be track or untrack")
     assert one.answers("1", "4", LOBBY, "presence", TRACK) == [["1", "4", LOBBY, "phx_reply", OK]]
 
 
 def test_a_diff_comes_as_in_phoenix() -> None:
-    """Under the spelling of this client's topic."""
+    """It has this client's spelling of the topic."""
     one = joined()
     one.hear(snap())
     (push,) = one.hear(diff(joins=(entry("bob"),)))
@@ -241,8 +241,8 @@ def test_a_diff_comes_as_in_phoenix() -> None:
     assert push[4]["leaves"] == {}
 
 
-def test_a_key_that_the_client_chooses_is_what_its_device_is_known_by() -> None:
-    """Not the name under which it is shown: that is the user's."""
+def test_the_configured_key_identifies_the_device() -> None:
+    """The published presence key is still the user id."""
 
     def family(presence: dict[str, object], **params: Any) -> str:
         turn = line(**params).say("1", "1", LOBBY, "phx_join", join_params(presence=presence))
@@ -260,16 +260,14 @@ def test_a_key_that_the_client_chooses_is_what_its_device_is_known_by() -> None:
 SHOUT = {"type": "broadcast", "event": "shout", "payload": {"n": 1}}
 
 
-def test_a_broadcast_is_said_and_not_answered() -> None:
-    """The client has gone on already."""
+def test_a_broadcast_gets_no_reply_by_default() -> None:
     one = joined()
     turn = one.say("1", "2", LOBBY, "broadcast", SHOUT)
     assert turn.frames == []
     assert turn.messages == [Broadcast(topic=ROOM, event="shout", payload=b'{"n":1}')]
 
 
-def test_whoever_wants_it_has_an_answer_and_hears_itself() -> None:
-    """As its config says."""
+def test_the_config_enables_broadcast_acks_and_echoes() -> None:
     one = joined(broadcast={"ack": True, "self": "true"})
     (word,) = one.say("1", "2", LOBBY, "broadcast", SHOUT).messages
     assert word == Broadcast(topic=ROOM, event="shout", payload=b'{"n":1}', echo=True, id=3)
@@ -279,10 +277,10 @@ def test_whoever_wants_it_has_an_answer_and_hears_itself() -> None:
     assert one.hear(limited) == [["1", "4", LOBBY, "phx_reply", error("too fast")]]
 
 
-def test_what_is_said_is_heard_in_the_framing_of_each_version() -> None:
-    """Version 2 with the join_ref of the channel, version 1 with a ref that is null."""
-    hall = Hall()
-    new, old = joined(line(hall=hall)), line(Version.V1, hall=hall)
+def test_a_broadcast_is_delivered_in_the_framing_of_each_version() -> None:
+    """Version 2 has the channel's `join_ref`, and version 1 has a null ref."""
+    broadcasts = Hall()
+    new, old = joined(line(broadcasts=broadcasts)), line(Version.V1, broadcasts=broadcasts)
     old.say({"topic": LOBBY, "event": "phx_join", "payload": join_params(), "ref": "1"})
     old.hear(Ok(id=1))
     old.hear(Ok(id=2))
@@ -295,8 +293,8 @@ def test_what_is_said_is_heard_in_the_framing_of_each_version() -> None:
 
 def test_bytes_go_as_a_binary_frame_to_version_2_alone() -> None:
     """Kind 4: three sizes, an encoding, the texts, the bytes."""
-    hall = Hall()
-    new, old = joined(line(hall=hall)), line(Version.V1, hall=hall)
+    broadcasts = Hall()
+    new, old = joined(line(broadcasts=broadcasts)), line(Version.V1, broadcasts=broadcasts)
     old.say({"topic": LOBBY, "event": "phx_join", "payload": join_params(), "ref": "1"})
     for request in (1, 2):
         old.hear(Ok(id=request))
@@ -308,7 +306,7 @@ def test_bytes_go_as_a_binary_frame_to_version_2_alone() -> None:
 
 
 def test_a_binary_push_is_a_broadcast_of_bytes_or_of_json() -> None:
-    """Kind 3, which newer clients send whatever they say."""
+    """Newer clients send every broadcast as kind 3."""
     one = joined()
     head = bytes((3, 1, 1, 14, 5, 0))
     texts = b"12realtime:lobbyshout"
@@ -335,8 +333,8 @@ def test_a_broadcast_is_known_by_its_channel_where_the_topic_is_garbled(name: st
     assert turn.messages == [Broadcast(topic=f"room:{name}", event="shout", payload=b'{"n":1}')]
 
 
-def test_who_has_not_joined_hears_nothing_that_is_said() -> None:
-    """Nor does a join that was not answered: the client would not know its channel yet."""
+def test_only_a_joined_channel_receives_broadcasts() -> None:
+    """A channel counts as joined only once its join is answered."""
     one = joined()
     assert one.dialog.hear_said(said(room="den")).frames == []
     one.say("5", "5", "realtime:den", "phx_join", join_params())
@@ -346,8 +344,8 @@ def test_who_has_not_joined_hears_nothing_that_is_said() -> None:
 # --- tokens -------------------------------------------------------------------------------------
 
 
-def test_until_the_first_join_a_token_may_say_who_the_client_is() -> None:
-    """The key in the address is the app's, perhaps, and this one the user's."""
+def test_the_token_of_the_first_join_may_replace_the_identity() -> None:
+    """The key in the URL may be the app's, and the join's token the user's."""
     one = line()
     params = join_params(access_token="shop/bob")
     turn = one.say("1", "1", LOBBY, "phx_join", params)
@@ -356,7 +354,7 @@ def test_until_the_first_join_a_token_may_say_who_the_client_is() -> None:
 
 
 def test_a_newer_token_of_the_same_user_renews_the_connection() -> None:
-    """The same one again, which each channel says, is passed over; so are keys of a project."""
+    """An unchanged token, which every channel repeats, is ignored. So are API keys."""
     one = joined()
     for token in ("default/alice", None, "", "sb_publishable_x", 7):
         turn = one.say("1", None, LOBBY, "access_token", {"access_token": token})
@@ -366,8 +364,8 @@ def test_a_newer_token_of_the_same_user_renews_the_connection() -> None:
     assert (turn.identity, turn.frames) == (ALICE, [])
 
 
-def test_who_signs_in_later_is_somebody_else_with_the_same_channels() -> None:
-    """The key in the address is the app's, and the user's token comes when it has signed in."""
+def test_a_later_sign_in_changes_the_user_and_keeps_the_channels() -> None:
+    """The key in the URL is the app's, and the user's token arrives after sign-in."""
     one = joined()
     one.answers("1", "2", LOBBY, "presence", TRACK)
     one.say("5", "5", "realtime:den", "phx_join", join_params(presence={"enabled": False}))
@@ -375,7 +373,7 @@ def test_who_signs_in_later_is_somebody_else_with_the_same_channels() -> None:
     assert turn.frames == []
     assert turn.identity == Identity("default", "bob")  # type: ignore[arg-type]
     assert turn.introduction is not None
-    # The den's join has yet to be answered, and waits for this now.
+    # The den's join is still unanswered, and waits for the new request.
     assert turn.messages == [
         Listen(topic=ROOM),
         Sub(topics=[ROOM]),
@@ -389,7 +387,7 @@ def test_who_signs_in_later_is_somebody_else_with_the_same_channels() -> None:
 
 
 def test_a_join_may_bring_another_user_for_all_channels() -> None:
-    """Also one that takes the place of an older incarnation, which ended with the user before."""
+    """The incarnation that the join replaces ends with the previous user's session."""
     one = joined()
     one.answers("1", "2", LOBBY, "presence", TRACK)
     one.say("5", "5", "realtime:den", "phx_join", join_params(presence={"enabled": False}))
@@ -400,8 +398,8 @@ def test_a_join_may_bring_another_user_for_all_channels() -> None:
     assert turn.messages[0] == Listen(id=5, topic="room:den")
 
 
-def test_who_comes_with_a_key_that_has_expired_joins_with_a_newer_one() -> None:
-    """The client keeps the key in the address for as long as it lives."""
+def test_a_client_with_an_expired_key_joins_with_a_newer_token() -> None:
+    """A client never updates the key in its URL."""
     one = line(identity=None, apikey="old")
     for params in (join_params(), join_params(access_token="old")):
         (answer,) = one.answers("1", "1", LOBBY, "phx_join", params)
@@ -412,8 +410,8 @@ def test_who_comes_with_a_key_that_has_expired_joins_with_a_newer_one() -> None:
 
 
 @pytest.mark.parametrize("token", ["expired", "shop/alice"])
-def test_a_token_that_is_refused_ends_the_channel_and_says_why(token: str) -> None:
-    """A message of the system, which the app may listen to, and then the end."""
+def test_a_refused_token_closes_the_channel_with_a_reason(token: str) -> None:
+    """A `system` event, which the app can listen to, precedes the close."""
     one = joined()
     turn = one.say("1", None, LOBBY, "access_token", {"access_token": token})
     system, close = frames_of(turn)
@@ -439,7 +437,7 @@ def test_a_join_with_a_token_that_is_refused_is_refused() -> None:
 
 
 def test_a_heartbeat_without_a_ref_is_answered_without_one() -> None:
-    """Python's client."""
+    """The Python client sends such heartbeats."""
     assert line().answers(None, None, "phoenix", "heartbeat", {}) == [
         [None, None, "phoenix", "phx_reply", OK]
     ]
@@ -448,7 +446,7 @@ def test_a_heartbeat_without_a_ref_is_answered_without_one() -> None:
 
 
 def test_an_unknown_event_is_refused_and_harms_nothing() -> None:
-    """Also one whose payload is none."""
+    """So is a known event with a payload that is not an object."""
     one = joined()
     (answer,) = one.answers("1", "2", LOBBY, "dance", {})
     assert answer[4] == error("unknown event 'dance'")
@@ -458,8 +456,7 @@ def test_an_unknown_event_is_refused_and_harms_nothing() -> None:
     assert one.answers("1", "4", LOBBY, "presence", TRACK)
 
 
-def test_a_connection_that_is_gone_leaves_no_picture() -> None:
-    """Whatever it was in."""
+def test_a_closed_connection_releases_its_rooms() -> None:
     rooms = Rooms()
     one = joined(line(rooms=rooms))
     joined_without = line(rooms=rooms)
@@ -470,8 +467,8 @@ def test_a_connection_that_is_gone_leaves_no_picture() -> None:
     assert len(rooms) == 0
 
 
-def test_keys_of_a_project_are_told_from_tokens() -> None:
-    """They say nothing of a user."""
+def test_api_keys_are_distinguished_from_tokens() -> None:
+    """An API key identifies no user."""
     assert is_key("sb_secret_x")
     assert not is_key("eyJhbGciOi")
 
@@ -484,7 +481,7 @@ GOLDEN = Path(__file__).parents[2] / "golden"
 @pytest.mark.parametrize("version", list(Version))
 @pytest.mark.parametrize("name", golden.CLIENT_V2)
 def test_a_golden_frame_of_a_client_decodes_for_ever(name: str, version: Version) -> None:
-    """In both framings, to the same."""
+    """Both versions decode to the same fields."""
     text = (GOLDEN / f"supabase-v{version}" / f"client-{name}.json").read_text(encoding="utf-8")
     frame = decode_frame(version, text)
     assert [frame.join_ref, frame.ref, frame.topic, frame.event, frame.payload] == (
@@ -493,7 +490,7 @@ def test_a_golden_frame_of_a_client_decodes_for_ever(name: str, version: Version
 
 
 @pytest.mark.parametrize("version", list(Version))
-def test_what_clients_hear_stays_as_the_golden_frames_have_it(version: Version) -> None:
+def test_server_frames_match_the_golden_frames(version: Version) -> None:
     """Stock clients parse them; each file is checked."""
     folder = GOLDEN / f"supabase-v{version}"
     said_now = golden.server_frames(version)
@@ -526,7 +523,7 @@ def test_the_document_shows_golden_frames() -> None:
 
 
 def test_a_kick_closes_every_channel_for_good() -> None:
-    """By `phx_close`, after which its state is `closed` and nothing joins it again by itself."""
+    """After `phx_close` a client's channel is `closed` and does not rejoin."""
     alice = joined()
     assert alice.hear(Err(code=ErrorCode.KICKED, message="spam")) == [
         ["1", "1", LOBBY, "phx_close", {}]
@@ -536,9 +533,9 @@ def test_a_kick_closes_every_channel_for_good() -> None:
 
 @pytest.mark.parametrize("python", [False, True])
 def test_a_channel_that_is_left_in_version_1_is_closed(python: bool) -> None:
-    """Clients for Swift and Kotlin wait for that; Python's takes it for a later channel's end."""
+    """Swift and Kotlin clients wait for the close. Python's would apply it to a later channel."""
     one = line(Version.V1, python=python)
-    # As Kotlin's client has it: without any ref.
+    # The Kotlin client joins without a ref.
     join = {"topic": LOBBY, "event": "phx_join", "payload": join_params(), "ref": None}
     (answer,) = one.answers(join)
     assert (answer["event"], answer["payload"]) == ("phx_reply", JOINED)

@@ -1,4 +1,4 @@
-"""Broadcasts: what can be said, and that what cannot harms nobody."""
+"""Tests the validation and encoding of Supabase broadcasts."""
 
 from __future__ import annotations
 
@@ -11,12 +11,18 @@ from presence_actors.core.limits import BROADCAST_DEPTH_MAX
 from presence_actors.core.vocabulary import Broadcast
 from presence_actors.wire.phoenix_frames import TEXT_BYTES_MAX, Spoken, Version
 from presence_actors.wire.refusals import FrameRefused
-from presence_actors.wire.supabase_broadcasts import POSTED_MAX, Hall, broadcast_of, posted, spoken
+from presence_actors.wire.supabase_broadcasts import (
+    POSTED_MAX,
+    Hall,
+    broadcast_of,
+    checked_broadcast,
+    posted,
+)
 from tests.supabase_wire import LOBBY, said
 
 
 def nested(depth: int) -> Any:
-    """So many lists, each in the next."""
+    """Return lists nested this many levels deep."""
     value: Any = 1
     for _ in range(depth):
         value = [value]
@@ -24,18 +30,18 @@ def nested(depth: int) -> Any:
 
 
 @pytest.mark.parametrize("payload", [{"a": 1}, [1, "ü"], "text", 7, None, True, nested(64)])
-def test_any_json_may_be_said(payload: Any) -> None:
-    """As a text's payload, and as the bytes of a binary frame."""
+def test_any_json_value_may_be_broadcast(payload: Any) -> None:
+    """Text frames and binary frames give the same result."""
     fields = {"event": "e", "payload": payload}
-    word = spoken(fields, topic=LOBBY)
+    word = checked_broadcast(fields, topic=LOBBY)
     assert json.loads(word.payload) == payload
     data = json.dumps(payload, indent=1).encode()
-    assert spoken(Spoken("e", data, binary=False), topic=LOBBY) == word
+    assert checked_broadcast(Spoken("e", data, binary=False), topic=LOBBY) == word
 
 
 def test_without_a_payload_it_is_an_empty_object() -> None:
-    """The word alone may be all there is to say."""
-    assert spoken({"event": "e"}, topic=LOBBY).payload == b"{}"
+    """A broadcast may consist of only its event."""
+    assert checked_broadcast({"event": "e"}, topic=LOBBY).payload == b"{}"
 
 
 @pytest.mark.parametrize(
@@ -56,35 +62,35 @@ def test_without_a_payload_it_is_an_empty_object() -> None:
     ],
 )
 def test_what_another_parser_may_stumble_over_is_refused(payload: Any) -> None:
-    """It would end in the handlers of all who listen."""
+    """Otherwise it would reach the handlers of all listeners."""
     with pytest.raises(FrameRefused):
-        spoken(payload, topic=LOBBY)
+        checked_broadcast(payload, topic=LOBBY)
 
 
 def test_bytes_need_a_room_whose_name_fits_into_their_frame() -> None:
-    """A size there has one byte; text has no such bound."""
+    """A binary frame has one byte for the topic's length. A text frame has no such limit."""
     topic = "realtime:" + "ü" * 125
     with pytest.raises(FrameRefused, match="255 bytes"):
-        spoken(Spoken("e", b"\xff", binary=True), topic=topic)
-    assert spoken({"event": "e"}, topic=topic).event == "e"
+        checked_broadcast(Spoken("e", b"\xff", binary=True), topic=topic)
+    assert checked_broadcast({"event": "e"}, topic=topic).event == "e"
 
 
-def test_what_is_said_once_is_encoded_once() -> None:
-    """For each version, and for each spelling of the topic."""
-    hall, word = Hall(), said()
-    first = hall.frame(word, version=Version.V2, topic=LOBBY)
-    assert hall.frame(word, version=Version.V2, topic=LOBBY) is first
-    assert hall.frame(word, version=Version.V1, topic=LOBBY) != first
-    again = hall.frame(said(payload=b"2"), version=Version.V2, topic=LOBBY)
+def test_a_broadcast_is_encoded_once() -> None:
+    """There is one encoding per version and spelling of the topic."""
+    cache, word = Hall(), said()
+    first = cache.frame(word, version=Version.V2, topic=LOBBY)
+    assert cache.frame(word, version=Version.V2, topic=LOBBY) is first
+    assert cache.frame(word, version=Version.V1, topic=LOBBY) != first
+    again = cache.frame(said(payload=b"2"), version=Version.V2, topic=LOBBY)
     assert again != first
 
 
-def test_bytes_in_a_room_whose_name_the_listener_spells_too_long_are_not_said_there() -> None:
-    """Such a frame has one byte for the length of the name. Before 2026-12-21 the gateway ended."""
-    hall, word = Hall(), said(payload=b"\x00", binary=True)
+def test_a_binary_broadcast_skips_a_listener_with_too_long_a_topic() -> None:
+    """The frame has one byte for the topic's length. A longer topic must not crash the gateway."""
+    cache, word = Hall(), said(payload=b"\x00", binary=True)
     longest = "realtime:" + "é" * ((TEXT_BYTES_MAX - 9) // 2)
-    assert hall.frame(word, version=Version.V2, topic=longest) is not None
-    assert hall.frame(word, version=Version.V2, topic=longest + "é") is None
+    assert cache.frame(word, version=Version.V2, topic=longest) is not None
+    assert cache.frame(word, version=Version.V2, topic=longest + "é") is None
 
 
 def test_several_may_be_posted_at_once() -> None:
@@ -114,14 +120,13 @@ def test_several_may_be_posted_at_once() -> None:
         json.dumps({"messages": [{"topic": "a", "event": "e"}] * (POSTED_MAX + 1)}).encode(),
     ],
 )
-def test_a_body_that_cannot_be_said_is_refused_as_a_whole(body: bytes) -> None:
-    """Nobody hears a part of it."""
+def test_an_invalid_body_is_refused_as_a_whole(body: bytes) -> None:
     with pytest.raises(FrameRefused):
         posted(body)
 
 
 def test_a_room_is_named_by_its_topic() -> None:
-    """Bytes stay bytes, and a name that looks like a user's topic is a room's."""
+    """A binary payload is unchanged, and a name that looks like a user topic names a room."""
     word = broadcast_of("lobby", Spoken("e", b"\xff", binary=True))
     assert word == Broadcast(topic="room:lobby", event="e", payload=b"\xff", binary=True)
     assert broadcast_of("user:bob", {"event": "e"}).topic == "room:user:bob"
