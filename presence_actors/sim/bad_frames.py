@@ -1,8 +1,7 @@
-"""Frames of a client that means harm, or is broken: none of them may do anything to anybody else.
+"""Generates frames of a malicious or broken client. None of them may affect another client.
 
-A client supplies no stamps, but it does supply names, counts, times and cursors. Some of these
-frames are no frames at all, some ask for what nobody may have, and some are well formed and say
-that their sender has seen the end of time.
+A client supplies no stamps, but it does supply names, counts, times and cursors. Some frames are
+malformed, some make forbidden requests, and some are well formed but carry extreme values.
 """
 
 from __future__ import annotations
@@ -39,17 +38,17 @@ _PLAIN: Final = (
 def malicious_frames(
     random: Random, *, victim: str | None, workers: list[NodeId], shards: int
 ) -> list[str]:
-    """Some of them, in any order.
+    """Return a random, non-empty sample of the bad frames in random order.
 
     Args:
-        random: Chooses.
-        victim: The name of the session of somebody else, which a stranger may have overheard.
-        workers: Lives of workers, of whose stamps a cursor may speak.
-        shards: How many shards there are.
+        random: The source of randomness.
+        victim: Another client's session id, which an attacker may have intercepted.
+        workers: The worker incarnations to name in a forged cursor.
+        shards: The number of shards.
     """
     future = VersionVector({Origin(node): Stamp(STAMP_MAX) for node in sorted(workers)})
     cursor = write_cursor({ShardId(index): future for index in range(shards)})
-    made: list[Callable[[], dict[str, object]]] = [
+    builders: list[Callable[[], dict[str, object]]] = [
         lambda: {"type": "sub", "topics": ["room:a", "room:b"], "users": ["user1"]},
         lambda: {"type": "sub", "topics": ["room:a", "room:big"], "cursor": cursor},
         lambda: {"type": "sub", "topics": ["room:a"], "cursor": "~" * 40},
@@ -59,5 +58,5 @@ def malicious_frames(
         lambda: {"type": "intent", "status": "dnd", "until": -_WALL_MAX},
         lambda: {"type": "hello", "session": victim, "resume": RESUME_MAX},
     ]
-    texts = [*_PLAIN, *(json.dumps(make()) for make in made)]
+    texts = [*_PLAIN, *(json.dumps(make()) for make in builders)]
     return random.sample(texts, random.randint(1, len(texts)))

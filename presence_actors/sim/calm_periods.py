@@ -1,4 +1,4 @@
-"""Since when nothing has been the matter in a run, and with whom something was."""
+"""Records the calm periods of a run, and which processes were disrupted between them."""
 
 from __future__ import annotations
 
@@ -7,40 +7,40 @@ from typing import Final
 
 from presence_actors.core.ids import NodeName
 
-__all__ = ["GIVEN_UP_MS", "HEARD_MS", "NEVER", "SETTLES_MS", "Weather"]
+__all__ = ["GIVEN_UP_MS", "NEVER", "PROPAGATION_MS", "SETTLES_MS", "CalmPeriods"]
 
-#: A session that stands again is announced within this.
+#: A resumed session is announced within this time.
 SETTLES_MS: Final = 1_500
-#: In calm weather everybody has heard of a change after this.
-HEARD_MS: Final = 3_000
-#: After a worker that has given up a gateway can tell all others, they hear of that so long.
+#: In a calm period, a change reaches every process within this time.
+PROPAGATION_MS: Final = 3_000
+#: How long the leaves for a given-up gateway may keep arriving once the worker reaches all peers.
 GIVEN_UP_MS: Final = 10_000
-#: Before everything.
+#: A time before every event of a run.
 NEVER: Final = -(10**9)
 
 
 @dataclass(slots=True)
-class Weather:
-    """Since when nothing has been the matter, and with whom something was."""
+class CalmPeriods:
+    """The times of calm periods and of disruptions, as recorded by `Scene`."""
 
     calm_since_ms: int = 0
-    #: When the present storm began, or the last one; a short calm does not end it.
-    storm_since_ms: int = 0
-    #: (from, to) of each earlier calm that was long enough for all to hear of all.
+    #: Start of the current or last fault period. A short calm period does not end a fault period.
+    faults_since_ms: int = 0
+    #: (start, end) of each earlier calm period that lasted at least `PROPAGATION_MS`.
     calms: list[tuple[int, int]] = field(default_factory=list)
-    #: When some shard had no ready replica last.
+    #: The last time that some shard had no ready replica.
     blackout_ms: int = -1
-    #: {gateway: when it had no replica that could vouch for some shard, last}.
-    dark_ms: dict[NodeName, int] = field(default_factory=dict)
+    #: {gateway: the last time that it lacked a synced replica for some shard}.
+    unsynced_ms: dict[NodeName, int] = field(default_factory=dict)
     #: Whether every shard has had a ready replica yet.
     has_begun: bool = False
-    #: {(gateway, worker): since when one does not hear the other}.
-    parted_since_ms: dict[tuple[NodeName, NodeName], int] = field(default_factory=dict)
-    #: {gateway: workers that may have given it up, and could not tell all others yet}; and when
-    #: there was one last.
-    doubters: dict[NodeName, set[NodeName]] = field(default_factory=dict)
-    doubted_ms: dict[NodeName, int] = field(default_factory=dict)
-    #: When workers died, and when one did last that no other one heard which lives on: what it did
-    #: alone, nobody may know.
+    #: {(process, worker): since when they are separated in at least one direction}.
+    separated_since_ms: dict[tuple[NodeName, NodeName], int] = field(default_factory=dict)
+    #: {gateway: workers that may have given it up and cannot reach all peers yet}, and {gateway:
+    #: the last time that there was such a worker}.
+    given_up_by: dict[NodeName, set[NodeName]] = field(default_factory=dict)
+    given_up_ms: dict[NodeName, int] = field(default_factory=dict)
+    #: The times of all worker deaths, and of the last death of a worker separated from all
+    #: surviving replicas of a shard. The writes of such a worker may be lost.
     deaths_ms: list[int] = field(default_factory=list)
-    loner_died_ms: int = -1
+    isolated_death_ms: int = -1

@@ -1,4 +1,4 @@
-"""A client in the simulated world: its session machine, and what it tells its application."""
+"""Drives a session machine in the simulated world and records its events."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from presence_actors.core.session import SessionMachine
 from presence_actors.core.vocabulary import Bye, ClientMessage, Err, Ok
 from presence_actors.wire.native import encode_client
 
-__all__ = ["Client", "Outside"]
+__all__ = ["Client", "ClientWorld"]
 
 _LOST: Final = 1006
 
 
-class Outside(Protocol):
-    """What a client needs of the world."""
+class ClientWorld(Protocol):
+    """The part of `World` that a client uses."""
 
     events_handled: int
     check_every: int
@@ -45,62 +45,62 @@ class Outside(Protocol):
         ...
 
     def at(self, instant: Instant, action: Callable[[], None]) -> None:
-        """Does `action` then."""
+        """Schedule `action` for `instant`."""
         ...
 
     def dial(self, client: Client, url: str) -> None:
-        """The client opens a connection."""
+        """Open a connection for the client."""
         ...
 
     def hang_up(self, client: Client, *, fallback: bool = False) -> None:
-        """The client's side of its newest connection closes, or that of the fallback."""
+        """Close the client's side of its newest connection, or of its fallback."""
         ...
 
     def say(self, client: Client, frame: str, *, bye: bool) -> None:
-        """A frame from the client to its gateway."""
+        """Send a frame from the client to its gateway."""
         ...
 
 
 class Client:
-    """A client: its session machine, and what it told its application."""
+    """Drives one session machine and records the events emitted to the application."""
 
-    def __init__(self, world: Outside, name: str, machine: SessionMachine) -> None:
+    def __init__(self, world: ClientWorld, name: str, machine: SessionMachine) -> None:
         self._world = world
         self.name = name
         self.machine = machine
-        #: [(virtual milliseconds, what happened)].
+        #: [(virtual milliseconds, event emitted to the application)].
         self.told: list[tuple[int, Presence]] = []
         self.answers: dict[RequestId, Ok | Err] = {}
-        #: When each of these came, in virtual milliseconds.
+        #: When each answer arrived, in virtual milliseconds.
         self.answered_ms: dict[RequestId, int] = {}
         self.frozen = False
-        #: Whether there is a way to any gateway.
+        #: Whether the client's network lets it connect to gateways.
         self.reachable = True
-        #: What reached the device while it slept, in order.
-        self._asleep: list[Callable[[], None]] = []
+        #: Input that arrived while the client was frozen, in order.
+        self._frozen_input: list[Callable[[], None]] = []
         self.closed = False
         self._requests = count(1)
         self._wake_at: Instant | None = None
-        #: How many events it has handled since its machine was checked.
+        #: Events handled since the machine was last checked.
         self._unchecked = 0
-        #: The gateway and the newest connection to one, while there is one.
+        #: The gateway and id of the newest connection, if any.
         self.link: tuple[NodeName, ConnectionId] | None = None
-        #: The one before, while it is open, too.
+        #: The previous connection, while it is still open.
         self.fallback: tuple[NodeName, ConnectionId] | None = None
-        #: The number of the latest attempt, and whether it is under way.
+        #: The number of the latest connection attempt, and whether it is in progress.
         self.dial = 0
         self.is_dialling = False
-        #: What waits on the wire while it is unplugged, in order; None while it is not.
+        #: Traffic queued while the client is unplugged, in order; None while it is plugged in.
         self._unplugged: list[Callable[[], None]] | None = None
 
     def ask(self, message: ClientMessage) -> RequestId:
-        """The application wants something; the answer will be in `answers`."""
+        """Submit an application request. The answer appears in `answers`."""
         request = RequestId(next(self._requests))
         self.post(AppAsked(request, message))
         return request
 
     def post(self, event: SessionEvent) -> None:
-        """An event for the session machine, now."""
+        """Pass an event to the session machine and execute the effects."""
         if self.closed:
             return
         self._world.events_handled += 1
@@ -146,27 +146,27 @@ class Client:
                 self.told.append((self._world.elapsed_ms, event))
 
     def freeze(self) -> None:
-        """The device sleeps: the connection stays, what comes in waits, nothing goes out."""
+        """Suspend the device: the connection stays open, input is queued, and nothing is sent."""
         self.frozen = True
 
     def thaw(self) -> None:
-        """It wakes up, and finds what came in meanwhile."""
+        """Resume the device and handle the queued input."""
         self.frozen = False
-        waiting, self._asleep = self._asleep, []
+        waiting, self._frozen_input = self._frozen_input, []
         for action in waiting:
             action()
         self._wake_at = None
         self._rewake()
 
     def meet(self, action: Callable[[], None]) -> None:
-        """Something reaches the device: now, or when it wakes up."""
+        """Run an input action immediately, or queue it while the client is frozen."""
         if self.frozen:
-            self._asleep.append(action)
+            self._frozen_input.append(action)
         else:
             action()
 
     def tear(self) -> ConnectionId | None:
-        """Its end of the wire is gone; the connection, if there was one."""
+        """Break the client's side of its connection. Return the connection id, if any."""
         if self.link is None:
             return None
         (_, connection), self.link = self.link, None
@@ -174,7 +174,7 @@ class Client:
         return connection
 
     def lose(self, connection: ConnectionId, code: int, reason: str) -> None:
-        """A connection is gone, unless the client has closed it already."""
+        """Report a lost connection to the machine, unless the client already closed it."""
         if self.closed or not self.has(connection):
             return
         is_fallback = self.fallback is not None and self.fallback[1] == connection
@@ -184,13 +184,13 @@ class Client:
         self.post(ConnectionLost(code, reason, fallback=is_fallback))
 
     def open(self, link: tuple[NodeName, ConnectionId]) -> None:
-        """A new connection stands; the one before, if there is one, is the fallback."""
-        # In two steps: compiled code would not take both at once.
+        """Record a new connection. The previous one, if any, becomes the fallback."""
+        # Two statements, because a tuple assignment fails in compiled code.
         self.fallback = self.link
         self.link = link
 
     def close(self, *, fallback: bool) -> ConnectionId | None:
-        """Its side of the newest connection closes, or the attempt at one, or the fallback."""
+        """Close the newest connection or attempt, or the fallback. Return its id, if any."""
         if self.is_dialling and not fallback:
             self.dial += 1
             self.is_dialling = False
@@ -202,28 +202,28 @@ class Client:
         return None if link is None else link[1]
 
     def has(self, connection: ConnectionId) -> bool:
-        """Whether the client's side of a connection is open."""
+        """Return whether the client's side of a connection is open."""
         return connection in [link[1] for link in (self.link, self.fallback) if link is not None]
 
     def unplug(self) -> None:
-        """Its own network is gone. Open connections stay, and nothing gets through."""
+        """Take the client's network down. Connections stay open but carry nothing."""
         self.reachable, self._unplugged = False, []
 
     def plug_in(self) -> None:
-        """It is back, and so is what waited."""
+        """Restore the client's network and deliver the queued traffic."""
         waiting, self.reachable, self._unplugged = self._unplugged or [], True, None
         for action in waiting:
             action()
 
     def carry(self, action: Callable[[], None]) -> None:
-        """Something goes over the client's wire: now, or when it is plugged in again."""
+        """Run a network action immediately, or queue it while the client is unplugged."""
         if self._unplugged is None:
             action()
         else:
             self._unplugged.append(action)
 
     def vanish(self) -> None:
-        """The process is gone without a word, for good."""
+        """Terminate the client without sending `bye`."""
         self._world.hang_up(self, fallback=True)
         self._world.hang_up(self)
         self.closed = True

@@ -1,7 +1,7 @@
-"""The wall clocks of the simulated hosts: each as wrong as somebody made it.
+"""Simulates the wall clock of each host, with an optional offset and drift.
 
-Only the wall clock can be wrong. The monotonic one is the virtual time of all, since leases and
-time-outs never compare those of two machines.
+Only wall clocks can be wrong. All hosts share the virtual time as their monotonic clock, because
+leases and timeouts never compare the monotonic clocks of two hosts.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from presence_actors.core.instants import Instant, Now, WallMs
 
 __all__ = ["INSTANT_START", "WallClocks"]
 
-#: Where the monotonic clock starts, and wall time apart from it (any time long past would do), so
-#: that nothing can take the one for the other.
+#: Initial values of the monotonic clock and the wall clock (an arbitrary time in the past). They
+#: are far apart so that code which confuses them fails.
 INSTANT_START: Final = 5_000
 _WALL_START: Final = 1_700_000_000_000
 _PPM = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
-class _Wrong:
-    """How far a clock is ahead since when, and how much further it gets."""
+class _Skew:
+    """A clock's offset at `since`, and its drift from then on."""
 
     ahead_ms: int
     drift_ppm: int
@@ -31,34 +31,34 @@ class _Wrong:
 
 
 class WallClocks:
-    """How far each host's wall clock is ahead of the true time."""
+    """Tracks the offset of each host's wall clock from the true time."""
 
     def __init__(self) -> None:
-        self._wrong: dict[NodeName, _Wrong] = {}
+        self._skews: dict[NodeName, _Skew] = {}
         self._now = Now(Instant(INSTANT_START), WallMs(_WALL_START))
 
     def now(self, instant: Instant) -> Now:
-        """The true time."""
+        """Return the true time."""
         if self._now.instant != instant:
             self._now = Now(instant, WallMs(_WALL_START - INSTANT_START + instant))
         return self._now
 
     def now_at(self, name: NodeName, instant: Instant) -> Now:
-        """The time as the clocks of a host have it."""
+        """Return the time according to a host's clocks."""
         now = self.now(instant)
-        ahead_ms = self.ahead_ms(name, instant) if self._wrong else 0
+        ahead_ms = self.ahead_ms(name, instant) if self._skews else 0
         return Now(instant, WallMs(now.wall + ahead_ms)) if ahead_ms else now
 
     def set(self, name: NodeName, now: Instant, *, ahead_ms: int, drift_ppm: int = 0) -> None:
-        """From now on the clock is wrong by this, and goes this much too fast."""
+        """Set the offset and drift of a host's wall clock, starting at `now`."""
         if ahead_ms or drift_ppm:
-            self._wrong[name] = _Wrong(ahead_ms, drift_ppm, now)
+            self._skews[name] = _Skew(ahead_ms, drift_ppm, now)
         else:
-            self._wrong.pop(name, None)
+            self._skews.pop(name, None)
 
     def ahead_ms(self, name: NodeName, now: Instant) -> int:
-        """How far it is ahead now; negative if it is behind."""
-        wrong = self._wrong.get(name)
-        if wrong is None:
+        """Return how far a host's clock is ahead; negative if it is behind."""
+        skew = self._skews.get(name)
+        if skew is None:
             return 0
-        return wrong.ahead_ms + (now - wrong.since) * wrong.drift_ppm // _PPM
+        return skew.ahead_ms + (now - skew.since) * skew.drift_ppm // _PPM

@@ -1,7 +1,8 @@
-"""What happened in a run: what people asked and were answered, and who was really there.
+"""Records the ground truth of a run: requests, their outcomes, and which devices were present.
 
-Truth comes from here, never from the system: a `Life` knows when its device came, when it went and
-how, and when it could be heard. An operation that was not answered is `info`: it may have happened.
+Checkers take the truth from here, never from the system under test. A `Device` records when it
+arrived, when and how it left, and when it was connected. An unanswered operation has the outcome
+`info`: it may have taken effect.
 """
 
 from __future__ import annotations
@@ -19,34 +20,34 @@ from presence_actors.core.vocabulary import ClientMessage, Err, Intent
 from presence_actors.sim.plan import Persona
 from presence_actors.sim.world import Client
 
-__all__ = ["Asked", "Gone", "History", "Kicked", "Life", "Op", "Outcome"]
+__all__ = ["Call", "Device", "Gone", "History", "Kicked", "Op", "Outcome"]
 
 _LINES_MAX: Final = 20_000
 
 
 class Outcome(enum.StrEnum):
-    """What became of an operation."""
+    """The result of an operation."""
 
     OK = "ok"
     FAILED = "failed"
-    #: No answer came: it may have happened or not.
+    #: No answer arrived, so the operation may or may not have taken effect.
     INFO = "info"
 
 
 class Gone(enum.StrEnum):
-    """How a device went for good."""
+    """The way in which a device left permanently."""
 
-    #: It said goodbye.
+    #: The device sent `bye`.
     BYE = "bye"
-    #: It fell silent without a word.
+    #: The device disappeared without `bye`.
     VANISHED = "vanished"
-    #: The gateway told it that its session is over.
+    #: The gateway ended the session.
     ENDED = "ended"
 
 
 @dataclass(slots=True, eq=False)
-class Asked:
-    """Something that somebody asked for: a device, or an app server over HTTP."""
+class Call:
+    """A request from a device, or from an app server over HTTP."""
 
     message: ClientMessage | Command
     request: RequestId
@@ -56,18 +57,18 @@ class Asked:
 
 
 @dataclass(slots=True, eq=False)
-class Op(Asked):
-    """Something that a device asked for."""
+class Op(Call):
+    """A request from a device."""
 
-    #: How long the answer took. What is above was seen when somebody looked.
+    #: The exact latency. `answered_ms` is only the time at which the answer was collected.
     took_ms: int | None = None
-    #: Whether the device had no connection meanwhile.
+    #: Whether the device was down at any time while the request was pending.
     was_interrupted: bool = False
 
 
 @dataclass(slots=True, eq=False)
-class Life:
-    """One device from its arrival to its end."""
+class Device:
+    """One device, from its arrival to its departure."""
 
     persona: Persona
     client: Client
@@ -75,72 +76,72 @@ class Life:
     began_ms: int
     gone_ms: int | None = None
     gone: Gone | None = None
-    #: Since when it could not be heard (asleep, without a connection); None while it can.
+    #: Since when the device is down (asleep or disconnected); None while it is up.
     down_since_ms: int | None = None
-    #: When it was heard again last.
+    #: When the device last came up.
     up_since_ms: int | None = None
-    #: When it fell silent before it was heard again last.
+    #: Start of the downtime that ended at `up_since_ms`.
     lost_ms: int | None = None
     ops: list[Op] = field(default_factory=list)
-    #: The names of all sessions that it has had, in order.
+    #: The ids of all of the device's sessions, in order.
     sessions: list[str] = field(default_factory=list)
-    #: Those by which its user chose what is shown.
-    choices: list[Asked] = field(default_factory=list)
-    #: What of `client.told` was taken in.
+    #: The operations that set an intent.
+    intents: list[Call] = field(default_factory=list)
+    #: The number of events in `client.told` that have been processed.
     read: int = 0
     _open: list[Op] = field(default_factory=list)
 
     @property
     def name(self) -> str:
-        """The device for people."""
+        """The device's name in the time line and in violations."""
         return f"{self.persona.user}/{self.number}"
 
     @property
-    def is_there(self) -> bool:
-        """Whether it has not gone for good."""
+    def is_present(self) -> bool:
+        """Whether the device has not left permanently."""
         return self.gone_ms is None
 
     @property
     def is_up(self) -> bool:
-        """Whether its session stands and it can be heard."""
+        """Whether the device is awake and has an established session."""
         return self.gone_ms is None and self.up_since_ms is not None and self.down_since_ms is None
 
     @property
     def waits_since_ms(self) -> int | None:
-        """When it asked for what it has waited for longest; None if it waits for nothing."""
+        """The start time of the oldest pending operation, or None."""
         return self._open[0].invoked_ms if self._open else None
 
     @property
     def session(self) -> str | None:
-        """The name of its session, once it has one."""
+        """The session id, once the device has one."""
         session = self.client.machine.session
         return None if session is None else str(session)
 
     def ask(self, message: ClientMessage, now_ms: int) -> None:
-        """Its application wants something."""
+        """Submit a request and record it."""
         op = Op(message, self.client.ask(message), now_ms, was_interrupted=not self.is_up)
         self.ops.append(op)
         if isinstance(message, Intent):
-            self.choices.append(op)
+            self.intents.append(op)
         self._open.append(op)
         self.settle(now_ms)
 
     def go(self, gone: Gone, now_ms: int) -> None:
-        """It goes for good."""
+        """Record that the device left permanently."""
         if self.gone_ms is None:
             self.gone_ms, self.gone = now_ms, gone
             self.down(now_ms)
 
     def down(self, now_ms: int) -> None:
-        """It can no longer be heard."""
+        """Record that the device fell asleep or lost its connection."""
         if self.down_since_ms is None:
             self.down_since_ms = now_ms
             for op in self._open:
                 op.was_interrupted = True
 
     def wake(self, now_ms: int) -> None:
-        """It is awake again, and perhaps never lost its connection."""
-        if self.is_there and self.client.machine.phase is Phase.STANDING:
+        """Record that the device woke up. It is up at once if it kept its connection."""
+        if self.is_present and self.client.machine.phase is Phase.STANDING:
             self._up(now_ms)
 
     def _up(self, at_ms: int) -> None:
@@ -148,12 +149,12 @@ class Life:
         self.down_since_ms, self.up_since_ms = None, at_ms
 
     def settle(self, now_ms: int) -> None:
-        """Takes in what was answered and told since."""
+        """Process the answers and events that arrived since the last call."""
         if self._open:
             self._settle_ops(now_ms)
-        told = self.client.told
-        while self.read < len(told):
-            at_ms, event = told[self.read]
+        events = self.client.told
+        while self.read < len(events):
+            at_ms, event = events[self.read]
             self.read += 1
             match event:
                 case WelcomeHappened():
@@ -184,73 +185,76 @@ class Life:
 
 @dataclass(frozen=True, slots=True)
 class Kicked:
-    """Somebody was to be kicked."""
+    """A kick that the app server requested."""
 
     user: str
-    asked: Asked
-    #: (device, session) of those who were there and are meant.
+    call: Call
+    #: (device number, session) of the targets that were up at the time.
     sessions: frozenset[tuple[int, str]]
-    #: The only device that is meant; None for all.
+    #: The number of the only targeted device; None for all devices of the user.
     only: int | None
 
-    def may_mean(self, life: Life, *, margin_ms: int) -> bool:
-        """Whether the device may be hit: it came before, or so soon after that clocks decide."""
-        if life.persona.user != self.user or self.only not in (None, life.number):
+    def may_target(self, device: Device, *, margin_ms: int) -> bool:
+        """Return whether the kick may end the device's session.
+
+        It may if the device arrived before the answer, or so soon after that clock skew decides.
+        """
+        if device.persona.user != self.user or self.only not in (None, device.number):
             return False
-        done_ms = self.asked.answered_ms
-        return done_ms is None or life.began_ms <= done_ms + margin_ms
+        done_ms = self.call.answered_ms
+        return done_ms is None or device.began_ms <= done_ms + margin_ms
 
 
 class History:
-    """Everything that happened, for checkers; and the time line, for people."""
+    """Stores the ground truth for the checkers, and a human-readable time line."""
 
     def __init__(self) -> None:
-        #: All devices that ever came, in order.
-        self.lives: list[Life] = []
-        self._by_user: dict[str, list[Life]] = {}
-        #: What app servers chose for users, and whom they kicked.
-        self._choices: dict[str, list[Asked]] = {}
+        #: All devices, in order of arrival.
+        self.devices: list[Device] = []
+        self._by_user: dict[str, list[Device]] = {}
+        #: The app server's intents by user, and its kicks.
+        self._intents: dict[str, list[Call]] = {}
         self.kicks: list[Kicked] = []
-        #: The time line; the oldest lines of a very long run are gone.
+        #: The time line. A very long run drops its oldest lines.
         self.lines: deque[str] = deque(maxlen=_LINES_MAX)
 
-    def add(self, life: Life) -> None:
-        """Somebody came."""
-        self.lives.append(life)
-        self._by_user.setdefault(life.persona.user, []).append(life)
+    def add(self, device: Device) -> None:
+        """Record the arrival of a device."""
+        self.devices.append(device)
+        self._by_user.setdefault(device.persona.user, []).append(device)
 
-    def of_user(self, user: str) -> list[Life]:
-        """All devices of a user."""
+    def of_user(self, user: str) -> list[Device]:
+        """Return all devices of a user."""
         return self._by_user.get(user, [])
 
-    def add_choice(self, user: str, asked: Asked) -> None:
-        """An app server chooses for a user what is shown."""
-        self._choices.setdefault(user, []).append(asked)
+    def add_intent(self, user: str, call: Call) -> None:
+        """Record that the app server set a user's intent."""
+        self._intents.setdefault(user, []).append(call)
 
-    def add_kick(self, user: str, asked: Asked, one: tuple[int, str] | None) -> None:
-        """An app server wants a user gone, or only this session of this device."""
+    def add_kick(self, user: str, call: Call, one: tuple[int, str] | None) -> None:
+        """Record a kick of a user, or of only `one` (device number, session)."""
         names = frozenset(
-            (life.number, life.session)
-            for life in self.of_user(user)
-            if life.is_up
-            and life.session is not None
-            and one in (None, (life.number, life.session))
+            (device.number, device.session)
+            for device in self.of_user(user)
+            if device.is_up
+            and device.session is not None
+            and one in (None, (device.number, device.session))
         )
-        self.kicks.append(Kicked(user, asked, names, None if one is None else one[0]))
+        self.kicks.append(Kicked(user, call, names, None if one is None else one[0]))
 
-    def choices_of(self, user: str) -> list[Asked]:
-        """All that was chosen for a user, in the order of asking."""
-        found = [op for life in self.of_user(user) for op in life.choices]
-        found += self._choices.get(user, ())
+    def intents_of(self, user: str) -> list[Call]:
+        """Return all intents set for a user, in request order."""
+        found = [op for device in self.of_user(user) for op in device.intents]
+        found += self._intents.get(user, ())
         found.sort(key=lambda op: op.invoked_ms)
         return found
 
-    def say(self, now_ms: int, what: str) -> None:
-        """A line of the time line."""
+    def log(self, now_ms: int, what: str) -> None:
+        """Append a line to the time line."""
         self.lines.append(f"{now_ms:>9} {what}")
 
     def settle(self, now_ms: int) -> None:
-        """Takes in what was answered and told to those who are there."""
-        for life in self.lives:
-            if life.gone_ms is None:
-                life.settle(now_ms)
+        """Process the new answers and events of all present devices."""
+        for device in self.devices:
+            if device.gone_ms is None:
+                device.settle(now_ms)

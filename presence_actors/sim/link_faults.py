@@ -1,20 +1,20 @@
-"""What a story does to the links of a simulated world: cuts, heals, and faults of all frames."""
+"""Lets a scenario partition, heal and degrade the links of a simulated world."""
 
 from __future__ import annotations
 
 from presence_actors.core.ids import NodeName
 from presence_actors.sim.network import Faults, Network
 
-__all__ = ["Cutting"]
+__all__ = ["LinkFaults"]
 
 
-class Cutting:
-    """The part of a world that its network is reached by."""
+class LinkFaults:
+    """Provides the methods of `World` that control its network."""
 
     network: Network
 
     def cut(self, left: list[NodeName], right: list[NodeName], *, one_way: bool = False) -> None:
-        """Nobody on the left hears anybody on the right, and (unless one-way) the reverse."""
+        """Drop all frames from `right` to `left` and, unless `one_way`, the reverse."""
         for one in left:
             for other in right:
                 self.network.cut(other, one)
@@ -22,13 +22,13 @@ class Cutting:
                     self.network.cut(one, other)
 
     def heal(self) -> None:
-        """Everybody hears everybody."""
+        """Remove all partitions and other impairments. Rates from `set_faults` stay."""
         self.network.heal()
 
     def heal_between(
         self, left: list[NodeName], right: list[NodeName], *, one_way: bool = False
     ) -> None:
-        """Those on the left hear those on the right, and (unless one-way) the reverse."""
+        """Undo `cut` for frames from `right` to `left` and, unless `one_way`, the reverse."""
         for one in left:
             for other in right:
                 self.network.join(other, one)
@@ -36,5 +36,5 @@ class Cutting:
                     self.network.join(one, other)
 
     def set_faults(self, faults: Faults) -> None:
-        """What may happen to frames from now on."""
+        """Set the fault rates of all links."""
         self.network.faults = faults

@@ -1,8 +1,8 @@
-"""Carries out the faults of a plan, and says of each whether it took effect.
+"""Injects the faults of a plan and records whether each took effect.
 
-A fault begins at its time and ends by itself; at the heal all that still lasts is ended. One that
-befell nobody (a crash of what was dead already, a cut through which nothing wanted to pass) took no
-effect, and a run of such faults proves nothing.
+Each fault starts and ends on schedule, and the heal ends all that are still active. A fault may
+have no effect, such as a crash of a dead process or a partition of idle links. A run with only such
+faults proves nothing.
 """
 
 from __future__ import annotations
@@ -27,57 +27,58 @@ from presence_actors.sim.world import Client, World
 
 __all__ = ["Injected", "Nemesis"]
 
-#: A damaged or delayed link is not only that: what a real one loses it also repeats.
+#: The share of frames that a reorder fault delays.
 _REORDER_SHARE: Final = 0.4
 _ROLLING_GAP_MS: Final = 1_500
 _DRAIN_MS: Final = 3_000
-#: One comes after the other so soon, says what it came for after its hello, and so many at most.
-_MOLESTED_MS: Final = 700
+#: Malicious clients: the interval between arrivals, the time allowed for the hello before the bad
+#: frames follow, and the maximum number per fault.
+_ATTACK_INTERVAL_MS: Final = 700
 _HELLO_MS: Final = 10
-_MOLESTERS_MAX: Final = 20
+_ATTACKERS_MAX: Final = 20
 
 
 @dataclass(slots=True, eq=False)
 class Injected:
-    """A fault of the plan as it was carried out."""
+    """The record of an injected fault."""
 
     fault: Fault
     began_ms: int
     ended_ms: int | None = None
-    #: What it did: frames, processes or clients that it befell.
+    #: The number of frames, processes or clients affected.
     hits: int = 0
-    matters: list[Impairment] = field(default_factory=list)
+    impairments: list[Impairment] = field(default_factory=list)
 
     @property
     def took_effect(self) -> bool:
-        """Whether it befell anybody."""
-        return self.hits + sum(matter.hits for matter in self.matters) > 0
+        """Whether the fault affected anything."""
+        return self.hits + sum(impairment.hits for impairment in self.impairments) > 0
 
 
 class Nemesis:
-    """The faults of one run."""
+    """Starts and ends the faults of one run."""
 
-    def __init__(self, world: World, say: Callable[[str], None]) -> None:
+    def __init__(self, world: World, log: Callable[[str], None]) -> None:
         self._world = world
-        self._say = say
-        #: In the order in which they began.
+        self._log = log
+        #: In order of start time.
         self.injected: list[Injected] = []
         self._ends: dict[int, tuple[Injected, Callable[[], None]]] = {}
         self._healed = False
 
     def schedule(self, faults: list[Fault]) -> None:
-        """Each fault begins at its time."""
+        """Schedule each fault, with `at_ms` counted from the current time."""
         for number, fault in enumerate(faults):
             at = Instant(self._world.instant + fault.at_ms)
             self._world.at(at, partial(self._begin, number, fault))
 
     @property
     def active(self) -> list[Injected]:
-        """What lasts now."""
+        """The faults that have started and not ended."""
         return [injected for injected, _ in self._ends.values()]
 
     def heal(self) -> None:
-        """Everything that lasts ends now, and nothing begins any more."""
+        """End all active faults and cancel those that have not started."""
         self._healed = True
         for number in list(self._ends):
             self._end(number)
@@ -87,8 +88,8 @@ class Nemesis:
             return
         injected = Injected(fault, self._world.elapsed_ms)
         self.injected.append(injected)
-        self._say(f"! {fault}")
-        self._ends[number] = (injected, self._carry_out(injected))
+        self._log(f"! {fault}")
+        self._ends[number] = (injected, self._inject(injected))
         self._world.at(Instant(self._world.instant + fault.span_ms), lambda: self._end(number))
 
     def _end(self, number: int) -> None:
@@ -96,14 +97,14 @@ class Nemesis:
             return
         injected, end = self._ends.pop(number)
         end()
-        if injected.matters:
+        if injected.impairments:
             self._world.relink(*self._world.processes)
         injected.ended_ms = self._world.elapsed_ms
         effect = "" if injected.took_effect else ", which did nothing"
-        self._say(f"! the end of {injected.fault.kind}{effect}")
+        self._log(f"! the end of {injected.fault.kind}{effect}")
 
-    def _carry_out(self, injected: Injected) -> Callable[[], None]:
-        """Begins it; what ends it."""
+    def _inject(self, injected: Injected) -> Callable[[], None]:
+        """Start a fault and return the function that ends it."""
         kinds: dict[FaultKind, Callable[[Injected], Callable[[], None]]] = {
             FaultKind.CUT: self._cut,
             FaultKind.FLAP: self._flap,
@@ -122,23 +123,23 @@ class Nemesis:
             FaultKind.DRAIN: self._drain,
             FaultKind.ROLLING: self._roll,
             FaultKind.PAUSE: self._pause,
-            FaultKind.LATE: self._come_late,
+            FaultKind.LATE: self._start_late,
             FaultKind.MOVE: self._move,
             FaultKind.CLOCK: self._clock,
             FaultKind.DRIFT: self._clock,
             FaultKind.POISON: self._poison,
             FaultKind.STORM: self._storm,
             FaultKind.CLIENT_CUT: self._unplug,
-            FaultKind.GARBAGE: self._molest,
+            FaultKind.GARBAGE: self._send_garbage,
         }
         return kinds[injected.fault.kind](injected)
 
     # Links.
 
-    def _impair(self, injected: Injected, matter: Impairment) -> Callable[[], None]:
-        injected.matters.append(matter)
-        self._world.network.impair(matter, self._pairs(injected.fault))
-        return lambda: self._world.network.repair(matter)
+    def _impair(self, injected: Injected, impairment: Impairment) -> Callable[[], None]:
+        injected.impairments.append(impairment)
+        self._world.network.impair(impairment, self._pairs(injected.fault))
+        return lambda: self._world.network.repair(impairment)
 
     def _pairs(self, fault: Fault) -> list[Pair]:
         if fault.pairs:
@@ -156,10 +157,10 @@ class Nemesis:
         return self._impair(injected, Cut())
 
     def _flap(self, injected: Injected) -> Callable[[], None]:
-        """Cut and joined again and again; `amount` is the period."""
+        """Partition and heal repeatedly; `amount` is the period."""
         half = Instant(max(1, int(injected.fault.amount) // 2))
         cut = Cut()
-        injected.matters.append(cut)
+        injected.impairments.append(cut)
         pairs = self._pairs(injected.fault)
         over = False
 
@@ -180,7 +181,7 @@ class Nemesis:
         return end
 
     def _cut_in_steps(self, injected: Injected) -> Callable[[], None]:
-        """Cut at once; in the second half of its time the pairs are joined one by one."""
+        """Partition all pairs at once, then heal them one by one in the span's second half."""
         edges: dict[Pair, list[Pair]] = {}
         for pair in self._pairs(injected.fault):
             edges.setdefault((min(pair), max(pair)), []).append(pair)
@@ -188,13 +189,13 @@ class Nemesis:
         half = injected.fault.span_ms // 2
         for place, edge in enumerate(order):
             cut = Cut()
-            injected.matters.append(cut)
+            injected.impairments.append(cut)
             self._world.network.impair(cut, edges[edge])
             at = Instant(self._world.instant + half + place * half // len(order))
             self._world.at(at, partial(self._world.network.repair, cut))
 
         def end() -> None:
-            for cut in injected.matters:
+            for cut in injected.impairments:
                 self._world.network.repair(cut)
 
         return end
@@ -224,21 +225,21 @@ class Nemesis:
         self._impair(injected, clog)
         return lambda: self._release(clog)
 
-    def _release(self, line: Clog | Throttle) -> None:
-        """What it has held arrives, in order."""
-        self._world.network.repair(line)
-        for arrive in line.held:
+    def _release(self, impairment: Clog | Throttle) -> None:
+        """Remove the impairment and deliver its queued frames in order."""
+        self._world.network.repair(impairment)
+        for arrive in impairment.held:
             self._world.at(Instant(self._world.instant + 1), arrive)
 
     def _swizzle(self, injected: Injected) -> Callable[[], None]:
-        """Links stall one by one, and are released in another order."""
+        """Clog links one by one, and release them in random order."""
         clogs: list[Clog] = []
         pairs = self._pairs(injected.fault)
         step = max(1, injected.fault.span_ms // (2 * len(pairs)))
         for place, pair in enumerate(pairs):
             clog = Clog()
             clogs.append(clog)
-            injected.matters.append(clog)
+            injected.impairments.append(clog)
             at = Instant(self._world.instant + place * step)
             self._world.at(at, partial(self._stall, injected, clog, pair))
 
@@ -256,7 +257,7 @@ class Nemesis:
     # Processes.
 
     def _crash(self, injected: Injected) -> Callable[[], None]:
-        """They end, and start again with nothing when the fault is over."""
+        """Kill the processes, and restart them with empty state when the fault ends."""
         killed = [name for name in injected.fault.where if self._kill(name)]
         injected.hits += len(killed)
         return lambda: self._start(killed)
@@ -268,13 +269,13 @@ class Nemesis:
         self._world.kill(name, restart_after_ms=None)
         return True
 
-    def _come_late(self, injected: Injected) -> Callable[[], None]:
-        """The world began without them (`Run`)."""
+    def _start_late(self, injected: Injected) -> Callable[[], None]:
+        """Start the workers when the fault ends. `Run` creates the world without them."""
         injected.hits += len(injected.fault.where)
         return lambda: self._start(injected.fault.where)
 
     def _move(self, injected: Injected) -> Callable[[], None]:
-        """A worker ends, and starts again on the machine of another one."""
+        """Kill a worker, and restart it on another worker's machine."""
         ((mover, other),) = injected.fault.pairs
         if not self._kill(mover):
             return lambda: None
@@ -290,7 +291,7 @@ class Nemesis:
             self._world.start(name)
 
     def _roll(self, injected: Injected) -> Callable[[], None]:
-        """One after the other ends and starts again; the next one once it has."""
+        """Restart the processes one at a time."""
         names = injected.fault.where
         share = injected.fault.span_ms // len(names)
         down: list[NodeName] = []
@@ -316,7 +317,7 @@ class Nemesis:
         return lambda: self._world.end_zombie(name)
 
     def _drain(self, injected: Injected) -> Callable[[], None]:
-        """An operator empties a gateway, ends it, and starts it again."""
+        """Drain a gateway, stop it and restart it, as an operator would."""
         (name,) = injected.fault.where
         process = self._world.processes[name]
         if not process.alive:
@@ -327,7 +328,7 @@ class Nemesis:
         self._world.at(at, partial(self._stop, injected, name))
 
         def end() -> None:
-            # Whoever was told to empty itself takes nobody in again.
+            # A drained gateway accepts no clients, so it must restart.
             self._kill(name)
             self._start([name])
 
@@ -352,7 +353,7 @@ class Nemesis:
     # Clocks.
 
     def _clock(self, injected: Injected) -> Callable[[], None]:
-        """The wall clock jumps by `amount` ms, or goes wrong by as many ppm."""
+        """Shift the wall clock by `amount` ms, or make it drift by `amount` ppm."""
         fault = injected.fault
         drifts = fault.kind is FaultKind.DRIFT
         for name in fault.where:
@@ -370,9 +371,9 @@ class Nemesis:
         return end
 
     def _poison(self, injected: Injected) -> Callable[[], None]:
-        """A delta comes in whose stamps are `amount` ms in the future; -1 for the end of time.
+        """Inject a delta stamped `amount` ms in the future; -1 means the maximum stamp.
 
-        Not to who stands still: when it is read, its stamps would be no lie any more.
+        Paused receivers are skipped: the stamp could be valid by the time that they read it.
         """
         fault = injected.fault
         for sender, receiver in fault.pairs:
@@ -420,10 +421,10 @@ class Nemesis:
                     clock=Stamp(stamp),
                 )
             ),
-            # A lie about this would have all that the receiver holds sent again, as it should.
+            # A false vector would rightly make the receiver resend all of its rows.
             seen=replica.believed(PRESENCE, self._world.now_at(sender)),
             ready=True,
-            # Nor does it lie about gateways, or they would be taken for silent until it speaks.
+            # False reports would make gateways look silent until the sender's next message.
             holders=holders,
             bridges=bridges,
         )
@@ -445,14 +446,14 @@ class Nemesis:
         ]
 
     def _storm(self, injected: Injected) -> Callable[[], None]:
-        """All connections of these gateways break in one moment."""
+        """Break all client connections of the gateways at once."""
         for client in self._clients(injected.fault.where):
             injected.hits += 1
             self._world.drop(client)
         return lambda: None
 
     def _unplug(self, injected: Injected) -> Callable[[], None]:
-        """The devices at these gateways lose their way to every gateway."""
+        """Cut a share (`amount`) of the gateways' clients off from every gateway."""
         clients = self._clients(injected.fault.where)
         share = injected.fault.amount
         random = Random(injected.began_ms)
@@ -468,35 +469,35 @@ class Nemesis:
 
         return end
 
-    def _molest(self, injected: Injected) -> Callable[[], None]:
-        """Again and again somebody connects to these gateways and sends what nobody should."""
+    def _send_garbage(self, injected: Injected) -> Callable[[], None]:
+        """Repeatedly connect a malicious client to the gateways and send bad frames."""
         world, where = self._world, injected.fault.where
         random = Random(injected.began_ms)
-        molesters: list[Client] = []
+        attackers: list[Client] = []
 
-        def come() -> None:
-            if injected not in self.active or len(molesters) >= _MOLESTERS_MAX:
+        def connect() -> None:
+            if injected not in self.active or len(attackers) >= _ATTACKERS_MAX:
                 return
             victims = [client.machine.session for client in self._clients(where)]
             victim = random.choice(victims) if victims else None
             client = world.newcomer("mallory", gateways=where, device="web")
-            molesters.append(client)
+            attackers.append(client)
             nodes = [one.node for name, one in world.processes.items() if is_worker(name)]
             frames = malicious_frames(
                 random, victim=victim, workers=nodes, shards=world.config.shards
             )
             at = Instant(world.instant + _HELLO_MS)
-            world.at(at, partial(self._say_all, injected, client, frames))
-            world.at(Instant(world.instant + _MOLESTED_MS), come)
+            world.at(at, partial(self._send_all, injected, client, frames))
+            world.at(Instant(world.instant + _ATTACK_INTERVAL_MS), connect)
 
         def end() -> None:
-            for client in molesters:
+            for client in attackers:
                 client.vanish()
 
-        world.at(world.instant, come)
+        world.at(world.instant, connect)
         return end
 
-    def _say_all(self, injected: Injected, client: Client, frames: list[str]) -> None:
+    def _send_all(self, injected: Injected, client: Client, frames: list[str]) -> None:
         injected.hits += len(frames) if client.link is not None else 0
         for frame in frames:
             self._world.say(client, frame, bye=False)

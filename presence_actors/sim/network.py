@@ -1,15 +1,14 @@
-"""The network between processes: who hears whom, how late, how often, and in what shape.
+"""Simulates the network between processes: latency, partitions, loss and corruption.
 
-Links keep their order and lose nothing, unless something is the matter with them. An *impairment*
-is one such matter: it is laid on directed pairs of processes and taken off again, several may lie
-on one pair, and each counts the frames to which it did something. So whoever laid it can say
-whether it took effect.
+A healthy link is ordered and lossless. An *impairment* is applied to directed pairs of processes
+and removed later; one pair may have several. Each impairment counts the frames that it affects,
+which shows whether it took effect.
 
 =========  =====================================================================================
-Cut        nothing passes; what is on its way is lost, too
-Clog       everything is held, and comes at once and in order when the clog is released
-Disturbed  frames are lost, repeated, late (and overtaken), damaged, at these rates
-Throttle   so many bytes per second pass; the rest waits in line, or is lost if that is long
+Cut        drops every frame, including frames in flight
+Clog       queues every frame; on release they all arrive at once, in order
+Disturbed  drops, duplicates, delays (and so reorders) or corrupts frames at given rates
+Throttle   limits bytes per second; excess frames are queued, or dropped if the queue is full
 =========  =====================================================================================
 """
 
@@ -41,36 +40,36 @@ __all__ = [
 
 _LATENCY_MS: Final = 1
 _JITTER_MS: Final = 2
-#: A real queue is bounded, and drops what it cannot hold: so much a narrow link has in line.
-_LINE_MS_MAX: Final = 10_000
+#: The longest backlog of a throttled link. Like a real bounded queue, it drops further frames.
+_BACKLOG_MS_MAX: Final = 10_000
 
-#: Who sends, and who would hear.
+#: (sender, receiver).
 Pair = tuple[NodeName, NodeName]
 
 
 @dataclass(frozen=True, slots=True)
 class Faults:
-    """What may happen to a frame; rates from 0 to 1."""
+    """Per-frame fault probabilities, from 0 to 1."""
 
     loss: float = 0.0
     duplication: float = 0.0
-    #: How often a frame waits for up to `delay_ms`, and is overtaken by later ones.
+    #: The probability that a frame is delayed by up to `delay_ms`, so later frames can overtake it.
     delay: float = 0.0
     delay_ms: int = 0
-    #: How often a byte of it is another one when it arrives.
+    #: The probability that one byte of a frame is changed.
     corruption: float = 0.0
 
 
 @dataclass(slots=True, eq=False)
 class Cut:
-    """Nothing passes."""
+    """An impairment that drops every frame."""
 
     hits: int = 0
 
 
 @dataclass(slots=True, eq=False)
 class Clog:
-    """Everything is held until the release."""
+    """An impairment that queues every frame until it is released."""
 
     hits: int = 0
     held: list[Callable[[], None]] = field(default_factory=list)
@@ -78,7 +77,7 @@ class Clog:
 
 @dataclass(slots=True, eq=False)
 class Disturbed:
-    """Frames meet with these faults."""
+    """An impairment that applies random faults to frames."""
 
     faults: Faults
     hits: int = 0
@@ -86,37 +85,37 @@ class Disturbed:
 
 @dataclass(slots=True, eq=False)
 class Throttle:
-    """Each pair carries so many bytes per second."""
+    """An impairment that limits the bandwidth of each pair."""
 
     bytes_per_s: int
     hits: int = 0
-    #: {pair: when the line is free again}.
+    #: {pair: when the link is idle again}.
     free_at: dict[Pair, float] = field(default_factory=dict)
-    #: What is in line; each arrives once, however often it is told to.
+    #: Queued deliveries. Each runs only once, however often it is called.
     held: list[Callable[[], None]] = field(default_factory=list)
 
     def hold(self, arrive: Callable[[], None]) -> Callable[[], None]:
-        """The same, but once, and in line until then."""
+        """Queue a delivery, and return a function that dequeues and runs it at most once."""
 
-        def come() -> None:
-            if come in self.held:
-                self.held.remove(come)
+        def deliver_once() -> None:
+            if deliver_once in self.held:
+                self.held.remove(deliver_once)
                 arrive()
 
-        self.held.append(come)
-        return come
+        self.held.append(deliver_once)
+        return deliver_once
 
 
 Impairment = Cut | Clog | Disturbed | Throttle
 
 
 class Frame:
-    """Messages between two processes: as bytes, or, which is cheaper, as they are.
+    """Carries messages between two processes, either encoded or, more cheaply, as objects.
 
     Args:
-        messages: What is in it; nobody changes messages that have been sent.
-        sample: Whether it must go as bytes.
-        prove: Whether a sample must come out of its bytes as it went in.
+        messages: The contents. Sent messages are never mutated.
+        sample: Whether to encode the messages.
+        prove: Whether to verify that an encoded frame decodes to the same messages.
     """
 
     __slots__ = ("_data", "_messages", "_prove")
@@ -128,53 +127,53 @@ class Frame:
 
     @property
     def messages(self) -> list[PeerMessage]:
-        """What is in it, as it was sent."""
+        """The messages as they were sent."""
         return self._messages
 
     @property
     def trace(self) -> bytes | int:
-        """What the trace notes of it: its bytes, or how many messages it has."""
+        """The value to record in the trace: the bytes if encoded, else the message count."""
         return len(self._messages) if self._data is None else self._data
 
     @property
     def size(self) -> int:
-        """Its bytes."""
+        """The encoded size in bytes."""
         return len(encode_frame(self._messages) if self._data is None else self._data)
 
     def read_damaged(self, damage: Callable[[bytes], bytes]) -> list[PeerMessage]:
-        """The messages as they come out of damaged bytes, or the refusal of the decoder."""
+        """Encode, damage and decode the messages. Errors of the decoder propagate."""
         return decode_frame(damage(encode_frame(self._messages)))
 
     def read(self) -> list[PeerMessage]:
-        """The messages, as the receiver gets them."""
+        """Return the messages as the receiver gets them."""
         if self._data is None:
             return self._messages
         received = decode_frame(self._data)
         if self._prove and received != self._messages:
-            raise InvariantBroken(f"{self._messages} came out of their bytes as {received}")
+            raise InvariantBroken(f"{self._messages} were encoded, then decoded as {received}")
         return received
 
 
 class Network:
-    """Directed pairs of process names, and what becomes of a frame between them."""
+    """Decides whether, when and in what state each frame between two processes arrives."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
-        #: {pair: what is the matter with it, in the order in which it came}.
+        #: {pair: its impairments, in the order applied}.
         self._impaired: dict[Pair, list[Impairment]] = {}
-        #: The cuts that `cut` and `join` steer by hand.
-        self._by_hand: dict[Pair, Cut] = {}
-        #: When the last frame of a pair arrives: links keep order.
+        #: The partitions that `cut` and `join` control.
+        self._manual_cuts: dict[Pair, Cut] = {}
+        #: The arrival time of each pair's last frame, which keeps links ordered.
         self._arrival: dict[Pair, Instant] = {}
         self.faults = Faults()
-        #: Hears of every frame that is sent and not held.
+        #: Observes every sent frame that no clog queues.
         self.meter: Meter | None = None
 
-    # What is the matter.
+    # Impairments.
 
     @property
     def faults(self) -> Faults:
-        """What may happen to frames on every link."""
+        """The fault rates that apply to every link."""
         return self._faults
 
     @faults.setter
@@ -183,57 +182,57 @@ class Network:
         self._any_faults = faults != Faults()
 
     def impair(self, impairment: Impairment, pairs: Iterable[Pair]) -> None:
-        """From now on this is the matter with these pairs."""
+        """Apply an impairment to the given pairs."""
         for pair in pairs:
             self._impaired.setdefault(pair, []).append(impairment)
 
     def repair(self, impairment: Impairment) -> None:
-        """It is no longer, on no pair."""
-        for pair, matters in list(self._impaired.items()):
-            left = [one for one in matters if one is not impairment]
+        """Remove an impairment from all pairs."""
+        for pair, impairments in list(self._impaired.items()):
+            left = [one for one in impairments if one is not impairment]
             if left:
                 self._impaired[pair] = left
             else:
                 del self._impaired[pair]
 
     def cut(self, sender: NodeName, receiver: NodeName) -> None:
-        """The receiver hears nothing more of the sender."""
+        """Drop all frames from the sender to the receiver."""
         pair = (sender, receiver)
-        if pair not in self._by_hand:
-            self._by_hand[pair] = cut = Cut()
+        if pair not in self._manual_cuts:
+            self._manual_cuts[pair] = cut = Cut()
             self.impair(cut, [pair])
 
     def join(self, sender: NodeName, receiver: NodeName) -> None:
-        """The receiver hears the sender again."""
-        cut = self._by_hand.pop((sender, receiver), None)
+        """Undo `cut` for one direction."""
+        cut = self._manual_cuts.pop((sender, receiver), None)
         if cut is not None:
             self.repair(cut)
 
     def heal(self) -> None:
-        """Everybody hears everybody. What a clog holds is the business of who laid it."""
+        """Remove all impairments. The creator of a clog must still deliver its queued frames."""
         self._impaired = {}
-        self._by_hand = {}
+        self._manual_cuts = {}
 
     def is_cut(self, sender: NodeName, receiver: NodeName) -> bool:
-        """Whether the receiver hears nothing of the sender."""
+        """Return whether all frames from the sender to the receiver are dropped."""
         return any(isinstance(one, Cut) for one in self._impaired.get((sender, receiver), ()))
 
     def is_impaired(self, sender: NodeName, receiver: NodeName) -> bool:
-        """Whether anything is the matter between them."""
+        """Return whether any impairment or fault rate applies to the pair."""
         return self._any_faults or (sender, receiver) in self._impaired
 
     @property
     def cuts(self) -> frozenset[Pair] | None:
-        """The pairs that carry nothing; None if some pair is disturbed in another way."""
-        matters = (one for several in self._impaired.values() for one in several)
-        if self._any_faults or not all(isinstance(one, Cut) for one in matters):
+        """The partitioned pairs; None if any pair is impaired in another way."""
+        impairments = (one for several in self._impaired.values() for one in several)
+        if self._any_faults or not all(isinstance(one, Cut) for one in impairments):
             return None
         return frozenset(self._impaired)
 
-    # What becomes of a frame.
+    # Delivery.
 
-    def swallows(self, sender: NodeName, receiver: NodeName) -> bool:
-        """Whether a frame that would arrive now is lost to a cut."""
+    def drops(self, sender: NodeName, receiver: NodeName) -> bool:
+        """Return whether a partition drops a frame at this moment, and count the hit."""
         if not self._impaired:
             return False
         for one in self._impaired.get((sender, receiver), ()):
@@ -243,7 +242,7 @@ class Network:
         return False
 
     def holds(self, sender: NodeName, receiver: NodeName, arrive: Callable[[], None]) -> bool:
-        """Whether a frame that is sent now waits for the release of a clog."""
+        """Queue a delivery if the link is clogged, and return whether it was queued."""
         if not self._impaired:
             return False
         for one in self._impaired.get((sender, receiver), ()):
@@ -253,10 +252,10 @@ class Network:
                 return True
         return False
 
-    def in_line(
+    def queued(
         self, sender: NodeName, receiver: NodeName, arrive: Callable[[], None]
     ) -> Callable[[], None]:
-        """The same; on a narrow link it is in line, and comes at the latest when that is wide."""
+        """Return `arrive`, queued if the link is throttled so that a release can run it early."""
         if not self._impaired:
             return arrive
         for one in self._impaired.get((sender, receiver), ()):
@@ -267,36 +266,36 @@ class Network:
     def arrivals(
         self, sender: NodeName, receiver: NodeName, now: Instant, frame: Frame
     ) -> list[Instant]:
-        """When a frame that is sent now arrives: once, unless something happens to it."""
+        """Return the arrival times of a frame sent at `now`: one, unless lost or duplicated."""
         if self.meter is not None:
             self.meter.note(now, sender, receiver, frame.messages)
         pair = (sender, receiver)
         latency = _LATENCY_MS + int(self._random.random() * _JITTER_MS)
-        matters = self._impaired.get(pair, ())
-        if not matters and not self._any_faults:
+        impairments = self._impaired.get(pair, ())
+        if not impairments and not self._any_faults:
             arrival, last = Instant(now + latency), self._arrival.get(pair, now)
             arrival = max(arrival, last)
             self._arrival[pair] = arrival
             return [arrival]
-        if self.swallows(sender, receiver):
+        if self.drops(sender, receiver):
             return []
         arrivals = self._disturbed([Instant(now + latency)], self.faults, None)
-        for one in matters:
+        for one in impairments:
             match one:
                 case Disturbed():
                     arrivals = self._disturbed(arrivals, one.faults, one)
                 case Throttle():
-                    waiting = [_in_line(one, pair, at, frame.size) for at in arrivals]
+                    waiting = [_throttled_arrival(one, pair, at, frame.size) for at in arrivals]
                     arrivals = [at for at in waiting if at is not None]
                 case Cut() | Clog():
                     pass
         return arrivals
 
     def read(self, sender: NodeName, receiver: NodeName, frame: Frame) -> list[PeerMessage]:
-        """The messages of a frame that arrives.
+        """Return the messages of an arriving frame.
 
         Raises:
-            RemoteProtocolError: It was damaged on its way, and the decoder refused it.
+            RemoteProtocolError: The frame was corrupted in transit and the decoder rejected it.
         """
         if not self._impaired and not self._any_faults:
             return frame.read()
@@ -340,9 +339,11 @@ class Network:
         return int(self._random.random() * faults.delay_ms) if late else 0
 
 
-def _in_line(throttle: Throttle, pair: Pair, arrival: Instant, size: int) -> Instant | None:
+def _throttled_arrival(
+    throttle: Throttle, pair: Pair, arrival: Instant, size: int
+) -> Instant | None:
     begins = max(float(arrival), throttle.free_at.get(pair, 0.0))
-    if begins > arrival + _LINE_MS_MAX:
+    if begins > arrival + _BACKLOG_MS_MAX:
         throttle.hits += 1
         return None
     ends = begins + size * 1000 / throttle.bytes_per_s

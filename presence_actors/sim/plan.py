@@ -1,8 +1,8 @@
-"""What a run is, as data: the shape of the cluster, its people, and every fault with its time.
+"""Describes a run as data: the cluster's shape, its users, and the schedule of faults.
 
-A plan is drawn from a seed before the run begins (`swarm`) and decides all of it, together with the
-seed of the world. Each person draws from a source of their own, so that a plan with fewer people or
-fewer faults is still nearly the same run: that is what makes a failure shrink.
+`swarm` draws a plan from a seed before the run starts. The plan and the world's seed determine the
+whole run. Each persona has its own random generator, so removing personas or faults leaves the rest
+of the run nearly unchanged. Shrinking depends on that.
 """
 
 from __future__ import annotations
@@ -21,33 +21,33 @@ __all__ = [
     "PLAN_VERSION",
     "QUIET_MARGIN_MS",
     "AppServer",
+    "Behaviour",
     "Fault",
     "FaultKind",
     "Persona",
     "Plan",
-    "Temper",
     "is_gateway",
     "is_worker",
     "matrix_rows",
 ]
 
-#: Grows whenever a seed begins to mean another plan.
+#: Incremented whenever a change makes a seed draw a different plan.
 PLAN_VERSION: Final = 4
-#: For what is done only now and then, and for what is on its way.
+#: Extra time for periodic work and for messages in flight.
 QUIET_MARGIN_MS: Final = 6_000
 _PAIRS_NAMED: Final = 6
 _WEBHOOK: Final = "http://127.0.0.1:1/"
 
 
 class FaultKind(enum.StrEnum):
-    """What can be done to a cluster."""
+    """A kind of fault that the nemesis can inject."""
 
-    #: A topology of `sim.topologies`, cut once or again and again.
+    #: A partition from `sim.topologies`, applied once or repeatedly.
     CUT = "cut"
     FLAP = "flap"
-    #: The same, joined again pair by pair.
+    #: A partition that heals pair by pair.
     STAGED = "staged-heal"
-    #: Links that lose, repeat, delay, damage, hold back or carry little.
+    #: Links that drop, duplicate, reorder, corrupt, delay, throttle or queue frames.
     LOSS = "loss"
     DUPLICATE = "duplicate"
     REORDER = "reorder"
@@ -56,14 +56,14 @@ class FaultKind(enum.StrEnum):
     RATE = "rate"
     CLOG = "clog"
     SWIZZLE = "swizzle"
-    #: Processes that end, live twice, or stand still.
+    #: Processes that stop, run in two incarnations at once, or pause.
     CRASH = "crash"
     ZOMBIE = "zombie"
     GATEWAY_CRASH = "gateway-crash"
     DRAIN = "drain"
     ROLLING = "rolling-restart"
     PAUSE = "pause"
-    #: Workers that come when the others serve already, or come back on the machine of another one.
+    #: Workers that start after the others, or restart on another worker's machine.
     LATE = "late-start"
     MOVE = "move"
     #: Clocks.
@@ -76,7 +76,7 @@ class FaultKind(enum.StrEnum):
     GARBAGE = "garbage"
 
 
-#: The rows of the fault matrix that this simulator covers, by the kinds of fault that reach them.
+#: {kind of fault: the row of the fault matrix that it covers}.
 MATRIX: Final[dict[FaultKind, str]] = {
     FaultKind.CUT: "partition",
     FaultKind.FLAP: "flapping",
@@ -106,22 +106,22 @@ MATRIX: Final[dict[FaultKind, str]] = {
 }
 
 
-#: Faults that part hosts for as long as they last.
-_PARTS: Final = (FaultKind.CUT, FaultKind.STAGED, FaultKind.PAUSE)
+#: Faults that separate hosts for their whole duration.
+_SEPARATING: Final = (FaultKind.CUT, FaultKind.STAGED, FaultKind.PAUSE)
 
 
 class Fault(msgspec.Struct, frozen=True, kw_only=True):
-    """What, where, when, and for how long."""
+    """A planned fault: its kind, targets, start time and duration."""
 
     kind: FaultKind
     at_ms: int
     span_ms: int
-    #: The processes that it befalls; for links, those whose links are meant.
+    #: The target processes. A link fault applies to all of their links.
     where: list[NodeName] = []
-    #: For cuts: the name of a topology, and the directed pairs that carry nothing under it.
+    #: For partitions: the name of the topology, and the directed pairs that it blocks.
     topology: str = ""
     pairs: list[tuple[NodeName, NodeName]] = []
-    #: A rate, a delay, a number of bytes, a number of milliseconds: as the kind has it.
+    #: Depending on the kind, a rate, a number of bytes or a number of milliseconds.
     amount: float = 0.0
 
     def __str__(self) -> str:
@@ -130,36 +130,36 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True):
             words.append(self.topology)
         if self.amount:
             words.append(f"{self.amount:g}")
-        words.append(", ".join(self.where) or _pairs_words(self.pairs))
+        words.append(", ".join(self.where) or _format_pairs(self.pairs))
         return f"{' '.join(word for word in words if word)} for {self.span_ms} ms"
 
 
-class Temper(enum.StrEnum):
-    """How somebody behaves."""
+class Behaviour(enum.StrEnum):
+    """The pattern of actions of a simulated device."""
 
-    #: Is there all the time; only what befalls the cluster befalls them.
+    #: Stays connected unless a fault interrupts it.
     STEADY = "steady"
-    #: Comes, goes, vanishes, sleeps, loses the connection.
+    #: Joins, leaves, vanishes, sleeps and loses its connection.
     CHURNER = "churner"
-    #: Goes from room to room, and from gateway to gateway.
+    #: Moves between rooms and between gateways.
     HOPPER = "hopper"
-    #: Chooses what to show, and is invisible now and then.
+    #: Sets intents, and is sometimes invisible.
     CHOOSER = "chooser"
-    #: Changes status and meta again and again.
+    #: Changes status and meta in bursts.
     SPAMMER = "spammer"
-    #: Comes with many others at one moment into one room, and leaves.
+    #: Joins one room at the same moment as many others, then leaves.
     CROWD = "crowd"
-    #: One of very many in one room, who stay.
+    #: One of many permanent members of a large room.
     MEMBER = "member"
-    #: Goes over to another gateway, which another side of a cut may hold, and says goodbye there.
+    #: Moves to another gateway, possibly across a partition, and sends `bye` there.
     FUGITIVE = "fugitive"
     #: One of two devices of a user that write at different gateways.
     TWIN = "twin"
-    #: Is watched by very many, and changes often.
+    #: Has many watchers, and changes often.
     CELEBRITY = "celebrity"
     #: Watches a celebrity, and nothing else.
     FAN = "fan"
-    #: Looks on.
+    #: Watches rooms and users, and joins no room.
     WATCHER = "watcher"
 
 
@@ -168,15 +168,15 @@ class Persona(msgspec.Struct, frozen=True, kw_only=True):
 
     index: int
     user: str
-    temper: Temper
+    behaviour: Behaviour
     device: str
-    #: Where it tries to connect, in this order.
+    #: The gateways to try, in order.
     gateways: list[NodeName]
     arrives_ms: int
     rooms: list[str] = []
-    #: Whom it watches, beside the rooms.
+    #: The users to watch, in addition to any rooms.
     watches: list[str] = []
-    #: The mean time between two acts.
+    #: The mean time between two actions.
     pace_ms: int = 10_000
 
 
@@ -184,22 +184,22 @@ class AppServer(msgspec.Struct, frozen=True, kw_only=True):
     """An app server, and how it behaves."""
 
     begins_ms: int
-    #: The mean time between two acts.
+    #: The mean time between two commands.
     pace_ms: int
-    #: Whom it kicks and chooses for.
+    #: The targets of kicks and intents.
     users: list[str]
-    #: How many devices without a socket there are, where, and with which lease.
-    meters: int
+    #: The number of HTTP devices, their rooms, and their lease.
+    http_devices: int
     rooms: list[str]
     lease_ms: int
-    #: How long a status lasts before it is told.
+    #: How long a status must last before a webhook reports it.
     debounce_ms: int
-    #: (when, for how long, whether it takes notices and only its answers are lost).
+    #: (start, duration, whether notifications are accepted and only the responses are lost).
     outages: list[tuple[int, int, bool]] = []
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
-    """A whole run."""
+    """The description of a whole run."""
 
     seed: int
     zones: list[str]
@@ -208,17 +208,17 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     shards: int
     replicas: int
     knobs: Knobs
-    #: How long anything may break; the healed core has `quiet_ms` after that.
+    #: The length of the fault phase. The healed core then has `quiet_ms` to converge.
     span_ms: int
     people: list[Persona]
     faults: list[Fault]
     app: AppServer | None = None
-    #: Who does not return: dead for good, or cut off from the core for good.
+    #: The processes that stay dead after the heal, and those that stay partitioned from the core.
     dead: list[NodeName] = []
     lost: list[NodeName] = []
 
     def config(self) -> ClusterConfig:
-        """The cluster of one zone."""
+        """Return the cluster configuration of one zone."""
         knobs, app = self.knobs, self.app
         if app is not None:
             knobs = msgspec.structs.replace(knobs, webhook_debounce_ms=app.debounce_ms)
@@ -244,12 +244,12 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @cached_property
     def core(self) -> list[NodeName]:
-        """Who is there again after the heal."""
+        """The processes that are alive and connected after the heal."""
         return [name for name in self.hosts if name not in self.dead and name not in self.lost]
 
     @property
     def retention_ms(self) -> int:
-        """How long ends are kept at least."""
+        """The minimum time for which tombstones are kept."""
         knobs = self.knobs
         return (
             knobs.horizon_ms
@@ -262,7 +262,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @cached_property
     def quiet_ms(self) -> int:
-        """After this, counted from the heal, all that runs out by itself has run out."""
+        """The time after the heal by which all leases, grace periods and backoffs have expired."""
         knobs = self.knobs
         return (
             knobs.client_lease_ms
@@ -277,31 +277,31 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
 
 def is_worker(name: NodeName) -> bool:
-    """Whether a process of this name is a worker."""
+    """Return whether the name is a worker's."""
     return name.partition("/")[2].startswith("w")
 
 
 def is_gateway(name: NodeName) -> bool:
-    """Whether a process of this name is a gateway."""
+    """Return whether the name is a gateway's."""
     return name.partition("/")[2].startswith("g")
 
 
 def matrix_rows(plan: Plan, effective: list[tuple[FaultKind, int]]) -> list[str]:
-    """The rows of the fault matrix that a run has reached.
+    """Return the rows of the fault matrix that a run covered.
 
     Args:
-        plan: The run's.
-        effective: The faults that took effect, and how long each lasted.
+        plan: The run's plan.
+        effective: The kind and duration of each fault that took effect.
     """
     rows = {MATRIX[kind] for kind, _ in effective}
-    if any(kind in _PARTS and span >= plan.knobs.horizon_ms for kind, span in effective):
+    if any(kind in _SEPARATING and span >= plan.knobs.horizon_ms for kind, span in effective):
         rows.add("long isolation")
     if effective and (plan.dead or plan.lost):
         rows.add(MATRIX[FaultKind.STAGED])
     return sorted(rows)
 
 
-def _pairs_words(pairs: list[tuple[NodeName, NodeName]]) -> str:
+def _format_pairs(pairs: list[tuple[NodeName, NodeName]]) -> str:
     words = [f"{sender}>{receiver}" for sender, receiver in pairs[:_PAIRS_NAMED]]
     if len(pairs) > _PAIRS_NAMED:
         words.append(f"and {len(pairs) - _PAIRS_NAMED} more")

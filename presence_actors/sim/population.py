@@ -1,4 +1,4 @@
-"""Draws the people of a plan: who comes, with which devices, to which gateways, in which temper."""
+"""Draws the users of a plan, with their devices, gateways and behaviours, and its app server."""
 
 from __future__ import annotations
 
@@ -7,37 +7,40 @@ from typing import Final
 
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.limits import CARRIED_LEASE_MS_MIN
-from presence_actors.sim.plan import AppServer, Persona, Plan, Temper, is_gateway
+from presence_actors.sim.plan import AppServer, Behaviour, Persona, Plan, is_gateway
 from presence_actors.sim.workload import ROOMS
 
-__all__ = ["WARM_UP_MS", "draw_app_server", "draw_people", "has_app_server"]
+__all__ = ["WARM_UP_MS", "draw_app_server", "draw_personas", "has_app_server"]
 
-#: Who is there from the start arrives within this, and faults begin after it.
+#: The initial users arrive within this time, and faults begin after it.
 WARM_UP_MS: Final = 8_000
 _USERS: Final = tuple(f"user{number}" for number in range(9))
 _TWIN: Final = "twin"
 _CELEBRITY: Final = "celebrity"
-#: Who a watcher watches.
+#: The users that a watcher subscribes to.
 _WATCHED: Final = (*_USERS, _TWIN, _CELEBRITY)
 _BIG_ROOM: Final = "room:big"
-#: How many come at one moment, stay in one room, and watch one user, where any do.
+#: The sizes of a flash crowd, a big room and a celebrity's audience, in plans that have them.
 _CROWD: Final = 12
 _MEMBERS: Final = 24
 _FANS: Final = 12
-#: The last digits of seeds whose plan has an app server.
+#: A plan has an app server if its seed ends in one of these digits.
 _WITH_APP_SERVER: Final = (6, 7, 9)
-#: An app server is away for no longer at a time.
+#: The longest single outage of an app server.
 _OUTAGE_MS_MAX: Final = 12_000
 _MUTE: Final = 0.3
 
 
 def has_app_server(seed: int) -> bool:
-    """Three seeds of ten have one; none of those that had found something before there were any."""
+    """Return whether a seed has an app server, as three in ten do.
+
+    The digits avoid the regression seeds of plan version 2, which must run without one.
+    """
     return seed % 10 in _WITH_APP_SERVER
 
 
 def draw_app_server(plan: Plan) -> AppServer:
-    """From a source of its own, so that people and faults are the same with and without it."""
+    """Draw an app server from a separate generator, so that users and faults are unaffected."""
     random = Random(f"{plan.seed}/app server")
     outages: list[tuple[int, int, bool]] = []
     at_ms = WARM_UP_MS
@@ -48,7 +51,7 @@ def draw_app_server(plan: Plan) -> AppServer:
         begins_ms=WARM_UP_MS,
         pace_ms=random.choice([4_000, 10_000, 25_000]),
         users=list(_USERS),
-        meters=random.choice([0, 1, 2]),
+        http_devices=random.choice([0, 1, 2]),
         rooms=list(ROOMS),
         lease_ms=random.randrange(CARRIED_LEASE_MS_MIN, 2 * CARRIED_LEASE_MS_MIN),
         debounce_ms=random.randrange(200, 1_500),
@@ -56,99 +59,101 @@ def draw_app_server(plan: Plan) -> AppServer:
     )
 
 
-def draw_people(plan: Plan, random: Random) -> list[Persona]:
-    """Some steady ones, a watcher at each gateway, the restless; by chance, masses."""
-    town = _Town(plan, random)
-    town.watchers()
-    town.steady()
-    town.restless()
-    town.masses()
-    return town.people
+def draw_personas(plan: Plan, random: Random) -> list[Persona]:
+    """Draw a watcher per gateway, steady users, active users and, at random, large groups."""
+    population = _Population(plan, random)
+    population.add_watchers()
+    population.add_steady()
+    population.add_active()
+    population.add_groups()
+    return population.personas
 
 
-class _Town:
-    """People as they are drawn, one after the other."""
+class _Population:
+    """Collects personas as they are drawn."""
 
     def __init__(self, plan: Plan, random: Random) -> None:
         self._random = random
         self._span_ms = plan.span_ms
         self._gateways = [name for name in plan.hosts if is_gateway(name)]
-        self.people: list[Persona] = []
+        self.personas: list[Persona] = []
 
-    def _add(self, user: str, temper: Temper, **fields: object) -> None:
+    def _add(self, user: str, behaviour: Behaviour, **fields: object) -> None:
         random = self._random
         defaults: dict[str, object] = {
             "device": random.choice(["desktop", "mobile", "web"]),
-            "gateways": self._at_home(random.sample(self._gateways, len(self._gateways))),
+            "gateways": self._in_one_zone(random.sample(self._gateways, len(self._gateways))),
             "arrives_ms": random.randrange(WARM_UP_MS),
             "rooms": random.sample(ROOMS, random.choice([1, 1, 2])),
             "pace_ms": random.choice([6_000, 12_000, 20_000]),
         }
         persona = Persona(
-            index=len(self.people),
+            index=len(self.personas),
             user=user,
-            temper=temper,
+            behaviour=behaviour,
             **{**defaults, **fields},  # type: ignore[arg-type]
         )
-        self.people.append(persona)
+        self.personas.append(persona)
 
-    def _at_home(self, order: list[NodeName]) -> list[NodeName]:
-        """A client is at home in one zone: that of its first gateway."""
+    def _in_one_zone(self, order: list[NodeName]) -> list[NodeName]:
+        """Return the gateways in the zone of the first one. A client uses only one zone."""
         return [name for name in order if zone_of(name) == zone_of(order[0])]
 
-    def watchers(self) -> None:
-        """One at each gateway looks at everything."""
+    def add_watchers(self) -> None:
+        """Add a watcher of all rooms and regular users at each gateway."""
         for gateway in self._gateways:
             others = [other for other in self._gateways if other != gateway]
             self._add(
                 f"watcher-{gateway}",
-                Temper.WATCHER,
-                gateways=self._at_home([gateway, *others]),
+                Behaviour.WATCHER,
+                gateways=self._in_one_zone([gateway, *others]),
                 rooms=list(ROOMS),
                 watches=list(_WATCHED),
                 arrives_ms=0,
                 pace_ms=90_000,
             )
 
-    def steady(self) -> None:
-        """Some are there all the time, one of them with two devices."""
+    def add_steady(self) -> None:
+        """Add users that are always present, one of them with two devices."""
         for user in _USERS[:3]:
-            self._add(user, Temper.STEADY)
-        self._add(_USERS[2], self._random.choice([Temper.STEADY, Temper.SPAMMER]))
+            self._add(user, Behaviour.STEADY)
+        self._add(_USERS[2], self._random.choice([Behaviour.STEADY, Behaviour.SPAMMER]))
 
-    def restless(self) -> None:
-        """The others differ from run to run, and so does what most of them are like."""
+    def add_active(self) -> None:
+        """Add the remaining users, with a mix of behaviours that varies by run."""
         random = self._random
-        tempers = [
-            Temper.CHURNER,
-            Temper.HOPPER,
-            Temper.CHOOSER,
-            Temper.SPAMMER,
-            Temper.FUGITIVE,
+        behaviours = [
+            Behaviour.CHURNER,
+            Behaviour.HOPPER,
+            Behaviour.CHOOSER,
+            Behaviour.SPAMMER,
+            Behaviour.FUGITIVE,
         ]
-        chances = [random.random() for _ in tempers]
+        weights = [random.random() for _ in behaviours]
         for user in _USERS[3:]:
-            (temper,) = random.choices(tempers, chances)
+            (behaviour,) = random.choices(behaviours, weights)
             for _ in range(random.choice([1, 1, 2])):
-                self._add(user, temper)
+                self._add(user, behaviour)
 
-    def masses(self) -> None:
-        """By chance: twins, a flash crowd, a big room, a celebrity with those who watch it."""
+    def add_groups(self) -> None:
+        """Add, each at random: twins, a flash crowd, a big room, and a celebrity with fans."""
         random = self._random
         if random.random() < 0.4:  # noqa: PLR2004
             order = random.sample(self._gateways, len(self._gateways))
-            # At different gateways if there are two, and in different zones.
+            # Twins use different gateways if there are two, possibly in different zones.
             for first in (order, order[::-1]):
-                self._add(_TWIN, Temper.TWIN, gateways=self._at_home(first), rooms=[_BIG_ROOM])
+                self._add(
+                    _TWIN, Behaviour.TWIN, gateways=self._in_one_zone(first), rooms=[_BIG_ROOM]
+                )
         if random.random() < 0.3:  # noqa: PLR2004
             at = random.randrange(WARM_UP_MS, max(WARM_UP_MS + 1, self._span_ms))
             for number in range(_CROWD):
                 arrives = at + number * 7
-                self._add(f"crowd{number}", Temper.CROWD, rooms=[_BIG_ROOM], arrives_ms=arrives)
+                self._add(f"crowd{number}", Behaviour.CROWD, rooms=[_BIG_ROOM], arrives_ms=arrives)
         if random.random() < 0.15:  # noqa: PLR2004
             for number in range(_MEMBERS):
-                self._add(f"member{number}", Temper.MEMBER, rooms=[_BIG_ROOM], pace_ms=60_000)
+                self._add(f"member{number}", Behaviour.MEMBER, rooms=[_BIG_ROOM], pace_ms=60_000)
         if random.random() < 0.15:  # noqa: PLR2004
-            self._add(_CELEBRITY, Temper.CELEBRITY, pace_ms=2_000)
+            self._add(_CELEBRITY, Behaviour.CELEBRITY, pace_ms=2_000)
             for number in range(_FANS):
-                self._add(f"fan{number}", Temper.FAN, watches=[_CELEBRITY], pace_ms=40_000)
+                self._add(f"fan{number}", Behaviour.FAN, watches=[_CELEBRITY], pace_ms=40_000)

@@ -1,4 +1,4 @@
-"""One life of a simulated process, and older lives that run on beside it."""
+"""Models the incarnations of simulated processes, including zombies."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from presence_actors.sim.client import Client
 __all__ = ["Process", "Zombies", "new_machine"]
 
 _HALF: Final = 0.5
-#: Of every simulated cluster.
+#: Shared by all simulated clusters.
 _LINK_SECRET: Final = bytes(range(32))
 
 
 @dataclass(slots=True)
 class Process:
-    """A worker or a gateway: one life of a process, or the lack of one."""
+    """One incarnation of a worker or gateway, alive or dead."""
 
     name: NodeName
     node: NodeId
@@ -33,16 +33,16 @@ class Process:
     wake_at: Instant | None = None
     #: Clients by connection, for a gateway.
     clients: dict[ConnectionId, Client] = field(default_factory=dict)
-    #: What came in while it was paused; None while it runs.
+    #: Events queued while the process is paused; None while it runs.
     inbox: list[GatewayEvent | WorkerEvent] | None = None
-    #: How many events it has handled since its machine was checked.
+    #: Events handled since the machine was last checked.
     unchecked: int = 0
 
 
 def new_machine(
     node: NodeId, config: ClusterConfig, random: Random, *, first: bool, now: Now
 ) -> WorkerMachine | GatewayMachine:
-    """The machine of a life that begins: by its name that of a worker or of a gateway."""
+    """Create the worker or gateway machine of a new incarnation, depending on its name."""
     if name_of(node).partition("/")[2].startswith("w"):
         return WorkerMachine(
             node,
@@ -65,31 +65,31 @@ def new_machine(
 
 
 class Zombies:
-    """Lives that run on although a newer one of the same name has begun.
+    """Tracks old incarnations that keep running after their successor has started.
 
-    Each of the others is linked to one of the two, by chance, and hears and reaches only that one.
+    Each peer is linked to one of the two at random, and exchanges frames only with that one.
     """
 
     def __init__(self) -> None:
         self._zombies: dict[NodeName, Process] = {}
-        #: {(peer, name): whether the peer is linked to the older life of that name}.
+        #: {(peer, name): whether the peer is linked to the zombie of that name}.
         self._linked: dict[tuple[NodeName, NodeName], bool] = {}
 
     def add(self, process: Process, peers: list[NodeName], random: Random) -> None:
-        """This life is the older one from now on; one that was older still ends."""
+        """Turn a process into a zombie, ending any earlier zombie of the same name."""
         self.end(process.name)
         self._zombies[process.name] = process
         for peer in peers:
             self._linked[(peer, process.name)] = random.random() < _HALF
 
     def end(self, name: NodeName) -> None:
-        """The older life ends."""
+        """Kill the zombie of this name, if any."""
         zombie = self._zombies.pop(name, None)
         if zombie is not None:
             zombie.alive = False
 
-    def hears(self, sender: Process, to: NodeName, present: Process | None) -> Process | None:
-        """The life that a frame of this sender reaches under a name; None if it reaches nobody."""
+    def receiver_of(self, sender: Process, to: NodeName, present: Process | None) -> Process | None:
+        """Return the incarnation of `to` that receives the sender's frames, or None."""
         if not self._zombies:
             return present
         receiver = present

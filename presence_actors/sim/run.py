@@ -1,11 +1,11 @@
-"""One run from its plan to its verdict: first anything may break, then a healed core must agree.
+"""Executes a plan in two phases and produces a verdict.
 
-In the first phase faults and people do as the plan says, and checkers look at every step. Then a
-core is healed, what remains broken stays so for good, nobody does anything more of their own
-accord, and after `Plan.quiet_ms` all must be exactly as it really is.
+In the first phase, faults and users follow the plan, and the checkers run at every step. In the
+second, a core of processes is healed, the rest stay broken, and users stop acting. After
+`Plan.quiet_ms` the core's state must match the ground truth exactly.
 
-A verdict is `valid`, `invalid`, or `unknown`: a run whose planned faults all did nothing proves
-nothing.
+A verdict is `valid`, `invalid` or `unknown`. It is `unknown` if faults were planned and none took
+effect, because such a run proves nothing.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _TRACEBACK_LINES: Final = 12
 
 
 class Outcome(enum.StrEnum):
-    """What a run proved."""
+    """The overall result of a run."""
 
     VALID = "valid"
     INVALID = "invalid"
@@ -44,26 +44,26 @@ class Outcome(enum.StrEnum):
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run proved, and what it went through."""
+    """The outcome of a run, with its coverage statistics."""
 
     seed: int
     outcome: Outcome
     violation: Violation | None
     virtual_ms: int
-    #: {kind: how many faults of it took effect}, and how many were planned in all.
+    #: {kind: number of faults that took effect}, and the total number planned.
     faults: dict[str, int]
     planned: int
-    #: Cells of the fault matrix: a row that took effect, and a column that was looked at.
+    #: Covered cells of the fault matrix: (row that took effect, column that was checked).
     cells: list[tuple[str, str]]
     trace_hash: str
-    #: How often checkers looked, by invariant.
+    #: {invariant: how often a checker had something to evaluate}.
     looked: dict[str, int]
-    #: Who was answered, and how soon (I16).
+    #: Answer counts and latencies (I16).
     operations: Tallies
 
 
 class Run:
-    """A run, step by step."""
+    """Connects a world, a workload, a nemesis and the checkers, and advances them in steps."""
 
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
@@ -74,7 +74,7 @@ class Run:
             late=[name for one in plan.faults if one.kind is FaultKind.LATE for name in one.where],
         )
         self.history = History()
-        self.nemesis = Nemesis(self.world, self._say)
+        self.nemesis = Nemesis(self.world, self._log)
         self.workload = Workload(self.world, plan, self.history)
         self.app = AppServers(self.world, plan, self.history)
         self.scene = Scene(plan, self.world, self.history, self.nemesis, self.app)
@@ -82,14 +82,14 @@ class Run:
         self.availability = Availability(self.scene)
 
     def execute(self) -> Verdict:
-        """Both phases; the verdict says what was found first."""
+        """Run both phases, stopping at the first violation, and return the verdict."""
         try:
             violation = self._phases()
         except InvariantBroken as error:
             violation = Violation(
                 invariant="a machine's own check", at_ms=self.world.elapsed_ms, what=[str(error)]
             )
-        except Exception:  # noqa: BLE001  # whatever it is, the seed has found it
+        except Exception:  # noqa: BLE001  # any exception is a finding of this seed
             last = traceback.format_exc().strip().splitlines()[-_TRACEBACK_LINES:]
             violation = Violation(
                 invariant="no machine raises", at_ms=self.world.elapsed_ms, what=last
@@ -104,7 +104,7 @@ class Run:
         if violation is None:
             self._end_faults()
             end_ms = self.world.elapsed_ms + self.plan.quiet_ms
-            # A core that remembers nothing, and nobody to ask, has nothing to agree on.
+            # Let the core sync first. Otherwise it could be left with no state and no source.
             while violation is None and not self.scene.has_ready_core():
                 if self.world.elapsed_ms >= end_ms:
                     break
@@ -117,8 +117,8 @@ class Run:
     def _until(self, end_ms: int) -> Violation | None:
         while self.world.elapsed_ms < end_ms:
             self.world.run(min(STEP_MS, end_ms - self.world.elapsed_ms))
-            self.scene.look()
-            self.availability.look()
+            self.scene.observe()
+            self.availability.observe()
             violation = self.checkers.step()
             if violation is not None:
                 return violation
@@ -129,7 +129,7 @@ class Run:
         self.world.network.heal()
         self.world.relink(*self.plan.hosts)
         meter = self.world.network.meter = Meter(frozenset(self.plan.core))
-        meter.note_held(self.scene.replicas(core=True))
+        meter.note_stored(self.scene.replicas(core=True))
 
     def _heal(self) -> None:
         world, plan = self.world, self.plan
@@ -140,15 +140,15 @@ class Run:
         pairs = [(one, other) for one in plan.lost for other in plan.core]
         world.network.impair(rest, [*pairs, *((other, one) for one, other in pairs)])
         world.relink(*plan.core)
-        self.workload.be_quiet()
-        self.app.be_quiet()
+        self.workload.quiesce()
+        self.app.quiesce()
         self.scene.healed_ms = world.elapsed_ms
-        words = f"; dead: {', '.join(plan.dead)}" if plan.dead else ""
-        words += f"; cut off: {', '.join(plan.lost)}" if plan.lost else ""
-        self._say(f"! the core heals{words}")
+        losses = f"; dead: {', '.join(plan.dead)}" if plan.dead else ""
+        losses += f"; cut off: {', '.join(plan.lost)}" if plan.lost else ""
+        self._log(f"! the core heals{losses}")
 
-    def _say(self, what: str) -> None:
-        self.history.say(self.world.elapsed_ms, what)
+    def _log(self, what: str) -> None:
+        self.history.log(self.world.elapsed_ms, what)
 
     def _verdict(self, violation: Violation | None) -> Verdict:
         took_effect = [
@@ -160,7 +160,7 @@ class Run:
         faults = {str(kind): effective.count(kind) for kind in sorted(set(effective))}
         if violation is not None:
             outcome = Outcome.INVALID
-            self._say(f"* {violation}")
+            self._log(f"* {violation}")
         elif self.plan.faults and not effective:
             outcome = Outcome.UNKNOWN
         else:
@@ -169,7 +169,7 @@ class Run:
         columns = [
             column
             for column, names in COLUMNS.items()
-            if any(self.checkers.looked.get(name) for name in names)
+            if any(self.checkers.by_invariant.get(name) for name in names)
         ]
         return Verdict(
             seed=self.plan.seed,
@@ -180,11 +180,11 @@ class Run:
             planned=len(self.plan.faults),
             cells=[(row, column) for row in rows for column in columns],
             trace_hash=self.world.trace_hash,
-            looked=dict(sorted(self.checkers.looked.items())),
+            looked=dict(sorted(self.checkers.by_invariant.items())),
             operations=self.availability.tallies(),
         )
 
 
 def run_seed(seed: int, options: Options) -> Verdict:
-    """The run of a seed."""
+    """Draw and execute the plan of a seed."""
     return Run(draw_plan(seed, options)).execute()

@@ -1,8 +1,8 @@
-"""Makes a failing run smaller: fewer faults, people and hosts, while the same promise breaks.
+"""Minimises a failing run: removes faults, users and hosts while the same invariant fails.
 
-A plan is data, and each person has a source of chance of their own, so a run without a fault or a
-person is nearly the same run. What still fails is kept; the result is an `Options`, and so a line
-that repeats it.
+Each persona has its own random generator, so removing a fault or a persona leaves the rest of the
+run nearly unchanged. A reduction is kept if the run still fails. The result is an `Options` value,
+which maps to a command line that replays the failure.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def shrink(
     *,
     run: Callable[[int, Options], Verdict] = run_seed,
 ) -> Options:
-    """The options of the smallest run that was found to break the same promise."""
+    """Return the options of the smallest run found that violates the same invariant."""
     if verdict.violation is None:
         return options
     invariant = verdict.violation.invariant
@@ -33,13 +33,13 @@ def shrink(
         try:
             found = run(verdict.seed, candidate).violation
         except UsageError:
-            return False  # Too small for what it is asked to do.
+            return False  # The cluster is too small for these options.
         return found is not None and found.invariant == invariant
 
     if options.app is not False and fails(replace(options, app=False)):
         options = replace(options, app=False)
     options = _with_fewer_faults(verdict, options, fails)
-    options = _with_fewer_people(verdict, options, fails)
+    options = _with_fewer_users(verdict, options, fails)
     return _with_fewer_hosts(verdict, options, fails)
 
 
@@ -48,7 +48,7 @@ def _with_fewer_faults(
 ) -> Options:
     faults = draw_plan(verdict.seed, replace(options, faults=None, hosts=None)).faults
     kept = tuple(range(len(faults))) if options.faults is None else options.faults
-    # What had not begun when it broke did not break it.
+    # A fault that starts after the violation cannot have caused it.
     broke_ms = 0 if verdict.violation is None else verdict.violation.at_ms
     begun = tuple(number for number in kept if faults[number].at_ms <= broke_ms)
     if begun != kept and fails(replace(options, faults=begun)):
@@ -66,7 +66,7 @@ def _with_fewer_faults(
     return replace(options, faults=kept)
 
 
-def _with_fewer_people(
+def _with_fewer_users(
     verdict: Verdict, options: Options, fails: Callable[[Options], bool]
 ) -> Options:
     people = len(draw_plan(verdict.seed, options).people)

@@ -1,4 +1,4 @@
-"""What the supervisors of a simulated cluster know, and tell its processes."""
+"""Simulates the supervisors, which send the cluster directory to processes."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ __all__ = ["Supervisors"]
 
 
 class Supervisors:
-    """Those of all zones.
+    """Stands in for the supervisors of all zones.
 
     Args:
-        names: Processes that are there from the start, each on a machine of its own.
+        names: The processes that run from the start, each on its own machine.
     """
 
     def __init__(self, names: Iterable[NodeName]) -> None:
@@ -25,42 +25,42 @@ class Supervisors:
         self._machines = {name: str(name) for name in names}
         #: {zone: the machines that count for the placement of shards}.
         self._placed: dict[ZoneId, dict[NodeName, str]] = {}
-        #: {worker: what its last life knew of other zones}.
+        #: {worker: its previous incarnation's reports on other zones}.
         self.reports: dict[NodeName, list[ZoneReport]] = {}
         self.retired: list[ZoneId] = []
         self._versions = count(1)
 
-    def know(self, name: NodeName) -> bool:
-        """Whether the process ever ran."""
+    def has_run(self, name: NodeName) -> bool:
+        """Return whether the process has ever run."""
         return name in self._machines
 
     def start(self, name: NodeName, *, beside: NodeName | None) -> bool:
-        """A process starts where it was, or on another one's machine; whether that is news."""
+        """Place a process on its last machine, or on `beside`'s. Return whether that changed."""
         before = self._machines.get(name)
         self._machines[name] = self._machines.get(beside or name) or str(beside or name)
         return self._machines[name] != before
 
-    def news(
+    def directory(
         self, zone: ZoneId, names: Iterable[NodeName], url_of: Callable[[NodeName], str]
     ) -> ClusterChanged:
-        """What a process of the zone is told.
+        """Return the directory update for a process of a zone.
 
         Args:
             zone: The zone.
-            names: All processes that there are to be, of all zones.
-            url_of: Where a gateway is reached.
+            names: All configured processes of all zones, started or not.
+            url_of: Returns the URL of a gateway.
         """
-        mine = [name for name in sorted(names) if zone_of(name) == zone]
-        workers = [name for name in mine if "/w" in name]
+        in_zone = [name for name in sorted(names) if zone_of(name) == zone]
+        workers = [name for name in in_zone if "/w" in name]
         placed = machines_at_start(workers, self._placed.get(zone, {}), self._machines)
         self._placed[zone] = placed
         return ClusterChanged(
             workers=[
-                Worker(name, placed[name], (name, 1) if self.know(name) else None)
+                Worker(name, placed[name], (name, 1) if self.has_run(name) else None)
                 for name in workers
             ],
-            gateways={name: url_of(name) for name in mine if "/g" in name},
+            gateways={name: url_of(name) for name in in_zone if "/g" in name},
             version=next(self._versions),
             retired=list(self.retired),
-            reports=[report for name in mine for report in self.reports.get(name, [])],
+            reports=[report for name in in_zone for report in self.reports.get(name, [])],
         )

@@ -1,7 +1,7 @@
-"""Draws a plan from a seed: each run has its own cluster, people, leases, and weights of faults.
+"""Draws a plan from a seed: each run has its own cluster, users, leases and fault weights.
 
-Not every run has every kind of fault: that some are absent lets the others go further. The leases
-are short enough that all of them, and the horizon, are crossed within a run.
+Each run omits some kinds of fault, which lets the others reach deeper states (swarm testing). All
+leases and the horizon are short enough to expire within a run.
 """
 
 from __future__ import annotations
@@ -17,28 +17,33 @@ from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.errors import UsageError
 from presence_actors.sim.plan import Fault, FaultKind, Persona, Plan, is_gateway, is_worker
-from presence_actors.sim.population import WARM_UP_MS, draw_app_server, draw_people, has_app_server
+from presence_actors.sim.population import (
+    WARM_UP_MS,
+    draw_app_server,
+    draw_personas,
+    has_app_server,
+)
 from presence_actors.sim.topologies import TOPOLOGIES, cut_pairs
 
 __all__ = ["SCENARIOS", "SPAN_MS", "SPAN_MS_MIN", "Options", "draw_plan"]
 
-#: The length of a run, unless another one is asked for.
+#: The default length of a run.
 SPAN_MS: Final = 300_000
-#: In less than this some seeds have no time for any fault: the end of a run is quiet
-#: (`Plan.quiet_ms`, 77 s at most), and so is its beginning (12 s at most).
+#: In a shorter run some seeds have no time for a fault: there are none at the end (`Plan.quiet_ms`,
+#: at most 77 s) or at the beginning (at most 12 s).
 SPAN_MS_MIN: Final = 90_000
-_MANY: Final = 0.7
+_KIND_PROBABILITY: Final = 0.7
 #: The mean time between two moves of workers.
 _MOVE_GAP_MS: Final = 40_000
-#: Around so many horizons a long cut lasts.
-_BEYOND: Final = 1.1
+#: The approximate length of a long partition, in horizons.
+_LONG_PARTITION_HORIZONS: Final = 1.1
 
-#: Drawn from a source of their own, so that all other faults are the same with and without them.
+#: Drawn from a separate generator, so that they do not affect the other faults.
 _MOVES: Final = (FaultKind.LATE, FaultKind.MOVE)
-#: The last digits of seeds whose swarm has them.
+#: The `swarm` scenario includes moves if the seed ends in one of these digits.
 _WITH_MOVES: Final = (1, 5, 8)
 
-#: {name: the kinds of fault that a run of it draws from}.
+#: {scenario: the kinds of fault that it draws from}.
 SCENARIOS: Final[dict[str, tuple[FaultKind, ...]]] = {
     "swarm": tuple(FaultKind),
     "still": tuple(kind for kind in FaultKind if kind not in _MOVES),
@@ -59,25 +64,25 @@ SCENARIOS: Final[dict[str, tuple[FaultKind, ...]]] = {
 }
 
 
-#: Kinds of faults that cut links in the shape of a topology.
+#: The kinds of fault that use a partition topology.
 _CUTS: Final = frozenset({FaultKind.CUT, FaultKind.FLAP, FaultKind.STAGED})
 
 
 class Options(msgspec.Struct, frozen=True):
-    """What may be asked of a plan beside its seed."""
+    """Constraints on the plan drawn from a seed."""
 
     scenario: str = "swarm"
-    #: The only topology of cuts; None for any.
+    #: The topology of all partitions; None for any.
     topology: str | None = None
     span_ms: int = SPAN_MS
-    #: Numbers of the drawn faults to keep, and how many people; None for all.
+    #: The indices of the faults to keep, and the number of personas to keep; None for all.
     faults: tuple[int, ...] | None = None
     people: int | None = None
-    #: How many gateways each zone has; None for what is drawn.
+    #: Gateways per zone; None lets the seed decide.
     gateways: int | None = None
     #: How many of the drawn hosts to keep; None for all.
     hosts: int | None = None
-    #: Whether there is an app server; None as drawn.
+    #: Whether there is an app server; None lets the seed decide.
     app: bool | None = None
 
 
@@ -85,15 +90,15 @@ _AS_DRAWN: Final = Options()
 
 
 def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
-    """The plan of a seed.
+    """Return the plan of a seed.
 
     Raises:
-        UsageError: There is no such scenario or topology, or this cluster cannot take it.
+        UsageError: The scenario or topology is unknown, or does not fit the drawn cluster.
     """
     kinds = SCENARIOS.get(options.scenario)
     if kinds is None:
-        known = ", ".join(SCENARIOS)
-        raise UsageError(f"unknown scenario {options.scenario!r}", remedy=f"choose one of {known}")
+        valid = ", ".join(SCENARIOS)
+        raise UsageError(f"unknown scenario {options.scenario!r}", remedy=f"choose one of {valid}")
     if options.topology is not None and not _CUTS.intersection(kinds):
         raise UsageError(
             f"--topology {options.topology!r}: scenario {options.scenario!r} cuts no links",
@@ -118,9 +123,9 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
         faults=[],
     )
     plan = msgspec.structs.replace(plan, span_ms=max(0, options.span_ms - plan.quiet_ms))
-    plan = msgspec.structs.replace(plan, people=draw_people(plan, random))
+    plan = msgspec.structs.replace(plan, people=draw_personas(plan, random))
     others = [kind for kind in kinds if kind not in _MOVES]
-    faults = _Draw(plan, others, options.topology, random).faults()
+    faults = _FaultGenerator(plan, others, options.topology, random).faults()
     dead, lost = _losses(plan, random) if faults else ([], [])
     if kinds == _MOVES or (set(_MOVES) < set(kinds) and seed % 10 in _WITH_MOVES):
         faults += _moves(plan)
@@ -138,13 +143,13 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
 
 
 def _moves(plan: Plan) -> list[Fault]:
-    """Workers come late, but for the first of each zone; later some end and start elsewhere."""
+    """Draw late starts (never of a zone's first worker) and restarts on other machines."""
     random = Random(f"{plan.seed}/moves")
     faults: list[Fault] = []
     workers = [name for name in plan.hosts if is_worker(name)]
     for zone in plan.zones:
-        mine = [name for name in workers if zone_of(name) == zone]
-        late = random.sample(mine[1:], random.randrange(len(mine)))
+        in_zone = [name for name in workers if zone_of(name) == zone]
+        late = random.sample(in_zone[1:], random.randrange(len(in_zone)))
         faults += [
             Fault(
                 kind=FaultKind.LATE,
@@ -166,7 +171,7 @@ def _moves(plan: Plan) -> list[Fault]:
 
 
 def _with_hosts(plan: Plan, hosts: int) -> Plan:
-    """The same run on so many hosts at most: gateways are left out first, then workers."""
+    """Reduce a plan to at most `hosts` hosts, removing gateways first, then workers."""
     zones, workers, gateways = len(plan.zones), plan.workers, plan.gateways
     while (workers + gateways) * zones > hosts:
         if gateways > 1:
@@ -175,7 +180,7 @@ def _with_hosts(plan: Plan, hosts: int) -> Plan:
             workers -= 1
         else:
             raise UsageError(
-                f"--hosts {hosts}: each zone wants a worker and a gateway",
+                f"--hosts {hosts}: each zone needs a worker and a gateway",
                 remedy=f"give at least {2 * zones}, or another seed",
             )
     replicas = min(plan.replicas, workers)
@@ -194,7 +199,7 @@ def _with_hosts(plan: Plan, hosts: int) -> Plan:
 
 
 def _on_hosts(fault: Fault, left: list[NodeName]) -> Fault | None:
-    """What remains of a fault; None if it befalls nobody who is left."""
+    """Restrict a fault to the remaining hosts. Return None if it has no target left."""
     where = [name for name in fault.where if name in left]
     pairs = [pair for pair in fault.pairs if pair[0] in left and pair[1] in left]
     return msgspec.structs.replace(fault, where=where, pairs=pairs) if where or pairs else None
@@ -247,8 +252,8 @@ def _knobs(random: Random) -> Knobs:
 
 
 @dataclass(frozen=True, slots=True)
-class _Draw:
-    """Draws faults, one storm after the other, with calm between them."""
+class _FaultGenerator:
+    """Draws a sequence of faults that sometimes overlap and are otherwise separated by gaps."""
 
     plan: Plan
     kinds: Sequence[FaultKind]
@@ -256,9 +261,11 @@ class _Draw:
     random: Random
 
     def faults(self) -> list[Fault]:
-        """The faults of the run, by the time at which they begin."""
+        """Return the faults of the run, ordered by start time."""
         random, plan = self.random, self.plan
-        weights = {kind: random.random() for kind in self.kinds if random.random() < _MANY}
+        weights = {
+            kind: random.random() for kind in self.kinds if random.random() < _KIND_PROBABILITY
+        }
         if not weights and self.kinds:
             weights = {random.choice(list(self.kinds)): 1.0}
         mean_gap = random.choice([2_000, 6_000, 15_000])
@@ -274,7 +281,7 @@ class _Draw:
         return faults
 
     def _span(self, kind: FaultKind) -> int:
-        """Around the bounds that matter, and far beyond some of them."""
+        """Draw a duration close to one of the system's timeouts."""
         knobs = self.plan.knobs
         bounds = [
             1_000,
@@ -287,10 +294,10 @@ class _Draw:
             knobs.unreachable_ms_max + knobs.grace_gateway_ms,
         ]
         if kind in (FaultKind.CUT, FaultKind.STAGED):
-            bounds.append(int(knobs.horizon_ms * _BEYOND))
+            bounds.append(int(knobs.horizon_ms * _LONG_PARTITION_HORIZONS))
         return int(self.random.choice(bounds) * self.random.uniform(0.6, 1.2))
 
-    def _some(self, test: object, most: int) -> list[NodeName]:
+    def _sample_hosts(self, test: object, most: int) -> list[NodeName]:
         names = [name for name in self.plan.hosts if test is None or test(name)]  # type: ignore[operator]
         return sorted(self.random.sample(names, self.random.randint(1, min(most, len(names)))))
 
@@ -314,7 +321,7 @@ class _Draw:
                     kind=kind,
                     at_ms=at,
                     span_ms=span,
-                    where=self._some(None, 2),
+                    where=self._sample_hosts(None, 2),
                     amount=self._clock_error(kind),
                 )
             case FaultKind.POISON:
@@ -324,10 +331,10 @@ class _Draw:
                 pairs = [(workers[0], workers[1])]
                 return Fault(kind=kind, at_ms=at, span_ms=1, pairs=pairs, amount=ahead)
             case FaultKind.CRASH | FaultKind.ZOMBIE:
-                where = self._some(is_worker, 2 if kind is FaultKind.CRASH else 1)
+                where = self._sample_hosts(is_worker, 2 if kind is FaultKind.CRASH else 1)
                 return Fault(kind=kind, at_ms=at, span_ms=span, where=where)
             case FaultKind.ROLLING:
-                where = self._some(random.choice([is_worker, None]), 9)
+                where = self._sample_hosts(random.choice([is_worker, None]), 9)
                 return Fault(
                     kind=kind, at_ms=at, span_ms=max(span, 4_000 * len(where)), where=where
                 )
@@ -340,24 +347,24 @@ class _Draw:
             ):
                 most = 1 if kind in (FaultKind.DRAIN, FaultKind.GATEWAY_CRASH) else 3
                 share = random.choice([0.3, 1.0]) if kind is FaultKind.CLIENT_CUT else 0
-                where = self._some(is_gateway, most)
+                where = self._sample_hosts(is_gateway, most)
                 return Fault(kind=kind, at_ms=at, span_ms=span, where=where, amount=share)
             case FaultKind.PAUSE:
-                return Fault(kind=kind, at_ms=at, span_ms=span, where=self._some(None, 1))
+                return Fault(kind=kind, at_ms=at, span_ms=span, where=self._sample_hosts(None, 1))
             case _:
                 return Fault(
                     kind=kind,
                     at_ms=at,
                     span_ms=span,
-                    where=self._some(None, 3),
+                    where=self._sample_hosts(None, 3),
                     amount=self._amount(kind),
                 )
 
     def _topology(self) -> str:
-        names = [name for name in TOPOLOGIES if self._can_be(name)]
+        names = [name for name in TOPOLOGIES if self._fits(name)]
         return self.random.choice(names)
 
-    def _can_be(self, topology: str) -> bool:
+    def _fits(self, topology: str) -> bool:
         try:
             cut_pairs(topology, self.plan.hosts, Random(0))
         except UsageError:
@@ -368,7 +375,8 @@ class _Draw:
         drift = self.plan.knobs.drift_ms_max
         if kind is FaultKind.DRIFT:
             return self.random.choice([-20_000, -200, 200, 20_000])
-        # Ahead by far more, and set right again, a worker would not stamp for as long: see docs.
+        # No large forward jumps: once corrected, a worker could not stamp for equally long. See
+        # docs/failure-model.md.
         return self.random.choice([-4, 4, drift // 3, -drift // 3, 2 * drift, -2 * drift, -288_000])
 
     def _amount(self, kind: FaultKind) -> float:
@@ -391,12 +399,12 @@ class _Draw:
 
 
 def _losses(plan: Plan, random: Random) -> tuple[list[NodeName], list[NodeName]]:
-    """Who never returns: dead, or cut off. Each shard keeps a replica, and people a gateway."""
+    """Draw the hosts that stay (dead, partitioned), sparing a gateway and a replica per shard."""
     if plan.zones[1:] or random.random() < 0.6:  # noqa: PLR2004
         return [], []
     workers = [name for name in plan.hosts if is_worker(name)]
     gateways = [name for name in plan.hosts if is_gateway(name)]
-    # A shard of r replicas bears the loss of r - 1 workers.
+    # A shard with r replicas survives the loss of r - 1 workers.
     gone = random.sample(workers, random.randint(0, plan.replicas - 1))
     gone += random.sample(gateways, random.randint(0, len(gateways) - 1))
     dies = {name: random.random() < 0.5 for name in gone}  # noqa: PLR2004

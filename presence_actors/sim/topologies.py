@@ -1,6 +1,6 @@
-"""Which links a cut cuts: the named shapes of a partition, as directed pairs of processes.
+"""Defines the named shapes of a partition, as directed pairs of processes.
 
-Replicas and gateways are drawn alike, since a cut asks nobody what runs on a machine.
+Workers and gateways are drawn alike, because a partition does not depend on what a host runs.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ _TRIO: Final = 3
 
 
 def cut_pairs(topology: str, hosts: Sequence[NodeName], random: Random) -> list[Pair]:
-    """The directed pairs that carry nothing under a topology.
+    """Return the directed pairs that a topology blocks.
 
-    ``islands(3)`` is three groups.
+    ``islands(3)`` means three groups.
 
     Raises:
-        UsageError: There is no such topology, or these hosts cannot take it.
+        UsageError: The topology is unknown, or does not fit these hosts.
     """
     name, _, rest = topology.partition("(")
     maker = TOPOLOGIES.get(name)
     if maker is None or (rest and (name != "islands" or not rest.endswith(")"))):
-        known = ", ".join(TOPOLOGIES)
-        raise UsageError(f"unknown topology {topology!r}", remedy=f"choose one of {known}")
+        valid = ", ".join(TOPOLOGIES)
+        raise UsageError(f"unknown topology {topology!r}", remedy=f"choose one of {valid}")
     if name == "islands":
         return _islands(hosts, random, _count(topology, rest[:-1], hosts))
     return maker(hosts, random)
@@ -39,11 +39,11 @@ def cut_pairs(topology: str, hosts: Sequence[NodeName], random: Random) -> list[
 def _count(topology: str, text: str, hosts: Sequence[NodeName]) -> int:
     if not text:
         return len(hosts)
-    if not (text.isascii() and text.isdigit()) or int(text) < 2:  # noqa: PLR2004  # one group is no cut
+    if not (text.isascii() and text.isdigit()) or int(text) < 2:  # noqa: PLR2004  # a partition has two sides
         raise UsageError(f"topology {topology!r}", remedy="give at least two groups: islands(2)")
     if int(text) > len(hosts):
         raise UsageError(
-            f"topology {topology!r} wants {text} groups, and there are {len(hosts)} hosts",
+            f"topology {topology!r} needs {text} groups, and there are {len(hosts)} hosts",
             remedy="give fewer groups or more hosts",
         )
     return int(text)
@@ -52,7 +52,7 @@ def _count(topology: str, text: str, hosts: Sequence[NodeName]) -> int:
 def _need(hosts: Sequence[NodeName], least: int, topology: str) -> None:
     if len(hosts) < least:
         raise UsageError(
-            f"topology {topology!r} wants {least} hosts, and there are {len(hosts)}",
+            f"topology {topology!r} needs {least} hosts, and there are {len(hosts)}",
             remedy="give more workers or gateways",
         )
 
@@ -62,8 +62,8 @@ def _shuffled(hosts: Sequence[NodeName], random: Random) -> list[NodeName]:
 
 
 def _between(left: Sequence[NodeName], right: Sequence[NodeName]) -> list[Pair]:
-    there = [(one, other) for one in left for other in right]
-    return there + [(other, one) for one, other in there]
+    forward = [(one, other) for one in left for other in right]
+    return forward + [(other, one) for one, other in forward]
 
 
 def _halves(hosts: Sequence[NodeName], random: Random) -> list[Pair]:
@@ -99,14 +99,14 @@ def _all_alone(hosts: Sequence[NodeName], random: Random) -> list[Pair]:
 
 
 def _bridge(hosts: Sequence[NodeName], random: Random) -> list[Pair]:
-    """Two halves that share one host."""
+    """Split the hosts into two halves that both reach one shared host."""
     _need(hosts, _TRIO, "bridge")
     order = _shuffled(hosts, random)[1:]
     return _between(order[: len(order) // 2], order[len(order) // 2 :])
 
 
 def _majority_ring(hosts: Sequence[NodeName], random: Random) -> list[Pair]:
-    """Each sees a majority, and no two see the same."""
+    """Let each host reach a different majority."""
     _need(hosts, 2 * _TRIO - 1, "majority-ring")
     order = _shuffled(hosts, random)
     near = (len(order) // 2 + 1) // 2
@@ -119,13 +119,13 @@ def _majority_ring(hosts: Sequence[NodeName], random: Random) -> list[Pair]:
 
 
 def _broken_edge(hosts: Sequence[NodeName], random: Random) -> list[Pair]:
-    """Two do not hear each other, and all others do."""
+    """Block the link between two hosts only."""
     order = _shuffled(hosts, random)
     return _between(order[:1], order[1:2])
 
 
 def _one_way(hosts: Sequence[NodeName], random: Random) -> list[Pair]:
-    """One hears nobody, or nobody hears it; or so for one of two halves."""
+    """Block one direction between the rest and either one host or half of the hosts."""
     order = _shuffled(hosts, random)
     first = random.choice([1, len(order) // 2])
     pairs = [(one, other) for one in order[:first] for other in order[first:]]
@@ -133,15 +133,15 @@ def _one_way(hosts: Sequence[NodeName], random: Random) -> list[Pair]:
 
 
 def _gateway_cut(hosts: Sequence[NodeName], random: Random) -> list[Pair]:
-    """A gateway keeps its clients and loses all replicas."""
+    """Separate one gateway from all workers, but not from its clients."""
     gateway = random.choice([name for name in hosts if "/g" in name])
     return _between([gateway], [name for name in hosts if "/w" in name])
 
 
 def _zone_cut(hosts: Sequence[NodeName], random: Random) -> list[Pair]:
     zones = sorted({zone_of(name): None for name in hosts})
-    if len(zones) < 2:  # noqa: PLR2004  # between two
-        raise UsageError("topology 'zone-cut' wants two zones", remedy="give a seed that has them")
+    if len(zones) < 2:  # noqa: PLR2004  # a partition has two sides
+        raise UsageError("topology 'zone-cut' needs two zones", remedy="give a seed that has them")
     zone = random.choice(zones)
     return _between(
         [name for name in hosts if zone_of(name) == zone],

@@ -1,4 +1,4 @@
-"""The trace of a run: what reached whom and when, as one hash, so that equal runs are known."""
+"""Hashes the time, receiver and content of all deliveries, so that runs can be compared."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _NOTES_MAX: Final = 256
 
 
 class Trace:
-    """A hash of all that was noted, in order.
+    """Computes an order-dependent hash of the recorded deliveries.
 
     >>> one, other = Trace(), Trace()
     >>> one.note(5, "a/g0", b"frame")
@@ -24,20 +24,20 @@ class Trace:
 
     def __init__(self) -> None:
         self._hash = hashlib.blake2b(digest_size=16)
-        #: What is not in it yet: hashing each note by itself costs more than the note.
+        #: Records not hashed yet. Batching is cheaper than hashing each one.
         self._notes: list[str] = []
 
     def note(self, at_ms: int, name: str, what: bytes | str | int) -> None:
-        """This reached somebody then."""
+        """Record a delivery to `name`."""
         self._notes.append(repr((at_ms, name, what)))
         if len(self._notes) >= _NOTES_MAX:
-            self._take_in()
+            self._flush()
 
     def hexdigest(self) -> str:
-        """The name of all that has been noted so far."""
-        self._take_in()
+        """Return the hash of all records so far."""
+        self._flush()
         return self._hash.hexdigest()
 
-    def _take_in(self) -> None:
+    def _flush(self) -> None:
         self._hash.update("".join(self._notes).encode())
         self._notes.clear()

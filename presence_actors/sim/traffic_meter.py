@@ -1,11 +1,12 @@
-"""What goes between processes once the core is on its own: what its repair costs, and what goes on.
+"""Measures traffic within the healed core: the cost of the repair, and signs of instability.
 
-Of a row only its own columns are counted: the envelope of a message is the same for any number of
-rows. A row is *needed* by whoever did not say at the heal that it holds that write, or no longer
-counts its origin, since that was not heard for the horizon: then all rows of the origin come once
-more. From each peer come rows that gateways showed to replicas which had all started anew, since no
-vector tells that they are there, and all that there is to a replica that has nothing yet, or had
-nothing when it was heard last.
+Only a row's own columns count, because the message envelope is the same for any number of rows. A
+replica *needs* a row once if it lacked that write at the heal, or if it dropped the origin from its
+vector after a horizon of silence, which resends all rows of the origin. It needs a row once *per
+peer* in two cases:
+
+- Its vector does not cover its copy, as when a gateway forwarded it after all replicas restarted.
+- It was not synced at the heal, or was not synced according to its last message to some peer.
 """
 
 from __future__ import annotations
@@ -32,16 +33,16 @@ from presence_actors.core.replica import ReplicaMachine
 
 __all__ = ["Meter", "Sent", "row_sizes"]
 
-#: Hash, stamp, epoch and status, and where origin and holder stand.
+#: Hash, stamp, epoch, status, and the indices of origin and holder.
 _FIXED_BYTES: Final = 16 + 8 + 8 + 1 + 2 * 2
 
-#: (life of a worker, shard, map).
+#: (worker incarnation, shard, map).
 _Place = tuple[NodeId, int, int]
 _Dot = tuple[str, int]
 
 
 def row_sizes(rows: PackedRows) -> list[int]:
-    """The bytes of each row's own columns."""
+    """Return the size in bytes of each row's own columns."""
     sizes = [_FIXED_BYTES] * len(rows)
     for column in (rows.ids, rows.values):
         if column is not None:
@@ -53,7 +54,7 @@ def row_sizes(rows: PackedRows) -> list[int]:
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """A message that says that something is not settled."""
+    """A message that indicates that the cluster has not settled."""
 
     at: Instant
     sender: NodeName
@@ -62,42 +63,43 @@ class Sent:
 
 @dataclass(slots=True)
 class Meter:
-    """Listens to everything between these processes."""
+    """Observes all messages between `members`."""
 
     members: frozenset[NodeName]
-    #: {place: the writes that its vector said were held there}, and those of which it did not tell.
-    held: dict[_Place, frozenset[_Dot]] = field(default_factory=dict)
-    untold: dict[_Place, frozenset[_Dot]] = field(default_factory=dict)
-    #: Those that had caught up by then, as far as all others had heard.
+    #: {place: stored writes that its vector covered at the heal}, and those that it did not cover.
+    covered: dict[_Place, frozenset[_Dot]] = field(default_factory=dict)
+    uncovered: dict[_Place, frozenset[_Dot]] = field(default_factory=dict)
+    #: The places that were synced at the heal, also according to all of their peers.
     ready: set[_Place] = field(default_factory=set)
-    #: {place: the origins that its vector had}.
+    #: {place: the origins in its vector at the heal}.
     origins: dict[_Place, frozenset[str]] = field(default_factory=dict)
-    #: {place: the origins of these that it has said not to count}.
+    #: {place: those origins that were missing from a vector that it sent later}.
     lapsed: dict[_Place, set[str]] = field(default_factory=dict)
-    #: {(shard, map): bytes of rows that went, and of those that had to}.
+    #: {(shard, map): bytes of rows sent}, and bytes of rows needed.
     sent_bytes: dict[tuple[int, int], int] = field(default_factory=dict)
     needed_bytes: dict[tuple[int, int], int] = field(default_factory=dict)
     unsettled: list[Sent] = field(default_factory=list)
-    #: What was needed where, and from whom if from each.
+    #: (place, write, sender) already counted as needed. The sender is "" unless needed per peer.
     _counted: set[tuple[_Place, _Dot, str]] = field(default_factory=set)
 
-    def note_held(self, replicas: Iterable[tuple[NodeName, ReplicaMachine]]) -> None:
-        """What is held now is what a repair need not bring."""
-        everybody = [replica for _, replica in replicas]
-        lives = {name_of(replica.node): replica.node for replica in everybody}
+    def note_stored(self, replicas: Iterable[tuple[NodeName, ReplicaMachine]]) -> None:
+        """Record the rows that replicas already store, which a repair does not need to send."""
+        machines = [replica for _, replica in replicas]
+        incarnations = {name_of(replica.node): replica.node for replica in machines}
         unready = {
             (peer.name, replica.shard)
-            for replica in everybody
+            for replica in machines
             for peer in replica.inspect().peers
-            if peer.node is not None and not (peer.ready and peer.node == lives.get(peer.name))
+            if peer.node is not None
+            and not (peer.ready and peer.node == incarnations.get(peer.name))
         }
-        for replica in everybody:
+        for replica in machines:
             for which, source in enumerate(replica.maps()):
                 place = (replica.node, int(replica.shard), which)
                 vector = source.vector
                 dots = frozenset((row.origin, row.stamp) for row in source.all_rows())
-                self.held[place] = frozenset(dot for dot in dots if dot[1] <= vector[dot[0]])
-                self.untold[place] = dots - self.held[place]
+                self.covered[place] = frozenset(dot for dot in dots if dot[1] <= vector[dot[0]])
+                self.uncovered[place] = dots - self.covered[place]
                 if replica.is_ready and (name_of(replica.node), replica.shard) not in unready:
                     self.ready.add(place)
                 self.origins[place] = frozenset(vector.origins())
@@ -105,7 +107,7 @@ class Meter:
     def note(
         self, now: Instant, sender: NodeName, to: NodeName, messages: list[PeerMessage]
     ) -> None:
-        """Messages that one process sends to another."""
+        """Record the messages that one process sends to another."""
         if sender not in self.members or to not in self.members:
             return
         for message in messages:
@@ -130,9 +132,9 @@ class Meter:
         self, message: GossipDelta | GossipPromise | GossipAck, which: int, seen: VersionVector
     ) -> None:
         place = (message.sender, int(message.shard), which)
-        known = self.origins.get(place)
-        if known is not None:
-            self.lapsed.setdefault(place, set()).update(known.difference(seen.origins()))
+        origins = self.origins.get(place)
+        if origins is not None:
+            self.lapsed.setdefault(place, set()).update(origins.difference(seen.origins()))
 
     def _note_rows(self, message: GossipDelta) -> None:
         rows = message.delta.rows
@@ -140,16 +142,16 @@ class Meter:
             return
         group = (int(message.shard), message.map)
         place = (message.receiver, *group)
-        held, lapsed = self.held.get(place, frozenset()), self.lapsed.get(place, set())
-        untold = self.untold.get(place, frozenset())
+        covered, lapsed = self.covered.get(place, frozenset()), self.lapsed.get(place, set())
+        uncovered = self.uncovered.get(place, frozenset())
         for size, stamp, number in zip(
             row_sizes(rows), rows.stamps.tolist(), rows.origin_of.tolist(), strict=True
         ):
             origin = Origin(rows.origins[number])
             dot = (origin, stamp)
             self.sent_bytes[group] = self.sent_bytes.get(group, 0) + size
-            from_each = dot in untold or place not in self.ready
-            needed = from_each or dot not in held or origin in lapsed
+            from_each = dot in uncovered or place not in self.ready
+            needed = from_each or dot not in covered or origin in lapsed
             need = place, dot, message.sender if from_each else ""
             if needed and need not in self._counted:
                 self._counted.add(need)

@@ -1,7 +1,7 @@
-"""The people of a run, and what they do: each by their temper, and from a source of their own.
+"""Simulates the users of a run, each with a behaviour and its own random generator.
 
-What they do is also the truth that checkers compare with: nobody else knows who is really there.
-Each device counts its changes up in ``n`` of its meta, so a reader who goes back in time shows.
+Their actions are also the ground truth for the checkers. Each device increases ``n`` in its meta
+with every change, which exposes a reader that goes back in time.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from typing import Final
 from presence_actors.core.instants import Instant
 from presence_actors.core.session import Phase
 from presence_actors.core.vocabulary import Bye, Intent, Patch, Set, Sub, Unset
-from presence_actors.sim.history import Gone, History, Life
-from presence_actors.sim.plan import Persona, Plan, Temper
+from presence_actors.sim.history import Device, Gone, History
+from presence_actors.sim.plan import Behaviour, Persona, Plan
 from presence_actors.sim.world import World
 
 __all__ = ["ROOMS", "Workload"]
@@ -25,15 +25,15 @@ _STATUSES: Final = ("online", "away", "dnd")
 _BURST: Final = 6
 _STAY_MS_MAX: Final = 30_000
 _BACK_MS_MIN: Final = 500
-#: How soon after the loss of its connection a device says goodbye at another gateway.
+#: The delay between a fugitive's connection loss and its `bye` at another gateway.
 _FLIGHT_MS_MIN: Final = 100
 _FLIGHT_MS_MAX: Final = 4_000
 
-Act = Callable[[Life, Random], None]
+Action = Callable[[Device, Random], None]
 
 
 class Workload:
-    """Everybody, from their arrival until they are told to be quiet."""
+    """Drives all devices from their arrival until `quiesce`."""
 
     def __init__(self, world: World, plan: Plan, history: History) -> None:
         self._world = world
@@ -41,9 +41,9 @@ class Workload:
         self._history = history
         self._numbers = count(1)
         self._quiet = False
-        self._acts: dict[Temper, list[tuple[int, Act]]] = {
-            Temper.STEADY: [(6, self._change), (1, self._set_status)],
-            Temper.CHURNER: [
+        self._actions: dict[Behaviour, list[tuple[int, Action]]] = {
+            Behaviour.STEADY: [(6, self._change), (1, self._set_status)],
+            Behaviour.CHURNER: [
                 (3, self._join),
                 (2, self._leave),
                 (3, self._drop),
@@ -52,38 +52,38 @@ class Workload:
                 (2, self._bye),
                 (2, self._change),
             ],
-            Temper.HOPPER: [(4, self._hop), (2, self._drop), (2, self._change)],
-            Temper.CHOOSER: [(4, self._choose), (1, self._drop), (1, self._change)],
-            Temper.SPAMMER: [(4, self._burst), (1, self._drop)],
-            Temper.CROWD: [(1, self._bye), (1, self._vanish)],
-            Temper.MEMBER: [(3, self._change), (1, self._drop)],
-            Temper.FUGITIVE: [(3, self._flee), (1, self._change)],
-            Temper.TWIN: [(2, self._choose), (2, self._set_status), (2, self._change)],
-            Temper.CELEBRITY: [(4, self._set_status), (1, self._choose), (1, self._change)],
-            Temper.FAN: [(1, self._drop)],
-            Temper.WATCHER: [(1, self._drop)],
+            Behaviour.HOPPER: [(4, self._hop), (2, self._drop), (2, self._change)],
+            Behaviour.CHOOSER: [(4, self._set_intent), (1, self._drop), (1, self._change)],
+            Behaviour.SPAMMER: [(4, self._burst), (1, self._drop)],
+            Behaviour.CROWD: [(1, self._bye), (1, self._vanish)],
+            Behaviour.MEMBER: [(3, self._change), (1, self._drop)],
+            Behaviour.FUGITIVE: [(3, self._flee), (1, self._change)],
+            Behaviour.TWIN: [(2, self._set_intent), (2, self._set_status), (2, self._change)],
+            Behaviour.CELEBRITY: [(4, self._set_status), (1, self._set_intent), (1, self._change)],
+            Behaviour.FAN: [(1, self._drop)],
+            Behaviour.WATCHER: [(1, self._drop)],
         }
 
     def begin(self) -> None:
-        """Everybody arrives at their time."""
+        """Schedule the arrival of each persona."""
         for persona in self._plan.people:
             random = Random(f"{self._plan.seed}/{persona.index}")
             self._later(persona.arrives_ms, self._arrival(persona, random))
 
-    def be_quiet(self) -> None:
-        """From now on nobody does anything of their own accord; who sleeps wakes up."""
+    def quiesce(self) -> None:
+        """Stop all arrivals and actions, and wake sleeping devices."""
         self._quiet = True
-        for life in self._history.lives:
-            if life.client.frozen and life.is_there:
-                self._wake(life)
+        for device in self._history.devices:
+            if device.client.frozen and device.is_present:
+                self._wake(device)
 
     def _later(self, span_ms: int, action: Callable[[], None]) -> None:
         self._world.at(Instant(self._world.instant + span_ms), action)
 
-    def _say(self, life: Life, what: str) -> None:
-        self._history.say(self._world.elapsed_ms, f"{life.name} {what}")
+    def _log(self, device: Device, what: str) -> None:
+        self._history.log(self._world.elapsed_ms, f"{device.name} {what}")
 
-    # Arriving, and acting from then on.
+    # Scheduling.
 
     def _arrival(self, persona: Persona, random: Random) -> Callable[[], None]:
         def arrive() -> None:
@@ -96,129 +96,131 @@ class Workload:
         client = self._world.newcomer(
             persona.user, gateways=persona.gateways, device=persona.device
         )
-        life = Life(persona, client, next(self._numbers), self._world.elapsed_ms)
-        self._history.add(life)
-        self._say(life, f"comes to {persona.gateways[0]} ({persona.temper})")
-        if persona.watches or persona.temper is Temper.WATCHER:
-            topics = persona.rooms if persona.temper is Temper.WATCHER else []
-            self._ask(life, Sub(topics=topics, users=persona.watches))
-        if persona.temper not in (Temper.WATCHER, Temper.FAN):
+        device = Device(persona, client, next(self._numbers), self._world.elapsed_ms)
+        self._history.add(device)
+        self._log(device, f"connects to {persona.gateways[0]} ({persona.behaviour})")
+        if persona.watches or persona.behaviour is Behaviour.WATCHER:
+            topics = persona.rooms if persona.behaviour is Behaviour.WATCHER else []
+            self._ask(device, Sub(topics=topics, users=persona.watches))
+        if persona.behaviour not in (Behaviour.WATCHER, Behaviour.FAN):
             for room in persona.rooms:
-                self._ask(life, Set(topic=room, meta={"n": 0}))
-        self._next_act(life, random)
+                self._ask(device, Set(topic=room, meta={"n": 0}))
+        self._schedule_action(device, random)
 
-    def _next_act(self, life: Life, random: Random) -> None:
-        pace = life.persona.pace_ms
+    def _schedule_action(self, device: Device, random: Random) -> None:
+        pace = device.persona.pace_ms
         span = int(random.expovariate(1 / pace)) + 1
-        self._later(span, lambda: self._act(life, random))
+        self._later(span, lambda: self._act(device, random))
 
-    def _act(self, life: Life, random: Random) -> None:
-        if self._quiet or not life.is_there:
+    def _act(self, device: Device, random: Random) -> None:
+        if self._quiet or not device.is_present:
             return
-        life.settle(self._world.elapsed_ms)
-        if life.gone_ms is None and not life.client.frozen:
-            acts = self._acts[life.persona.temper]
-            (act,) = random.choices([act for _, act in acts], [weight for weight, _ in acts])
-            act(life, random)
-        if life.gone_ms is None:
-            self._next_act(life, random)
+        device.settle(self._world.elapsed_ms)
+        if device.gone_ms is None and not device.client.frozen:
+            actions = self._actions[device.persona.behaviour]
+            (action,) = random.choices(
+                [action for _, action in actions], [weight for weight, _ in actions]
+            )
+            action(device, random)
+        if device.gone_ms is None:
+            self._schedule_action(device, random)
         else:
-            self._come_back(life, random)
+            self._come_back(device, random)
 
-    def _come_back(self, life: Life, random: Random) -> None:
-        back = self._arrival(life.persona, random)
-        self._later(int(random.expovariate(1 / life.persona.pace_ms)) + _BACK_MS_MIN, back)
+    def _come_back(self, device: Device, random: Random) -> None:
+        back = self._arrival(device.persona, random)
+        self._later(int(random.expovariate(1 / device.persona.pace_ms)) + _BACK_MS_MIN, back)
 
-    def _ask(self, life: Life, message: Set | Patch | Unset | Sub | Intent | Bye) -> None:
-        life.ask(message, self._world.elapsed_ms)
+    def _ask(self, device: Device, message: Set | Patch | Unset | Sub | Intent | Bye) -> None:
+        device.ask(message, self._world.elapsed_ms)
 
-    # What people do.
+    # Actions.
 
-    def _change(self, life: Life, random: Random) -> None:
-        rooms = life.client.machine.rooms
+    def _change(self, device: Device, random: Random) -> None:
+        rooms = device.client.machine.rooms
         if rooms:
             room = random.choice(rooms)
-            self._say(life, f"changes in {room}")
-            self._ask(life, Patch(topic=room, meta={"n": self._next_n(life)}))
+            self._log(device, f"changes its meta in {room}")
+            self._ask(device, Patch(topic=room, meta={"n": self._next_n(device)}))
 
-    def _next_n(self, life: Life) -> int:
-        return len(life.ops) + 1
+    def _next_n(self, device: Device) -> int:
+        return len(device.ops) + 1
 
-    def _set_status(self, life: Life, random: Random) -> None:
+    def _set_status(self, device: Device, random: Random) -> None:
         status = random.choice(_STATUSES)
-        self._say(life, f"is {status}")
-        self._ask(life, Set(status=status))
+        self._log(device, f"is {status}")
+        self._ask(device, Set(status=status))
 
-    def _burst(self, life: Life, random: Random) -> None:
-        self._say(life, "changes many times")
+    def _burst(self, device: Device, random: Random) -> None:
+        self._log(device, "changes many times")
         for _ in range(_BURST):
-            self._ask(life, Set(status=random.choice(_STATUSES)))
-            for room in life.client.machine.rooms:
-                self._ask(life, Patch(topic=room, meta={"n": self._next_n(life)}))
+            self._ask(device, Set(status=random.choice(_STATUSES)))
+            for room in device.client.machine.rooms:
+                self._ask(device, Patch(topic=room, meta={"n": self._next_n(device)}))
 
-    def _join(self, life: Life, random: Random) -> None:
+    def _join(self, device: Device, random: Random) -> None:
         room = random.choice(ROOMS)
-        self._say(life, f"joins {room}")
-        self._ask(life, Set(topic=room, meta={"n": self._next_n(life)}))
+        self._log(device, f"joins {room}")
+        self._ask(device, Set(topic=room, meta={"n": self._next_n(device)}))
 
-    def _leave(self, life: Life, random: Random) -> None:
-        rooms = life.client.machine.rooms
+    def _leave(self, device: Device, random: Random) -> None:
+        rooms = device.client.machine.rooms
         if rooms:
             room = random.choice(rooms)
-            self._say(life, f"leaves {room}")
-            self._ask(life, Unset(topic=room))
+            self._log(device, f"leaves {room}")
+            self._ask(device, Unset(topic=room))
 
-    def _hop(self, life: Life, random: Random) -> None:
-        self._leave(life, random)
-        self._join(life, random)
+    def _hop(self, device: Device, random: Random) -> None:
+        self._leave(device, random)
+        self._join(device, random)
 
-    def _choose(self, life: Life, random: Random) -> None:
+    def _set_intent(self, device: Device, random: Random) -> None:
         status = random.choice(["", "dnd", "away", "invisible", "invisible"])
         span = random.choice([None, None, None, 5_000, 20_000])
         until = None if span is None else self._world.now.wall + span
-        self._say(life, f"chooses {status or 'nothing'}" + (f" for {span} ms" if span else ""))
-        self._ask(life, Intent(status=status, until=until))
+        self._log(device, f"sets intent {status or 'none'}" + (f" for {span} ms" if span else ""))
+        self._ask(device, Intent(status=status, until=until))
 
-    def _drop(self, life: Life, random: Random) -> None:
+    def _drop(self, device: Device, random: Random) -> None:
         del random
-        self._say(life, "loses the connection")
-        life.down(self._world.elapsed_ms)
-        self._world.drop(life.client)
+        self._log(device, "loses the connection")
+        device.down(self._world.elapsed_ms)
+        self._world.drop(device.client)
 
-    def _flee(self, life: Life, random: Random) -> None:
-        """Whoever saw the session at its first gateway has to hear of its end from the second."""
-        self._drop(life, random)
+    def _flee(self, device: Device, random: Random) -> None:
+        """Reconnect, then leave, so the session ends at another gateway than it began at."""
+        self._drop(device, random)
 
         def leave() -> None:
-            life.settle(self._world.elapsed_ms)
-            if life.is_up and not self._quiet:
-                self._bye(life, random)
-                self._come_back(life, random)
+            device.settle(self._world.elapsed_ms)
+            if device.is_up and not self._quiet:
+                self._bye(device, random)
+                self._come_back(device, random)
 
         self._later(random.randrange(_FLIGHT_MS_MIN, _FLIGHT_MS_MAX), leave)
 
-    def _sleep(self, life: Life, random: Random) -> None:
-        self._say(life, "falls asleep")
-        life.client.freeze()
-        life.down(self._world.elapsed_ms)
-        self._later(random.randrange(500, _STAY_MS_MAX), lambda: self._wake(life))
+    def _sleep(self, device: Device, random: Random) -> None:
+        self._log(device, "falls asleep")
+        device.client.freeze()
+        device.down(self._world.elapsed_ms)
+        self._later(random.randrange(500, _STAY_MS_MAX), lambda: self._wake(device))
 
-    def _wake(self, life: Life) -> None:
-        if life.client.frozen and life.is_there:
-            self._say(life, "wakes up")
-            life.client.thaw()
-            life.wake(self._world.elapsed_ms)
+    def _wake(self, device: Device) -> None:
+        if device.client.frozen and device.is_present:
+            self._log(device, "wakes up")
+            device.client.thaw()
+            device.wake(self._world.elapsed_ms)
 
-    def _vanish(self, life: Life, random: Random) -> None:
+    def _vanish(self, device: Device, random: Random) -> None:
         del random
-        self._say(life, "vanishes")
-        life.client.vanish()
-        life.go(Gone.VANISHED, self._world.elapsed_ms)
+        self._log(device, "vanishes")
+        device.client.vanish()
+        device.go(Gone.VANISHED, self._world.elapsed_ms)
 
-    def _bye(self, life: Life, random: Random) -> None:
+    def _bye(self, device: Device, random: Random) -> None:
         del random
-        self._say(life, "says goodbye")
-        heard = life.client.machine.phase is Phase.STANDING
-        # In this order: its session is over at once, and that would count as ended by others.
-        life.go(Gone.BYE if heard else Gone.VANISHED, self._world.elapsed_ms)
-        life.client.ask(Bye())
+        self._log(device, "says goodbye")
+        connected = device.client.machine.phase is Phase.STANDING
+        # Record first: `bye` ends the session at once, which would count as `Gone.ENDED`.
+        device.go(Gone.BYE if connected else Gone.VANISHED, self._world.elapsed_ms)
+        device.client.ask(Bye())

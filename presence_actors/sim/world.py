@@ -1,12 +1,12 @@
-"""A small deterministic world: workers, gateways and clients in one thread under a virtual clock.
+"""Runs workers, gateways and clients deterministically in one thread, under a virtual clock.
 
-It hosts the same machines as the real processes and carries the same bytes: peer frames and native
-frames are encoded and decoded on the way. One seed decides everything that is left to chance, so
-the same story under the same seed runs the same way. What does not happen here: Ray, sockets, TLS.
+The world drives the same machines as the real processes and uses the same codecs for peer frames
+and native frames. One seed determines all randomness, so a scenario with the same seed always runs
+the same way. Ray, sockets and TLS are not simulated.
 
-What happens between processes is in `network`. A process may pause, like one whose machine is
-suspended: what comes in waits, and it wakes up late. Its wall clock may be wrong. A client's
-connection is lost when either end dies; a client that is frozen keeps it open and says nothing.
+`network` models the links between processes. A process can be paused, as on a suspended host: its
+input is queued and its timers fire late. Its wall clock can be wrong. A client's connection is lost
+when either end dies; a frozen client keeps it open and sends nothing.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ from presence_actors.core.vocabulary import Identity, ServerMessage
 from presence_actors.errors import RemoteProtocolError
 from presence_actors.sim.client import Client
 from presence_actors.sim.clocks import INSTANT_START, WallClocks
-from presence_actors.sim.link_faults import Cutting
+from presence_actors.sim.link_faults import LinkFaults
 from presence_actors.sim.network import Frame, Network
 from presence_actors.sim.process import Process, Zombies, new_machine
 from presence_actors.sim.supervisors import Supervisors
@@ -78,25 +78,25 @@ from presence_actors.wire.refusals import FrameRefused
 
 __all__ = ["Client", "World"]
 
-#: A worker has to tell this; how to answer it.
+#: A webhook receiver. It takes the worker, the notification, and a function for the response.
 Notified = Callable[[NodeId, Notify, Callable[[NoticeAnswered], None]], None]
 
 _LATENCY_MS: Final = 1
 _LOST: Final = 1006
 
 
-class World(Cutting):
-    """Everything there is.
+class World(LinkFaults):
+    """Simulates the processes, network and clients of one or more zones.
 
     Args:
-        config: The shape of each zone's cluster and its knobs.
-        seed: Decides everything that is left to chance.
-        zones: Names of zones; by default one, as the configuration has it.
-        late: Workers that are not there yet: `start` them when the others serve.
-        check_every: Machines find out whether they are wrong after so many events of theirs. A
-            check looks at everything that a machine has, so it costs more than any event.
-        encode_every: Of so many frames between processes one goes as bytes, and must come out as
-            it went in; the others hand their messages over, which is cheaper and does the same.
+        config: The shape and settings of each zone's cluster.
+        seed: Determines all randomness.
+        zones: Zone names; by default, only the zone in `config`.
+        late: Workers that do not run until `start` is called for them.
+        check_every: Each machine checks its invariants after this many of its events. A check scans
+            the machine's whole state, so it costs more than any event.
+        encode_every: One in this many frames between processes is encoded, and must decode to the
+            same messages. The rest are passed as objects, which is cheaper and equivalent.
     """
 
     def __init__(
@@ -123,20 +123,20 @@ class World(Cutting):
         self._trace = Trace()
         self.processes: dict[NodeName, Process] = {}
         self.clients: list[Client] = []
-        #: {connection: the life of a gateway that it leads to}, dead ones, too.
+        #: {connection: the gateway incarnation that accepted it}, including dead incarnations.
         self._serving: dict[ConnectionId, Process] = {}
         self.answers: dict[RequestId, Answer] = {}
         self.acted: dict[RequestId, CommandResult] = {}
-        #: Who is told what workers have to tell an app server, and answers; nobody by default.
+        #: Receives and answers the workers' webhooks. By default they are dropped.
         self.notified: Notified | None = None
         self._requests = count(1)
         self.frames_carried = 0
-        #: Events that machines have handled, those of clients among them.
+        #: Events handled by all machines, including those of clients.
         self.events_handled = 0
         self._zombies = Zombies()
         for zone in self.zones:
             for index in range(config.workers):
-                # A zone that joins others has something to learn before it may speak.
+                # A joining zone must sync with the others before it is ready.
                 first = zone == self.zones[0]
                 self._start(NodeName(f"{zone}/w{index}"), first=first)
             for index in range(config.gateways):
@@ -144,7 +144,7 @@ class World(Cutting):
         self._supervisors = Supervisors(name for name in self.processes if name not in late)
         for name in late:
             self.processes[name].alive = False
-        self._tell_cluster()
+        self._publish_directory()
         for zone in self.zones[1:]:
             self._introduce(NodeName(f"{self.zones[0]}/w0"), NodeName(f"{zone}/w0"))
 
@@ -152,20 +152,20 @@ class World(Cutting):
 
     @property
     def now(self) -> Now:
-        """The virtual time of everybody."""
+        """The true virtual time."""
         return self._clocks.now(self.instant)
 
     def now_at(self, name: NodeName) -> Now:
-        """The time as the clocks of a process have it."""
+        """Return the time according to a process's clocks."""
         return self._clocks.now_at(name, self.instant)
 
     def set_clock(self, name: NodeName, *, ahead_ms: int, drift_ppm: int = 0) -> None:
-        """The wall clock of a process, and of its later lives, is wrong by this from now on."""
+        """Set the wall clock offset and drift of a process and of its later incarnations."""
         self._clocks.set(name, self.instant, ahead_ms=ahead_ms, drift_ppm=drift_ppm)
 
     @property
     def trace_hash(self) -> str:
-        """Names all that has happened so far: equal runs have equal hashes."""
+        """A hash of the run so far. Equal runs have equal hashes."""
         return self._trace.hexdigest()
 
     @property
@@ -174,19 +174,19 @@ class World(Cutting):
         return self.instant - INSTANT_START
 
     def at(self, instant: Instant, action: Callable[[], None]) -> None:
-        """Does `action` then."""
+        """Schedule `action` for `instant`."""
         heapq.heappush(self._heap, (instant, next(self._order), action))
 
     def run(self, span_ms: int) -> None:
-        """Lets virtual time pass."""
+        """Advance virtual time, running all actions that become due."""
         self.run_until(None, span_ms)
 
     def stall(self, span_ms: int) -> None:
-        """Everything stands still, clients too, as on a machine that its host does not let run."""
+        """Advance time without running any process or client, as on a suspended host."""
         self.instant = Instant(self.instant + span_ms)
 
     def run_until(self, condition: Callable[[], bool] | None, within_ms: int) -> bool:
-        """Lets time pass until the condition holds; whether it did in time."""
+        """Advance time until the condition holds. Return whether it did within `within_ms`."""
         end, heap = Instant(self.instant + within_ms), self._heap
         while condition is None or not condition():
             if not heap or heap[0][0] > end:
@@ -205,48 +205,48 @@ class World(Cutting):
         machine = new_machine(node, self.config, self.random, first=first, now=now)
         self.processes[name] = Process(name, node, machine)
 
-    def _tell_cluster(self) -> None:
+    def _publish_directory(self) -> None:
         for process in list(self.processes.values()):
             self._post(process, self._cluster(zone_of(process.name)))
 
     def _cluster(self, zone: ZoneId) -> ClusterChanged:
-        return self._supervisors.news(zone, self.processes, self.url_of)
+        return self._supervisors.directory(zone, self.processes, self.url_of)
 
     def _introduce(self, one: NodeName, other: NodeName) -> None:
-        """A link opens between two workers of different zones."""
+        """Open a link between two workers."""
         for name, peer in ((one, other), (other, one)):
             self._post(self.processes[name], PeerLinked(self.processes[peer].node))
 
     def retire(self, zone: str) -> None:
-        """An operator of the other zones gives a zone up."""
+        """Retire a zone, as an operator of the other zones would."""
         self._supervisors.retired.append(ZoneId(zone))
-        self._tell_cluster()
+        self._publish_directory()
 
     def restore(self, zone: str) -> None:
-        """An operator expects a zone again."""
+        """Undo `retire`, so that the zone is expected again."""
         self._supervisors.retired.remove(ZoneId(zone))
-        self._tell_cluster()
+        self._publish_directory()
 
     def url_of(self, name: NodeName) -> str:
-        """Where a gateway would be reached."""
+        """Return the simulated URL of a gateway."""
         return f"ws://{name.replace('/', '-')}/ws"
 
     def worker(self, index: int, zone: str = "a") -> WorkerMachine:
-        """The machine of a worker."""
+        """Return the machine of a worker."""
         machine = self.processes[NodeName(f"{zone}/w{index}")].machine
         if not isinstance(machine, WorkerMachine):
             raise TypeError(index)
         return machine
 
     def gateway(self, index: int, zone: str = "a") -> GatewayMachine:
-        """The machine of a gateway."""
+        """Return the machine of a gateway."""
         machine = self.processes[NodeName(f"{zone}/g{index}")].machine
         if not isinstance(machine, GatewayMachine):
             raise TypeError(index)
         return machine
 
     def kill(self, name: NodeName, *, restart_after_ms: int | None) -> None:
-        """The process ends at once; perhaps a new life of it starts later, knowing nothing."""
+        """Kill a process at once, and optionally restart it later with empty state."""
         process = self.processes[name]
         process.alive = False
         for connection, client in list(process.clients.items()):
@@ -256,17 +256,17 @@ class World(Cutting):
             self.at(Instant(self.instant + restart_after_ms), lambda: self.start(name))
 
     def start(self, name: NodeName, *, beside: NodeName | None = None) -> None:
-        """A new life of a dead process, which knows nothing; of a live one none.
+        """Start a new, empty incarnation of a dead process. Do nothing if it is alive.
 
-        It runs where the last one did, or on the machine of the worker `beside`.
+        It runs on the previous incarnation's machine, or on the machine of the worker `beside`.
         """
         if self.processes[name].alive:
             return
-        first = not self._supervisors.know(name)
-        is_news = self._supervisors.start(name, beside=beside)
+        first = not self._supervisors.has_run(name)
+        placement_changed = self._supervisors.start(name, beside=beside)
         self._restart(name, first=first)
-        if is_news:
-            self._tell_cluster()
+        if placement_changed:
+            self._publish_directory()
 
     def _restart(self, name: NodeName, *, first: bool = False) -> None:
         before = self.processes[name].machine
@@ -277,32 +277,32 @@ class World(Cutting):
         self.relink(name)
 
     def relink(self, *names: NodeName) -> None:
-        """Links between these workers and all others open anew, as after a cut."""
+        """Reopen the links between these workers and all others, as after a partition."""
         workers = [name for name, one in self.processes.items() if "/w" in name and one.alive]
         for name, other in product([name for name in names if name in workers], workers):
             if name != other:
                 self._introduce(name, other)
 
     def split_life(self, name: NodeName) -> None:
-        """A new life of a process begins while the old one runs on, until `end_zombie`."""
+        """Start a new incarnation while the old one keeps running, until `end_zombie`."""
         self._zombies.add(self.processes[name], list(self.processes), self.random)
         self._restart(name)
 
     def end_zombie(self, name: NodeName) -> None:
-        """The older life ends; who was linked to it dials the present one."""
+        """Kill the old incarnation, and link its peers to the current one."""
         self._zombies.end(name)
         self.relink(name)
 
     def drain(self, name: NodeName) -> None:
-        """An operator wants the gateway empty."""
+        """Drain a gateway, as an operator would."""
         self._post(self.processes[name], DrainRequested("an operator asked for it"))
 
     def pause(self, name: NodeName) -> None:
-        """The process stands still: what comes in waits, and no deadline wakes it."""
+        """Suspend a process: its input is queued and its deadlines do not fire."""
         self.processes[name].inbox = []
 
     def resume(self, name: NodeName) -> None:
-        """It goes on: it reads what has come in meanwhile, and then finds what it has missed."""
+        """Resume a paused process. It handles queued input first, then missed deadlines."""
         process = self.processes[name]
         waiting, process.inbox = process.inbox or [], None
         for event in waiting:
@@ -321,7 +321,7 @@ class World(Cutting):
             if not isinstance(event, WorkerEvent):
                 raise TypeError(event)
             for sent in machine.handle(event, now):
-                if isinstance(sent, Send):  # Here everybody is dialled always.
+                if isinstance(sent, Send):  # Simulated peers need no dialling.
                     self._carry_out(process, sent)
                 elif isinstance(sent, Notify) and self.notified is not None:
                     self._trace.note(self.elapsed_ms, process.name, sent.id)
@@ -338,7 +338,7 @@ class World(Cutting):
         self._rewake(process)
 
     def check(self) -> None:
-        """Raises `InvariantBroken` if any machine that lives finds itself wrong."""
+        """Check all live machines, and raise `InvariantBroken` if one is inconsistent."""
         for process in self.processes.values():
             if process.alive:
                 process.machine.check()
@@ -390,27 +390,27 @@ class World(Cutting):
         frame, network = Frame(messages, sample=sample, prove=self.encode_every > 1), self.network
 
         def arrive() -> None:
-            if not network.swallows(sender.name, to):
+            if not network.drops(sender.name, to):
                 self._receive(sender, to, frame)
 
         if network.holds(sender.name, to, arrive):
             return
         for arrival in network.arrivals(sender.name, to, self.instant, frame):
-            self.at(arrival, network.in_line(sender.name, to, arrive))
+            self.at(arrival, network.queued(sender.name, to, arrive))
 
     def _receive(self, sender: Process, to: NodeName, frame: Frame) -> None:
-        receiver = self._zombies.hears(sender, to, self.processes.get(to))
+        receiver = self._zombies.receiver_of(sender, to, self.processes.get(to))
         if receiver is None:
             return
         self._trace.note(self.elapsed_ms, to, frame.trace)
         try:
             messages = self.network.read(sender.name, to, frame)
         except RemoteProtocolError:
-            return  # Damaged on its way, and not taken for anything.
+            return  # The frame was corrupted in transit and is dropped.
         self._post(receiver, MessagesReceived(sender.node, messages))
 
     def inject(self, sender: NodeName, to: NodeName, messages: list[PeerMessage]) -> None:
-        """A frame reaches a process now, in the name of another one, which never sent it."""
+        """Deliver a forged frame immediately, as if `sender` had sent it."""
         self._receive(self.processes[sender], to, Frame(messages, sample=True, prove=False))
 
     # Clients.
@@ -418,12 +418,12 @@ class World(Cutting):
     def client(
         self, name: str, *, gateways: list[int], device: str = "desktop", zone: str = "a"
     ) -> Client:
-        """A client of this user, which tries these gateways in this order."""
+        """Create a client for user `name` that tries the gateways, given by index, in order."""
         names = [NodeName(f"{zone}/g{index}") for index in gateways]
         return self.newcomer(name, gateways=names, device=device)
 
     def newcomer(self, name: str, *, gateways: list[NodeName], device: str) -> Client:
-        """A client of this user, which tries these gateways in this order."""
+        """Create a client for user `name` that tries the gateways, given by name, in order."""
         urls = [self.url_of(gateway) for gateway in gateways]
         machine = SessionMachine(
             urls,
@@ -438,7 +438,7 @@ class World(Cutting):
         return client
 
     def dial(self, client: Client, url: str) -> None:
-        """The client opens a connection."""
+        """Open a connection for the client."""
         attempt = client.dial = client.dial + 1
         client.is_dialling = True
 
@@ -454,14 +454,14 @@ class World(Cutting):
             process.clients[connection] = client
             client.open((process.name, connection))
             self._serving[connection] = process
-            who = Identity(Namespace("default"), UserId(client.name))
-            self._post(process, ClientConnected(connection, who))
+            identity = Identity(Namespace("default"), UserId(client.name))
+            self._post(process, ClientConnected(connection, identity))
             client.post(ConnectionOpened(url))
 
         self.at(Instant(self.instant + _LATENCY_MS), arrive)
 
     def drop(self, client: Client) -> None:
-        """The client's connection breaks, on both sides."""
+        """Break the client's connection on both sides."""
         if client.link is not None:
             _, connection = client.link
             self._lose(client, connection, _LOST, "the connection broke")
@@ -470,7 +470,7 @@ class World(Cutting):
                 self._post(process, ClientDisconnected(connection))
 
     def tear(self, client: Client, *, noticed_after_ms: int) -> None:
-        """Its wire breaks, and what is under way in it is lost; the gateway notices only later."""
+        """Break the client's connection, losing frames in flight. The gateway notices later."""
         connection = client.tear()
         if connection is not None:
             process = self._serving[connection]
@@ -479,7 +479,7 @@ class World(Cutting):
             self.at(noticed, lambda: self._post(process, ClientDisconnected(connection)))
 
     def hang_up(self, client: Client, *, fallback: bool = False) -> None:
-        """The client's side of its newest connection closes, or that of the fallback."""
+        """Close the client's side of its newest connection, or of its fallback."""
         connection = client.close(fallback=fallback)
         if connection is None:
             return
@@ -492,7 +492,7 @@ class World(Cutting):
         self.at(Instant(self.instant + _LATENCY_MS), partial(client.carry, arrive))
 
     def say(self, client: Client, frame: str, *, bye: bool) -> None:
-        """A frame from the client to its gateway."""
+        """Send a frame from the client to its gateway."""
         if client.link is None:
             return
         _, connection = client.link
@@ -517,21 +517,25 @@ class World(Cutting):
     def _deliver(
         self, process: Process, connections: list[ConnectionId], message: ServerMessage
     ) -> None:
-        going = [(client, one) for one in connections if (client := process.clients.get(one))]
-        if not going:
+        recipients = [(client, one) for one in connections if (client := process.clients.get(one))]
+        if not recipients:
             return
         frame = encode_server(message)
-        heard = decode_server(frame)
-        if heard is not None:
-            # One arrival for all: it takes as long to each, and nothing could come in between.
-            self.at(Instant(self.instant + _LATENCY_MS), lambda: self._arrive(going, frame, heard))
+        decoded = decode_server(frame)
+        if decoded is not None:
+            # One action serves all clients: their latency is equal, so nothing could run in
+            # between.
+            self.at(
+                Instant(self.instant + _LATENCY_MS),
+                lambda: self._arrive(recipients, frame, decoded),
+            )
 
     def _arrive(
-        self, going: list[tuple[Client, ConnectionId]], frame: str, message: ServerMessage
+        self, recipients: list[tuple[Client, ConnectionId]], frame: str, message: ServerMessage
     ) -> None:
-        for client, connection in going:
-            tell = partial(self._tell, client, connection, frame, message)
-            client.carry(partial(client.meet, tell))
+        for client, connection in recipients:
+            deliver = partial(self._tell, client, connection, frame, message)
+            client.carry(partial(client.meet, deliver))
 
     def _tell(
         self, client: Client, connection: ConnectionId, frame: str, message: ServerMessage
@@ -545,10 +549,10 @@ class World(Cutting):
         lose = partial(client.meet, partial(client.lose, connection, code, reason))
         self.at(Instant(self.instant + _LATENCY_MS), partial(client.carry, lose))
 
-    # App servers, and whoever polls.
+    # HTTP commands and queries.
 
     def act(self, gateway: NodeName, act: Command) -> RequestId:
-        """Somebody wants something done over HTTP; the answer will be in `acted`."""
+        """Submit an HTTP command to a gateway. The result appears in `acted`."""
         request = RequestId(next(self._requests))
         self._trace.note(self.elapsed_ms, gateway, repr(act))
         event = ActRequested(request, Namespace("default"), act)
@@ -556,7 +560,7 @@ class World(Cutting):
         return request
 
     def query(self, gateway: int, *, topics: list[str], users: list[str]) -> Answer | None:
-        """What somebody who polls a gateway gets, within two virtual seconds."""
+        """Query a gateway. Return its answer, or None after two virtual seconds."""
         request = RequestId(next(self._requests))
         process = self.processes[NodeName(f"{self.config.zone}/g{gateway}")]
         self._post(process, QueryReceived(request, "default", topics, [UserId(u) for u in users]))

@@ -1,4 +1,4 @@
-"""I16 as figures: who was answered how soon, in calm weather and on each side of a cut."""
+"""Tests the I16 statistics: answers and latencies in calm periods and during partitions."""
 
 from __future__ import annotations
 
@@ -8,52 +8,52 @@ from presence_actors.core.vocabulary import Intent, Set
 from presence_actors.sim.checks.availability import Side, Tally, merge_tallies, tally_lines
 from presence_actors.sim.plan import is_worker
 from presence_actors.sim.run import Run
-from tests.simulation.healthy_run import pass_time, somebody, well_run
+from tests.simulation.healthy_run import healthy_run, pass_time, room_member
 
 pytestmark = pytest.mark.simulation
 
 
 @pytest.fixture
 def run() -> Run:
-    """Nothing is the matter, and nobody has been counted yet."""
-    run = well_run()
+    """Return a healthy run with no operations counted yet."""
+    run = healthy_run()
     pass_time(run, 500)
-    run.availability.look()
+    run.availability.observe()
     run.availability._sides.clear()
     return run
 
 
 def test_answers_count_for_the_side_on_which_they_were_asked_for(run: Run) -> None:
-    """Once in calm weather, then with one of two workers in reach, then with none.
+    """One intent in a calm period, one with one of two workers reachable, and one with none.
 
     ```
-    g0 --choice--> w0, w1      g0 --choice--> w0 (w1 is cut off)      g0 --choice--> X ... heal
+    g0 --intent--> w0, w1      g0 --intent--> w0 (w1 is cut off)      g0 --intent--> X ... heal
     ```
     """
-    life = somebody(run)
-    gateway = run.scene.gateway_of(life)
+    device = room_member(run)
+    gateway = run.scene.gateway_of(device)
     workers = [name for name in run.plan.hosts if is_worker(name)]
     assert gateway is not None
     assert len(workers) == 2
 
     def choose(span_ms: int) -> None:
-        life.ask(Intent(status="dnd"), run.world.elapsed_ms)
+        device.ask(Intent(status="dnd"), run.world.elapsed_ms)
         run.world.run(span_ms)
-        run.scene.look()
-        run.availability.look()
+        run.scene.observe()
+        run.availability.observe()
 
     choose(500)
-    # As a fault would: whatever is cut is no calm.
-    run.scene.weather.calm_since_ms = run.world.elapsed_ms + 500
+    # End the calm period, as an injected fault would.
+    run.scene.periods.calm_since_ms = run.world.elapsed_ms + 500
     home = run.world.processes[gateway].machine.inspect().attachments[0].worker  # type: ignore[union-attr]
     run.world.cut([gateway], [name for name in workers if name != home])
     choose(500)
     run.world.cut([gateway], workers)
-    run.scene.weather.calm_since_ms = run.world.elapsed_ms + 500
+    run.scene.periods.calm_since_ms = run.world.elapsed_ms + 500
     choose(500)
     run.world.heal()
     run.world.run(5_000)
-    run.scene.look()
+    run.scene.observe()
     choices = run.availability.tallies()["choices"]
     assert {side: (one.asked, one.answered) for side, one in choices.items()} == {
         Side.CALM: (1, 1),
@@ -67,37 +67,37 @@ def test_answers_count_for_the_side_on_which_they_were_asked_for(run: Run) -> No
     assert late >= 500
 
 
-def test_who_loses_the_connection_before_the_answer_is_left_out(run: Run) -> None:
-    """Nor does it count who had none: neither was refused anything."""
-    life = somebody(run)
-    life.ask(Set(status="away"), run.world.elapsed_ms)
-    run.world.drop(life.client)
-    life.down(run.world.elapsed_ms)
-    life.ask(Set(status="dnd"), run.world.elapsed_ms)
+def test_a_request_interrupted_by_a_disconnect_is_excluded(run: Run) -> None:
+    """So is a request made while disconnected. Neither was refused."""
+    device = room_member(run)
+    device.ask(Set(status="away"), run.world.elapsed_ms)
+    run.world.drop(device.client)
+    device.down(run.world.elapsed_ms)
+    device.ask(Set(status="dnd"), run.world.elapsed_ms)
     run.world.run(2_000)
-    run.scene.look()
-    run.availability.look()
-    assert [op.was_interrupted for op in life.ops[-2:]] == [True, True]
+    run.scene.observe()
+    run.availability.observe()
+    assert [op.was_interrupted for op in device.ops[-2:]] == [True, True]
     assert run.availability.tallies() == {}
 
 
 def test_an_operation_that_was_not_answered_is_counted_as_asked(run: Run) -> None:
-    """Its gateway hears nobody, so nothing is known of it yet."""
-    life = somebody(run)
-    gateway = run.scene.gateway_of(life)
+    """The gateway reaches no worker, so the outcome is still unknown."""
+    device = room_member(run)
+    gateway = run.scene.gateway_of(device)
     assert gateway is not None
     run.world.cut([name for name in run.plan.hosts if is_worker(name)], [gateway])
-    run.scene.weather.calm_since_ms = run.world.elapsed_ms + 500
-    life.ask(Intent(status="dnd"), run.world.elapsed_ms)
+    run.scene.periods.calm_since_ms = run.world.elapsed_ms + 500
+    device.ask(Intent(status="dnd"), run.world.elapsed_ms)
     run.world.run(500)
-    run.scene.look()
-    run.availability.look()
+    run.scene.observe()
+    run.availability.observe()
     tallies = run.availability.tallies()
     assert tally_lines(tallies) == ["choices, no replica in reach: 0 of 1 answered"]
 
 
 def test_tallies_of_runs_add_up() -> None:
-    """A percentile of all is not the mean of those of each."""
+    """Percentiles come from the merged histogram, not from averaging the runs."""
     total = {"choices": {"calm": Tally(1, 1, {5: 1})}}
     merge_tallies(total, {"choices": {"calm": Tally(100, 99, {5: 90, 700: 9})}, "operations": {}})
     assert total["choices"]["calm"] == Tally(101, 100, {5: 91, 700: 9})

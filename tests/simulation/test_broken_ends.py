@@ -1,4 +1,4 @@
-"""What is still wrong when a healed core has had its time, and the checkers of the end say so."""
+"""Tests that the final checkers detect errors that remain after the core has healed."""
 
 from __future__ import annotations
 
@@ -19,122 +19,121 @@ from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.shared.user_status import fold_user
 from presence_actors.core.vocabulary import Bye, StatusFrame, Unsub
 from presence_actors.sim.checks import cost_checks, end_checks, replica_checks
-from presence_actors.sim.checks.replica_checks import ReplicaMemory
-from presence_actors.sim.history import Gone, Life
+from presence_actors.sim.checks.replica_checks import ReplicaCheckState
+from presence_actors.sim.history import Device, Gone
 from presence_actors.sim.plan import is_gateway
 from presence_actors.sim.run import Run
-from tests.simulation.healthy_run import pass_time, somebody, well_run
+from tests.simulation.healthy_run import healthy_run, pass_time, room_member
 
 pytestmark = pytest.mark.simulation
 
 
 @pytest.fixture
 def run() -> Run:
-    """Nothing is the matter, and no checker of the end says anything."""
-    run = well_run()
+    """Return a healthy run that passes all final checks."""
+    run = healthy_run()
     assert pass_time(run, 8_000) == []
     assert run.checkers.end() is None
     return run
 
 
-def say_goodbye(run: Run, life: Life) -> None:
-    """And all have heard of it."""
-    life.client.ask(Bye())
-    life.go(Gone.BYE, run.world.elapsed_ms)
+def say_goodbye(run: Run, device: Device) -> None:
+    """Send `bye` and wait until the leave has propagated."""
+    device.client.ask(Bye())
+    device.go(Gone.BYE, run.world.elapsed_ms)
     run.world.run(4_000)
-    run.scene.look()
+    run.scene.observe()
 
 
-def watched(run: Run, life: Life) -> StatusFrame:
-    """What watchers have of the user of a device."""
-    watcher = next(life for life in run.history.lives if life.persona.watches)
-    return watcher.client.machine.statuses[life.persona.user]
+def watched(run: Run, device: Device) -> StatusFrame:
+    """Return the status that a watcher sees for a device's user."""
+    watcher = next(device for device in run.history.devices if device.persona.watches)
+    return watcher.client.machine.statuses[device.persona.user]
 
 
 def test_a_field_that_a_gateway_shows_otherwise_than_replicas_hold_it(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The word is right, and so it went unnoticed."""
+    """The status itself is correct, so only a comparison of all fields detects this."""
 
     def forgetful(*given: Any, **others: Any) -> StatusFrame:
         return msgspec.structs.replace(fold_user(*given, **others), last_seen=None)
 
-    life = somebody(run)
+    device = room_member(run)
     monkeypatch.setattr("presence_actors.core.gateway.subscriptions.fold_user", forgetful)
-    say_goodbye(run, life)
-    assert watched(run, life).last_seen is None
-    wrong = list(end_checks.i4_users_show_what_replicas_hold(run.scene))
+    say_goodbye(run, device)
+    assert watched(run, device).last_seen is None
+    wrong = list(end_checks.i4_statuses_match_replicas(run.scene))
     assert wrong
-    assert all(f"user='{life.persona.user}'" in what and " holds " in what for what in wrong)
+    assert all(f"user='{device.persona.user}'" in what and " holds " in what for what in wrong)
 
 
 def test_a_time_at_which_nobody_saw_them(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Replicas note when they started, say, and not when somebody went."""
-    honest = user_records.records_of_last_seen
+    """Replicas record a time 20 s before the user left."""
+    original = user_records.records_of_last_seen
 
     def early(held: LWWMap, ended: Iterable[tuple[Row, WallMs]], wall: WallMs) -> list[Row]:
-        return honest(held, [(row, WallMs(at - 20_000)) for row, at in ended], wall)
+        return original(held, [(row, WallMs(at - 20_000)) for row, at in ended], wall)
 
-    life = somebody(run)
+    device = room_member(run)
     monkeypatch.setattr("presence_actors.core.replica.machine.records_of_last_seen", early)
-    say_goodbye(run, life)
-    wrong = list(end_checks.i8_who_went_was_last_seen_then(run.scene))
+    say_goodbye(run, device)
+    wrong = list(end_checks.i8_last_seen_matches_departure(run.scene))
     assert wrong
-    assert all(f"user='{life.persona.user}'" in what for what in wrong)
+    assert all(f"user='{device.persona.user}'" in what for what in wrong)
 
 
-def test_somebody_who_is_gone_and_stays_unreachable(
+def test_i7_reports_a_departed_user_that_stays_unreachable(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A ghost that nobody ever ends, since all believe that it might be somewhere."""
-    honest = Orphans.reach
+    """The session never expires, and all replicas report its gateway as unreachable."""
+    original = Orphans.reach
     gateways = [run.world.processes[name].node for name in run.plan.hosts if is_gateway(name)]
 
     def doubtful(it: Orphans, now: Now, *, peers: Collection[NodeId], **others: Any) -> Reach:
-        reach = honest(it, now, peers=peers, **others)
+        reach = original(it, now, peers=peers, **others)
         holders = dict.fromkeys(gateways, now.wall)
         return msgspec.structs.replace(reach, holders=holders)
 
-    life = somebody(run)
-    watchers = [life for life in run.history.lives if life.persona.watches]
-    # A gateway has no doubts about its own people.
-    far = [one for one in watchers if run.scene.gateway_of(one) != run.scene.gateway_of(life)]
+    device = room_member(run)
+    watchers = [device for device in run.history.devices if device.persona.watches]
+    # A gateway never marks its own sessions as unreachable.
+    far = [one for one in watchers if run.scene.gateway_of(one) != run.scene.gateway_of(device)]
     monkeypatch.setattr(SessionRegistry, "_in", lambda *_: Instant(run.world.instant + 3_600_000))
     monkeypatch.setattr(Orphans, "reach", doubtful)
-    life.client.vanish()
-    life.go(Gone.VANISHED, run.world.elapsed_ms)
+    device.client.vanish()
+    device.go(Gone.VANISHED, run.world.elapsed_ms)
     run.world.run(20_000)
-    run.scene.look()
+    run.scene.observe()
     assert far
-    assert far[0].client.machine.statuses[life.persona.user].status == "unreachable"
-    wrong = list(end_checks.i7_everybody_sees_who_is_there(run.scene))
+    assert far[0].client.machine.statuses[device.persona.user].status == "unreachable"
+    wrong = list(end_checks.i7_watchers_see_present_devices(run.scene))
     assert any(
-        what.startswith(f"{far[0].name} sees {life.persona.user}, who is not there: ")
-        for what in wrong
+        what.startswith(f"{far[0].name} sees absent user {device.persona.user}: ") for what in wrong
     )
 
 
-def test_a_topic_that_is_kept_for_nobody(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A gateway that never forgets what somebody watched once."""
+def test_i14_reports_a_topic_without_subscribers(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The gateway never releases a topic after its last subscriber leaves."""
     monkeypatch.setattr(Subscriptions, "settle", lambda *_: None)
-    watcher = next(life for life in run.history.lives if life.persona.watches)
+    watcher = next(device for device in run.history.devices if device.persona.watches)
     gateway = run.scene.gateway_of(watcher)
     watcher.client.ask(Unsub(topics=list(watcher.persona.rooms)))
     say_goodbye(run, watcher)
     run.world.run(run.plan.knobs.interest_linger_ms + 5_000)
-    wrong = list(cost_checks.i14_nothing_is_kept_for_who_is_gone(run.scene))
+    wrong = list(cost_checks.i14_unused_state_is_released(run.scene))
     assert any(what.startswith(f"{gateway}: keeps ") for what in wrong)
 
 
 def test_two_updates_with_one_dot(run: Run) -> None:
-    """They are of different keys, so neither would ever beat the other."""
-    memory = ReplicaMemory()
-    assert list(replica_checks.i3_a_stamp_names_one_value(run.scene, memory)) == []
-    assert list(replica_checks.i12_no_two_updates_share_a_dot(run.scene, memory)) == []
-    dot, row = next(iter(memory.written.items()))
-    memory.written[dot] = row._replace(key=("default/room:x", "somebody", "s"), stamp=Stamp(dot[1]))
-    memory.read.clear()
-    assert list(replica_checks.i3_a_stamp_names_one_value(run.scene, memory)) == []
-    wrong = list(replica_checks.i12_no_two_updates_share_a_dot(run.scene, memory))
+    """The updates have different keys, so neither supersedes the other."""
+    state = ReplicaCheckState()
+    assert list(replica_checks.i3_a_stamp_names_one_value(run.scene, state)) == []
+    assert list(replica_checks.i12_no_two_updates_share_a_dot(run.scene, state)) == []
+    dot, row = next(iter(state.written.items()))
+    state.written[dot] = row._replace(key=("default/room:x", "mallory", "s"), stamp=Stamp(dot[1]))
+    state.read.clear()
+    assert list(replica_checks.i3_a_stamp_names_one_value(run.scene, state)) == []
+    wrong = list(replica_checks.i12_no_two_updates_share_a_dot(run.scene, state))
     assert wrong
-    assert all("one dot for" in what and "somebody" in what for what in wrong)
+    assert all("one dot for" in what and "mallory" in what for what in wrong)

@@ -1,7 +1,7 @@
-"""Each of these promises is broken on purpose, and its checker says by name what, where and when.
+"""Violates invariants on purpose, and tests that the right checker reports what, where and when.
 
-The checkers of replicas and of costs are in `test_checkers.py`. Here one machine does something
-wrong, the run goes on, and all checkers look at each step.
+In each test one machine misbehaves while the run continues with all checkers active.
+`test_checkers.py` covers the replica checks and the cost checks.
 """
 
 from __future__ import annotations
@@ -31,46 +31,53 @@ from presence_actors.core.values import EntryStatus
 from presence_actors.core.vocabulary import Bye, Intent, Patch, Sub
 from presence_actors.sim.checks import end_checks, event_checks
 from presence_actors.sim.checks.checkers import Violation
-from presence_actors.sim.history import Gone, Life, Outcome
+from presence_actors.sim.history import Device, Gone, Outcome
 from presence_actors.sim.plan import is_worker
 from presence_actors.sim.run import Outcome as Proved
 from presence_actors.sim.run import Run
 from presence_actors.sim.swarm import draw_plan
-from tests.simulation.healthy_run import CALM, listen, pass_time, somebody, spoken, well_run
+from tests.simulation.healthy_run import (
+    CALM,
+    healthy_run,
+    pass_time,
+    reported,
+    room_member,
+    run_checker,
+)
 
 pytestmark = pytest.mark.simulation
 
 
 @pytest.fixture
 def run() -> Run:
-    """Nothing is the matter, and no checker says anything."""
-    run = well_run()
+    """Return a healthy run without violations."""
+    run = healthy_run()
     assert pass_time(run, 3_000) == []
     return run
 
 
 def workers(run: Run) -> list[NodeName]:
-    """All workers."""
+    """Return the names of all workers."""
     return list(filter(is_worker, run.plan.hosts))
 
 
-def choose(run: Run, life: Life, status: str) -> None:
-    """The user chooses, and is answered."""
-    life.ask(Intent(status=status), run.world.elapsed_ms)
+def choose(run: Run, device: Device, status: str) -> None:
+    """Set an intent and wait for the acknowledgement."""
+    device.ask(Intent(status=status), run.world.elapsed_ms)
     run.world.run(500)
-    run.scene.look()
-    (op,) = life.choices[-1:]
+    run.scene.observe()
+    (op,) = device.intents[-1:]
     assert op.outcome is Outcome.OK
 
 
-def row_of(replica: ReplicaMachine, life: Life) -> Row | None:
-    """What a replica holds of the presence of a device."""
-    user = life.persona.user
-    return replica.maps()[PRESENCE].get((f"default/user:{user}", user, str(life.session)))
+def row_of(replica: ReplicaMachine, device: Device) -> Row | None:
+    """Return a replica's row for a device in its user topic."""
+    user = device.persona.user
+    return replica.maps()[PRESENCE].get((f"default/user:{user}", user, str(device.session)))
 
 
 def bring_back(run: Run, replica: ReplicaMachine, row: Row) -> None:
-    """A replica shows a session again, of a gateway that nobody knows."""
+    """Revive a session on one replica, with an unknown gateway as its holder."""
     presence = replica.maps()[PRESENCE]
     wall = run.world.now.wall
     delta = presence.put(
@@ -85,218 +92,216 @@ def bring_back(run: Run, replica: ReplicaMachine, row: Row) -> None:
     presence.apply(delta, wall_ms=wall)
 
 
-# ------------------------------------------------------------------------------- what is promised
+# Invariants.
 
 
-def test_i4_speaks_of_a_change_that_no_replica_has(run: Run) -> None:
-    """The device says one thing and its entry another, until the gateway is heard again."""
+def test_i4_reports_a_change_that_no_replica_has(run: Run) -> None:
+    """The device's meta differs from its entry until the gateway's partition heals."""
     assert list(end_checks.i4_nothing_acknowledged_is_lost(run.scene)) == []
-    life = somebody(run)
-    gateway, room = run.scene.gateway_of(life), life.client.machine.rooms[0]
+    device = room_member(run)
+    gateway, room = run.scene.gateway_of(device), device.client.machine.rooms[0]
     assert gateway is not None
     run.world.cut(workers(run), [gateway])
-    life.client.ask(Patch(topic=room, meta={"n": 77}))
+    device.client.ask(Patch(topic=room, meta={"n": 77}))
     run.world.run(200)
     wrong = list(end_checks.i4_nothing_acknowledged_is_lost(run.scene))
     assert wrong
-    assert all(f"{life.name} shows {{'n': 77}} in {room}, and the entry" in what for what in wrong)
+    assert all(f"{device.name} shows {{'n': 77}} in {room}, but its row" in what for what in wrong)
     assert {what.partition(":")[0] for what in wrong} <= set(workers(run))
     run.world.heal()
     run.world.run(3_000)
     assert list(end_checks.i4_nothing_acknowledged_is_lost(run.scene)) == []
 
 
-def test_i4_speaks_of_a_choice_that_was_acknowledged_and_lost(
+def test_i4_reports_an_intent_that_was_acknowledged_and_lost(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A gateway that writes another choice than it was asked for."""
-    life = somebody(run)
-    choose(run, life, "dnd")
+    """The gateway writes a different intent than the requested one."""
+    device = room_member(run)
+    choose(run, device, "dnd")
     run.world.run(3_000)
     assert list(end_checks.i4_nothing_acknowledged_is_lost(run.scene)) == []
-    honest = intents.intent_row
+    original = intents.intent_row
     monkeypatch.setattr(
         "presence_actors.core.gateway.intents.intent_row",
-        lambda key, _, made, restated: honest(key, Intent(status="away"), made, restated=restated),
+        lambda key, _, made, restated: original(
+            key, Intent(status="away"), made, restated=restated
+        ),
     )
-    choose(run, life, "")
+    choose(run, device, "")
     run.world.run(3_000)
     wrong = list(end_checks.i4_nothing_acknowledged_is_lost(run.scene))
-    user = life.persona.user
+    user = device.persona.user
     assert wrong
     assert all(f"{user} chose nothing at " in what and "'away'" in what for what in wrong)
 
 
 def test_i5_speaks_of_a_session_that_is_back_after_a_goodbye(run: Run) -> None:
-    """One replica has held its end, and shows it again."""
-    life = somebody(run)
+    """One replica stores the tombstone and then revives the session."""
+    device = room_member(run)
     name, replica = next(
-        (name, replica) for name, replica in run.scene.replicas() if row_of(replica, life)
+        (name, replica) for name, replica in run.scene.replicas() if row_of(replica, device)
     )
-    before = row_of(replica, life)
+    before = row_of(replica, device)
     assert before is not None
-    life.client.ask(Bye())
-    life.go(Gone.BYE, run.world.elapsed_ms)
+    device.client.ask(Bye())
+    device.go(Gone.BYE, run.world.elapsed_ms)
     assert pass_time(run, 2_000) == []
-    assert list(end_checks.i5_who_left_has_no_entry(run.scene)) == []
+    assert list(end_checks.i5_no_entry_after_leaving(run.scene)) == []
     bring_back(run, replica, before)
-    run.scene.look()
+    run.scene.observe()
     violation = run.checkers.step()
     assert violation is not None
     assert violation.invariant == "I5"
     assert violation.at_ms == run.world.elapsed_ms
-    assert violation.what[0].startswith(f"{name}: {life.persona.user} said goodbye and is back")
-    (wrong,) = end_checks.i5_who_left_has_no_entry(run.scene)
-    assert wrong.startswith(f"{name}: {life.name} is not there and has an entry")
+    assert violation.what[0].startswith(f"{name}: {device.persona.user} said goodbye and is back")
+    (wrong,) = end_checks.i5_no_entry_after_leaving(run.scene)
+    assert wrong.startswith(f"{name}: {device.name} is absent but has an entry")
 
 
-def test_i6_speaks_of_a_reader_who_goes_back_in_time(run: Run) -> None:
-    """Nobody but the device itself can make changes, so it says an old one again."""
-    life = somebody(run)
-    room = life.client.machine.rooms[0]
-    life.client.ask(Patch(topic=room, meta={"n": 77}))
+def test_i6_reports_a_reader_that_goes_back_in_time(run: Run) -> None:
+    """Only the device can change its entry, so the test makes it send an older number."""
+    device = room_member(run)
+    room = device.client.machine.rooms[0]
+    device.client.ask(Patch(topic=room, meta={"n": 77}))
     assert pass_time(run, 1_000) == []
-    life.client.ask(Patch(topic=room, meta={"n": 3}))
-    said = pass_time(run, 1_000)
-    user = life.persona.user
-    assert spoken(said, "I6", f"saw change 77 of {user} in {room}, and at ")
+    device.client.ask(Patch(topic=room, meta={"n": 3}))
+    messages = pass_time(run, 1_000)
+    user = device.persona.user
+    assert reported(messages, "I6", f"saw change 77 of {user} in {room}, and at ")
 
 
-def test_i8_speaks_of_somebody_who_is_shown_long_after_vanishing(
+def test_i8_reports_a_user_visible_long_after_vanishing(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A gateway that keeps sessions for an hour; and in the end its entry is a ghost."""
+    """The gateway keeps sessions for an hour, so the final check also finds a stale entry."""
     monkeypatch.setattr(SessionRegistry, "_in", lambda *_: Instant(run.world.instant + 3_600_000))
-    life = somebody(run)
-    life.client.vanish()
-    life.go(Gone.VANISHED, run.world.elapsed_ms)
+    device = room_member(run)
+    device.client.vanish()
+    device.go(Gone.VANISHED, run.world.elapsed_ms)
     knobs = run.plan.knobs
     assert pass_time(run, knobs.grace_connection_ms) == []
-    said = pass_time(run, 2 * (knobs.client_lease_ms + knobs.grace_connection_ms))
-    assert spoken(said, "I8", f"sees {life.persona.user}, who is long gone")
+    messages = pass_time(run, 2 * (knobs.client_lease_ms + knobs.grace_connection_ms))
+    assert reported(messages, "I8", f"sees {device.persona.user} long after the user left")
     wrong = list(end_checks.i8_no_ghost_is_left(run.scene))
     assert wrong
-    assert all(f"{life.name} is not there and has an entry" in what for what in wrong)
+    assert all(f"{device.name} is absent but has an entry" in what for what in wrong)
 
 
-def test_i10_speaks_of_somebody_who_comes_twice(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A client that takes each change for an arrival."""
+def test_i10_reports_a_duplicate_join(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The client emits a join for every update."""
     monkeypatch.setattr(
         presence_state,
         "_upserted",
         lambda topic, _, entry: [JoinHappened(topic=topic, entry=entry)],
     )
-    life = somebody(run)
-    life.client.ask(Patch(topic=life.client.machine.rooms[0], meta={"n": 77}))
-    said = pass_time(run, 1_000)
-    assert spoken(said, "I10", f"that {life.persona.user} came, who was there")
+    device = room_member(run)
+    device.client.ask(Patch(topic=device.client.machine.rooms[0], meta={"n": 77}))
+    messages = pass_time(run, 1_000)
+    assert reported(messages, "I10", f"that {device.persona.user} joined twice")
 
 
-def test_i10_speaks_of_somebody_who_goes_twice(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Exactly one leave each: a client that tells it again."""
-    honest = presence_state._removed
+def test_i10_reports_a_duplicate_leave(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The client emits every leave twice."""
+    original = presence_state._removed
 
     def twice(*arguments: object) -> list[object]:
-        return [*honest(*arguments)] * 2  # type: ignore[arg-type]
+        return [*original(*arguments)] * 2  # type: ignore[arg-type]
 
     monkeypatch.setattr(presence_state, "_removed", twice)
-    life = somebody(run)
-    life.client.ask(Bye())
-    life.go(Gone.BYE, run.world.elapsed_ms)
-    said = pass_time(run, 1_000)
-    assert spoken(said, "I10", f"that {life.persona.user} went, who was gone")
+    device = room_member(run)
+    device.client.ask(Bye())
+    device.go(Gone.BYE, run.world.elapsed_ms)
+    messages = pass_time(run, 1_000)
+    assert reported(messages, "I10", f"that {device.persona.user} left twice")
 
 
-def test_i2_speaks_of_replicas_that_do_not_agree_soon(
+def test_i2_reports_replicas_that_do_not_agree_soon(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nothing is the matter, and they tell each other nothing for some seconds."""
+    """Replicas stop gossiping for several seconds of a calm period."""
     monkeypatch.setattr(Gossip, "round", lambda *_, **__: [])
-    life = somebody(run)
-    life.client.ask(Patch(topic=life.client.machine.rooms[0], meta={"n": 77}))
+    device = room_member(run)
+    device.client.ask(Patch(topic=device.client.machine.rooms[0], meta={"n": 77}))
     run.world.run(500)
-    run.scene.weather.calm_since_ms = run.world.elapsed_ms
-    said = pass_time(run, 10_000)
-    assert spoken(said, "I2", "differ")
+    run.scene.periods.calm_since_ms = run.world.elapsed_ms
+    messages = pass_time(run, 10_000)
+    assert reported(messages, "I2", "differ")
 
 
-def test_i7_speaks_of_people_who_are_ended_while_they_are_there(
-    run: Run, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A replica gives up a gateway that it hears. They are back at once, and that excuses nothing.
+def test_i7_reports_leaves_of_present_users(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A replica gives up a live gateway. The immediate return of its users is no excuse.
 
-    The checker once forgave any end of who had come early, or had been away some time before.
+    Neither is a device's early arrival, or an earlier downtime.
     """
-    honest = AttachedGateways.take_given_up
+    original = AttachedGateways.take_given_up
 
     def hasty(attached: AttachedGateways, now: Now, **others: Any) -> list[NodeId]:
-        return [*honest(attached, now, **others), *(one.gateway for one in attached)]
+        return [*original(attached, now, **others), *(one.gateway for one in attached)]
 
     assert pass_time(run, 10_000) == []
     monkeypatch.setattr(AttachedGateways, "take_given_up", hasty)
-    said = pass_time(run, 2_000)
-    assert spoken(said, "I7", "(gateway_lost), who is there since ")
+    messages = pass_time(run, 2_000)
+    assert reported(messages, "I7", "(gateway_lost), but it has been up since ")
 
 
-def test_i7_speaks_of_a_session_that_ends_before_its_grace(
+def test_i7_reports_a_session_that_ends_before_its_grace(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The device is back within the grace, and has a new session by then."""
-    life = somebody(run)
+    """The device reconnects within the grace period, but gets a new session."""
+    device = room_member(run)
     assert pass_time(run, 10_000) == []
     monkeypatch.setattr(SessionRegistry, "_in", lambda *_: Instant(run.world.instant))
-    run.world.drop(life.client)
-    said = pass_time(run, 3_000)
-    assert spoken(said, "I7", f"that {life.name} left ")
+    run.world.drop(device.client)
+    messages = pass_time(run, 3_000)
+    assert reported(messages, "I7", f"that {device.name} left ")
 
 
-def test_a_checker_counts_only_where_it_had_something_to_judge() -> None:
-    """Nobody has come yet, so of most promises nothing can be said."""
+def test_a_checker_counts_only_if_it_evaluated_a_case() -> None:
+    """Before any device arrives, most invariants have no case to evaluate."""
     run = Run(draw_plan(2, CALM))
-    run.scene.look()
+    run.scene.observe()
     assert run.checkers.step() is None
-    assert set(run.checkers.looked) <= {"I1", "I3", "I11"}
+    assert set(run.checkers.by_invariant) <= {"I1", "I3", "I11"}
 
 
-def test_i7_speaks_of_a_replica_that_doubts_whom_it_could_hear(
+def test_i7_reports_a_reachable_user_marked_unreachable(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whatever is cut beside: here a gateway from the worker that is not its home."""
-    watcher = next(life for life in run.history.lives if life.persona.watches)
+    """An unrelated partition, between the gateway and a worker it does not use, is no excuse."""
+    watcher = next(device for device in run.history.devices if device.persona.watches)
     gateway = run.scene.gateway_of(watcher)
     assert gateway is not None
     (home,) = run.scene.homes_of(gateway)
     (other,) = [name for name in workers(run) if name != home]
     run.world.cut([other], [gateway])
-    honest = Orphans.reach
+    original = Orphans.reach
 
-    def doubtful(
-        leftovers: Orphans, now: Now, *, peers: Collection[NodeId], **others: Any
-    ) -> Reach:
-        reach = honest(leftovers, now, peers=peers, **others)
+    def doubtful(orphans: Orphans, now: Now, *, peers: Collection[NodeId], **others: Any) -> Reach:
+        reach = original(orphans, now, peers=peers, **others)
         return msgspec.structs.replace(reach, origins=dict.fromkeys(peers, now.wall))
 
     assert pass_time(run, 25_000) == []
     monkeypatch.setattr(Orphans, "reach", doubtful)
-    said = pass_time(run, 25_000)
-    assert spoken(said, "I7", f"{watcher.name} at {gateway} sees ")
-    assert spoken(said, "I7", f"and there is a way; cut: [('{gateway}', '{other}'), ")
+    messages = pass_time(run, 25_000)
+    assert reported(messages, "I7", f"{watcher.name} at {gateway} sees ")
+    assert reported(messages, "I7", f"but a path exists; blocked: [('{gateway}', '{other}'), ")
 
 
-def test_i13_speaks_of_a_replica_that_takes_what_it_does_not_know_for_absent(
+def test_i13_reports_offline_from_an_unsynced_replica(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It has just started, is cut off from all others, and says that it may vouch.
+    """A restarted replica is partitioned from its peers but reports that it is synced.
 
     ```
-    w0  --X--(new life, empty) -- "may vouch" --> g0 --> watcher: the other one is offline
+    w0  --X--(new incarnation, empty) -- "synced" --> g0 --> watcher: the other user is offline
     ```
     """
-    honest = Orphans.reach
+    original = Orphans.reach
     monkeypatch.setattr(
-        Orphans, "reach", lambda *given, **others: honest(*given, **{**others, "ready": True})
+        Orphans, "reach", lambda *given, **others: original(*given, **{**others, "ready": True})
     )
-    watcher, other = [life for life in run.history.lives if life.persona.watches]
+    watcher, other = [device for device in run.history.devices if device.persona.watches]
     gateway = run.scene.gateway_of(watcher)
     assert gateway is not None
     home = workers(run)[0]
@@ -304,90 +309,87 @@ def test_i13_speaks_of_a_replica_that_takes_what_it_does_not_know_for_absent(
     run.world.kill(home, restart_after_ms=100)
     run.world.run(2_000)
     watcher.client.ask(Sub(users=[other.persona.user]))
-    said = listen(run, 20_000, event_checks.i13_who_has_not_caught_up_says_nobody_is_offline)
+    messages = run_checker(run, 20_000, event_checks.i13_no_offline_from_unsynced_replicas)
     assert any(
-        what.startswith(f"{watcher.name} heard at ")
+        what.startswith(f"{watcher.name} saw at ")
         and f"that {other.persona.user} is offline, from {home}/" in what
-        for what in said
+        for what in messages
     )
 
 
-def test_i18_speaks_of_a_word_about_somebody_invisible(
+def test_i18_reports_an_event_for_an_invisible_user(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Gateways that keep the choice and go on showing entries."""
+    """Gateways store the intent but keep publishing the user's entries."""
     monkeypatch.setattr(SessionRegistry, "apply_intent", lambda *_: None)
     monkeypatch.setattr(InvisibleUsers, "merge", lambda *_: None)
-    life = somebody(run)
-    user, room = life.persona.user, life.client.machine.rooms[0]
-    choose(run, life, "invisible")
+    device = room_member(run)
+    user, room = device.persona.user, device.client.machine.rooms[0]
+    choose(run, device, "invisible")
     assert pass_time(run, 6_000) == []
-    life.client.ask(Patch(topic=room, meta={"n": 77}))
-    said = pass_time(run, 1_000)
-    assert spoken(said, "I18", f"of {user}, who is invisible since ")
-    wrong = list(end_checks.i18_the_invisible_are_hidden(run.scene))
-    assert any(f"sees {user} in {room}, who is invisible" in what for what in wrong)
+    device.client.ask(Patch(topic=room, meta={"n": 77}))
+    messages = pass_time(run, 1_000)
+    assert reported(messages, "I18", f"for {user}, invisible since ")
+    wrong = list(end_checks.i18_invisible_users_look_offline(run.scene))
+    assert any(f"sees invisible user {user} in {room}" in what for what in wrong)
     assert any(f"{user} is invisible, and has " in what for what in wrong)
 
 
-def test_i18_speaks_of_a_status_that_is_shown_of_somebody_invisible(
+def test_i18_reports_the_status_of_an_invisible_user(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A gateway that folds what a user shows without what the user chose."""
-    life = somebody(run)
-    user = life.persona.user
-    honest = user_status.fold_user
+    """The gateway computes a user's status without the intent."""
+    device = room_member(run)
+    user = device.persona.user
+    original = user_status.fold_user
     monkeypatch.setattr(
         "presence_actors.core.gateway.subscriptions.fold_user",
-        lambda name, entries, _, **others: honest(
+        lambda name, entries, _, **others: original(
             name,
             [row._replace(status=min(row.status, EntryStatus.ONLINE)) for row in entries],
             [],
             **others,
         ),
     )
-    choose(run, life, "invisible")
+    choose(run, device, "invisible")
     run.world.run(3_000)
-    wrong = list(end_checks.i18_the_invisible_are_hidden(run.scene))
-    assert any(f"sees {user}, who is invisible" in what for what in wrong)
+    wrong = list(end_checks.i18_invisible_users_look_offline(run.scene))
+    assert any(f"sees invisible user {user}:" in what for what in wrong)
 
 
-def test_i16_speaks_of_an_operation_that_is_never_answered(run: Run) -> None:
+def test_i16_reports_an_operation_that_is_never_answered(run: Run) -> None:
     """At the end nothing may be pending."""
-    life = somebody(run)
-    gateway = run.scene.gateway_of(life)
+    device = room_member(run)
+    gateway = run.scene.gateway_of(device)
     assert gateway is not None
     assert list(end_checks.i16_nothing_waits(run.scene)) == []
     run.world.cut(workers(run), [gateway])
-    life.ask(Intent(status="dnd"), run.world.elapsed_ms)
+    device.ask(Intent(status="dnd"), run.world.elapsed_ms)
     run.world.run(1_000)
-    assert f"{life.name} waits for 1 answers" in list(end_checks.i16_nothing_waits(run.scene))
+    assert f"{device.name} waits for 1 answers" in list(end_checks.i16_nothing_waits(run.scene))
 
 
-def test_a_violation_says_which_promise_when_and_what(run: Run) -> None:
-    """And the time line ends with it, after the last things that happened."""
-    said = Violation(invariant="I6", at_ms=1_500, what=["one thing", "another"])
-    assert str(said) == "I6 at 1500 ms: one thing\n    another"
-    verdict = run._verdict(said)
+def test_a_violation_names_the_invariant_the_time_and_the_error(run: Run) -> None:
+    """The violation is also the last line of the time line."""
+    messages = Violation(invariant="I6", at_ms=1_500, what=["one thing", "another"])
+    assert str(messages) == "I6 at 1500 ms: one thing\n    another"
+    verdict = run._verdict(messages)
     assert verdict.outcome is Proved.INVALID
     assert run.history.lines[-1].endswith("* I6 at 1500 ms: one thing\n    another")
 
 
 def test_i4_lets_a_choice_yield_to_one_to_be_invisible_that_it_did_not_know(run: Run) -> None:
-    """Of choices on both sides of a cut the private one wins, though it was made before.
-
-    Found by seeds 43 (plan version 2) and 2799 of `presence sim`, 2026-11-24.
-    """
-    life = somebody(run)
-    choose(run, life, "invisible")
-    run.scene.weather.calm_since_ms = run.world.elapsed_ms
-    for choice in life.choices:
+    """Of two intents on opposite sides of a partition, the invisible one wins even if older."""
+    device = room_member(run)
+    choose(run, device, "invisible")
+    run.scene.periods.calm_since_ms = run.world.elapsed_ms
+    for choice in device.intents:
         choice.answered_ms = choice.invoked_ms
     run.world.run(2_500)
-    choose(run, life, "dnd")
-    assert event_checks.settled_choice(run.scene, life.persona.user) is None
-    assert event_checks.was_invisible(run.scene, life.persona.user, run.scene.now_ms + 1)
+    choose(run, device, "dnd")
+    assert event_checks.settled_intent(run.scene, device.persona.user) is None
+    assert event_checks.was_invisible(run.scene, device.persona.user, run.scene.now_ms + 1)
     run.world.run(3_500)
-    choose(run, life, "away")
-    settled = event_checks.settled_choice(run.scene, life.persona.user)
-    assert settled is life.choices[-1]
+    choose(run, device, "away")
+    settled = event_checks.settled_intent(run.scene, device.persona.user)
+    assert settled is device.intents[-1]

@@ -1,7 +1,4 @@
-"""App servers beside simulated clusters: what they ask for holds, and what they are told is so.
-
-Each promise is broken once, and its checker says so.
-"""
+"""Tests the checkers of kicks, HTTP devices and webhooks by violating each invariant once."""
 
 from __future__ import annotations
 
@@ -18,191 +15,189 @@ from presence_actors.core.replica.notifications import Notifications
 from presence_actors.core.shared import end_requests
 from presence_actors.core.vocabulary import Bye, CloseCode, UserStatus
 from presence_actors.sim.checks import command_checks
-from presence_actors.sim.checks.command_checks import ActMemory
-from presence_actors.sim.checks.event_checks import SHOWN
-from presence_actors.sim.history import Gone, Life, Outcome
+from presence_actors.sim.checks.command_checks import CommandCheckState
+from presence_actors.sim.checks.event_checks import PRESENT_STATUSES
+from presence_actors.sim.history import Device, Gone, Outcome
 from presence_actors.sim.plan import AppServer
 from presence_actors.sim.run import Run, run_seed
 from presence_actors.sim.swarm import Options
 from presence_actors.sim.workload import ROOMS
-from tests.simulation.healthy_run import pass_time, somebody, spoken, well_run
+from tests.simulation.healthy_run import healthy_run, pass_time, reported, room_member
 
 pytestmark = pytest.mark.simulation
 
 LEASE_MS = 6_000
-#: Until every checker of webhooks has to be content.
+#: The time after which every webhook check must pass.
 SETTLED_MS = 40_000
 
 
-def app(*, meters: int = 0) -> AppServer:
-    """One that does nothing of its own accord."""
+def app(*, http_devices: int = 0) -> AppServer:
+    """Return an app server that sends no commands for the run's users."""
     return AppServer(
         begins_ms=1_000,
         pace_ms=3_600_000,
         users=["nobody"],
-        meters=meters,
+        http_devices=http_devices,
         rooms=list(ROOMS),
         lease_ms=LEASE_MS,
         debounce_ms=300,
     )
 
 
-def kick(run: Run, life: Life) -> None:
-    """An app server wants the user of this device gone, and is answered."""
-    user = life.persona.user
-    _, asked = run.app._ask(Kick(UserId(user)), Random(1))
-    run.history.add_kick(user, asked, None)
+def kick(run: Run, device: Device) -> None:
+    """Kick a device's user and wait for the acknowledgement."""
+    user = device.persona.user
+    _, call = run.app._ask(Kick(UserId(user)), Random(1))
+    run.history.add_kick(user, call, None)
     run.world.run(1_500)
-    run.scene.look()
-    assert asked.outcome is Outcome.OK
+    run.scene.observe()
+    assert call.outcome is Outcome.OK
 
 
-def return_of(run: Run, life: Life) -> Life:
-    """The same person comes again."""
-    run.workload._arrive(life.persona, Random(1))
-    return run.history.lives[-1]
+def return_of(run: Run, device: Device) -> Device:
+    """Connect a new device with the same persona."""
+    run.workload._arrive(device.persona, Random(1))
+    return run.history.devices[-1]
 
 
-def test_who_is_kicked_is_gone_and_who_comes_later_is_spared() -> None:
-    """No checker has anything to say, and the app server was told of each."""
-    run = well_run(app=app())
-    life = somebody(run)
-    kick(run, life)
-    assert life.gone is Gone.ENDED
+def test_a_kick_ends_current_sessions_and_spares_later_ones() -> None:
+    """No checker reports a violation, and webhooks report both changes."""
+    run = healthy_run(app=app())
+    device = room_member(run)
+    kick(run, device)
+    assert device.gone is Gone.ENDED
     assert any(
         isinstance(event, SessionEnded) and event.code == CloseCode.KICKED
-        for _, event in life.client.told
+        for _, event in device.client.told
     )
     assert pass_time(run, 6_000) == []
-    assert run.app.believes(life.persona.user) is UserStatus.OFFLINE
-    later = return_of(run, life)
+    assert run.app.status_of(device.persona.user) is UserStatus.OFFLINE
+    later = return_of(run, device)
     assert pass_time(run, SETTLED_MS) == []
     assert later.is_up
-    assert run.app.believes(life.persona.user) in SHOWN
-    assert list(command_checks.i5_who_was_kicked_is_gone(run.scene)) == []
-    assert list(command_checks.webhooks_end_with_the_truth(run.scene)) == []
+    assert run.app.status_of(device.persona.user) in PRESENT_STATUSES
+    assert list(command_checks.i5_kicked_sessions_are_ended(run.scene)) == []
+    assert list(command_checks.webhooks_converge(run.scene)) == []
 
 
-def test_i5_speaks_of_somebody_who_was_kicked_and_is_there(
+def test_i5_reports_a_kicked_user_that_is_still_present(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A gateway that does not look for dismissals."""
-    run = well_run(app=app())
+    """The gateway ignores end requests."""
+    run = healthy_run(app=app())
     monkeypatch.setattr(SessionRegistry, "apply_end_requests", lambda *_: [])
-    life = somebody(run)
-    kick(run, life)
-    wrong = list(command_checks.i5_who_was_kicked_is_gone(run.scene))
+    device = room_member(run)
+    kick(run, device)
+    wrong = list(command_checks.i5_kicked_sessions_are_ended(run.scene))
     assert wrong
-    assert all(f": {life.persona.user} was kicked at " in what for what in wrong)
+    assert all(f": {device.persona.user} was kicked at " in what for what in wrong)
     assert {what.partition(":")[0] for what in wrong} <= set(run.plan.hosts)
 
 
-def test_i7_speaks_of_somebody_who_came_after_a_kick_and_is_hit(
+def test_i7_reports_a_kick_that_ends_a_later_session(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A gateway that takes a dismissal for one of whoever comes, too."""
-    run = well_run(app=app())
-    life = somebody(run)
-    kick(run, life)
+    """The gateway also applies an end request to later sessions."""
+    run = healthy_run(app=app())
+    device = room_member(run)
+    kick(run, device)
     assert pass_time(run, 4_000) == []
-    honest = end_requests.matching_end_request
+    original = end_requests.matching_end_request
     monkeypatch.setattr(
         "presence_actors.core.gateway.session_registry.matching_end_request",
-        lambda *given, since: honest(*given, since=min(since, 0)),
+        lambda *given, since: original(*given, since=min(since, 0)),
     )
-    later = return_of(run, life)
-    said = pass_time(run, 3_000)
-    assert spoken(said, "I7", f"{later.name} was kicked at ")
-    run.scene.history.kicks[0].asked.answered_ms = None
-    assert (
-        list(command_checks.i7_whoever_comes_after_a_kick_is_spared(run.scene, ActMemory())) == []
-    )
+    later = return_of(run, device)
+    messages = pass_time(run, 3_000)
+    assert reported(messages, "I7", f"{later.name} was kicked at ")
+    run.scene.history.kicks[0].call.answered_ms = None
+    assert list(command_checks.i7_kicks_spare_later_sessions(run.scene, CommandCheckState())) == []
 
 
-def test_i7_speaks_of_a_device_that_leaves_although_it_posts(
+def test_i7_reports_a_device_that_leaves_although_it_posts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A gateway that gives it a tenth of its lease."""
-    run = well_run(app=app(meters=1))
+    """The gateway grants a tenth of the requested lease."""
+    run = healthy_run(app=app(http_devices=1))
     assert run.app.by_ref
     assert pass_time(run, 2 * LEASE_MS) == []
-    honest = SessionRegistry.renew_http
+    original = SessionRegistry.renew_http
     monkeypatch.setattr(
         SessionRegistry,
         "renew_http",
-        lambda self, session, lease_ms, now: honest(self, session, lease_ms // 10, now),
+        lambda self, session, lease_ms, now: original(self, session, lease_ms // 10, now),
     )
-    assert spoken(pass_time(run, 10 * LEASE_MS), "I7", "that beat-meter0-")
+    assert reported(pass_time(run, 10 * LEASE_MS), "I7", "that beat-meter0-")
 
 
-def test_i8_speaks_of_a_device_that_posts_no_more_and_is_shown(
+def test_i8_reports_an_http_device_that_outlives_its_lease(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A gateway that gives it a hundred times its lease; without that it goes in time."""
-    run = well_run(app=app(meters=1))
-    run.app.be_quiet()
+    """The device expires in time, unless the gateway grants a hundred times its lease."""
+    run = healthy_run(app=app(http_devices=1))
+    run.app.quiesce()
     assert pass_time(run, 5 * LEASE_MS) == []
-    run = well_run(app=app(meters=1))
-    honest = SessionRegistry.renew_http
+    run = healthy_run(app=app(http_devices=1))
+    original = SessionRegistry.renew_http
     monkeypatch.setattr(
         SessionRegistry,
         "renew_http",
-        lambda self, session, lease_ms, now: honest(self, session, lease_ms * 100, now),
+        lambda self, session, lease_ms, now: original(self, session, lease_ms * 100, now),
     )
-    assert spoken(pass_time(run, 20 * LEASE_MS), "I8", "sees beat-meter0-")
+    assert reported(pass_time(run, 20 * LEASE_MS), "I8", "sees beat-meter0-")
 
 
-def test_a_webhook_that_is_never_sent_is_missed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Workers that speak of nobody, from the moment at which somebody goes."""
-    run = well_run(app=app())
+def test_a_missing_webhook_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Workers stop sending notifications just before a user leaves."""
+    run = healthy_run(app=app())
     assert pass_time(run, SETTLED_MS) == []
     monkeypatch.setattr(Notifications, "run_due", lambda *_, **__: [])
     monkeypatch.setattr(Notifications, "deadline", lambda _: None)
-    life = somebody(run)
-    life.client.ask(Bye())
-    life.go(Gone.BYE, run.world.elapsed_ms)
-    said = pass_time(run, 2 * SETTLED_MS)
-    assert spoken(said, "webhooks", f"takes {life.persona.user} for ")
-    assert "who is not there since " in said[0]
-    wrong = list(command_checks.webhooks_end_with_the_truth(run.scene))
-    assert any(f"takes {life.persona.user} for " in what for what in wrong)
+    device = room_member(run)
+    device.client.ask(Bye())
+    device.go(Gone.BYE, run.world.elapsed_ms)
+    messages = pass_time(run, 2 * SETTLED_MS)
+    assert reported(messages, "webhooks", f"has {device.persona.user} as ")
+    assert "has been absent since " in messages[0]
+    wrong = list(command_checks.webhooks_converge(run.scene))
+    assert any(f"has {device.persona.user} as " in what for what in wrong)
 
 
-@pytest.mark.parametrize("lives", [False, True])
+@pytest.mark.parametrize("sender_alive", [False, True])
 @pytest.mark.parametrize("later", [0, 1])
 def test_webhooks_that_nobody_can_know_of_are_taken_back_by_nobody(
-    *, lives: bool, later: int
+    *, sender_alive: bool, later: int
 ) -> None:
-    """An old life, say, that heard no other worker told something, and died with the record."""
-    run = well_run(app=app())
+    """For example, an isolated zombie sent a notification and died with the only record."""
+    run = healthy_run(app=app())
     assert pass_time(run, SETTLED_MS) == []
-    user = somebody(run).persona.user
-    teller, notify = run.app.believed[user]
+    user = room_member(run).persona.user
+    sender, notify = run.app.latest_webhooks[user]
     lie = msgspec.structs.replace(notify, status=UserStatus.OFFLINE, number=notify.number + later)
-    run.app.believed[user] = (teller if lives else NodeId("a/w0/an old life"), lie)
-    assert bool(list(command_checks.webhooks_end_with_the_truth(run.scene))) == lives
+    run.app.latest_webhooks[user] = (sender if sender_alive else NodeId("a/w0/dead"), lie)
+    assert bool(list(command_checks.webhooks_converge(run.scene))) == sender_alive
 
 
-def test_webhooks_may_be_silent_of_users_who_are_unreachable_for_good() -> None:
-    """The worker that wrote their entries last is dead, and so is the life of their gateway."""
+def test_webhooks_may_omit_permanently_unreachable_users() -> None:
+    """The worker that last wrote their entries is dead, as is their gateway's incarnation."""
     verdict = run_seed(37, Options(span_ms=90_000))
     assert verdict.violation is None, verdict.violation
 
 
 @pytest.mark.parametrize("mute", [False, True])
-def test_an_app_server_that_was_away_is_told_in_the_end(mute: bool) -> None:
-    """It takes nothing in, or its answers get lost: either way it ends with the truth."""
-    run = well_run(app=app())
+def test_an_app_server_catches_up_after_an_outage(mute: bool) -> None:
+    """The final status is correct whether webhooks were rejected or responses were lost."""
+    run = healthy_run(app=app())
     assert pass_time(run, 5_000) == []
-    life = somebody(run)
+    device = room_member(run)
     run.app._go_down(mute=mute)
-    heard = run.app.heard
-    life.client.ask(Bye())
-    life.go(Gone.BYE, run.world.elapsed_ms)
+    received = run.app.webhooks_received
+    device.client.ask(Bye())
+    device.go(Gone.BYE, run.world.elapsed_ms)
     assert pass_time(run, 8_000) == []
-    assert (run.app.heard > heard) == mute
+    assert (run.app.webhooks_received > received) == mute
     assert run.app.up_since_ms == 0
     run.app._come_up()
     assert pass_time(run, SETTLED_MS) == []
     assert run.app.up_since_ms > 0
-    assert run.app.believes(life.persona.user) is UserStatus.OFFLINE
+    assert run.app.status_of(device.persona.user) is UserStatus.OFFLINE

@@ -1,4 +1,4 @@
-"""The hash of all frames of a run, by which equal runs are known."""
+"""Tests the trace hash that identifies a run."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Faults as the nemesis carries them out: what they do, and that they know whether they did."""
+"""Tests the effects of injected faults, and that the nemesis records whether they had any."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ from tests.simulation.steering import (
 pytestmark = pytest.mark.simulation
 
 
-def befall(world: World, fault: Fault) -> Injected:
-    """Carries a fault out from now until its end."""
+def inject(world: World, fault: Fault) -> Injected:
+    """Inject a fault and run until it ends."""
     nemesis = Nemesis(world, lambda _: None)
     nemesis.schedule([fault])
     world.run(fault.at_ms + fault.span_ms + 1)
@@ -47,11 +47,11 @@ def befall(world: World, fault: Fault) -> Injected:
     return injected
 
 
-def test_a_cut_that_heals_in_steps_is_whole_at_first_and_gone_at_last() -> None:
-    """Pair by pair, both directions of a pair together; in the end nothing is left.
+def test_a_staged_partition_starts_complete_and_heals_fully() -> None:
+    """Pairs heal one by one, both directions together, until none is blocked.
 
     ```
-    w0, g0 | w1, w2, g1   all cut --- half --- one pair, another pair, ... --- none
+    w0, g0 | w1, w2, g1   all blocked --- half time --- one pair heals, another, ... --- none
     ```
     """
     world = small_world(workers=3)
@@ -80,12 +80,12 @@ def test_a_cut_that_heals_in_steps_is_whole_at_first_and_gone_at_last() -> None:
 
 
 def test_what_was_cut_and_healed_in_steps_agrees_and_nobody_went() -> None:
-    """While a part of the links is back, some replicas hear news that others do not."""
+    """While only some links are healed, replicas receive different changes."""
     world = small_world(workers=3, gateways=3)
     watchers = [watch(world, [index], name=f"watcher{index}") for index in range(3)]
     people = [arrive(world, f"user{index}", [index]) for index in range(3)]
     pairs = cut_pairs("islands", list(world.processes), Random(2))
-    injected = befall(world, Fault(kind=FaultKind.STAGED, at_ms=0, span_ms=3_000, pairs=pairs))
+    injected = inject(world, Fault(kind=FaultKind.STAGED, at_ms=0, span_ms=3_000, pairs=pairs))
     world.run(ALL_OVER_MS)
     assert injected.took_effect
     assert len(people) == 3
@@ -96,11 +96,11 @@ def test_what_was_cut_and_healed_in_steps_agrees_and_nobody_went() -> None:
 
 
 def test_a_client_that_sends_garbage_harms_nobody_else() -> None:
-    """Frames that are none, frames that ask for what nobody may have, and cursors from the future.
+    """The client sends malformed frames, forbidden requests and cursors from the future.
 
     ```
     g0  alice, watcher   <-- mallory, mallory, mallory ...
-                         nobody leaves, nobody flickers, everything is answered, replicas agree
+                         no leaves, no flapping, all requests answered, replicas agree
     ```
     """
     world = small_world()
@@ -109,7 +109,7 @@ def test_a_client_that_sends_garbage_harms_nobody_else() -> None:
     vectors = [replica.maps()[PRESENCE].vector for replica in replicas(world)]
     session = alice.machine.session
     fault = Fault(kind=FaultKind.GARBAGE, at_ms=0, span_ms=8_000, where=[G[0]])
-    injected = befall(world, fault)
+    injected = inject(world, fault)
     assert injected.hits > 20
     assert world.gateway(0).inspect().connections <= 3
     world.run(ALL_OVER_MS)
@@ -127,7 +127,7 @@ def test_a_client_that_sends_garbage_harms_nobody_else() -> None:
 
 
 def test_some_malicious_frames_are_well_formed_and_some_are_not() -> None:
-    """A list of which all are refused at the door would try nothing behind it."""
+    """If the decoder rejected all of them, they would not exercise the gateway."""
     good, bad, cursors = 0, 0, 0
     for seed in range(5):
         frames = malicious_frames(Random(seed), victim="s", workers=["a/w0/1"], shards=2)  # type: ignore[list-item]
@@ -144,17 +144,17 @@ def test_some_malicious_frames_are_well_formed_and_some_are_not() -> None:
 
 
 def test_a_rolling_restart_takes_gateways_in_and_nobody_is_seen_to_go() -> None:
-    """One process after the other, each up again before the next goes down."""
+    """Each process is up again before the next goes down."""
     world = small_world(workers=3, gateways=2)
     watcher = watch(world, [0, 1], users=["alice"])
     arrive(world, "alice", [1, 0])
     where = [W[0], W[1], G[1], W[2]]
-    lives = {name: world.processes[name].node for name in where}
+    incarnations = {name: world.processes[name].node for name in where}
     fault = Fault(kind=FaultKind.ROLLING, at_ms=0, span_ms=12_000, where=where)
-    injected = befall(world, fault)
+    injected = inject(world, fault)
     world.run(ALL_OVER_MS)
     assert injected.hits == len(where)
-    assert all(world.processes[name].node != life for name, life in lives.items())
+    assert all(world.processes[name].node != node for name, node in incarnations.items())
     assert leaves(watcher) == []
     assert in_room(watcher) == ["alice"]
     assert "offline" not in statuses(watcher, "alice")[1:]
@@ -162,17 +162,14 @@ def test_a_rolling_restart_takes_gateways_in_and_nobody_is_seen_to_go() -> None:
 
 
 def test_a_stamp_from_the_future_is_not_kept_for_who_stands_still_until_it_is_true() -> None:
-    """It would be believed then, with all that it claims to have been seen.
-
-    Found by seed 2891 of `presence sim` (plan version 3), 2026-11-24.
-    """
+    """After the pause the stamp would be valid, and the forged vector would be accepted."""
     world = small_world()
     ahead_ms = world.config.knobs.drift_ms_max + 300
     fault = Fault(
         kind=FaultKind.POISON, at_ms=200, span_ms=1, pairs=[(W[0], W[1])], amount=ahead_ms
     )
     world.pause(W[1])
-    injected = befall(world, fault)
+    injected = inject(world, fault)
     world.run(2 * ahead_ms)
     world.resume(W[1])
     world.run(1_000)
@@ -182,16 +179,13 @@ def test_a_stamp_from_the_future_is_not_kept_for_who_stands_still_until_it_is_tr
 
 
 def test_a_stamp_from_the_future_is_the_only_lie_of_its_delta() -> None:
-    """Who was told that its peer has seen nothing would send it everything again.
-
-    Found by seed 2988 of `presence sim` (plan version 3), 2026-11-25.
-    """
+    """An empty `seen` vector would make the receiver resend all rows."""
     world = small_world()
     for number in range(10):
         arrive(world, f"user{number}", [0])
     world.run(1_000)
     meter = world.network.meter = Meter(frozenset(W))
-    injected = befall(
+    injected = inject(
         world, Fault(kind=FaultKind.POISON, at_ms=200, span_ms=1, pairs=[(W[0], W[1])], amount=-1)
     )
     world.run(1_000)
@@ -200,7 +194,7 @@ def test_a_stamp_from_the_future_is_the_only_lie_of_its_delta() -> None:
 
 
 def test_of_one_worker_one_old_life_runs_on_at_most() -> None:
-    """The older of two would never end, and be told everything again for ever."""
+    """Otherwise the older zombie would never end, and peers would resend to it forever."""
     world = small_world(workers=3, gateways=1)
     first = world.processes[W[0]]
     world.split_life(W[0])

@@ -1,4 +1,4 @@
-"""A world that checks and encodes only a sample does what one does that spares nothing."""
+"""Tests that sampling checks and encoding does not change a world's behaviour."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from tests.simulation.steering import ROOM, W, agree, arrive, small_world, watch
 pytestmark = pytest.mark.simulation
 
 
-def _story(world: World) -> list[object]:
-    """People change something through a cut and the death of a worker; all that is told."""
+def _scenario(world: World) -> list[object]:
+    """Make changes during a partition, kill a worker, and return all clients' events."""
     watcher = watch(world, [1, 0], users=["alice", "bob"])
     alice, bob = arrive(world, "alice", [0]), arrive(world, "bob", [1])
     world.cut([W[0]], [W[1]])
@@ -32,19 +32,19 @@ def _story(world: World) -> list[object]:
     return [client.told for client in (watcher, alice, bob)]
 
 
-def test_a_sample_changes_nothing_that_anybody_is_told() -> None:
-    """The same people are told the same at the same moments, whether frames are bytes or not."""
+def test_sampling_does_not_change_client_events() -> None:
+    """Clients receive the same events at the same times, whether or not frames are encoded."""
     exact = small_world()
     exact.check_every, exact.encode_every = 1, 1
     sampled = small_world()
     sampled.check_every, sampled.encode_every = 50, 50
-    assert _story(exact) == _story(sampled)
+    assert _scenario(exact) == _scenario(sampled)
     assert exact.events_handled == sampled.events_handled
     assert exact.frames_carried == sampled.frames_carried
 
 
-def test_a_broken_invariant_is_found_by_the_sample_and_by_asking() -> None:
-    """A session that names a connection that is not there: noticed late, but before long."""
+def test_a_broken_invariant_is_found_by_sampled_and_explicit_checks() -> None:
+    """A session refers to a missing connection. Sampling detects that with a bounded delay."""
     world = small_world()
     arrive(world, "alice", [0])
     world.check_every = 20

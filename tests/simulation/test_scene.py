@@ -1,4 +1,4 @@
-"""What the weather is, as checkers are told it."""
+"""Tests how the scene records calm periods and separations for the checkers."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeName, name_of
 from presence_actors.core.replica.worker import WorkerMachine
-from presence_actors.sim.checks.justified_leaves import is_heard_everywhere
+from presence_actors.sim.checks.justified_leaves import reaches_all_workers
 from presence_actors.sim.plan import is_worker
 from presence_actors.sim.run import Run
 from presence_actors.sim.swarm import Options, draw_plan
@@ -15,15 +15,14 @@ from presence_actors.sim.swarm import Options, draw_plan
 pytestmark = pytest.mark.simulation
 
 
-def test_a_worker_does_not_hear_of_a_gateway_that_has_turned_to_one_behind_a_cut() -> None:
-    """Whom a worker can hear is not only whom it has a link to.
+def test_a_gateway_stays_separated_while_its_new_home_is_partitioned() -> None:
+    """A working link to a gateway does not mean that a worker receives messages from it.
 
-    gateway --x-- worker A, worker B --x-- A          it turns to B
-    gateway ----- worker A, worker B --x-- A          it stays there, and A still hears nothing
-    gateway ----- worker A, worker B ----- A          now A does
+    gateway --x-- worker A, worker B --x-- A          the gateway fails over to B
+    gateway ----- worker A, worker B --x-- A          it stays there; A still receives nothing
+    gateway ----- worker A, worker B ----- A          A receives B's reports
 
-    Found by seed 6391 of `presence sim` (plan version 2), 2026-11-24: A ended what it had not heard
-    of for `unreachable_ms_max`, as it must, and was blamed for it.
+    A must end the gateway's sessions after `unreachable_ms_max`, which is not a violation.
     """
     run = Run(draw_plan(2, Options(scenario="calm", people=4)))
     run.workload.begin()
@@ -36,23 +35,23 @@ def test_a_worker_does_not_hear_of_a_gateway_that_has_turned_to_one_behind_a_cut
     _pass(run, 4_000)
     (turned_to,) = _homes(run, gateway)
     assert turned_to in others
-    parted = run.scene.weather.parted_since_ms
-    since = parted[(gateway, old)]
+    separated = run.scene.periods.separated_since_ms
+    since = separated[(gateway, old)]
 
     run.world.heal_between([gateway], [old])
     _pass(run, 10_000)
     assert _homes(run, gateway) == {turned_to}
-    assert parted[(gateway, old)] == since
+    assert separated[(gateway, old)] == since
 
     run.world.heal()
     _pass(run, 10_000)
-    assert (gateway, old) not in parted
+    assert (gateway, old) not in separated
 
 
 def _pass(run: Run, span_ms: int) -> None:
     for _ in range(span_ms // 500):
         run.world.run(500)
-        run.scene.look()
+        run.scene.observe()
 
 
 def _homes(run: Run, gateway: NodeName) -> set[NodeName]:
@@ -62,10 +61,7 @@ def _homes(run: Run, gateway: NodeName) -> set[NodeName]:
 
 
 def test_a_replica_that_caught_up_and_died_between_two_looks_is_not_blamed() -> None:
-    """What it told in between it could vouch for.
-
-    Found by seed 10447 of `presence sim` (plan version 3), 2026-11-25.
-    """
+    """The replica was synced when it published between the two observations."""
     run = Run(draw_plan(2, Options(scenario="calm", people=4)))
     run.workload.begin()
     _pass(run, 10_000)
@@ -75,8 +71,8 @@ def test_a_replica_that_caught_up_and_died_between_two_looks_is_not_blamed() -> 
     run.world.cut([home, gateway], others)
     run.world.kill(home, restart_after_ms=100)
     _pass(run, 2_000)
-    new_life = run.world.processes[home].node
-    assert run.scene.unready_source(gateway, topic, run.scene.now_ms) == new_life
+    incarnation = run.world.processes[home].node
+    assert run.scene.unready_source(gateway, topic, run.scene.now_ms) == incarnation
     run.world.heal_between([home], [name for name in others if is_worker(name)])
     run.world.relink(home)
     machine = run.world.processes[home].machine
@@ -84,35 +80,34 @@ def test_a_replica_that_caught_up_and_died_between_two_looks_is_not_blamed() -> 
     assert run.world.run_until(lambda: machine.inspect().ready, 5_000)
     assert _homes(run, gateway) == {home}
     run.world.kill(home, restart_after_ms=None)
-    run.scene.look()
+    run.scene.observe()
     assert run.scene.unready_source(gateway, topic, run.scene.now_ms) is None
 
 
-def test_a_gateway_is_heard_everywhere_only_if_its_home_is() -> None:
-    """Found by seed 2662 of `presence sim` (plan version 2), 2026-11-24.
+def test_a_gateway_reaches_all_workers_only_if_its_home_does() -> None:
+    """Both workers reach the gateways, but not each other.
 
-    Both workers hear the gateways, and not each other: who comes back at one home is not known to
-    be back at the other one.
+    A device that reconnects through one worker still looks absent to the other.
     """
     run = Run(draw_plan(2, Options(scenario="calm", people=4)))
     run.workload.begin()
     _pass(run, 10_000)
     gateway = NodeName("a/g0")
     (home,) = _homes(run, gateway)
-    assert is_heard_everywhere(run.scene, gateway)
+    assert reaches_all_workers(run.scene, gateway)
     others = [name for name in run.plan.hosts if is_worker(name) and name != home]
     run.world.cut([home], others)
     _pass(run, 500)
-    assert not is_heard_everywhere(run.scene, gateway)
+    assert not reaches_all_workers(run.scene, gateway)
     run.world.heal()
     _pass(run, 10_000)
-    assert is_heard_everywhere(run.scene, gateway)
+    assert reaches_all_workers(run.scene, gateway)
 
 
-def test_a_gateway_is_not_heard_everywhere_if_the_clock_of_its_home_is_refused() -> None:
-    """Who comes back there is not known to be back elsewhere (seed 7811, 2026-12-21).
+def test_a_gateway_does_not_reach_workers_that_refuse_its_homes_stamps() -> None:
+    """A device that reconnects through that home still looks absent to other workers.
 
-    With the clock set right, what the home has stamped is still ahead, and refused for as long.
+    After the clock is corrected, the home's stamps are refused until the time catches up.
     """
     run = Run(draw_plan(2, Options(scenario="calm", people=4)))
     run.workload.begin()
@@ -121,19 +116,19 @@ def test_a_gateway_is_not_heard_everywhere_if_the_clock_of_its_home_is_refused()
     (home,) = _homes(run, gateway)
     run.world.set_clock(home, ahead_ms=drift_ms)
     _pass(run, 500)
-    assert is_heard_everywhere(run.scene, gateway)
+    assert reaches_all_workers(run.scene, gateway)
     run.world.set_clock(home, ahead_ms=3 * drift_ms)
     _pass(run, 2_000)
     assert _homes(run, gateway) == {home}
-    assert not is_heard_everywhere(run.scene, gateway)
+    assert not reaches_all_workers(run.scene, gateway)
     run.world.set_clock(home, ahead_ms=0)
-    assert not is_heard_everywhere(run.scene, gateway)
+    assert not reaches_all_workers(run.scene, gateway)
     _pass(run, 10_000)
-    assert is_heard_everywhere(run.scene, gateway)
+    assert reaches_all_workers(run.scene, gateway)
 
 
-def test_what_is_parted_may_have_been_so_since_the_last_look() -> None:
-    """A bound was over by 41 ms (seed 2743 of `presence sim`, plan version 2, 2026-11-24)."""
+def test_a_separation_counts_from_the_previous_observation() -> None:
+    """Otherwise a separation would be measured up to one step too short."""
     run = Run(draw_plan(2, Options(scenario="calm", people=4)))
     run.workload.begin()
     _pass(run, 10_000)
@@ -142,28 +137,28 @@ def test_what_is_parted_may_have_been_so_since_the_last_look() -> None:
     looked_ms = run.world.elapsed_ms
     run.world.cut([gateway], [home])
     _pass(run, 500)
-    assert run.scene.weather.parted_since_ms[(gateway, home)] == looked_ms
+    assert run.scene.periods.separated_since_ms[(gateway, home)] == looked_ms
 
 
 def test_who_is_parted_from_the_home_of_a_gateway_is_not_said_to_be_silent_at_once() -> None:
-    """Until then a reader there may see what is older, without a mark (seed 2243, 2026-12-20)."""
+    """Until the silence is detected, a reader may see an older version without a mark."""
     run = Run(draw_plan(2, Options(scenario="calm", people=4)))
     run.workload.begin()
     _pass(run, 10_000)
     gateway = NodeName("a/g0")
     (home,) = _homes(run, gateway)
     others = [name for name in run.plan.hosts if is_worker(name) and name != home]
-    assert run.scene.lately_parted(gateway) == []
+    assert run.scene.recently_separated(gateway) == []
     run.world.cut([home], others)
     _pass(run, 500)
-    assert run.scene.lately_parted(gateway) == others
+    assert run.scene.recently_separated(gateway) == others
     _pass(run, 2 * run.plan.knobs.unreachable_after_ms + 2_000)
-    assert run.scene.lately_parted(gateway) == []
+    assert run.scene.recently_separated(gateway) == []
 
 
 @pytest.mark.parametrize("alone", [False, True])
-def test_what_a_worker_did_alone_is_lost_with_it(*, alone: bool) -> None:
-    """Not if another one that lives on has heard it until then."""
+def test_the_writes_of_an_isolated_worker_die_with_it(*, alone: bool) -> None:
+    """Nothing is lost if a surviving worker was in contact until the death."""
     run = Run(draw_plan(2, Options(scenario="calm", people=4)))
     _pass(run, 3_000)
     one, *others = filter(is_worker, run.plan.hosts)
@@ -171,8 +166,8 @@ def test_what_a_worker_did_alone_is_lost_with_it(*, alone: bool) -> None:
     if alone:
         run.world.cut([one], others)
     _pass(run, 3_000)
-    assert run.scene.weather.loner_died_ms < 0
+    assert run.scene.periods.isolated_death_ms < 0
     run.world.kill(one, restart_after_ms=1_000)
     _pass(run, 3_000)
-    assert len(run.scene.weather.deaths_ms) == 1
-    assert (run.scene.weather.loner_died_ms >= 0) == alone
+    assert len(run.scene.periods.deaths_ms) == 1
+    assert (run.scene.periods.isolated_death_ms >= 0) == alone

@@ -1,4 +1,4 @@
-"""Random runs of whole clusters, and that a broken machine does not get through them."""
+"""Tests random runs of whole clusters, and that such runs detect a broken machine."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from presence_actors.sim.checks import (
     subscriber_view_checks,
 )
 from presence_actors.sim.history import Gone
-from presence_actors.sim.plan import MATRIX, Fault, FaultKind, Temper, matrix_rows
+from presence_actors.sim.plan import MATRIX, Behaviour, Fault, FaultKind, matrix_rows
 from presence_actors.sim.population import has_app_server
 from presence_actors.sim.run import Outcome, Run, run_seed
 from presence_actors.sim.shrink import shrink
@@ -40,36 +40,35 @@ pytestmark = pytest.mark.simulation
 REGRESSIONS = Path(__file__).with_name("regressions.txt")
 
 
-# `make sim` runs more, and those that have found something.
+# `make sim` runs more seeds, including the regression seeds.
 @pytest.mark.parametrize("seed", range(2))
 def test_no_promise_is_broken_in_a_run(seed: int) -> None:
-    """Whatever befalls the cluster, no checker finds anything."""
+    """No checker reports a violation under the drawn faults."""
     verdict = run_seed(seed, Options())
     assert verdict.violation is None, f"presence sim --seed {seed}: {verdict.violation}"
     assert verdict.virtual_ms >= 300_000
 
 
 def test_replicas_agree_though_workers_come_late_and_change_machines() -> None:
-    """No shard moves away from a worker, which would keep a replica that hears no peer."""
+    """No shard moves away from a worker, which would be left with a replica without peers."""
     verdict = run_seed(8, Options(scenario="moves"))
     assert verdict.violation is None, f"presence sim --scenario moves --seed 8: {verdict.violation}"
     assert set(verdict.faults) == {"late-start", "move"}
 
 
 def test_every_checker_has_something_to_judge() -> None:
-    """One that never has any sees nothing broken.
+    """A checker without cases to evaluate cannot detect anything.
 
-    Until 2026-12-21 a goodbye counted as an end by the gateway, so nobody looked whether those who
-    had said it stayed gone.
+    For example, if `bye` were recorded as `Gone.ENDED`, I5 would never check a departed device.
     """
-    judged: dict[str, int] = {}
+    evaluated: dict[str, int] = {}
     for seed in (132, 110):
         run = Run(draw_plan(seed, Options(app=True)))
         assert run.execute().violation is None
-        judged |= run.checkers.judged_by
-        assert {life.gone for life in run.history.lives} == {*Gone, None}
-    # That looks at what is told only where something is wrong.
-    judged["i7_who_posts_is_there"] = 0
+        evaluated |= run.checkers.by_checker
+        assert {device.gone for device in run.history.devices} == {*Gone, None}
+    # This checker has a case only when something is wrong.
+    evaluated["i7_http_sessions_last_their_lease"] = 0
     modules = (
         command_checks,
         cost_checks,
@@ -80,12 +79,12 @@ def test_every_checker_has_something_to_judge() -> None:
         replica_checks,
     )
     names = {name for module in modules for name in vars(module)}
-    assert set(judged) == {name for name in names if re.match(r"(i\d+|webhooks)_", name)}
+    assert set(evaluated) == {name for name in names if re.match(r"(i\d+|webhooks)_", name)}
 
 
 @pytest.fixture
 def gateways_without_grace(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A bug: who loses the connection is gone at once."""
+    """Seed a bug: a session ends as soon as its connection is lost."""
 
     def linger(self: SessionRegistry, session: Session, now: Now) -> None:
         self.end(session, LeaveReason.TIMEOUT, now)
@@ -95,10 +94,10 @@ def gateways_without_grace(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("gateways_without_grace")
 def test_a_bug_is_found_by_a_seed_that_repeats_and_shrinks() -> None:
-    """The whole way of a failure: found, the same again, and then with less around it.
+    """A failure is found, reproduced and minimised.
 
     ```
-    gateway without a grace --storm--> somebody leaves who came back at once --> I7
+    gateway without a grace period --storm--> leave despite an immediate reconnect --> I7
     ```
     """
     options = Options(scenario="storm", span_ms=140_000, people=12)
@@ -119,8 +118,8 @@ def test_a_bug_is_found_by_a_seed_that_repeats_and_shrinks() -> None:
     assert len(after.hosts) < len(before.hosts)
 
 
-def test_a_machine_that_raises_is_what_the_seed_has_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A run of thousands goes on, and the recipe leads to the line."""
+def test_an_exception_in_a_machine_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The exception becomes a verdict with a traceback, so a batch of seeds can continue."""
 
     def stumble(self: ReplicaMachine, *_: object) -> None:
         raise ZeroDivisionError(self.shard)
@@ -134,17 +133,17 @@ def test_a_machine_that_raises_is_what_the_seed_has_found(monkeypatch: pytest.Mo
     assert any("in stumble" in line for line in verdict.violation.what)
 
 
-def test_a_run_whose_faults_did_nothing_proves_nothing() -> None:
-    """A crash of nobody is no test: the verdict says so."""
+def test_a_run_without_effective_faults_proves_nothing() -> None:
+    """A reconnect storm without clients tests nothing, so the outcome is `unknown`."""
     plan = draw_plan(1, Options(scenario="calm"))
     idle = Fault(kind=FaultKind.STORM, at_ms=1, span_ms=1, where=[plan.hosts[-1]])
-    nobody = msgspec.structs.replace(plan, faults=[idle], people=[])
-    assert Run(nobody).execute().outcome is Outcome.UNKNOWN
-    assert Run(msgspec.structs.replace(nobody, faults=[])).execute().outcome is Outcome.VALID
+    empty = msgspec.structs.replace(plan, faults=[idle], people=[])
+    assert Run(empty).execute().outcome is Outcome.UNKNOWN
+    assert Run(msgspec.structs.replace(empty, faults=[])).execute().outcome is Outcome.VALID
 
 
 def test_each_run_crosses_its_leases_and_its_horizon() -> None:
-    """They are drawn so short that all of them run out within the five minutes."""
+    """All of them are short enough to expire within five minutes."""
     for seed in range(50):
         plan = draw_plan(seed)
         assert plan.span_ms + plan.quiet_ms == 300_000
@@ -153,7 +152,7 @@ def test_each_run_crosses_its_leases_and_its_horizon() -> None:
 
 
 def test_the_shortest_run_that_may_be_asked_for_has_time_for_faults() -> None:
-    """And lasts no longer than it is to: less would be all quiet."""
+    """The run also lasts exactly as long as requested."""
     for seed in range(200):
         plan = draw_plan(seed, Options(span_ms=SPAN_MS_MIN))
         assert plan.span_ms + plan.quiet_ms == SPAN_MS_MIN
@@ -161,14 +160,13 @@ def test_the_shortest_run_that_may_be_asked_for_has_time_for_faults() -> None:
 
 
 def test_each_kind_of_fault_is_drawn_and_has_a_row_of_the_matrix() -> None:
-    """Nothing that can be done to a cluster is forgotten."""
     drawn = {fault.kind for seed in range(120) for fault in draw_plan(seed).faults}
     assert drawn == set(FaultKind) == set(MATRIX)
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_a_scenario_draws_its_own_faults_only(scenario: str) -> None:
-    """`presence sim --scenario NAME` looks for one kind of trouble."""
+    """`presence sim --scenario NAME` injects one family of faults."""
     options = Options(scenario=scenario)
     kinds = {fault.kind for seed in range(20) for fault in draw_plan(seed, options).faults}
     assert kinds <= set(SCENARIOS[scenario])
@@ -184,7 +182,7 @@ def test_a_scenario_draws_its_own_faults_only(scenario: str) -> None:
     ],
 )
 def test_a_smaller_plan_is_a_part_of_the_whole_one(fewer: Callable[[Options], Options]) -> None:
-    """What remains is as it was, else shrinking would be a new search."""
+    """The remainder is unchanged. Otherwise shrinking would be a new search."""
     whole, part = draw_plan(3), draw_plan(3, fewer(Options()))
     assert all(fault in whole.faults for fault in part.faults)
     assert part.people == whole.people[: len(part.people)]
@@ -192,8 +190,8 @@ def test_a_smaller_plan_is_a_part_of_the_whole_one(fewer: Callable[[Options], Op
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_on_fewer_hosts_nothing_is_left_of_those_who_are_gone(seed: int) -> None:
-    """Nobody connects to them, nothing befalls them, and somebody is there to heal."""
+def test_a_plan_with_fewer_hosts_does_not_use_the_removed_ones(seed: int) -> None:
+    """No device or fault refers to a removed host, and the core keeps a worker and a gateway."""
     whole = draw_plan(seed)
     for count in range(2 * len(whole.zones), len(whole.hosts)):
         part = draw_plan(seed, Options(hosts=count))
@@ -208,8 +206,8 @@ def test_on_fewer_hosts_nothing_is_left_of_those_who_are_gone(seed: int) -> None
         part.config()
 
 
-def test_a_cut_of_more_than_the_horizon_is_drawn_and_counts_as_long_isolation() -> None:
-    """The row of the fault matrix that only a long cut reaches, and that of who never returns."""
+def test_a_partition_beyond_the_horizon_is_drawn_and_counts_as_long_isolation() -> None:
+    """Covers the matrix rows for a long partition and for permanent loss."""
     plans = [draw_plan(seed) for seed in range(120)]
     cuts = [
         fault.span_ms >= plan.knobs.horizon_ms
@@ -228,7 +226,7 @@ def test_a_cut_of_more_than_the_horizon_is_drawn_and_counts_as_long_isolation() 
 
 
 def test_an_app_server_changes_nothing_else_of_a_plan() -> None:
-    """It draws from a source of its own, and some seeds have one."""
+    """The app server has its own random generator, and only some seeds have one."""
     for seed in range(40):
         drawn = draw_plan(seed)
         alone, beside = draw_plan(seed, Options(app=False)), draw_plan(seed, Options(app=True))
@@ -240,7 +238,7 @@ def test_an_app_server_changes_nothing_else_of_a_plan() -> None:
 
 
 def test_workers_that_move_change_nothing_else_of_a_plan() -> None:
-    """Older seeds mean what they meant, but for these."""
+    """Apart from the moves, a seed draws the same plan with and without them."""
     for seed in range(40):
         still, moving = draw_plan(seed, Options(scenario="still")), draw_plan(seed)
         moves = moving.faults[len(still.faults) :]
@@ -249,23 +247,26 @@ def test_workers_that_move_change_nothing_else_of_a_plan() -> None:
         assert moving.faults[: len(still.faults)] == still.faults
 
 
-def test_seeds_of_before_there_were_app_servers_mean_the_runs_that_they_meant() -> None:
+def test_regression_seeds_of_plan_version_2_have_no_app_server() -> None:
     """Version 3 of plans differs from version 2 by the app server alone."""
     before = [48, 2018, 2095, 2110, 2174, 6391, 2652, 2662, 43]
     assert set(before) <= set(read_seeds(REGRESSIONS))
     assert not any(map(has_app_server, before))
 
 
-def test_each_temper_is_drawn() -> None:
-    """Nobody is described and never comes."""
-    drawn = {persona.temper for seed in range(60) for persona in draw_plan(seed).people}
-    assert drawn == set(Temper)
+def test_each_behaviour_is_drawn() -> None:
+    drawn = {persona.behaviour for seed in range(60) for persona in draw_plan(seed).people}
+    assert drawn == set(Behaviour)
 
 
 def test_twins_write_at_different_gateways() -> None:
-    """The same user on both sides of a cut, wherever it goes through."""
+    """This lets a partition put one user on both sides."""
     twins = [
-        [persona.gateways[0] for persona in draw_plan(seed).people if persona.temper is Temper.TWIN]
+        [
+            persona.gateways[0]
+            for persona in draw_plan(seed).people
+            if persona.behaviour is Behaviour.TWIN
+        ]
         for seed in range(60)
     ]
     assert any(twins)
@@ -279,6 +280,6 @@ def test_twins_write_at_different_gateways() -> None:
 
 @pytest.mark.slow
 def test_a_visit_too_short_to_be_announced_need_not_move_last_seen() -> None:
-    """The last device of user4 says goodbye 9 ms after it came."""
+    """The last device of user4 sends `bye` 9 ms after it arrives."""
     verdict = run_seed(932, Options(scenario="moves"))
     assert verdict.violation is None, verdict.violation

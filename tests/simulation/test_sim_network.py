@@ -1,4 +1,4 @@
-"""What may be the matter with a link, and the shapes of cuts."""
+"""Tests link impairments, partition topologies and wall clocks."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ MESSAGES = next(iter(PEER.values()))
 
 @pytest.fixture
 def network() -> Network:
-    """A network in which all is well."""
+    """Return a healthy network."""
     return Network(Random(1))
 
 
 @pytest.fixture
 def frame() -> Frame:
-    """Some frame."""
+    """Return an arbitrary encoded frame."""
     return Frame(MESSAGES, sample=True, prove=False)
 
 
-def test_of_two_cuts_of_one_link_each_must_be_repaired(network: Network, frame: Frame) -> None:
-    """A heal of one cause does not heal another one."""
+def test_overlapping_partitions_are_repaired_separately(network: Network, frame: Frame) -> None:
+    """Removing one impairment leaves the other in place."""
     one, other = Cut(), Cut()
     network.impair(one, [(A, B)])
     network.impair(other, [(A, B)])
@@ -46,8 +46,8 @@ def test_of_two_cuts_of_one_link_each_must_be_repaired(network: Network, frame: 
     assert len(network.arrivals(A, B, NOW, frame)) == 1
 
 
-def test_a_cut_knows_whether_anything_wanted_to_pass(network: Network, frame: Frame) -> None:
-    """A cut of a link that nobody uses took no effect."""
+def test_a_partition_counts_the_frames_that_it_drops(network: Network, frame: Frame) -> None:
+    """A partition of an idle link has no effect."""
     cut = Cut()
     network.impair(cut, [(A, B)])
     network.arrivals(B, A, NOW, frame)
@@ -57,7 +57,7 @@ def test_a_cut_knows_whether_anything_wanted_to_pass(network: Network, frame: Fr
 
 
 def test_a_clog_holds_what_is_sent_in_order(network: Network) -> None:
-    """What it holds is not lost."""
+    """Queued frames are not lost."""
     clog = Clog()
     network.impair(clog, [(A, B)])
     came: list[int] = []
@@ -70,7 +70,7 @@ def test_a_clog_holds_what_is_sent_in_order(network: Network) -> None:
 
 
 def test_a_throttle_makes_frames_wait_in_line(network: Network, frame: Frame) -> None:
-    """Each takes as long as its bytes take."""
+    """Each frame takes time in proportion to its size."""
     network.impair(Throttle(bytes_per_s=frame.size), [(A, B)])
     arrivals = [network.arrivals(A, B, NOW, frame)[0] for _ in range(3)]
     assert [later - arrivals[0] for later in arrivals] == [0, 1_000, 2_000]
@@ -79,26 +79,23 @@ def test_a_throttle_makes_frames_wait_in_line(network: Network, frame: Frame) ->
 def test_what_is_in_line_comes_once_and_at_the_latest_when_the_link_is_wide(
     network: Network,
 ) -> None:
-    """Else old news would overtake newer ones for ten seconds (seed 760, 2026-12-21)."""
+    """Otherwise old frames would arrive after newer ones for up to ten seconds."""
     throttle, came = Throttle(bytes_per_s=1), list[int]()
     network.impair(throttle, [(A, B)])
-    first = network.in_line(A, B, lambda: came.append(1))
-    network.in_line(A, B, lambda: came.append(2))
+    first = network.queued(A, B, lambda: came.append(1))
+    network.queued(A, B, lambda: came.append(2))
     first()
     for arrive in list(throttle.held):
         arrive()
     first()
     assert came == [1, 2]
     assert throttle.held == []
-    network.in_line(B, A, lambda: came.append(3))()
+    network.queued(B, A, lambda: came.append(3))()
     assert came == [1, 2, 3]
 
 
 def test_what_a_narrow_link_cannot_hold_is_lost(network: Network, frame: Frame) -> None:
-    """Else it would go on arriving for minutes after the link is wide again.
-
-    Found by seed 2110 of `presence sim` (plan version 2), 2026-11-24.
-    """
+    """Otherwise the backlog could grow to minutes."""
     throttle = Throttle(bytes_per_s=frame.size)
     network.impair(throttle, [(A, B)])
     counts = [len(network.arrivals(A, B, NOW, frame)) for _ in range(20)]
@@ -118,13 +115,13 @@ def test_what_a_narrow_link_cannot_hold_is_lost(network: Network, frame: Frame) 
 def test_frames_are_lost_and_repeated_at_these_rates(
     network: Network, frame: Frame, faults: Faults, counts: set[int]
 ) -> None:
-    """None, always, or now and then."""
+    """A frame is always lost, always duplicated, or sometimes lost."""
     network.impair(Disturbed(faults), [(A, B)])
     assert {len(network.arrivals(A, B, NOW, frame)) for _ in range(40)} == counts
 
 
 def test_a_damaged_frame_is_refused_by_the_decoder(network: Network, frame: Frame) -> None:
-    """Whichever byte is wrong: nothing of it is taken in."""
+    """The whole frame is rejected, whichever byte is wrong."""
     damage = Disturbed(Faults(corruption=1.0))
     network.impair(damage, [(A, B)])
     for _ in range(200):
@@ -136,7 +133,7 @@ def test_a_damaged_frame_is_refused_by_the_decoder(network: Network, frame: Fram
 
 @pytest.mark.parametrize("topology", [*TOPOLOGIES, "islands(3)"])
 def test_each_topology_cuts_something_and_nobody_from_themselves(topology: str) -> None:
-    """Whatever is drawn; and not everything, but for the islands."""
+    """This holds for every draw. Only `islands` blocks all pairs."""
     for seed in range(20):
         pairs = cut_pairs(topology, ZONES, Random(seed))
         assert pairs
@@ -147,14 +144,14 @@ def test_each_topology_cuts_something_and_nobody_from_themselves(topology: str) 
 
 
 def test_a_bridge_leaves_a_way_over_one_host() -> None:
-    """The two halves share exactly one."""
+    """The two halves share exactly one host."""
     pairs = cut_pairs("bridge", HOSTS, Random(1))
     touched = {name for pair in pairs for name in pair}
     assert len(touched) == len(HOSTS) - 1
 
 
-def test_a_one_way_cut_leaves_the_way_back() -> None:
-    """Who is not heard still hears."""
+def test_a_one_way_partition_leaves_the_reverse_direction_open() -> None:
+    """A host that cannot send can still receive."""
     pairs = cut_pairs("one-way", HOSTS, Random(1))
     assert all((other, one) not in pairs for one, other in pairs)
 
@@ -166,17 +163,17 @@ def test_a_one_way_cut_leaves_the_way_back() -> None:
         ("halves(2)", "unknown topology"),
         ("islands(1)", "at least two groups"),
         ("islands(9)", "9 groups, and there are 5 hosts"),
-        ("zone-cut", "wants two zones"),
+        ("zone-cut", "needs two zones"),
     ],
 )
-def test_an_impossible_topology_is_refused_in_words(topology: str, words: str) -> None:
-    """It says which, and why."""
+def test_an_impossible_topology_is_refused_with_a_reason(topology: str, words: str) -> None:
+    """The error names the topology and the reason."""
     with pytest.raises(UsageError, match=words.replace("(", r"\(")):
         cut_pairs(topology, HOSTS, Random(1))
 
 
 def test_a_clock_may_be_ahead_and_go_too_fast() -> None:
-    """By a jump, by so many millionths, or both; until it is set right."""
+    """Offset and drift add up until the clock is reset."""
     clocks = WallClocks()
     assert clocks.ahead_ms(A, Instant(5_000)) == 0
     clocks.set(A, Instant(5_000), ahead_ms=100, drift_ppm=-20_000)

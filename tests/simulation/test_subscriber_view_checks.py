@@ -1,7 +1,6 @@
-"""What watchers see is wrong although nothing is the matter, and a checker says so.
+"""Tests that checkers detect a wrong view at a watcher while the run is in progress.
 
-Each test breaks one thing in a run in which all is well. Before 2026-12-21 none of these would have
-been noticed while a run went on, and most not at its end either.
+Each test breaks one thing in a healthy run.
 """
 
 from __future__ import annotations
@@ -20,10 +19,10 @@ from presence_actors.core.session import presence_state
 from presence_actors.core.shared.user_status import fold_user
 from presence_actors.core.vocabulary import Intent, Patch, StatusFrame, Unset, UserStatus
 from presence_actors.sim.checks import command_checks, subscriber_view_checks
-from presence_actors.sim.checks.ground_truth import shown_status
+from presence_actors.sim.checks.ground_truth import expected_status
 from presence_actors.sim.history import Gone
 from presence_actors.sim.run import Run
-from tests.simulation.healthy_run import listen, pass_time, somebody, spoken, well_run
+from tests.simulation.healthy_run import healthy_run, pass_time, reported, room_member, run_checker
 from tests.simulation.test_command_checks import app, kick
 
 pytestmark = pytest.mark.simulation
@@ -31,38 +30,40 @@ pytestmark = pytest.mark.simulation
 
 @pytest.fixture
 def run() -> Run:
-    """Nothing is the matter, and no checker says anything."""
-    run = well_run()
+    """Return a healthy run without violations."""
+    run = healthy_run()
     assert pass_time(run, 8_000) == []
     return run
 
 
-def test_a_change_of_which_nobody_ever_hears(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Replicas hold it, and tell no gateway."""
-    monkeypatch.setattr(AttachedGateway, "gather", lambda *_: None)
-    life = somebody(run)
-    room = life.client.machine.rooms[0]
-    life.ask(Patch(topic=room, meta={"n": 77}), run.world.elapsed_ms)
-    said = pass_time(run, 15_000)
-    assert spoken(said, "I4", f" of {life.name} in {room}, not {{'n': 77}}")
-
-
-def test_somebody_who_left_a_room_and_is_seen_there(
+def test_i4_reports_a_change_that_is_never_published(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The same, of the end of an entry."""
+    """Replicas store the change but send it to no gateway."""
     monkeypatch.setattr(AttachedGateway, "gather", lambda *_: None)
-    life = somebody(run)
-    room = life.client.machine.rooms[0]
-    life.ask(Unset(topic=room), run.world.elapsed_ms)
-    said = pass_time(run, 15_000)
-    assert spoken(said, "I4", f" sees {life.name} in {room}")
+    device = room_member(run)
+    room = device.client.machine.rooms[0]
+    device.ask(Patch(topic=room, meta={"n": 77}), run.world.elapsed_ms)
+    messages = pass_time(run, 15_000)
+    assert reported(messages, "I4", f" of {device.name} in {room}, not {{'n': 77}}")
 
 
-def test_a_status_that_is_not_what_the_user_chose(
+def test_i4_reports_a_leave_that_is_never_published(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A gateway for which everybody who is there is online."""
+    """Replicas store the tombstone but send it to no gateway."""
+    monkeypatch.setattr(AttachedGateway, "gather", lambda *_: None)
+    device = room_member(run)
+    room = device.client.machine.rooms[0]
+    device.ask(Unset(topic=room), run.world.elapsed_ms)
+    messages = pass_time(run, 15_000)
+    assert reported(messages, "I4", f" sees {device.name} in {room}")
+
+
+def test_i4_reports_a_status_that_ignores_the_intent(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The gateway reports every present user as online."""
 
     def cheerful(*given: Any, **others: Any) -> StatusFrame:
         frame = fold_user(*given, **others)
@@ -70,32 +71,29 @@ def test_a_status_that_is_not_what_the_user_chose(
         return msgspec.structs.replace(frame, status=UserStatus.ONLINE) if busy else frame
 
     monkeypatch.setattr("presence_actors.core.gateway.subscriptions.fold_user", cheerful)
-    life = somebody(run)
-    life.ask(Intent(status="dnd"), run.world.elapsed_ms)
-    said = pass_time(run, 15_000)
-    assert spoken(said, "I4", f" sees {life.persona.user}, who is dnd: ")
+    device = room_member(run)
+    device.ask(Intent(status="dnd"), run.world.elapsed_ms)
+    messages = pass_time(run, 15_000)
+    assert reported(messages, "I4", f" should see {device.persona.user} as dnd: ")
 
 
-def test_when_a_device_was_used_that_its_gateway_read_of_late(run: Run) -> None:
-    """Until it is `away` either way nobody can say which it is.
-
-    Found by seed 2583 of `presence sim`, 2026-12-22.
-    """
-    life = somebody(run)
-    gateway = run.scene.gateway_of(life)
+def test_idle_time_is_uncertain_if_the_gateway_read_a_request_late(run: Run) -> None:
+    """The status is uncertain until both the send time and the read time imply `away`."""
+    device = room_member(run)
+    gateway = run.scene.gateway_of(device)
     assert gateway is not None
     used_ms, away_ms = run.world.elapsed_ms, run.plan.knobs.auto_away_ms
 
     def shown_at(at_ms: int) -> str | None:
         run.world.run(at_ms - run.world.elapsed_ms)
-        run.scene.look()
-        return shown_status(run.scene, life.persona.user, at_ms - 1_000)
+        run.scene.observe()
+        return expected_status(run.scene, device.persona.user, at_ms - 1_000)
 
     run.world.pause(gateway)
-    life.ask(Patch(topic=life.client.machine.rooms[0], meta={"n": 77}), used_ms)
+    device.ask(Patch(topic=device.client.machine.rooms[0], meta={"n": 77}), used_ms)
     run.world.run(7_000)
     run.world.resume(gateway)
-    shown_at(used_ms + 8_000)  # It is answered.
+    shown_at(used_ms + 8_000)  # Collects the answer.
     assert shown_at(used_ms + 12_000) == "online"
     assert shown_at(used_ms + away_ms + 4_000) is None
     assert shown_at(used_ms + away_ms + 12_000) == "away"
@@ -104,69 +102,71 @@ def test_when_a_device_was_used_that_its_gateway_read_of_late(run: Run) -> None:
 def test_a_session_that_outlives_its_device_in_a_room(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also where the user is there with another device, and so is no ghost."""
+    """The check is per session, so another device of the user cannot mask the error."""
     monkeypatch.setattr(SessionRegistry, "_in", lambda *_: Instant(run.world.instant + 3_600_000))
-    life = somebody(run)
-    life.client.vanish()
-    life.go(Gone.VANISHED, run.world.elapsed_ms)
+    device = room_member(run)
+    device.client.vanish()
+    device.go(Gone.VANISHED, run.world.elapsed_ms)
     knobs = run.plan.knobs
     span_ms = knobs.client_lease_ms + knobs.grace_connection_ms + 10_000
-    wrong = listen(run, span_ms, subscriber_view_checks.i8_sessions_go_with_their_grace)
+    wrong = run_checker(run, span_ms, subscriber_view_checks.i8_expired_sessions_leave_rooms)
     assert wrong
-    assert all(f" sees {life.name} in " in what for what in wrong)
+    assert all(f" sees {device.name} in " in what for what in wrong)
 
 
-def test_a_client_that_shows_somebody_and_told_nobody(
+def test_i10_reports_a_state_change_without_an_event(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its application goes by the events."""
-    honest = presence_state._removed
-    monkeypatch.setattr(presence_state, "_removed", lambda *given: honest(*given)[:0])
-    life = somebody(run)
-    life.ask(Unset(topic=life.client.machine.rooms[0]), run.world.elapsed_ms)
-    said = pass_time(run, 4_000)
-    assert spoken(said, "I10", " was told of entries ")
+    """The application relies on events, so it would keep the removed entry."""
+    original = presence_state._removed
+    monkeypatch.setattr(presence_state, "_removed", lambda *given: original(*given)[:0])
+    device = room_member(run)
+    device.ask(Unset(topic=device.client.machine.rooms[0]), run.world.elapsed_ms)
+    messages = pass_time(run, 4_000)
+    assert reported(messages, "I10", " events and local state differ in entries ")
 
 
-def test_a_cut_that_nobody_admits(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Both sides go on as if they heard each other."""
+def test_i8_reports_an_undetected_partition(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Both sides keep reporting full reachability."""
     monkeypatch.setattr(
         Orphans, "reach", lambda *_, **__: Reach(ready=True, origins={}, holders={}, zones={})
     )
-    watcher = next(life for life in run.history.lives if life.persona.watches)
+    watcher = next(device for device in run.history.devices if device.persona.watches)
     gateway = run.scene.gateway_of(watcher)
     assert gateway is not None
     near = {gateway, *run.scene.homes_of(gateway)}
     run.world.cut(list(near), [name for name in run.plan.hosts if name not in near])
-    said = pass_time(run, 25_000)
-    assert spoken(said, "I8", " for complete, and cut is ") or spoken(said, "I8", "there is no way")
+    messages = pass_time(run, 25_000)
+    assert reported(messages, "I8", " as complete; blocked: ") or reported(
+        messages, "I8", "no path exists"
+    )
 
 
 def test_a_kick_that_is_acknowledged_and_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Soon, and not only at the end, when most have left anyway."""
-    run = well_run(app=app())
+    """It must be detected during the run, because most devices have left by the end anyway."""
+    run = healthy_run(app=app())
     monkeypatch.setattr(SessionRegistry, "apply_end_requests", lambda *_: [])
-    life = somebody(run)
-    kick(run, life)
-    said = pass_time(run, 10_000)
-    assert spoken(said, "I5", f"{life.name} was kicked at ")
+    device = room_member(run)
+    kick(run, device)
+    messages = pass_time(run, 10_000)
+    assert reported(messages, "I5", f"{device.name} was kicked at ")
 
 
-def test_a_webhook_that_says_another_word_than_people_see(
+def test_a_webhook_with_the_wrong_status_is_reported(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Somebody is there, and not to be disturbed."""
-    run = well_run(app=app())
-    life = somebody(run)
-    honest = run.app.believes
+    """The user is present either way, but the status should be `dnd`."""
+    run = healthy_run(app=app())
+    device = room_member(run)
+    original = run.app.status_of
     monkeypatch.setattr(
         type(run.app),
-        "believes",
-        lambda _, user: UserStatus.ONLINE if user == life.persona.user else honest(user),
+        "status_of",
+        lambda _, user: UserStatus.ONLINE if user == device.persona.user else original(user),
     )
-    life.ask(Intent(status="dnd"), run.world.elapsed_ms)
+    device.ask(Intent(status="dnd"), run.world.elapsed_ms)
     run.app.up_since_ms = -1_000_000
     pass_time(run, 20_000)
     run.scene.steps = 0
-    wrong = list(command_checks.webhooks_tell_what_is_shown(run.scene))
-    assert wrong == [f"the app server takes {life.persona.user} for online, who is dnd"]
+    wrong = list(command_checks.webhooks_match_status(run.scene))
+    assert wrong == [f"the app server has {device.persona.user} as online, expected dnd"]

@@ -1,4 +1,4 @@
-"""The trace: equal runs have equal hashes, and no others that anybody will meet."""
+"""Tests that equal traces have equal hashes, and different traces different ones."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ from presence_actors.sim.trace import Trace
 Note = tuple[int, str, bytes | str | int]
 
 
-def hash_of(*notes: Note, looked_every: int = 1_000_000) -> str:
-    """The trace of these notes, asked for now and then on the way."""
+def hash_of(*notes: Note, read_every: int = 1_000_000) -> str:
+    """Return the hash of the records, also reading it after every `read_every` of them."""
     trace = Trace()
     for number, note in enumerate(notes, start=1):
         trace.note(*note)
-        if number % looked_every == 0:
+        if number % read_every == 0:
             trace.hexdigest()
     return trace.hexdigest()
 
 
-def test_a_trace_tells_when_what_reached_whom() -> None:
-    """Another time, another receiver, another frame, another order: another run."""
+def test_the_hash_depends_on_time_receiver_content_and_order() -> None:
+    """A different time, receiver, frame or order changes the hash."""
     first, second = (1, "a/g0", b"frame"), (2, "alice", "text")
     others = [
         hash_of(first),
@@ -32,7 +32,7 @@ def test_a_trace_tells_when_what_reached_whom() -> None:
     assert len(set(others)) == len(others)
 
 
-def test_looking_at_a_trace_changes_nothing() -> None:
-    """However long it is: notes gather before they are hashed."""
+def test_reading_the_hash_does_not_change_it() -> None:
+    """This includes traces long enough to be hashed in several batches."""
     notes: list[Note] = [(at_ms, "a/w0", at_ms % 7) for at_ms in range(2_000)]
-    assert hash_of(*notes) == hash_of(*notes, looked_every=3) == hash_of(*notes, looked_every=256)
+    assert hash_of(*notes) == hash_of(*notes, read_every=3) == hash_of(*notes, read_every=256)

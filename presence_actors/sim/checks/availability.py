@@ -1,9 +1,9 @@
-"""Who is answered, and how soon: in calm weather, and on each side of what is cut (I16).
+"""Measures answer rates and latencies in calm periods and on each side of a partition (I16).
 
-An operation counts for the side on which its gateway was when it was asked for: how many workers
-of its zone the gateway could hear and be heard by. What a gateway answers by itself (rooms, status,
-meta) is apart from what a replica has to acknowledge (choices). Whoever lost the connection before
-the answer, or had none, is left out: that is no answer, and no refusal either.
+An operation is classified by how many workers of the zone its gateway could reach, in both
+directions, at the time of the request. Operations that a gateway answers itself (rooms, status,
+meta) are counted separately from intents, which a replica must acknowledge. An operation is
+excluded if the device was down before the answer, because it was neither answered nor refused.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import msgspec
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.vocabulary import Intent
-from presence_actors.sim.history import Life, Op, Outcome
+from presence_actors.sim.history import Device, Op, Outcome
 from presence_actors.sim.plan import FaultKind, is_worker
 from presence_actors.sim.scene import Scene
 
@@ -25,39 +25,39 @@ __all__ = ["Availability", "Side", "Tallies", "Tally", "merge_tallies", "tally_l
 
 
 class Side(enum.StrEnum):
-    """Where a gateway stood when somebody asked it for something."""
+    """A gateway's connectivity at the time of a request."""
 
     CALM = "calm"
-    #: Something was the matter, and it had most of its workers, some, or none that could answer.
+    #: During a fault, the gateway reached most of its workers, some, or none that could answer.
     MOST = "most workers in reach"
     FEW = "few workers in reach"
     NONE = "no replica in reach"
 
 
 class Tally(msgspec.Struct):
-    """How many were asked and answered, and how long answers took."""
+    """Counts of requests and answers, with a latency histogram."""
 
     asked: int = 0
     answered: int = 0
-    #: {milliseconds: how many answers took as long}.
+    #: {latency in milliseconds: number of answers}.
     times: dict[int, int] = {}
 
     def add(self, op: Op) -> None:
-        """One more operation."""
+        """Count one operation."""
         self.asked += 1
         if op.outcome is Outcome.OK and op.took_ms is not None:
             self.answered += 1
             self.times[op.took_ms] = self.times.get(op.took_ms, 0) + 1
 
     def merge(self, other: Tally) -> None:
-        """Those of another run."""
+        """Add the counts of another tally."""
         self.asked += other.asked
         self.answered += other.answered
         for took_ms, count in other.times.items():
             self.times[took_ms] = self.times.get(took_ms, 0) + count
 
     def percentile(self, share: float) -> int | None:
-        """As many milliseconds were enough for this share of the answers; None without any.
+        """Return the latency in ms that covers this share of the answers; None without answers.
 
         >>> Tally(2, 2, {5: 1, 9: 1}).percentile(0.5), Tally(2, 2, {5: 1, 9: 1}).percentile(0.99)
         (5, 9)
@@ -70,7 +70,7 @@ class Tally(msgspec.Struct):
         return None
 
     def as_json(self) -> dict[str, object]:
-        """For machines."""
+        """Return the counts and percentiles for JSON output."""
         return {
             "asked": self.asked,
             "answered": self.answered,
@@ -78,12 +78,12 @@ class Tally(msgspec.Struct):
         }
 
     def __str__(self) -> str:
-        words = f"{self.answered:,} of {self.asked:,} answered"
+        counts = f"{self.answered:,} of {self.asked:,} answered"
         parts = [f"p{name} {self.percentile(share)} ms" for name, share in _SHARES.items()]
-        return ", ".join([words, *(parts if self.answered else [])])
+        return ", ".join([counts, *(parts if self.answered else [])])
 
 
-#: {what was asked for: {side: tally}}.
+#: {kind of request: {side: tally}}.
 Tallies = dict[str, dict[str, Tally]]
 
 _SHARES: Final = {"50": 0.5, "99": 0.99, "99.9": 0.999}
@@ -92,14 +92,14 @@ _BY_REPLICAS: Final = "choices"
 
 
 def merge_tallies(into: Tallies, other: Tallies) -> None:
-    """Adds what came out of another run."""
+    """Add the tallies of another run."""
     for what, sides in other.items():
         for side, tally in sides.items():
             into.setdefault(what, {}).setdefault(side, Tally(times={})).merge(tally)
 
 
 def tally_lines(tallies: Tallies) -> list[str]:
-    """For people."""
+    """Format the tallies as human-readable lines."""
     return [
         f"{what}, {side}: {sides[side]}"
         for what, sides in sorted(tallies.items())
@@ -110,24 +110,24 @@ def tally_lines(tallies: Tallies) -> list[str]:
 
 @dataclass(slots=True)
 class Availability:
-    """Takes note of each operation soon after it was asked for."""
+    """Classifies each operation at the first step after its request."""
 
     scene: Scene
-    #: {life: how many of its operations were looked at}.
-    _seen: dict[int, int] = field(default_factory=dict)
+    #: {device number: how many of its operations are classified}.
+    _classified: dict[int, int] = field(default_factory=dict)
     _sides: list[tuple[Op, Side]] = field(default_factory=list)
 
-    def look(self) -> None:
-        """Once a step, after the scene has been looked at."""
-        for life in self.scene.history.lives:
-            seen = self._seen.get(life.number, 0)
-            if seen < len(life.ops):
-                self._seen[life.number] = len(life.ops)
-                for op in life.ops[seen:]:
-                    self._sides.append((op, self._side(life, op)))
+    def observe(self) -> None:
+        """Classify new operations. Call once per step, after `Scene.observe`."""
+        for device in self.scene.history.devices:
+            classified = self._classified.get(device.number, 0)
+            if classified < len(device.ops):
+                self._classified[device.number] = len(device.ops)
+                for op in device.ops[classified:]:
+                    self._sides.append((op, self._side(device, op)))
 
     def tallies(self) -> Tallies:
-        """What became of them all."""
+        """Return the tallies of all uninterrupted operations."""
         found: Tallies = {}
         for op, side in self._sides:
             if op.was_interrupted:
@@ -136,10 +136,10 @@ class Availability:
             found.setdefault(what, {}).setdefault(side, Tally(times={})).add(op)
         return found
 
-    def _side(self, life: Life, op: Op) -> Side:
+    def _side(self, device: Device, op: Op) -> Side:
         if self.scene.calm_ms:
             return Side.CALM
-        gateway = self.scene.gateway_of(life)
+        gateway = self.scene.gateway_of(device)
         if gateway is None:
             return Side.NONE
         workers = [
@@ -147,17 +147,17 @@ class Availability:
             for name in self.scene.plan.hosts
             if is_worker(name) and zone_of(name) == zone_of(gateway)
         ]
-        heard = [name for name in workers if self._hears(gateway, name)]
-        shard = self.scene.shard_of(f"default/user:{life.persona.user}")
+        reachable = [name for name in workers if self._can_reach(gateway, name)]
+        shard = self.scene.shard_of(f"default/user:{device.persona.user}")
         if not any(
             isinstance(machine := self.scene.world.processes[name].machine, WorkerMachine)
             and (not isinstance(op.message, Intent) or machine.replica(shard) is not None)
-            for name in heard
+            for name in reachable
         ):
             return Side.NONE
-        return Side.MOST if 2 * len(heard) > len(workers) else Side.FEW
+        return Side.MOST if 2 * len(reachable) > len(workers) else Side.FEW
 
-    def _hears(self, gateway: NodeName, worker: NodeName) -> bool:
+    def _can_reach(self, gateway: NodeName, worker: NodeName) -> bool:
         world = self.scene.world
         if world.network.is_cut(gateway, worker) or world.network.is_cut(worker, gateway):
             return False
@@ -166,6 +166,6 @@ class Availability:
             for injected in self.scene.nemesis.active
             if injected.fault.kind is FaultKind.ZOMBIE
         ):
-            return False  # Which of the two lives it is linked to is left to chance.
+            return False  # The gateway may be linked to either incarnation.
         processes = [world.processes[name] for name in (gateway, worker)]
         return all(process.alive and process.inbox is None for process in processes)

@@ -1,7 +1,4 @@
-"""Checkers of what app servers ask for and are told: kicks, devices that post, webhooks.
-
-Each yields a sentence for everything that is wrong.
-"""
+"""Checks the features for app servers: kicks, HTTP devices and webhooks."""
 
 from __future__ import annotations
 
@@ -15,77 +12,77 @@ from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica.notifications import DISPUTED, TOLD_KEY, decode_notified
 from presence_actors.core.values import IntentStatus
 from presence_actors.core.vocabulary import CloseCode, Intent
-from presence_actors.sim.checks.end_checks import is_elsewhere
+from presence_actors.sim.checks.end_checks import is_outside_core
 from presence_actors.sim.checks.event_checks import (
-    SHOWN,
+    PRESENT_STATUSES,
     SPREAD_MS,
-    ReaderMemory,
-    settled_choice,
+    EventCheckState,
+    settled_intent,
     was_invisible,
 )
-from presence_actors.sim.checks.ground_truth import settles_ms, shown_status
+from presence_actors.sim.checks.ground_truth import expected_status, settles_ms
 from presence_actors.sim.checks.justified_leaves import may_be_kicked
-from presence_actors.sim.history import Gone, Life, Outcome
-from presence_actors.sim.plan import FaultKind, Temper, is_worker
+from presence_actors.sim.history import Device, Gone, Outcome
+from presence_actors.sim.plan import Behaviour, FaultKind, is_worker
 from presence_actors.sim.scene import Scene
 from presence_actors.sim.workload import ROOMS
 
-__all__ = ["ActMemory"]
+__all__ = ["CommandCheckState"]
 
-#: Looks at all users, so only now and then.
+#: Steps between the checks that scan all users.
 _EACH_STEPS: Final = 10
 
 
 @dataclass(slots=True)
-class ActMemory:
-    """What these checkers remember from step to step."""
+class CommandCheckState:
+    """The state that these checkers keep between steps."""
 
-    #: Devices whose end was judged.
-    judged: dict[int, None] = field(default_factory=dict)
+    #: The numbers of the ended devices that have been checked.
+    evaluated: dict[int, None] = field(default_factory=dict)
 
 
 # Kicks.
 
 
-def i7_whoever_comes_after_a_kick_is_spared(scene: Scene, memory: ActMemory) -> Iterator[str]:
-    """Nobody is told that they were kicked but those who were there when it was asked for."""
-    for life in scene.history.lives:
-        if life.gone is not Gone.ENDED or life.number in memory.judged:
+def i7_kicks_spare_later_sessions(scene: Scene, state: CommandCheckState) -> Iterator[str]:
+    """Check that a kick ends only sessions that existed when it was requested."""
+    for device in scene.history.devices:
+        if device.gone is not Gone.ENDED or device.number in state.evaluated:
             continue
-        memory.judged[life.number] = None
-        codes = [event.code for _, event in life.client.told if isinstance(event, SessionEnded)]
-        scene.judged += CloseCode.KICKED in codes
-        if CloseCode.KICKED in codes and not may_be_kicked(scene, life):
+        state.evaluated[device.number] = None
+        codes = [event.code for _, event in device.client.told if isinstance(event, SessionEnded)]
+        scene.evaluated += CloseCode.KICKED in codes
+        if CloseCode.KICKED in codes and not may_be_kicked(scene, device):
             yield (
-                f"{life.name} was kicked at {life.gone_ms}, who came at {life.began_ms}, "
-                "after whatever kick there was"
+                f"{device.name} was kicked at {device.gone_ms}, but arrived at {device.began_ms}, "
+                "after every kick"
             )
 
 
-def i5_who_is_kicked_goes_soon(scene: Scene) -> Iterator[str]:
-    """In calm weather no session is there that an acknowledged kick has meant."""
+def i5_kicks_take_effect_soon(scene: Scene) -> Iterator[str]:
+    """Check that, in a calm period, no target of an acknowledged kick is still connected."""
     least = settles_ms(scene)
     if scene.calm_ms < least or any(map(scene.has_wrong_clock, scene.plan.hosts)):
         return
     if scene.healed_ms is not None and scene.plan.lost:
         return
     for kick in scene.history.kicks:
-        done_ms = kick.asked.answered_ms
-        if kick.asked.outcome is not Outcome.OK or done_ms is None:
+        done_ms = kick.call.answered_ms
+        if kick.call.outcome is not Outcome.OK or done_ms is None:
             continue
-        if scene.now_ms - done_ms < least or scene.may_be_lost(kick.asked):
+        if scene.now_ms - done_ms < least or scene.may_be_lost(kick.call):
             continue
-        for life in scene.history.of_user(kick.user):
-            if life.is_up and scene.now_ms - (life.up_since_ms or scene.now_ms) >= least:
-                scene.judged += 1
-                if (life.number, life.session) in kick.sessions:
-                    yield f"{life.name} was kicked at {kick.asked.invoked_ms} and is there"
+        for device in scene.history.of_user(kick.user):
+            if device.is_up and scene.now_ms - (device.up_since_ms or scene.now_ms) >= least:
+                scene.evaluated += 1
+                if (device.number, device.session) in kick.sessions:
+                    yield f"{device.name} was kicked at {kick.call.invoked_ms} and is still up"
 
 
-def i5_who_was_kicked_is_gone(scene: Scene) -> Iterator[str]:
-    """A kick that was acknowledged has ended, everywhere, the sessions that it means.
+def i5_kicked_sessions_are_ended(scene: Scene) -> Iterator[str]:
+    """Check that an acknowledged kick has ended its target sessions on every replica.
 
-    One replica acknowledges it. Who was cut off for the horizon may never hear of it.
+    Only one replica acknowledges a kick. A process isolated for the horizon may never receive it.
     """
     plan = scene.plan
     apart = any(
@@ -97,7 +94,7 @@ def i5_who_was_kicked_is_gone(scene: Scene) -> Iterator[str]:
     if plan.dead or plan.lost or apart:
         return
     for kick in scene.history.kicks:
-        if kick.asked.outcome is not Outcome.OK or scene.may_be_lost(kick.asked):
+        if kick.call.outcome is not Outcome.OK or scene.may_be_lost(kick.call):
             continue
         for _, session in kick.sessions:
             key = (f"default/user:{kick.user}", kick.user, session)
@@ -105,32 +102,32 @@ def i5_who_was_kicked_is_gone(scene: Scene) -> Iterator[str]:
                 row = replica.maps()[PRESENCE].get(key)
                 if row is not None and row.live:
                     yield (
-                        f"{name}: {kick.user} was kicked at {kick.asked.invoked_ms} and is "
-                        f"there: {row}"
+                        f"{name}: {kick.user} was kicked at {kick.call.invoked_ms} and is "
+                        f"still present: {row}"
                     )
 
 
-# Devices that post.
+# HTTP devices.
 
 
-def i7_who_posts_is_there(scene: Scene, memory: ReaderMemory) -> Iterator[str]:
-    """In calm weather nobody hears that a device left whose last post holds."""
-    for watcher, at_ms, event in memory.news:
+def i7_http_sessions_last_their_lease(scene: Scene, state: EventCheckState) -> Iterator[str]:
+    """Check that, in a calm period, no HTTP device is reported as left within its lease."""
+    for watcher, at_ms, event in state.events:
         if not isinstance(event, LeaveHappened):
             continue
-        meter = scene.app.by_ref.get(event.entry.ref)
-        if meter is None or meter.ended_ms is not None or scene.calm_ms < 2 * meter.lease_ms:
+        device = scene.app.by_ref.get(event.entry.ref)
+        if device is None or device.ended_ms is not None or scene.calm_ms < 2 * device.lease_ms:
             continue
-        scene.judged += 1
-        if at_ms - meter.acknowledged_ms < meter.lease_ms - SPREAD_MS:
+        scene.evaluated += 1
+        if at_ms - device.acknowledged_ms < device.lease_ms - SPREAD_MS:
             yield (
-                f"{watcher.name} heard at {at_ms} that {meter.session} left ({event.reason}), "
-                f"which posted at {meter.acknowledged_ms} for {meter.lease_ms} ms"
+                f"{watcher.name} saw at {at_ms} that {device.session} left ({event.reason}), "
+                f"but it posted at {device.acknowledged_ms} with a lease of {device.lease_ms} ms"
             )
 
 
-def i8_who_posts_no_more_is_gone(scene: Scene) -> Iterator[str]:
-    """In calm weather a device goes with the lease of its last post."""
+def i8_http_sessions_expire(scene: Scene) -> Iterator[str]:
+    """Check that, in a calm period, an HTTP device disappears after its lease expires."""
     knobs, now = scene.plan.knobs, scene.now_ms
     least = SPREAD_MS + knobs.unreachable_after_ms
     if not scene.app.by_ref or scene.calm_ms < least:
@@ -138,39 +135,39 @@ def i8_who_posts_no_more_is_gone(scene: Scene) -> Iterator[str]:
     spread = max(knobs.grace_connection_ms, knobs.grace_gateway_ms) + SPREAD_MS
     for watcher in scene.watchers():
         if (
-            watcher.persona.temper is not Temper.WATCHER
+            watcher.persona.behaviour is not Behaviour.WATCHER
             or now - (watcher.up_since_ms or now) < least
         ):
             continue
         machine = watcher.client.machine
         for room in ROOMS:
-            doubted = machine.view(room).unreachable
+            unreachable = machine.view(room).unreachable
             for ref in machine.entries(room):
-                meter = scene.app.by_ref.get(ref)
-                if meter is None or ref in doubted:
+                device = scene.app.by_ref.get(ref)
+                if device is None or ref in unreachable:
                     continue
-                scene.judged += 1
-                since = max(meter.posted_ms, scene.weather.calm_since_ms)
-                if now - since > meter.lease_ms + spread:
+                scene.evaluated += 1
+                since = max(device.posted_ms, scene.periods.calm_since_ms)
+                if now - since > device.lease_ms + spread:
                     yield (
-                        f"{watcher.name} sees {meter.session} in {room}, which posted last at "
-                        f"{meter.posted_ms} for {meter.lease_ms} ms"
+                        f"{watcher.name} sees {device.session} in {room}, but it last posted at "
+                        f"{device.posted_ms} with a lease of {device.lease_ms} ms"
                     )
 
 
 # Webhooks.
 
 
-def webhooks_tell_what_is_so(scene: Scene) -> Iterator[str]:
-    """In calm weather the app server has been told of each difference that lasts."""
+def webhooks_match_presence(scene: Scene) -> Iterator[str]:
+    """Check that, in a calm period, webhooks have reported every lasting change of presence."""
     if scene.steps % _EACH_STEPS == 0 and scene.calm_ms >= _settles_ms(scene):
-        yield from webhooks_end_with_the_truth(scene)
+        yield from webhooks_converge(scene)
 
 
-def webhooks_tell_what_is_shown(scene: Scene) -> Iterator[str]:
-    """And soon, and in one word with what people see, where the app server was up all the time."""
+def webhooks_match_status(scene: Scene) -> Iterator[str]:
+    """Check that an app server without recent outages promptly gets each user's exact status."""
     app, plan = scene.app, scene.plan
-    if plan.app is None or scene.steps % _EACH_STEPS or not app.is_well:
+    if plan.app is None or scene.steps % _EACH_STEPS or not app.is_healthy:
         return
     span_ms = 2 * plan.app.debounce_ms + SPREAD_MS + settles_ms(scene)
     up_ms = scene.now_ms - app.up_since_ms
@@ -178,43 +175,47 @@ def webhooks_tell_what_is_shown(scene: Scene) -> Iterator[str]:
         return
     if scene.healed_ms is not None and any(map(is_worker, plan.lost)):
         return
-    for user in dict.fromkeys(life.persona.user for life in scene.history.lives):
-        word = shown_status(scene, user, scene.now_ms - span_ms)
-        if word is not None:
-            scene.judged += 1
-            if app.believes(user) != word and not _is_forgotten(scene, user):
-                yield f"the app server takes {user} for {app.believes(user)}, who is {word}"
+    for user in dict.fromkeys(device.persona.user for device in scene.history.devices):
+        expected = expected_status(scene, user, scene.now_ms - span_ms)
+        if expected is not None:
+            scene.evaluated += 1
+            if app.status_of(user) != expected and not _is_forgotten(scene, user):
+                yield f"the app server has {user} as {app.status_of(user)}, expected {expected}"
 
 
-def webhooks_end_with_the_truth(scene: Scene) -> Iterator[str]:
-    """And in the end it takes everybody for what they are."""
+def webhooks_converge(scene: Scene) -> Iterator[str]:
+    """Check that the last webhook for each user matches whether the user is present."""
     app, settles_ms = scene.app, _settles_ms(scene)
-    # What was said on the far side of a cut that nobody heals nobody can take back.
+    # The core cannot correct the webhooks of a permanently partitioned worker.
     alone = any(map(is_worker, scene.plan.lost))
-    if scene.plan.app is None or alone or not app.is_well:
+    if scene.plan.app is None or alone or not app.is_healthy:
         return
     since_ms = scene.now_ms - settles_ms
     if app.up_since_ms > since_ms:
         return
-    for user in dict.fromkeys(life.persona.user for life in scene.history.lives):
-        truth = _truth(scene, user, since_ms)
-        believed = app.believes(user)
-        scene.judged += truth is not None
+    for user in dict.fromkeys(device.persona.user for device in scene.history.devices):
+        truth = _expected_presence(scene, user, since_ms)
+        reported = app.status_of(user)
+        scene.evaluated += truth is not None
         if truth is False and _is_unreachable(scene, user):
             continue
-        if truth is not None and truth != (believed in SHOWN) and not _is_forgotten(scene, user):
+        if (
+            truth is not None
+            and truth != (reported in PRESENT_STATUSES)
+            and not _is_forgotten(scene, user)
+        ):
             yield (
-                f"the app server takes {user} for {believed}, who is "
-                f"{'there' if truth else 'not there'} since {since_ms} at least: "
-                f"{app.believed.get(user)}"
+                f"the app server has {user} as {reported}, but the user has been "
+                f"{'present' if truth else 'absent'} since {since_ms} at least: "
+                f"{app.latest_webhooks.get(user)}"
             )
 
 
 def _is_unreachable(scene: Scene, user: str) -> bool:
-    """Whether an entry of this user was written last by a worker that is dead for good.
+    """Return whether a permanently dead worker was the last to write an entry of the user.
 
-    Such an entry stays `unreachable` until a worker of that name starts, and notices tell nothing
-    uncertain.
+    Such an entry stays `unreachable` until a worker of that name starts, and notifications do not
+    report uncertain states.
     """
     if scene.healed_ms is None:
         return False
@@ -227,44 +228,44 @@ def _is_unreachable(scene: Scene, user: str) -> bool:
 
 
 def _is_forgotten(scene: Scene, user: str) -> bool:
-    """Whether nobody who lives can know what the app server was told of a user last.
+    """Return whether the record of the user's last notification is lost.
 
-    That is a record like choices: it dies with the life that told it if no other one had it yet.
+    Like an intent, the record dies with the incarnation that wrote it unless it was replicated.
     """
-    if user not in scene.app.believed:
+    if user not in scene.app.latest_webhooks:
         return False
-    teller, notify = scene.app.believed[user]
-    if any(process.node == teller and process.alive for process in scene.world.processes.values()):
+    sender, notify = scene.app.latest_webhooks[user]
+    if any(process.node == sender and process.alive for process in scene.world.processes.values()):
         return False
-    told = (f"{notify.namespace}/user:{user}", user, TOLD_KEY)
-    rows = [replica.maps()[DURABLE].get(told) for _, replica in scene.replicas()]
-    return not any(row is not None and _knows_of(row, notify) for row in rows)
+    key = (f"{notify.namespace}/user:{user}", user, TOLD_KEY)
+    rows = [replica.maps()[DURABLE].get(key) for _, replica in scene.replicas()]
+    return not any(row is not None and _covers(row, notify) for row in rows)
 
 
-def _knows_of(record: Row, notify: Notify) -> bool:
-    """Whether who has the record says something newer if it is so, or something else.
+def _covers(record: Row, notify: Notify) -> bool:
+    """Return whether a replica with this record would correct the notification if necessary.
 
-    Two lives of a worker may tell different things under the same number.
+    Two incarnations of a worker may send different statuses under the same number.
     """
-    number, told = epoch_resume(record.epoch), decode_notified(record)
-    if number == notify.number and told.status != notify.status:
-        return told.state == DISPUTED
+    number, notified = epoch_resume(record.epoch), decode_notified(record)
+    if number == notify.number and notified.status != notify.status:
+        return notified.state == DISPUTED
     return number >= notify.number
 
 
 def _settles_ms(scene: Scene) -> int:
-    """A notice waits for the time of debouncing, and then until the receiver is tried again."""
+    """Return the longest delay of a notification: debouncing plus the wait for a retry."""
     app = scene.plan.app
     return 0 if app is None else 2 * app.debounce_ms + scene.app.recovers_ms + 2 * SPREAD_MS
 
 
-def _truth(scene: Scene, user: str, since_ms: int) -> bool | None:
-    """Whether a user is seen to be there, if that is certain and has been since then."""
-    lives = scene.history.of_user(user)
-    if any(is_elsewhere(scene, life) for life in lives):
+def _expected_presence(scene: Scene, user: str, since_ms: int) -> bool | None:
+    """Return whether a user has been visibly present since `since_ms`; None if uncertain."""
+    devices = scene.history.of_user(user)
+    if any(is_outside_core(scene, device) for device in devices):
         return None
     if was_invisible(scene, user, since_ms):
-        last = settled_choice(scene, user)
+        last = settled_intent(scene, user)
         certain = (
             last is not None
             and not scene.may_be_lost(last)
@@ -274,19 +275,19 @@ def _truth(scene: Scene, user: str, since_ms: int) -> bool | None:
             and (last.answered_ms or scene.now_ms) <= since_ms
         )
         return False if certain else None
-    if any(_stands(life, since_ms) for life in lives):
+    if any(_is_up_since(device, since_ms) for device in devices):
         return True
     knobs = scene.plan.knobs
-    went_ms = since_ms - knobs.client_lease_ms - knobs.grace_connection_ms
-    if scene.healed_ms is None and scene.weather.calm_since_ms > went_ms:
+    departed_ms = since_ms - knobs.client_lease_ms - knobs.grace_connection_ms
+    if scene.healed_ms is None and scene.periods.calm_since_ms > departed_ms:
         return None
-    return False if all(_is_gone(life, went_ms) for life in lives) else None
+    return False if all(_is_gone(device, departed_ms) for device in devices) else None
 
 
-def _stands(life: Life, since_ms: int) -> bool:
-    return life.is_up and not life.client.frozen and (life.up_since_ms or since_ms) < since_ms
+def _is_up_since(device: Device, since_ms: int) -> bool:
+    return device.is_up and not device.client.frozen and (device.up_since_ms or since_ms) < since_ms
 
 
-def _is_gone(life: Life, went_ms: int) -> bool:
-    since = life.down_since_ms if life.down_since_ms is not None else life.gone_ms
-    return since is not None and since < went_ms
+def _is_gone(device: Device, departed_ms: int) -> bool:
+    since = device.down_since_ms if device.down_since_ms is not None else device.gone_ms
+    return since is not None and since < departed_ms

@@ -1,7 +1,7 @@
-"""Checkers of what things cost: what is kept, what a repair sends, what goes on after a storm.
+"""Checks resource use: retained state, repair traffic, and activity after faults have ended.
 
-Each yields a sentence for everything that is wrong. How far memory and bytes may go is a promise
-like any other: what grows for ever, or is sent again for ever, breaks later and elsewhere.
+Bounds on memory and traffic are invariants too. Unbounded growth or endless retransmission causes
+failures later and elsewhere.
 """
 
 from __future__ import annotations
@@ -14,46 +14,46 @@ from crdt.hlc import stamp_wall
 from presence_actors.core.ids import NodeName
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.replica.worker import WorkerMachine
-from presence_actors.sim.plan import Temper, is_gateway
+from presence_actors.sim.plan import Behaviour, is_gateway
 from presence_actors.sim.scene import Scene
 from presence_actors.sim.traffic_meter import Meter
 
 __all__ = ["SETTLED_MS", "SLACK_BYTES"]
 
-#: Bytes of rows of which nobody asks what they were for.
+#: Bytes of rows that a repair may send without needing to.
 SLACK_BYTES: Final = 512
-#: A repair sends no more than so many times the difference.
+#: A repair may send at most this multiple of the difference.
 _TIMES_MAX: Final = 3
-#: The end of the quiet in which all is settled.
+#: The final part of the quiet phase, in which the cluster must be stable.
 SETTLED_MS: Final = 5_000
-#: What keeps itself alive is seen so often by then, as each machine repeats in a second or less.
-_AGAIN: Final = 6
-#: Looks at all rows, so only now and then.
+#: A retry loop repeats this often within `SETTLED_MS`, as machines retry in a second or less.
+_LOOP_REPEATS: Final = 6
+#: Steps between the checks that scan all rows.
 _EACH_STEPS: Final = 20
 _SPREAD_MS: Final = 5_000
 
 
-def i14_ends_are_forgotten(scene: Scene) -> Iterator[str]:
-    """Memory is bounded: no replica keeps an end for longer than its retention, and a little."""
+def i14_tombstones_are_dropped(scene: Scene) -> Iterator[str]:
+    """Check that no replica keeps a tombstone beyond its retention time plus a margin."""
     knobs = scene.plan.knobs
     spread = 2 * knobs.drift_ms_max + knobs.forget_interval_ms + _SPREAD_MS
-    # A process that stands still forgets nothing meanwhile.
+    # A paused process drops no tombstones.
     if scene.steps % _EACH_STEPS or scene.calm_ms < spread:
         return
     limit = knobs.horizon.retention_ms + spread
     wall = scene.world.now.wall
-    scene.judged += 1
+    scene.evaluated += 1
     for name, replica in scene.replicas():
         if scene.has_wrong_clock(name):
             continue
         for row in replica.maps()[PRESENCE].all_rows():
             age = wall - stamp_wall(row.stamp)
             if not row.live and age > limit:
-                yield f"{name}, shard {replica.shard}: keeps an end for {age} ms: {row}"
+                yield f"{name}, shard {replica.shard}: keeps a tombstone for {age} ms: {row}"
 
 
-def i14_nothing_is_kept_for_who_is_gone(scene: Scene) -> Iterator[str]:
-    """After all graces gateways hold who is there, and topics that somebody there wants."""
+def i14_unused_state_is_released(scene: Scene) -> Iterator[str]:
+    """Check that, after all grace periods, gateways keep only sessions and topics in use."""
     topics = 0
     for name in filter(is_gateway, scene.plan.core):
         machine = scene.world.processes[name].machine
@@ -62,42 +62,43 @@ def i14_nothing_is_kept_for_who_is_gone(scene: Scene) -> Iterator[str]:
         view = machine.inspect()
         if view.lingering or view.sessions > view.connections:
             yield (
-                f"{name}: holds {view.sessions} sessions, of which {view.lingering} linger, "
+                f"{name}: holds {view.sessions} sessions, {view.lingering} in their grace period, "
                 f"for {view.connections} connections"
             )
         topics += view.topics
         wanted = _wanted_at(scene, name)
         if view.topics > len(wanted) and scene.plan.app is None:
-            yield f"{name}: keeps {view.topics} topics, and these are wanted: {sorted(wanted)}"
-    told = sum(replica.inspect().topics_watched for _, replica in scene.replicas(core=True))
-    if told > topics and not scene.plan.dead and not scene.plan.lost:
-        yield f"replicas tell gateways of {told} topics, which keep {topics}"
+            yield f"{name}: keeps {view.topics} topics, but needs only: {sorted(wanted)}"
+    published = sum(replica.inspect().topics_watched for _, replica in scene.replicas(core=True))
+    if published > topics and not scene.plan.dead and not scene.plan.lost:
+        yield f"replicas publish {published} topics, but gateways keep {topics}"
 
 
 def _wanted_at(scene: Scene, gateway: NodeName) -> set[str]:
-    """Topics that somebody at a gateway watches, or is."""
+    """Return the topics that a gateway's devices watch, and their own user topics."""
     wanted: set[str] = set()
-    for life in scene.history.lives:
-        if life.is_up and scene.gateway_of(life) == gateway:
-            persona = life.persona
+    for device in scene.history.devices:
+        if device.is_up and scene.gateway_of(device) == gateway:
+            persona = device.persona
             wanted.update(f"user:{user}" for user in (persona.user, *persona.watches))
-            wanted.update(persona.rooms if persona.temper is Temper.WATCHER else ())
+            wanted.update(persona.rooms if persona.behaviour is Behaviour.WATCHER else ())
     return wanted
 
 
-def i17_a_repair_costs_what_differs(meter: Meter) -> Iterator[str]:
-    """After the heal the core sends no more than three times what some of it lacked."""
+def i17_repair_traffic_is_bounded(meter: Meter) -> Iterator[str]:
+    """Check that after the heal the core sends at most three times the bytes that were needed."""
     for (shard, which), sent in sorted(meter.sent_bytes.items()):
         needed = meter.needed_bytes.get((shard, which), 0)
         if sent > _TIMES_MAX * needed + SLACK_BYTES:
-            kind = "entries" if which == PRESENCE else "choices"
-            yield f"shard {shard}: {sent} bytes of {kind} were sent, and {needed} were lacking"
+            kind = "entries" if which == PRESENCE else "intents"
+            yield f"shard {shard}: {sent} bytes of {kind} were sent, but {needed} were needed"
 
 
-def i21_the_storm_is_over(scene: Scene, meter: Meter) -> Iterator[str]:
-    """Trouble does not keep itself alive: nobody attaches, refuses or reconnects again and again.
+def i21_the_cluster_settles(scene: Scene, meter: Meter) -> Iterator[str]:
+    """Check that attachments, refusals and reconnects do not continue after faults end.
 
-    Once is lawful: whoever forgets a dead life refuses the next delta whose base still has it.
+    A single refusal is valid: a replica that drops a dead incarnation refuses the next delta that
+    still has that incarnation in its base.
     """
     since = scene.now_ms - SETTLED_MS
     late = Counter(
@@ -106,8 +107,8 @@ def i21_the_storm_is_over(scene: Scene, meter: Meter) -> Iterator[str]:
         if scene.world.instant - sent.at <= SETTLED_MS
     )
     for what, count in late.items():
-        if count >= _AGAIN:
+        if count >= _LOOP_REPEATS:
             yield f"{what}, {count} times in the last {SETTLED_MS} ms"
-    for life in scene.history.lives:
-        if life.is_up and (life.up_since_ms or 0) >= since:
-            yield f"{life.name} connected at {life.up_since_ms}, long after the heal"
+    for device in scene.history.devices:
+        if device.is_up and (device.up_since_ms or 0) >= since:
+            yield f"{device.name} connected at {device.up_since_ms}, long after the heal"

@@ -1,7 +1,7 @@
-"""Checkers of the end: the healed core has been on its own for as long as it may take.
+"""Checks the final state, after the healed core has had time to converge.
 
-Each yields a sentence for everything that is wrong. Then all must be exactly as it is: replicas
-equal, every device that is there shown by everybody, and nobody else; nothing pending.
+The state must then match the ground truth exactly: replicas are equal, every watcher sees all and
+only the present devices, and no request is pending.
 """
 
 from __future__ import annotations
@@ -26,44 +26,45 @@ from presence_actors.core.values import (
     decode_intent,
 )
 from presence_actors.core.vocabulary import Intent, Quality, StatusFrame, UserStatus
-from presence_actors.sim.checks.event_checks import SHOWN, SPREAD_MS, settled_choice
-from presence_actors.sim.checks.replica_checks import canonical, cut_ms, difference
-from presence_actors.sim.history import Gone, Life
-from presence_actors.sim.plan import Temper, is_gateway
+from presence_actors.sim.checks.event_checks import PRESENT_STATUSES, SPREAD_MS, settled_intent
+from presence_actors.sim.checks.replica_checks import canonical, cutoff_ms, difference
+from presence_actors.sim.history import Device, Gone
+from presence_actors.sim.plan import Behaviour, is_gateway
 from presence_actors.sim.scene import STEP_MS, Scene
 from presence_actors.sim.workload import ROOMS
 
-__all__ = ["differences", "is_elsewhere"]
+__all__ = ["differences", "is_outside_core"]
 
-#: What changed within this may not have been told yet.
+#: A change younger than this may not have been published yet.
 _SETTLES_MS: Final = 2_000
-#: In calm weather a gateway announces a new device within this time.
+#: In a calm period, a gateway announces a new device within this time.
 _ANNOUNCES_MS: Final = 100
-#: What nobody shows at the end if all are there who would know.
-_DOUBTS: Final = (UserStatus.UNREACHABLE, UserStatus.UNKNOWN)
+#: Statuses that must not remain at the end if all processes are in the core.
+_UNCERTAIN: Final = (UserStatus.UNREACHABLE, UserStatus.UNKNOWN)
 
 
 def differences(scene: Scene, *, spread_ms: int = 0) -> Iterator[str]:
-    """What replicas of the core do not agree on.
+    """Yield the differences between replicas of the core.
 
-    What was written a moment ago is on its way: who is not used becomes away at any time.
+    Recent writes are ignored as still in flight, because an idle device can become away at any
+    time.
 
     Args:
-        scene: How things stand.
-        spread_ms: One replica may forget an end so much earlier than another.
+        scene: The state of the run.
+        spread_ms: How much earlier one replica may drop a tombstone than another.
     """
     knobs = scene.plan.knobs
     fresh_ms = scene.world.now.wall - 2 * (knobs.gossip_idle_ms + knobs.resend_ms)
-    cut = cut_ms(scene) + spread_ms
+    cut = cutoff_ms(scene) + spread_ms
     for group in scene.by_shard(core=True):
         for which in (PRESENCE, DURABLE):
             first_name, first = group[0]
-            ours = canonical(first.maps()[which], cut_ms=cut)
+            ours = canonical(first.maps()[which], cutoff_ms=cut)
             for name, replica in group[1:]:
-                theirs = canonical(replica.maps()[which], cut_ms=cut)
+                theirs = canonical(replica.maps()[which], cutoff_ms=cut)
                 mine, its = _settled(ours, theirs, fresh_ms), _settled(theirs, ours, fresh_ms)
                 if mine != its:
-                    kind = "entries" if which == PRESENCE else "choices"
+                    kind = "entries" if which == PRESENCE else "intents"
                     yield (
                         f"shard {first.shard}: {kind} of {first_name} and {name} differ: "
                         f"{difference(mine, its)}"
@@ -71,7 +72,7 @@ def differences(scene: Scene, *, spread_ms: int = 0) -> Iterator[str]:
 
 
 def _settled(rows: list[Row], others: list[Row], fresh_ms: int) -> list[Row]:
-    """The rows of which neither side has a version from a moment ago."""
+    """Return the rows of which neither side has a recent version."""
     if rows == others:
         return rows
     fresh = {row.key for row in (*rows, *others) if stamp_wall(row.stamp) >= fresh_ms}
@@ -79,84 +80,84 @@ def _settled(rows: list[Row], others: list[Row], fresh_ms: int) -> list[Row]:
 
 
 def i2_the_core_agrees(scene: Scene) -> Iterator[str]:
-    """Bounded convergence."""
+    """Check that the replicas of the core have converged."""
     yield from differences(scene)
 
 
 def i2_the_core_agrees_soon(scene: Scene) -> Iterator[str]:
-    """And that takes no longer than some rounds of gossip, once in each calm."""
+    """Check, once per calm period, that replicas converge within a few gossip rounds."""
     knobs = scene.plan.knobs
     least = SPREAD_MS + 2 * (knobs.gossip_idle_ms + knobs.resend_ms)
     if least <= scene.calm_ms < least + STEP_MS:
-        scene.judged += 1
+        scene.evaluated += 1
         yield from differences(scene, spread_ms=SPREAD_MS)
 
 
 def i23_the_core_serves(scene: Scene) -> Iterator[str]:
-    """A healed core is whole again, whoever never returns."""
+    """Check that the core is ready and all devices are up, even with processes lost."""
     for name in scene.plan.core:
         process = scene.world.processes[name]
         if not process.alive:
             yield f"{name} is not alive"
         elif not process.machine.inspect().ready:
             yield f"{name} is not ready"
-    for life in scene.history.lives:
-        if life.is_there and not life.client.frozen and not life.is_up:
-            phase = life.client.machine.phase
-            yield f"{life.name} is {phase} since {life.down_since_ms}"
+    for device in scene.history.devices:
+        if device.is_present and not device.client.frozen and not device.is_up:
+            phase = device.client.machine.phase
+            yield f"{device.name} is {phase} since {device.down_since_ms}"
 
 
 def i16_nothing_waits(scene: Scene) -> Iterator[str]:
-    """Every operation of whoever can be heard was answered."""
-    for life in _standing(scene):
-        pending = life.client.machine.inspect().pending
+    """Check that no device connected to the core has a pending operation."""
+    for device in _connected(scene):
+        pending = device.client.machine.inspect().pending
         if pending:
-            yield f"{life.name} waits for {pending} answers"
+            yield f"{device.name} waits for {pending} answers"
 
 
-def i9_who_is_there_has_entries(scene: Scene) -> Iterator[str]:
-    """No end beat a renewal: each device that is there is there on each replica.
+def i9_present_devices_have_entries(scene: Scene) -> Iterator[str]:
+    """Check that each present device has live entries on each replica.
 
-    Those of invisible users are in no room.
+    This fails if a tombstone superseded a renewal. Invisible users have no room entries.
     """
-    hidden = _hidden(scene)
+    invisible = _invisible_users(scene)
     expected = {
-        key: life
-        for life in _standing(scene)
-        for key in _keys(life)[: 1 if life.persona.user in hidden else None]
+        key: device
+        for device in _connected(scene)
+        for key in _keys(device)[: 1 if device.persona.user in invisible else None]
     }
     for group in scene.by_shard(core=True):
         for name, replica in group:
             presence = replica.maps()[PRESENCE]
-            for key, life in expected.items():
+            for key, device in expected.items():
                 if scene.shard_of(key[0]) != replica.shard:
                     continue
                 row = presence.get(key)
                 if row is None or not row.live:
-                    yield f"{name}: {life.name} is there and has no entry in {key[0]}: {row}"
+                    yield f"{name}: {device.name} is present but has no entry in {key[0]}: {row}"
 
 
 def i4_nothing_acknowledged_is_lost(scene: Scene) -> Iterator[str]:
-    """Each entry holds what its device said last, and each choice what its user chose last."""
-    for life in _standing(scene):
-        machine = life.client.machine
+    """Check that replicas store each device's last meta and each user's last intent."""
+    for device in _connected(scene):
+        machine = device.client.machine
         for room in machine.rooms:
-            key = (f"default/{room}", life.persona.user, str(life.session))
+            key = (f"default/{room}", device.persona.user, str(device.session))
             for name, row in _rows(scene, key):
                 if row.live and decode_entry(row.value).meta != machine.meta(room):
                     yield (
-                        f"{name}: {life.name} shows {machine.meta(room)} in {room}, and the entry "
+                        f"{name}: {device.name} shows {machine.meta(room)} in {room}, but its row "
                         f"holds {decode_entry(row.value).meta}"
                     )
 
-    yield from _choices_amiss(scene)
+    yield from _intent_errors(scene)
 
 
-def _choices_amiss(scene: Scene) -> Iterator[str]:
-    """A choice is acknowledged by one replica, which may have died before it told the others."""
-    users = {life.persona.user: None for life in scene.history.lives}
+def _intent_errors(scene: Scene) -> Iterator[str]:
+    """Yield wrong intents, except where the acknowledging replica may have died too early."""
+    users = {device.persona.user: None for device in scene.history.devices}
     for user in users if not (scene.plan.dead or scene.plan.lost) else ():
-        last = settled_choice(scene, user)
+        last = settled_intent(scene, user)
         if last is None or scene.may_be_lost(last) or not isinstance(last.message, Intent):
             continue
         for name, row in _rows(scene, (f"default/user:{user}", user, INTENT_KEY), which=DURABLE):
@@ -167,35 +168,35 @@ def _choices_amiss(scene: Scene) -> Iterator[str]:
                 )
 
 
-def i4_users_show_what_replicas_hold(scene: Scene) -> Iterator[str]:
-    """To the last field: devices, words, since when, and when and why somebody went.
+def i4_statuses_match_replicas(scene: Scene) -> Iterator[str]:
+    """Check that the statuses of watchers match the replicas in every field.
 
-    Of invisible users this is what a goodbye would show.
+    An invisible user must look like a user who left.
     """
     if scene.plan.dead or scene.plan.lost:
-        return  # There the status of whoever was at those is open.
+        return  # The status of users at the lost processes is undetermined.
     for user, watchers in _watched(scene).items():
-        held = {
+        stored = {
             name: _fold(scene, replica, user)
             for name, replica in scene.replicas(core=True)
             if replica.shard == scene.shard_of(f"default/user:{user}")
         }
-        if None in held.values():
-            continue  # What has only just changed at one of them may be on its way to others.
-        for name, shown in held.items():
+        if None in stored.values():
+            continue  # A recent change at one replica may still be in flight to the others.
+        for name, shown in stored.items():
             for watcher, frame in watchers:
                 if _bare(frame) != shown:
                     yield f"{watcher.name} has {frame}, and {name} holds {shown}"
 
 
 def _fold(scene: Scene, replica: ReplicaMachine, user: str) -> StatusFrame | None:
-    """What a user shows where everybody can be heard; None if that has only just changed."""
+    """Return a user's status assuming full reachability; None if it has just changed."""
     wall = scene.world.now.wall
     entries, records = (
         replica.maps()[which].topic_rows(f"default/user:{user}") for which in (PRESENCE, DURABLE)
     )
     if any(stamp_wall(row.stamp) > wall - _SETTLES_MS for row in (*entries, *records)):
-        return None  # Whose device was not used becomes away at any time.
+        return None  # An idle device can become away at any time.
     shown = fold_user(
         UserId(user), entries, records, doubt=lambda _: None, is_synced=True, wall=wall
     )
@@ -203,21 +204,21 @@ def _fold(scene: Scene, replica: ReplicaMachine, user: str) -> StatusFrame | Non
 
 
 def _bare(frame: StatusFrame) -> StatusFrame:
-    """Without what depends on when and from whom it was heard."""
+    """Return the frame without `as_of`, which depends on the time and path of delivery."""
     return msgspec.structs.replace(frame, as_of=None)
 
 
-def _watched(scene: Scene) -> dict[str, list[tuple[Life, StatusFrame]]]:
-    """What those who can be heard are shown, by user."""
-    shown: dict[str, list[tuple[Life, StatusFrame]]] = {}
-    for watcher in _standing(scene):
+def _watched(scene: Scene) -> dict[str, list[tuple[Device, StatusFrame]]]:
+    """Return {user: [(connected watcher, the status that it sees)]}."""
+    shown: dict[str, list[tuple[Device, StatusFrame]]] = {}
+    for watcher in _connected(scene):
         for user, frame in watcher.client.machine.statuses.items():
             shown.setdefault(user, []).append((watcher, frame))
     return shown
 
 
-def i8_who_went_was_last_seen_then(scene: Scene) -> Iterator[str]:
-    """The time that is shown of somebody who is gone lies between the going and its notice."""
+def i8_last_seen_matches_departure(scene: Scene) -> Iterator[str]:
+    """Check that `last_seen` lies between a user's departure and its detection."""
     knobs = scene.plan.knobs
     began = scene.world.now.wall - scene.now_ms
     spread_ms = STEP_MS + knobs.drift_ms_max
@@ -225,111 +226,117 @@ def i8_who_went_was_last_seen_then(scene: Scene) -> Iterator[str]:
     gateway_ms = knobs.gateway_lease_ms + knobs.grace_gateway_ms
     late_ms = spread_ms + SPREAD_MS + device_ms + gateway_ms
     for user, watchers in _watched(scene).items():
-        lives = scene.history.of_user(user)
-        # Who says goodbye without a connection went when that was lost.
-        went_ms = max((life.down_since_ms or -1 for life in lives), default=-1)
-        noted_ms = max((life.down_since_ms or -1 for life in lives if _stayed(life)), default=-1)
-        if scene.history.choices_of(user) or noted_ms < scene.weather.calm_since_ms:
-            continue  # The end of somebody invisible is not noted; in a storm it is noted late.
-        if any(life.gone is Gone.ENDED or is_elsewhere(scene, life) for life in lives):
-            continue  # Who is kicked while asleep, or cut off for good, does not know that it went.
+        devices = scene.history.of_user(user)
+        # A device that quits while disconnected left when it lost the connection.
+        departed_ms = max((device.down_since_ms or -1 for device in devices), default=-1)
+        noted_ms = max(
+            (device.down_since_ms or -1 for device in devices if _stayed(device)), default=-1
+        )
+        if scene.history.intents_of(user) or noted_ms < scene.periods.calm_since_ms:
+            continue  # Departures are not recorded while invisible, and late during faults.
+        if any(device.gone is Gone.ENDED or is_outside_core(scene, device) for device in devices):
+            continue  # The time is unknown if kicked while asleep or permanently partitioned.
         for watcher, frame in watchers:
             if frame.last_seen is not None and not frame.devices:
-                after_ms = frame.last_seen - began - went_ms
-                if not noted_ms - went_ms - spread_ms <= after_ms <= late_ms:
-                    yield f"{watcher.name} has {frame}, who went {after_ms} ms before that time"
+                after_ms = frame.last_seen - began - departed_ms
+                if not noted_ms - departed_ms - spread_ms <= after_ms <= late_ms:
+                    yield f"{watcher.name} has {frame}, but the user left {after_ms} ms earlier"
 
 
-def _stayed(life: Life) -> bool:
-    """Whether the gateway had time to learn the user's choice, and to announce the device."""
-    return life.down_since_ms is None or life.down_since_ms - life.began_ms >= _ANNOUNCES_MS
+def _stayed(device: Device) -> bool:
+    """Return whether the gateway had time to load the user's intent and announce the device."""
+    return device.down_since_ms is None or device.down_since_ms - device.began_ms >= _ANNOUNCES_MS
 
 
-def i5_who_left_has_no_entry(scene: Scene) -> Iterator[str]:
-    """No resurrection: who said goodbye, or left a room, is nowhere."""
+def i5_no_entry_after_leaving(scene: Scene) -> Iterator[str]:
+    """Check that no entry is live after its device sent `bye` or left the room."""
     yield from _orphans(scene, goodbye=True)
 
 
 def i8_no_ghost_is_left(scene: Scene) -> Iterator[str]:
-    """Who vanished is gone."""
+    """Check that no vanished device has a live entry."""
     yield from _orphans(scene, goodbye=False)
 
 
 def _orphans(scene: Scene, *, goodbye: bool) -> Iterator[str]:
-    by_session = {str(life.session): life for life in scene.history.lives}
+    by_session = {str(device.session): device for device in scene.history.devices}
     for group in scene.by_shard(core=True):
         for name, replica in group:
             for row in replica.maps()[PRESENCE].live_rows():
-                life = by_session.get(row.key[2])
-                if not scene.is_core_row(row) or (life is not None and is_elsewhere(scene, life)):
+                device = by_session.get(row.key[2])
+                if not scene.is_core_row(row) or (
+                    device is not None and is_outside_core(scene, device)
+                ):
                     continue
-                if life is None or row.key not in _keys(life):
-                    said = life is not None and life.gone is not Gone.VANISHED
-                    if said == goodbye:
-                        who = row.key[1] if life is None else life.name
-                        yield f"{name}: {who} is not there and has an entry: {row}"
+                if device is None or row.key not in _keys(device):
+                    left_explicitly = device is not None and device.gone is not Gone.VANISHED
+                    if left_explicitly == goodbye:
+                        owner = row.key[1] if device is None else device.name
+                        yield f"{name}: {owner} is absent but has an entry: {row}"
 
 
-def i7_everybody_sees_who_is_there(scene: Scene) -> Iterator[str]:
-    """Each watcher of the core shows each device that is there as it is, and nobody else."""
-    hidden = _hidden(scene)
-    for watcher in _standing(scene):
+def i7_watchers_see_present_devices(scene: Scene) -> Iterator[str]:
+    """Check that each watcher in the core sees all and only the present devices, up to date."""
+    invisible = _invisible_users(scene)
+    for watcher in _connected(scene):
         if not watcher.persona.watches:
             continue
-        if watcher.persona.temper is Temper.WATCHER:
-            yield from _rooms_amiss(scene, watcher, hidden)
-        yield from _statuses_amiss(scene, watcher, hidden)
+        if watcher.persona.behaviour is Behaviour.WATCHER:
+            yield from _room_errors(scene, watcher, invisible)
+        yield from _status_errors(scene, watcher, invisible)
 
 
-def _rooms_amiss(scene: Scene, watcher: Life, hidden: dict[str, None]) -> Iterator[str]:
+def _room_errors(scene: Scene, watcher: Device, invisible: dict[str, None]) -> Iterator[str]:
     machine = watcher.client.machine
     for room in ROOMS:
         expected = {
-            entry_ref((f"default/{room}", life.persona.user, str(life.session))): life
-            for life in _standing(scene)
-            if room in life.client.machine.rooms and life.persona.user not in hidden
+            entry_ref((f"default/{room}", device.persona.user, str(device.session))): device
+            for device in _connected(scene)
+            if room in device.client.machine.rooms and device.persona.user not in invisible
         }
         shown = machine.entries(room)
-        doubted = machine.view(room).unreachable
+        unreachable = machine.view(room).unreachable
         elsewhere = {
-            entry_ref((f"default/{room}", life.persona.user, str(life.session)))
-            for life in scene.history.lives
-            if is_elsewhere(scene, life)
+            entry_ref((f"default/{room}", device.persona.user, str(device.session)))
+            for device in scene.history.devices
+            if is_outside_core(scene, device)
         }
-        for ref, life in expected.items():
+        for ref, device in expected.items():
             if ref not in shown:
-                yield f"{watcher.name} does not see {life.name} in {room}"
-            elif shown[ref].meta != life.client.machine.meta(room):
-                yield f"{watcher.name} sees {shown[ref]} of {life.name} in {room}"
+                yield f"{watcher.name} does not see {device.name} in {room}"
+            elif shown[ref].meta != device.client.machine.meta(room):
+                yield f"{watcher.name} sees {shown[ref]} of {device.name} in {room}"
         for ref, entry in shown.items():
-            if ref not in expected and ref not in doubted and ref not in elsewhere:
-                yield f"{watcher.name} sees {entry.key} in {room}, who is not there: {entry}"
+            if ref not in expected and ref not in unreachable and ref not in elsewhere:
+                yield f"{watcher.name} sees absent user {entry.key} in {room}: {entry}"
         if not scene.plan.dead and not scene.plan.lost:
             view = machine.view(room)
             if view.quality != Quality.COMPLETE:
-                yield f"{watcher.name} has {view}"
+                yield f"{watcher.name} has an incomplete view: {view}"
 
 
-def _statuses_amiss(scene: Scene, watcher: Life, hidden: dict[str, None]) -> Iterator[str]:
-    there: dict[str, list[Life]] = {}
+def _status_errors(scene: Scene, watcher: Device, invisible: dict[str, None]) -> Iterator[str]:
+    present: dict[str, list[Device]] = {}
     whole = not scene.plan.dead and not scene.plan.lost
-    for life in _standing(scene):
-        there.setdefault(life.persona.user, []).append(life)
+    for device in _connected(scene):
+        present.setdefault(device.persona.user, []).append(device)
     for user in watcher.persona.watches:
         frame = watcher.client.machine.statuses.get(user)
-        elsewhere = any(is_elsewhere(scene, life) for life in scene.history.of_user(user))
+        elsewhere = any(is_outside_core(scene, device) for device in scene.history.of_user(user))
         if frame is None:
-            yield f"{watcher.name} knows nothing of {user}"
-        elif user in hidden:
-            continue  # I18 looks at those.
-        elif user in there:
-            if frame.status not in SHOWN:
-                yield f"{watcher.name} does not see {user}, who is there: {frame}"
-        elif not elsewhere and (frame.status in SHOWN or (whole and frame.status in _DOUBTS)):
-            yield f"{watcher.name} sees {user}, who is not there: {frame}"
+            yield f"{watcher.name} has no status for {user}"
+        elif user in invisible:
+            continue  # Checked by I18.
+        elif user in present:
+            if frame.status not in PRESENT_STATUSES:
+                yield f"{watcher.name} does not see present user {user}: {frame}"
+        elif not elsewhere and (
+            frame.status in PRESENT_STATUSES or (whole and frame.status in _UNCERTAIN)
+        ):
+            yield f"{watcher.name} sees absent user {user}: {frame}"
 
 
-def _hidden(scene: Scene) -> dict[str, None]:
+def _invisible_users(scene: Scene) -> dict[str, None]:
     wall = scene.world.now.wall
     return {
         row.key[1]: None
@@ -339,54 +346,54 @@ def _hidden(scene: Scene) -> dict[str, None]:
     }
 
 
-def i18_the_invisible_are_hidden(scene: Scene) -> Iterator[str]:
-    """No picture has an invisible user, and their devices are in no room."""
-    hidden = _hidden(scene)
-    for watcher in _standing(scene):
+def i18_invisible_users_look_offline(scene: Scene) -> Iterator[str]:
+    """Check that no watcher sees an invisible user, and that such users have no room entries."""
+    invisible = _invisible_users(scene)
+    for watcher in _connected(scene):
         machine = watcher.client.machine
         for user in watcher.persona.watches:
             frame = machine.statuses.get(user)
-            if user in hidden and frame is not None and frame.status != UserStatus.OFFLINE:
-                yield f"{watcher.name} sees {user}, who is invisible: {frame}"
+            if user in invisible and frame is not None and frame.status != UserStatus.OFFLINE:
+                yield f"{watcher.name} sees invisible user {user}: {frame}"
             elif frame is not None and (frame.last_seen is None) != (frame.reason is None):
-                yield f"{watcher.name} can tell from {frame} whether {user} is invisible"
-        for room in ROOMS if watcher.persona.temper is Temper.WATCHER else ():
+                yield f"{watcher.name} can infer from {frame} whether {user} is invisible"
+        for room in ROOMS if watcher.persona.behaviour is Behaviour.WATCHER else ():
             for entry in machine.entries(room).values():
-                if entry.key in hidden:
-                    yield f"{watcher.name} sees {entry.key} in {room}, who is invisible: {entry}"
+                if entry.key in invisible:
+                    yield f"{watcher.name} sees invisible user {entry.key} in {room}: {entry}"
     for name, replica in scene.replicas(core=True):
         for row in replica.maps()[PRESENCE].live_rows():
             is_in_room = not row.key[0].endswith(f"/user:{row.key[1]}")
-            if scene.is_core_row(row) and is_in_room and row.key[1] in hidden:
+            if scene.is_core_row(row) and is_in_room and row.key[1] in invisible:
                 yield f"{name}: {row.key[1]} is invisible, and has {row}"
 
 
-# Who is where.
+# Devices and their rows.
 
 
-def _standing(scene: Scene) -> list[Life]:
-    """Devices that can be heard, at a gateway of the core."""
+def _connected(scene: Scene) -> list[Device]:
+    """Return the devices that are up at a gateway of the core."""
     return [
-        life
-        for life in scene.history.lives
-        if life.is_up
-        and life.client.machine.phase is Phase.STANDING
-        and scene.gateway_of(life) in scene.plan.core
+        device
+        for device in scene.history.devices
+        if device.is_up
+        and device.client.machine.phase is Phase.STANDING
+        and scene.gateway_of(device) in scene.plan.core
     ]
 
 
-def is_elsewhere(scene: Scene, life: Life) -> bool:
-    """Whether the core cannot know how a device is: its gateway is not of the core."""
-    gateway = scene.gateway_of(life)
+def is_outside_core(scene: Scene, device: Device) -> bool:
+    """Return whether a device's gateway is outside the core, which hides the device's state."""
+    gateway = scene.gateway_of(device)
     return gateway is not None and is_gateway(gateway) and gateway not in scene.plan.core
 
 
-def _keys(life: Life) -> list[Key]:
-    if not life.is_up or life.session is None:
+def _keys(device: Device) -> list[Key]:
+    if not device.is_up or device.session is None:
         return []
-    user = life.persona.user
-    topics = [f"user:{user}", *life.client.machine.rooms]
-    return [(f"default/{topic}", user, life.session) for topic in topics]
+    user = device.persona.user
+    topics = [f"user:{user}", *device.client.machine.rooms]
+    return [(f"default/{topic}", user, device.session) for topic in topics]
 
 
 def _rows(scene: Scene, key: Key, *, which: int = PRESENCE) -> Iterator[tuple[str, Row]]:

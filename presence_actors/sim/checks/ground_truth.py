@@ -1,7 +1,7 @@
-"""What is certainly so: who is in a room, and what a user shows, where nobody can doubt it.
+"""Derives the expected room membership and user status, where they are certain.
 
-It comes from what devices did and were answered, never from the system. Whatever might still be
-under way, or was left to chance, is not certain, and of that nothing is said.
+The result comes from the devices' requests and answers, never from the system's state. It is None
+if a change may still be in flight or the outcome depends on timing.
 """
 
 from __future__ import annotations
@@ -9,122 +9,126 @@ from __future__ import annotations
 from typing import Final
 
 from presence_actors.core.vocabulary import Intent, Patch, Set, Unset
-from presence_actors.sim.checks.event_checks import SPREAD_MS, settled_choice, was_invisible
+from presence_actors.sim.checks.event_checks import SPREAD_MS, settled_intent, was_invisible
 from presence_actors.sim.checks.justified_leaves import may_be_kicked
-from presence_actors.sim.history import Life, Op
+from presence_actors.sim.history import Device, Op
 from presence_actors.sim.plan import is_gateway
 from presence_actors.sim.scene import Scene
 
-__all__ = ["is_in", "settles_ms", "shown_status", "stands"]
+__all__ = ["expected_status", "is_in_room", "is_up_since", "settles_ms"]
 
-#: Writes of one device take effect in their order, so only the last ones can be under way.
+#: A device's writes take effect in order, so only the last few can be in flight.
 _LAST: Final = 6
-#: Around the end of a choice, or of the time of use, clocks and beats decide.
+#: This close to an intent's expiry or the idle timeout, the status depends on clocks and beats.
 _SPREAD_MS: Final = 2_000
 
 
 def settles_ms(scene: Scene) -> int:
-    """In calm weather everybody has heard of everything after this."""
+    """Return the time within which every change reaches every watcher in a calm period."""
     return SPREAD_MS + scene.plan.knobs.unreachable_after_ms
 
 
-def stands(scene: Scene, life: Life, until_ms: int) -> bool:
-    """Whether a device has been there and heard since then, where it can be heard by all."""
+def is_up_since(scene: Scene, device: Device, until_ms: int) -> bool:
+    """Return whether a device has been up since `until_ms`; after the heal, in the core."""
     names = scene.plan.hosts if scene.healed_ms is None else scene.plan.core
     return (
-        life.is_up
-        and not life.client.frozen
-        and (life.up_since_ms or scene.now_ms) <= until_ms
-        and scene.gateway_of(life) in names
+        device.is_up
+        and not device.client.frozen
+        and (device.up_since_ms or scene.now_ms) <= until_ms
+        and scene.gateway_of(device) in names
     )
 
 
-def is_in(scene: Scene, life: Life, room: str, until_ms: int) -> bool | None:
-    """Whether the present session of a device is in a room since then; None if that is open."""
-    asked = [
+def is_in_room(scene: Scene, device: Device, room: str, until_ms: int) -> bool | None:
+    """Return whether a device's session has been in a room since `until_ms`; None if uncertain."""
+    ops = [
         op
-        for op in life.ops
+        for op in device.ops
         if isinstance(op.message, Set | Patch | Unset) and op.message.topic == room
     ]
-    if not asked or not _are_settled(asked, until_ms) or not stands(scene, life, until_ms):
+    if not ops or not _are_settled(ops, until_ms) or not is_up_since(scene, device, until_ms):
         return None
-    if was_invisible(scene, life.persona.user, until_ms) or may_be_kicked(scene, life):
+    if was_invisible(scene, device.persona.user, until_ms) or may_be_kicked(scene, device):
         return None
-    there = room in life.client.machine.rooms
-    # A gateway that was lost since may have told nobody of the end.
-    is_told = (life.up_since_ms or 0) <= asked[-1].invoked_ms
-    return there if there or is_told else None
+    present = room in device.client.machine.rooms
+    # If the device has reconnected since, its old gateway may never have sent the leave.
+    was_sent = (device.up_since_ms or 0) <= ops[-1].invoked_ms
+    return present if present or was_sent else None
 
 
-def shown_status(scene: Scene, user: str, until_ms: int) -> str | None:
-    """What a user who is there shows since then; None if that is open, or nobody is there."""
-    there: list[Life] = []
-    for life in scene.history.of_user(user):
-        if stands(scene, life, until_ms):
-            there.append(life)
-        elif life.gone_ms is None or life.gone_ms >= scene.now_ms - scene.plan.quiet_ms:
+def expected_status(scene: Scene, user: str, until_ms: int) -> str | None:
+    """Return a present user's status since `until_ms`; None if uncertain or absent."""
+    present: list[Device] = []
+    for device in scene.history.of_user(user):
+        if is_up_since(scene, device, until_ms):
+            present.append(device)
+        elif device.gone_ms is None or device.gone_ms >= scene.now_ms - scene.plan.quiet_ms:
             return None
     if (
-        not there
+        not present
         or was_invisible(scene, user, until_ms)
-        or any(may_be_kicked(scene, life) for life in there)
+        or any(may_be_kicked(scene, device) for device in present)
     ):
         return None
-    chosen = _chosen_status(scene, user, until_ms)
+    chosen = _intent_status(scene, user, until_ms)
     if chosen != "":
         return chosen
-    statuses = [_status_of(scene, life, until_ms) for life in there]
+    statuses = [_status_of(scene, device, until_ms) for device in present]
     if None in statuses:
         return None
-    return next(word for word in ("dnd", "online", "away") if word in statuses)
+    return next(status for status in ("dnd", "online", "away") if status in statuses)
 
 
-def _chosen_status(scene: Scene, user: str, until_ms: int) -> str | None:
-    """What a user has chosen to show since then; empty for nothing, None if that is open."""
-    if not scene.history.choices_of(user):
+def _intent_status(scene: Scene, user: str, until_ms: int) -> str | None:
+    """Return the status set by intent since `until_ms`; "" if unset, None if uncertain."""
+    if not scene.history.intents_of(user):
         return ""
-    last = settled_choice(scene, user)
+    last = settled_intent(scene, user)
     if last is None or scene.may_be_lost(last) or (last.answered_ms or 0) > until_ms:
         return None
-    choice = last.message
-    if not isinstance(choice, Intent):
+    intent = last.message
+    if not isinstance(intent, Intent):
         return None
-    if choice.until is None:
-        return str(choice.status)
-    left_ms = choice.until - scene.world.now.wall
+    if intent.until is None:
+        return str(intent.status)
+    left_ms = intent.until - scene.world.now.wall
     if abs(left_ms) < scene.now_ms - until_ms + _SPREAD_MS:
         return None
-    return str(choice.status) if left_ms > 0 else ""
+    return str(intent.status) if left_ms > 0 else ""
 
 
-def _are_settled(asked: list[Op], until_ms: int) -> bool:
-    return all(op.answered_ms is not None and op.answered_ms <= until_ms for op in asked[-_LAST:])
+def _are_settled(ops: list[Op], until_ms: int) -> bool:
+    return all(op.answered_ms is not None and op.answered_ms <= until_ms for op in ops[-_LAST:])
 
 
 def _had_wrong_clock(scene: Scene) -> bool:
     return any(map(scene.has_wrong_clock, filter(is_gateway, scene.plan.hosts)))
 
 
-def _status_of(scene: Scene, life: Life, until_ms: int) -> str | None:
-    """What a device shows, with `away` where nobody has used it for long."""
-    asked = [op for op in life.ops if isinstance(op.message, Set) and op.message.status is not None]
-    if not _are_settled(asked, until_ms):
+def _status_of(scene: Scene, device: Device, until_ms: int) -> str | None:
+    """Return a device's status, which is `away` after long inactivity; None if uncertain."""
+    ops = [op for op in device.ops if isinstance(op.message, Set) and op.message.status is not None]
+    if not _are_settled(ops, until_ms):
         return None
-    last = asked[-1].message if asked else None
+    last = ops[-1].message if ops else None
     status = last.status if isinstance(last, Set) else None
     if status not in (None, "online"):
         return str(status)
-    acts = [op for op in life.ops if isinstance(op.message, Set | Patch | Unset | Intent)]
-    if acts and acts[-1].was_interrupted:
-        return None  # It is said when the connection is back, and looks like a use then.
-    if acts and acts[-1].invoked_ms <= scene.weather.calm_since_ms and _had_wrong_clock(scene):
-        return None  # Whether it was a use or something said again is known by when it began.
-    made = [life.began_ms, *(op.invoked_ms for op in acts)]
-    # A gateway that stood still reads of a use late, and counts it from then.
-    read = [life.began_ms, *(op.answered_ms or scene.now_ms for op in acts)]
+    activity = [op for op in device.ops if isinstance(op.message, Set | Patch | Unset | Intent)]
+    if activity and activity[-1].was_interrupted:
+        return None  # The request is sent after the reconnect, and counts as activity then.
+    if (
+        activity
+        and activity[-1].invoked_ms <= scene.periods.calm_since_ms
+        and _had_wrong_clock(scene)
+    ):
+        return None  # Gateways distinguish activity from a restatement by its start time.
+    made = [device.began_ms, *(op.invoked_ms for op in activity)]
+    # A paused gateway reads a request late, and measures idle time from then.
+    read = [device.began_ms, *(op.answered_ms or scene.now_ms for op in activity)]
     moments = (until_ms - _SPREAD_MS, until_ms, scene.now_ms, *(use - 1 for use in made))
     idle = {
-        at_ms - max((use for use in uses if use <= at_ms), default=life.began_ms)
+        at_ms - max((use for use in uses if use <= at_ms), default=device.began_ms)
         >= scene.plan.knobs.auto_away_ms
         for uses in (made, read)
         for at_ms in moments

@@ -1,9 +1,13 @@
-"""Which ends are lawful: an end that a reader hears of is a lie if nothing explains it.
+"""Decides whether a fault justifies a leave that a reader received for a live session.
 
-What explains the end of a session that stands: it could not be heard for a grace; its gateway was
-parted from a replica that it had left for `unreachable_ms_max`; no replica of a shard was left, or
-none in reach knows what the user chose. That is judged by what befell the network and the
-processes, and an explanation holds no longer than news of it may be under way.
+A leave is justified in these cases:
+
+- The device was out of contact for a grace period.
+- Its gateway was separated from a former home for `unreachable_ms_max`.
+- A shard lost all of its replicas, or no reachable replica has the user's intent.
+
+The decision rests on the actual state of the network and the processes. A justification expires
+once the resulting leave cannot be in flight any more.
 """
 
 from __future__ import annotations
@@ -15,163 +19,174 @@ from typing import Final
 from crdt import stamp_wall
 from presence_actors.core.ids import NodeName
 from presence_actors.sim.calm_periods import GIVEN_UP_MS, NEVER, SETTLES_MS
-from presence_actors.sim.history import Life
+from presence_actors.sim.history import Device
 from presence_actors.sim.plan import is_gateway, is_worker
 from presence_actors.sim.scene import Scene
 
-__all__ = ["LawfulEnds", "is_heard_everywhere", "may_be_kicked"]
+__all__ = ["JustifiedLeaves", "may_be_kicked", "reaches_all_workers"]
 
-#: Between what an act was judged by, and the answer.
-_ACT_MS: Final = 1_000
-#: After so much calm nothing is told any more of what was the matter before.
-_TOLD_MS: Final = 5_000
+#: The time allowed between a command's timestamp and its answer.
+_COMMAND_MS: Final = 1_000
+#: After a calm period of this length, earlier faults cause no more events.
+_AFTEREFFECTS_MS: Final = 5_000
 
 
 @dataclass(slots=True)
-class LawfulEnds:
-    """What might end, and when it might have last."""
+class JustifiedLeaves:
+    """Tracks the last time at which each session could justifiably have ended."""
 
-    #: {(life, its session): when its end would have been lawful last}. What befell the life before
-    #: excuses nothing that is told of a later session.
+    #: {(device, session): the last time that a leave was justified}. Keyed by session, so that an
+    #: earlier fault does not excuse a leave of a later session.
     _endable_ms: dict[tuple[int, str | None], int] = field(default_factory=dict)
-    #: {user: when it would have been lawful last to show none of the user's devices}.
+    #: {user: the last time that it was justified to show none of the user's devices}.
     _absent_ms: dict[str, int] = field(default_factory=dict)
-    #: {life: since when no replica can have heard of it by its gateway}.
-    _unheard_since_ms: dict[int, int] = field(default_factory=dict)
-    #: {life: the gateway by which all replicas have heard of it last}.
-    _heard_by: dict[int, NodeName] = field(default_factory=dict)
-    #: {life: its last welcome, as it was looked at}.
+    #: {device: since when replicas may have had no announcement of it from its gateway}.
+    _unannounced_since_ms: dict[int, int] = field(default_factory=dict)
+    #: {device: the last gateway that announced it to all replicas}.
+    _announced_by: dict[int, NodeName] = field(default_factory=dict)
+    #: {device: the time of its last observed welcome}.
     _welcomed_ms: dict[int, int] = field(default_factory=dict)
 
-    def look(self, scene: Scene) -> None:
-        """Takes note of how things stand now; once a step."""
+    def observe(self, scene: Scene) -> None:
+        """Record the current state. Call once per step."""
         now = scene.now_ms
-        for life in scene.history.lives:
-            if life.gone_ms is None:
-                self._note_unheard(scene, life, now)
-                if self._is_endable(scene, life, now):
-                    self._endable_ms[life.number, life.session] = now
+        for device in scene.history.devices:
+            if device.gone_ms is None:
+                self._note_unannounced(scene, device, now)
+                if self._is_endable(scene, device, now):
+                    self._endable_ms[device.number, device.session] = now
         self._note_absent(scene, now)
 
     def may_end(
-        self, scene: Scene, life: Life, session: str, *, reader: Life, since_ms: int, at_ms: int
+        self,
+        scene: Scene,
+        device: Device,
+        session: str,
+        *,
+        reader: Device,
+        since_ms: int,
+        at_ms: int,
     ) -> bool:
-        """Whether it is lawful that a reader heard of the end of a device's session.
+        """Return whether a leave that a reader received for a session is justified.
 
         Args:
-            scene: How things stand.
-            life: The device.
-            session: Which of its sessions. One that it has no more ended when it was away.
-            reader: Who heard of its end.
-            since_ms: When the reader knew last that the session stands.
-            at_ms: When the end was told.
+            scene: The state of the run.
+            device: The device reported as left.
+            session: One of its sessions. A former session ended while the device was down.
+            reader: The watcher that received the leave.
+            since_ms: When the reader last knew that the session was live.
+            at_ms: When the reader received the leave.
         """
-        if life.gone_ms is not None or may_be_kicked(scene, life):
+        if device.gone_ms is not None or may_be_kicked(scene, device):
             return True
-        ended_ms = self._endable_ms.get((life.number, session), NEVER)
-        if session != life.session:
+        ended_ms = self._endable_ms.get((device.number, session), NEVER)
+        if session != device.session:
             return ended_ms >= since_ms
         lately_ms = max(since_ms, at_ms - GIVEN_UP_MS)
-        return ended_ms >= lately_ms and not _stand_in_calm(scene, reader, life, at_ms)
+        return ended_ms >= lately_ms and not _both_up_in_calm(scene, reader, device, at_ms)
 
     def may_be_offline(
-        self, scene: Scene, user: str, *, reader: Life, since_ms: int, at_ms: int
+        self, scene: Scene, user: str, *, reader: Device, since_ms: int, at_ms: int
     ) -> bool:
-        """As `may_end`, of all devices of a user at once."""
-        lives = scene.history.of_user(user)
+        """Return whether `offline` is justified: like `may_end`, for all of a user's devices."""
+        devices = scene.history.of_user(user)
         if any(
-            _stand_in_calm(scene, reader, life, at_ms) and not may_be_kicked(scene, life)
-            for life in lives
+            _both_up_in_calm(scene, reader, device, at_ms) and not may_be_kicked(scene, device)
+            for device in devices
         ):
             return False
         lately_ms = max(since_ms, at_ms - GIVEN_UP_MS)
         return self._absent_ms.get(user, NEVER) >= lately_ms or all(
-            self._is_unknown(scene, life, scene.now_ms) or _is_unheard_by(scene, reader, life)
-            for life in lives
+            self._is_unknown(scene, device, scene.now_ms)
+            or _arrived_across_partition(scene, reader, device)
+            for device in devices
         )
 
-    def _note_unheard(self, scene: Scene, life: Life, now: int) -> None:
-        """Who has come is not heard yet where the gateway or its home is parted from a worker."""
-        if life.down_since_ms is not None:
-            self._unheard_since_ms.setdefault(life.number, life.down_since_ms)
+    def _note_unannounced(self, scene: Scene, device: Device, now: int) -> None:
+        """Treat a device as unannounced until it is up and its gateway reaches all workers."""
+        if device.down_since_ms is not None:
+            self._unannounced_since_ms.setdefault(device.number, device.down_since_ms)
             return
-        up_ms = life.up_since_ms or now
-        if self._welcomed_ms.get(life.number) != up_ms:
-            since_ms = up_ms if life.lost_ms is None else life.lost_ms
-            self._unheard_since_ms.setdefault(life.number, since_ms)
-        self._welcomed_ms[life.number] = up_ms
-        gateway = scene.gateway_of(life)
+        up_ms = device.up_since_ms or now
+        if self._welcomed_ms.get(device.number) != up_ms:
+            since_ms = up_ms if device.lost_ms is None else device.lost_ms
+            self._unannounced_since_ms.setdefault(device.number, since_ms)
+        self._welcomed_ms[device.number] = up_ms
+        gateway = scene.gateway_of(device)
         if gateway is None:
             return
-        if life.number not in self._unheard_since_ms:
-            self._heard_by[life.number] = gateway
-        elif now - up_ms >= SETTLES_MS and is_heard_everywhere(scene, gateway):
-            del self._unheard_since_ms[life.number]
+        if device.number not in self._unannounced_since_ms:
+            self._announced_by[device.number] = gateway
+        elif now - up_ms >= SETTLES_MS and reaches_all_workers(scene, gateway):
+            del self._unannounced_since_ms[device.number]
 
     def _note_absent(self, scene: Scene, now: int) -> None:
-        """Of whom no device need be known now: each is gone, may have ended, or has just come."""
+        """Record the users for which each device is gone, may have ended, or has just arrived."""
         history = scene.history
-        for user in dict.fromkeys(life.persona.user for life in history.lives):
-            if all(self._is_unknown(scene, life, now) for life in history.of_user(user)):
+        for user in dict.fromkeys(device.persona.user for device in history.devices):
+            if all(self._is_unknown(scene, device, now) for device in history.of_user(user)):
                 self._absent_ms[user] = now
 
-    def _is_unknown(self, scene: Scene, life: Life, now: int) -> bool:
+    def _is_unknown(self, scene: Scene, device: Device, now: int) -> bool:
         return (
-            life.gone_ms is not None
-            or life.number in self._unheard_since_ms
-            or self._endable_ms.get((life.number, life.session)) == now
-            or now - (life.up_since_ms or now) < SETTLES_MS
-            or may_be_kicked(scene, life)
+            device.gone_ms is not None
+            or device.number in self._unannounced_since_ms
+            or self._endable_ms.get((device.number, device.session)) == now
+            or now - (device.up_since_ms or now) < SETTLES_MS
+            or may_be_kicked(scene, device)
         )
 
-    def _is_endable(self, scene: Scene, life: Life, now: int) -> bool:
-        weather, plan = scene.weather, scene.plan
+    def _is_endable(self, scene: Scene, device: Device, now: int) -> bool:
+        periods, plan = scene.periods, scene.plan
         knobs = plan.knobs
-        if life.up_since_ms is None:
+        if device.up_since_ms is None:
             return True
         least = min(knobs.grace_connection_ms, knobs.grace_gateway_ms) - knobs.gateway_beat_ms
-        unheard = self._unheard_since_ms.get(life.number)
-        if unheard is not None and now - unheard >= least:
+        unannounced_ms = self._unannounced_since_ms.get(device.number)
+        if unannounced_ms is not None and now - unannounced_ms >= least:
             return True
-        if weather.blackout_ms >= 0 and now - weather.blackout_ms <= plan.quiet_ms:
+        if periods.blackout_ms >= 0 and now - periods.blackout_ms <= plan.quiet_ms:
             return True
-        gateway = scene.gateway_of(life)
+        gateway = scene.gateway_of(device)
         if gateway is None:
             return False
-        # Who has not heard yet that a device went elsewhere may give up the gateway that it left.
-        known_by = gateway if unheard is None else self._heard_by.get(life.number, gateway)
+        # A worker that is unaware of the device's move may give up the previous gateway.
+        announced_by = (
+            gateway if unannounced_ms is None else self._announced_by.get(device.number, gateway)
+        )
         if any(
-            now - weather.doubted_ms.get(one, NEVER) <= GIVEN_UP_MS for one in (gateway, known_by)
+            now - periods.given_up_ms.get(one, NEVER) <= GIVEN_UP_MS
+            for one in (gateway, announced_by)
         ):
             return True
-        # Whoever comes where nobody can say what the user chose is hidden for that time.
-        is_dark = now - weather.dark_ms.get(gateway, NEVER) <= GIVEN_UP_MS
-        return is_dark and now - life.up_since_ms <= plan.quiet_ms
+        # A device that connects while its user's intent is unavailable stays invisible meanwhile.
+        was_unsynced = now - periods.unsynced_ms.get(gateway, NEVER) <= GIVEN_UP_MS
+        return was_unsynced and now - device.up_since_ms <= plan.quiet_ms
 
 
-def may_be_kicked(scene: Scene, life: Life) -> bool:
-    """Whether a kick may mean a device as it is now: its session began before that was done.
+def may_be_kicked(scene: Scene, device: Device) -> bool:
+    """Return whether a kick may apply to a device, which arrived before the kick completed.
 
-    Where gateways have had wrong clocks nobody can tell which was first.
+    If any gateway has had a wrong clock, the order is unknown and either is accepted.
     """
-    kicks = [kick for kick in scene.history.kicks if kick.user == life.persona.user]
+    kicks = [kick for kick in scene.history.kicks if kick.user == device.persona.user]
     if not kicks:
         return False
     wrong = any(map(scene.has_wrong_clock, filter(is_gateway, scene.plan.hosts)))
-    margin_ms = scene.plan.span_ms if wrong else _ACT_MS + 2 * scene.plan.knobs.drift_ms_max
-    return any(kick.may_mean(life, margin_ms=margin_ms) for kick in kicks)
+    margin_ms = scene.plan.span_ms if wrong else _COMMAND_MS + 2 * scene.plan.knobs.drift_ms_max
+    return any(kick.may_target(device, margin_ms=margin_ms) for kick in kicks)
 
 
-def is_heard_everywhere(scene: Scene, gateway: NodeName) -> bool:
-    """Whether neither the gateway nor a home of it is parted from any worker, nor refused."""
+def reaches_all_workers(scene: Scene, gateway: NodeName) -> bool:
+    """Return whether a gateway and its homes reach all workers, with no stamps refused."""
     homes = scene.homes_of(gateway)
     return not any(
-        one == gateway or one in homes for one, _ in scene.weather.parted_since_ms
+        one == gateway or one in homes for one, _ in scene.periods.separated_since_ms
     ) and not any(map(partial(_is_refused, scene), homes))
 
 
 def _is_refused(scene: Scene, worker: NodeName) -> bool:
-    """Whether some worker takes in nothing of this one, as its clock is too far ahead."""
+    """Return whether a worker's clock or stamps are so far ahead that a peer refuses them."""
     world, plan = scene.world, scene.plan
     latest: int = world.now_at(worker).wall
     for name, replica in scene.replicas():
@@ -181,47 +196,47 @@ def _is_refused(scene: Scene, worker: NodeName) -> bool:
     return any(world.now_at(other).wall < bound for other in filter(is_worker, plan.hosts))
 
 
-def _is_unheard_by(scene: Scene, reader: Life, life: Life) -> bool:
-    """Whether a device has come where no way leads to the reader's side of a cut.
+def _arrived_across_partition(scene: Scene, reader: Device, device: Device) -> bool:
+    """Return whether a device connected while partitioned from the reader's side.
 
-    What a user shows goes from replica to replica of the user's shard, and no other way.
+    A user's status travels only between the replicas of the user's shard.
     """
-    shard = scene.shard_of(f"default/user:{life.persona.user}")
+    shard = scene.shard_of(f"default/user:{device.persona.user}")
     workers = [name for name, replica in scene.replicas() if replica.shard == shard]
-    gateways = scene.gateway_of(reader), scene.gateway_of(life)
+    gateways = scene.gateway_of(reader), scene.gateway_of(device)
     homes, others = (
         set() if one is None else scene.homes_of(one) & set(workers) for one in gateways
     )
-    parted = scene.weather.parted_since_ms
+    separated = scene.periods.separated_since_ms
     near, side = list(homes), set(homes)
     while near:
         name = near.pop()
         found = [
             other
             for other in workers
-            if other not in side and not {(name, other), (other, name)} & parted.keys()
+            if other not in side and not {(name, other), (other, name)} & separated.keys()
         ]
         near += found
         side.update(found)
     if others & side:
         return False
-    # The sides are apart since the last link between them was lost.
+    # The partition began when the last link between the sides failed.
     since = [
         at_ms
-        for (one, other), at_ms in parted.items()
+        for (one, other), at_ms in separated.items()
         if is_worker(one) and (one in side) != (other in side)
     ]
-    return (life.up_since_ms or 0) >= max(since, default=0) - SETTLES_MS
+    return (device.up_since_ms or 0) >= max(since, default=0) - SETTLES_MS
 
 
-def _stand_in_calm(scene: Scene, reader: Life, life: Life, at_ms: int) -> bool:
-    """Whether both were there, and nothing the matter, for longer than news may take."""
-    began_ms = at_ms - _TOLD_MS
-    if scene.weather.calm_since_ms > began_ms:
+def _both_up_in_calm(scene: Scene, reader: Device, device: Device, at_ms: int) -> bool:
+    """Return whether both devices were up in a calm period for longer than any event's delay."""
+    began_ms = at_ms - _AFTEREFFECTS_MS
+    if scene.periods.calm_since_ms > began_ms:
         return False
-    # Whoever is cut off for good has no calm.
+    # Calm periods do not apply outside the core.
     names = scene.plan.hosts if scene.healed_ms is None else scene.plan.core
     return all(
         one.is_up and (one.up_since_ms or 0) <= began_ms and scene.gateway_of(one) in names
-        for one in (reader, life)
+        for one in (reader, device)
     )

@@ -1,7 +1,7 @@
-"""Whoever can be heard in any way is not in doubt, also while some links are cut.
+"""Checks that `unreachable` matches the actual connectivity during a partition.
 
-A cluster is more than the links that are left: what one worker hears it passes on. So a user whose
-gateway has a way to a watcher's, over whichever workers, is never shown as `unreachable` there.
+Workers relay what they receive. A user must therefore not appear as `unreachable` while any path of
+workers connects the user's gateway to the watcher's.
 """
 
 from __future__ import annotations
@@ -13,95 +13,97 @@ from typing import Final
 from presence_actors.core.ids import NodeId, NodeName, ShardId, name_of
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.vocabulary import Quality, UserStatus
-from presence_actors.sim.checks.event_checks import SHOWN, SPREAD_MS, was_invisible
+from presence_actors.sim.checks.event_checks import PRESENT_STATUSES, SPREAD_MS, was_invisible
 from presence_actors.sim.network import Pair
-from presence_actors.sim.plan import FaultKind, Temper
+from presence_actors.sim.plan import Behaviour, FaultKind
 from presence_actors.sim.scene import Scene
 from presence_actors.sim.workload import ROOMS
 
-__all__ = ["ReachMemory"]
+__all__ = ["ReachabilityCheckState"]
 
-#: Beside these, links are whole or cut, and stay so. What flaps may be whole whenever we look.
+#: The faults that leave each link steadily up or down. A flapping link may look up at every step.
 _CUTS: Final = (FaultKind.CUT, FaultKind.STAGED)
 
 
 @dataclass(slots=True)
-class ReachMemory:
-    """Since when the cluster has had the shape that it has: what is cut, and who lives."""
+class ReachabilityCheckState:
+    """The cluster's shape (partitioned pairs and live processes), and when it last changed."""
 
     shape: tuple[frozenset[Pair], frozenset[NodeId]] | None = None
     since_ms: int = 0
 
 
-def i7_nobody_is_in_doubt_who_can_be_heard(scene: Scene, memory: ReachMemory) -> Iterator[str]:
-    """No watcher sees a user as `unreachable` to whom there is a way, once that has shown."""
+def i7_connected_users_are_reachable(scene: Scene, state: ReachabilityCheckState) -> Iterator[str]:
+    """Check that, once the shape is stable, no user with a path to a watcher is `unreachable`."""
     shape, knobs, now = _shape_of(scene), scene.plan.knobs, scene.now_ms
-    if shape is None or shape != memory.shape:
-        memory.shape, memory.since_ms = shape, now
+    if shape is None or shape != state.shape:
+        state.shape, state.since_ms = shape, now
     least = 2 * knobs.unreachable_after_ms + knobs.gateway_lease_ms + SPREAD_MS
-    if shape is None or now - memory.since_ms < least:
+    if shape is None or now - state.since_ms < least:
         return
-    scene.judged += 1
-    doubts = [
+    scene.evaluated += 1
+    unreachable = [
         (watcher, user)
         for watcher in scene.watchers()
         if now - (watcher.up_since_ms or now) >= least
         for user, frame in watcher.client.machine.statuses.items()
         if frame.status == UserStatus.UNREACHABLE
-        # Where somebody cannot be heard, nobody can say of the invisible that they are offline.
+        # During a partition, invisible users are `unreachable`, like offline users.
         and not was_invisible(scene, user, now - least)
     ]
-    if not doubts:
+    if not unreachable:
         return
     cuts, _ = shape
     sides = _sides(scene, cuts, least)
-    for watcher, user in doubts:
+    for watcher, user in unreachable:
         shard, here = scene.shard_of(f"default/user:{user}"), scene.gateway_of(watcher)
         side = sides.get((here, shard))
-        for life in scene.history.of_user(user):
-            there = scene.gateway_of(life)
-            stands = life.is_up and now - (life.up_since_ms or now) >= least
-            if stands and side is not None and sides.get((there, shard)) == side:
+        for device in scene.history.of_user(user):
+            there = scene.gateway_of(device)
+            is_stable = device.is_up and now - (device.up_since_ms or now) >= least
+            if is_stable and side is not None and sides.get((there, shard)) == side:
                 yield (
-                    f"{watcher.name} at {here} sees {user} as unreachable, who is at {there}, "
-                    f"and there is a way; cut: {sorted(cuts)}"
+                    f"{watcher.name} at {here} sees {user} at {there} as unreachable, "
+                    f"but a path exists; blocked: {sorted(cuts)}"
                 )
                 break
 
 
-def i8_who_cannot_be_heard_is_in_doubt(scene: Scene, memory: ReachMemory) -> Iterator[str]:
-    """The mirror: through a cut nobody shows as there to whom there is no way.
+def i8_partitions_are_reported(scene: Scene, state: ReachabilityCheckState) -> Iterator[str]:
+    """Check that no user without a path to a watcher appears as present.
 
-    Nor does a room show as complete of which there is a replica on the other side.
+    A room must also not appear complete while one of its replicas is across the partition.
     """
     knobs, now = scene.plan.knobs, scene.now_ms
-    # A gateway that is silent alone has its lease and its grace.
+    # If only the gateway is silent, its lease and grace period must expire first.
     silence = max(knobs.unreachable_after_ms, knobs.grace_gateway_ms)
     least = knobs.unreachable_after_ms + silence + knobs.gateway_lease_ms + SPREAD_MS
-    if memory.shape is None or now - memory.since_ms < least or scene.healed_ms is not None:
+    if state.shape is None or now - state.since_ms < least or scene.healed_ms is not None:
         return
-    # Where something passes in one direction there is a way for that.
-    cuts = frozenset(pair for pair in memory.shape[0] if pair[::-1] in memory.shape[0])
+    # A link that works in one direction counts as a path.
+    cuts = frozenset(pair for pair in state.shape[0] if pair[::-1] in state.shape[0])
     if not cuts:
         return
     sides = _sides(scene, cuts, least)
-    ways = [_ways(scene, ShardId(index), cuts) for index in range(scene.plan.shards)]
+    components = [_components(scene, ShardId(index), cuts) for index in range(scene.plan.shards)]
     for watcher in scene.watchers():
         here = scene.gateway_of(watcher)
         if now - (watcher.up_since_ms or now) < least:
             continue
         for user, frame in watcher.client.machine.statuses.items():
             shard = scene.shard_of(f"default/user:{user}")
-            if frame.status in SHOWN and _are_all_apart(scene, user, (here, shard), sides, least):
-                yield f"{watcher.name} at {here} sees {user}, to whom there is no way: {frame}"
-        for room in ROOMS if watcher.persona.temper is Temper.WATCHER else ():
+            if frame.status in PRESENT_STATUSES and _are_all_apart(
+                scene, user, (here, shard), sides, least
+            ):
+                yield f"{watcher.name} at {here} sees {user}, but no path exists: {frame}"
+        for room in ROOMS if watcher.persona.behaviour is Behaviour.WATCHER else ():
             shard = scene.shard_of(f"default/{room}")
             side, view = sides.get((here, shard)), watcher.client.machine.view(room)
             if side is None:
                 continue
-            scene.judged += 1
-            if view.quality == Quality.COMPLETE and set(ways[shard].values()) != {side}:
-                yield f"{watcher.name} at {here} takes {room} for complete, and cut is {cuts}"
+            scene.evaluated += 1
+            if view.quality == Quality.COMPLETE and set(components[shard].values()) != {side}:
+                yield f"{watcher.name} at {here} sees {room} as complete; blocked: {cuts}"
 
 
 def _are_all_apart(
@@ -111,27 +113,27 @@ def _are_all_apart(
     sides: dict[tuple[NodeName | None, ShardId], int],
     least: int,
 ) -> bool:
-    """Whether each device of a user has been on another side than a reader's for long."""
+    """Return whether all of a user's devices have been across the partition for `least` ms."""
     (here, shard), now = place, scene.now_ms
-    lives = [
-        life
-        for life in scene.history.of_user(user)
-        if life.gone_ms is None or now - life.gone_ms < scene.plan.quiet_ms
+    devices = [
+        device
+        for device in scene.history.of_user(user)
+        if device.gone_ms is None or now - device.gone_ms < scene.plan.quiet_ms
     ]
-    if not lives or place not in sides:
+    if not devices or place not in sides:
         return False
-    scene.judged += 1
+    scene.evaluated += 1
     return all(
-        life.is_up
-        and now - (life.up_since_ms or now) >= least
-        and (there := scene.gateway_of(life)) != here
+        device.is_up
+        and now - (device.up_since_ms or now) >= least
+        and (there := scene.gateway_of(device)) != here
         and sides.get((there, shard), sides[place]) != sides[place]
-        for life in lives
+        for device in devices
     )
 
 
 def _shape_of(scene: Scene) -> tuple[frozenset[Pair], frozenset[NodeId]] | None:
-    """None while something else than a cut is the matter."""
+    """Return the cluster's shape; None during any fault other than a partition."""
     cuts, processes = scene.world.network.cuts, scene.world.processes.values()
     if (
         cuts is None
@@ -145,9 +147,9 @@ def _shape_of(scene: Scene) -> tuple[frozenset[Pair], frozenset[NodeId]] | None:
 def _sides(
     scene: Scene, cuts: frozenset[Pair], least_ms: int
 ) -> dict[tuple[NodeName | None, ShardId], int]:
-    """{(gateway, shard): the number of the replicas that hear each other, its home among them}."""
+    """Return {(gateway, shard): id of the connected component of the gateway's home}."""
     found: dict[tuple[NodeName | None, ShardId], int] = {}
-    ways = [_ways(scene, ShardId(index), cuts) for index in range(scene.plan.shards)]
+    components = [_components(scene, ShardId(index), cuts) for index in range(scene.plan.shards)]
     for name, process in scene.world.processes.items():
         if not process.alive or isinstance(process.machine, WorkerMachine):
             continue
@@ -155,13 +157,13 @@ def _sides(
             if one.since is None or scene.world.instant - one.since < least_ms or one.node is None:
                 continue
             home = name_of(one.node)
-            if home in ways[one.shard] and not {(name, home), (home, name)} & cuts:
-                found[name, one.shard] = ways[one.shard][home]
+            if home in components[one.shard] and not {(name, home), (home, name)} & cuts:
+                found[name, one.shard] = components[one.shard][home]
     return found
 
 
-def _ways(scene: Scene, shard: ShardId, cuts: frozenset[Pair]) -> dict[NodeName, int]:
-    """{worker with a replica that has caught up: the number of those that hear each other}."""
+def _components(scene: Scene, shard: ShardId, cuts: frozenset[Pair]) -> dict[NodeName, int]:
+    """Return {worker with a synced replica of the shard: id of its connected component}."""
     names = [name for name, one in scene.replicas() if one.shard == shard and one.is_ready]
     found: dict[NodeName, int] = {}
     for number, start in enumerate(names):

@@ -1,7 +1,6 @@
-"""Checkers that compare what watchers see with what is so, while nothing is the matter.
+"""Checks the local state of watchers against the ground truth during calm periods.
 
-Each yields a sentence for everything that is wrong. What is told of changes is judged in
-`reader_checks`; a change of which nobody ever hears shows only here.
+`event_checks` validates the events that arrive. Only these checks detect an event that is missing.
 """
 
 from __future__ import annotations
@@ -9,123 +8,130 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from presence_actors.sim.checks.end_checks import is_elsewhere
-from presence_actors.sim.checks.event_checks import ReaderMemory
-from presence_actors.sim.checks.ground_truth import is_in, settles_ms, shown_status
-from presence_actors.sim.history import Gone, Life
-from presence_actors.sim.plan import Temper
+from presence_actors.sim.checks.end_checks import is_outside_core
+from presence_actors.sim.checks.event_checks import EventCheckState
+from presence_actors.sim.checks.ground_truth import expected_status, is_in_room, settles_ms
+from presence_actors.sim.history import Device, Gone
+from presence_actors.sim.plan import Behaviour
 from presence_actors.sim.scene import Scene
 from presence_actors.sim.workload import ROOMS
 
 __all__: list[str] = []
 
-#: They look at everything that there is, so only now and then.
+#: Steps between these checks, which scan the whole state.
 _EACH_STEPS: Final = 4
 
 
-def i4_rooms_show_what_is_so(scene: Scene, memory: ReaderMemory) -> Iterator[str]:
-    """Whoever is in a room is seen there with what they said last, and nobody who left it."""
+def i4_rooms_match_ground_truth(scene: Scene, state: EventCheckState) -> Iterator[str]:
+    """Check that watchers see each room member with its last meta, and no former member."""
     until_ms = scene.now_ms - settles_ms(scene)
-    watchers = _onlookers(scene)
-    if scene.weather.calm_since_ms > until_ms or not watchers:
+    watchers = _room_watchers(scene)
+    if scene.periods.calm_since_ms > until_ms or not watchers:
         return
-    for life in scene.history.lives:
-        if not life.is_up or life.session is None:
+    for device in scene.history.devices:
+        if not device.is_up or device.session is None:
             continue
         for room in ROOMS:
-            there = is_in(scene, life, room, until_ms)
-            if there is None:
+            present = is_in_room(scene, device, room, until_ms)
+            if present is None:
                 continue
-            scene.judged += 1
-            ref = memory.ref_of(room, life.persona.user, life.session)
-            meta = life.client.machine.meta(room)
+            scene.evaluated += 1
+            ref = state.ref_of(room, device.persona.user, device.session)
+            meta = device.client.machine.meta(room)
             for watcher in watchers:
                 entry = watcher.client.machine.entries(room).get(ref)
-                if (entry is not None) != there:
-                    seen = "does not see" if there else "sees"
-                    yield f"{watcher.name} {seen} {life.name} in {room}: {entry}"
+                if (entry is not None) != present:
+                    verb = "does not see" if present else "sees"
+                    yield f"{watcher.name} {verb} {device.name} in {room}: {entry}"
                 elif entry is not None and entry.meta != meta:
-                    yield f"{watcher.name} sees {entry.meta} of {life.name} in {room}, not {meta}"
+                    yield f"{watcher.name} sees {entry.meta} of {device.name} in {room}, not {meta}"
 
 
-def i4_users_show_what_is_so(scene: Scene) -> Iterator[str]:
-    """Each watcher sees what a user has chosen, or else what the most available device shows."""
+def i4_statuses_match_ground_truth(scene: Scene) -> Iterator[str]:
+    """Check that watchers see each user's intent, or else the combined status of the devices."""
     until_ms = scene.now_ms - settles_ms(scene)
-    # Those who die for good as the core heals are silent for a while.
-    calm_since_ms = max(scene.weather.calm_since_ms, scene.healed_ms or 0)
+    # Processes killed at the heal cause a period of silence.
+    calm_since_ms = max(scene.periods.calm_since_ms, scene.healed_ms or 0)
     if scene.steps % _EACH_STEPS or calm_since_ms > until_ms:
         return
-    words: dict[str, str | None] = {}
+    expected_by_user: dict[str, str | None] = {}
     for watcher in scene.watchers():
         if (watcher.up_since_ms or scene.now_ms) > until_ms:
             continue
         for user, frame in watcher.client.machine.statuses.items():
-            if user not in words:
-                words[user] = shown_status(scene, user, until_ms)
-            word = words[user]
-            if word is not None:
-                scene.judged += 1
-                if frame.status != word:
-                    yield f"{watcher.name} sees {user}, who is {word}: {frame}"
+            if user not in expected_by_user:
+                expected_by_user[user] = expected_status(scene, user, until_ms)
+            expected = expected_by_user[user]
+            if expected is not None:
+                scene.evaluated += 1
+                if frame.status != expected:
+                    yield f"{watcher.name} should see {user} as {expected}: {frame}"
 
 
-def i8_sessions_go_with_their_grace(scene: Scene, memory: ReaderMemory) -> Iterator[str]:
-    """No ghosts in rooms, whether or not the user has come back with another session."""
+def i8_expired_sessions_leave_rooms(scene: Scene, state: EventCheckState) -> Iterator[str]:
+    """Check that expired sessions leave their rooms, even if the user has another session."""
     least = settles_ms(scene)
-    watchers = _onlookers(scene)
+    watchers = _room_watchers(scene)
     if scene.calm_ms < least or not watchers:
         return
-    for life in scene.history.lives:
-        went_ms = life.gone_ms if life.gone_ms is not None else life.down_since_ms
-        if went_ms is None or went_ms < scene.weather.calm_since_ms or life.session is None:
+    for device in scene.history.devices:
+        departed_ms = device.gone_ms if device.gone_ms is not None else device.down_since_ms
+        if (
+            departed_ms is None
+            or departed_ms < scene.periods.calm_since_ms
+            or device.session is None
+        ):
             continue
-        if scene.now_ms - went_ms < least + _lasts_ms(scene, life) or is_elsewhere(scene, life):
+        if scene.now_ms - departed_ms < least + _lasts_ms(scene, device) or is_outside_core(
+            scene, device
+        ):
             continue
-        scene.judged += 1
+        scene.evaluated += 1
         for room in ROOMS:
-            ref = memory.ref_of(room, life.persona.user, life.session)
+            ref = state.ref_of(room, device.persona.user, device.session)
             for watcher in watchers:
                 machine = watcher.client.machine
                 if ref in machine.entries(room) and ref not in machine.view(room).unreachable:
-                    yield f"{watcher.name} sees {life.name} in {room}, who went at {went_ms}"
+                    yield f"{watcher.name} sees {device.name} in {room}, gone since {departed_ms}"
 
 
-def i10_what_is_told_adds_up(scene: Scene, memory: ReaderMemory) -> Iterator[str]:
-    """Whoever goes by the events alone has the same picture as the client itself."""
+def i10_events_match_local_state(scene: Scene, state: EventCheckState) -> Iterator[str]:
+    """Check that replaying a client's events reproduces its local state."""
     if scene.steps % _EACH_STEPS:
         return
-    told: dict[int, set[str]] = {}
-    for number, ref in memory.joined_ms:
-        told.setdefault(number, set()).add(ref)
-    for watcher in scene.history.lives:
+    from_events: dict[int, set[str]] = {}
+    for number, ref in state.joined_ms:
+        from_events.setdefault(number, set()).add(ref)
+    for watcher in scene.history.devices:
         if not watcher.persona.watches or watcher.gone_ms is not None:
             continue
-        scene.judged += 1
+        scene.evaluated += 1
         machine = watcher.client.machine
         shown = {ref for room in ROOMS for ref in machine.entries(room)}
-        if shown != told.get(watcher.number, set()):
-            wrong = sorted(shown ^ told.get(watcher.number, set()))
-            yield f"{watcher.name} was told of entries {wrong} otherwise than the picture has them"
+        if shown != from_events.get(watcher.number, set()):
+            wrong = sorted(shown ^ from_events.get(watcher.number, set()))
+            yield f"{watcher.name}: events and local state differ in entries {wrong}"
         for user, frame in machine.statuses.items():
-            status = memory.statuses.get((watcher.number, user))
+            status = state.statuses.get((watcher.number, user))
             if status != frame.status:
-                yield f"{watcher.name} was told that {user} is {status}, and has {frame}"
+                yield f"{watcher.name} last received {status} for {user}, but has {frame}"
 
 
-def _onlookers(scene: Scene) -> list[Life]:
-    """Those who watch all rooms, and have done so for long enough; now and then."""
+def _room_watchers(scene: Scene) -> list[Device]:
+    """Return the watchers of all rooms that have been up long enough; none on skipped steps."""
     since_ms = scene.now_ms - settles_ms(scene)
     return [
-        life
-        for life in (scene.watchers() if scene.steps % _EACH_STEPS == 0 else ())
-        if life.persona.temper is Temper.WATCHER and (life.up_since_ms or scene.now_ms) <= since_ms
+        device
+        for device in (scene.watchers() if scene.steps % _EACH_STEPS == 0 else ())
+        if device.persona.behaviour is Behaviour.WATCHER
+        and (device.up_since_ms or scene.now_ms) <= since_ms
     ]
 
 
-def _lasts_ms(scene: Scene, life: Life) -> int:
-    """How long a session outlives its device."""
+def _lasts_ms(scene: Scene, device: Device) -> int:
+    """Return how long a session outlives its device."""
     knobs = scene.plan.knobs
-    if life.gone is Gone.BYE:
+    if device.gone is Gone.BYE:
         return 0
-    # Nobody hears that a device has fallen asleep; it may have woken up since, or vanished.
+    # A sleeping device is detected only by its lease. It may have woken or vanished since.
     return knobs.client_lease_ms + knobs.grace_connection_ms
