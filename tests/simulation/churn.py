@@ -1,12 +1,12 @@
-"""Random runs of a whole cluster, and what must be true of each of them.
+"""Runs a whole cluster under random churn and checks its invariants.
 
-A run has two phases. In the first one anything may break: people come, go, change, freeze; links
-are cut, lose and repeat; processes die and start again. In the second everything that can heal
-heals, nothing new happens, and after a quiet time all replicas agree, every watcher shows exactly
-who is there, and nothing is pending.
+A run has two phases. In the first, anything may break: clients join, leave, change and freeze;
+links are partitioned, and lose and duplicate frames; processes die and restart. In the second, all
+faults heal and nothing new happens. After a quiet period all replicas must agree, every watcher
+must show exactly the users present, and no request may be pending.
 
-The horizon is so short that ends are forgotten in each run, and in half of the runs some are cut
-off for longer than it.
+The horizon is so short that every run drops tombstones. Half of the runs include a partition that
+outlasts the horizon.
 """
 
 from __future__ import annotations
@@ -45,25 +45,25 @@ from presence_actors.sim.network import Faults
 from presence_actors.sim.world import Client, World
 from tests.simulation.short_knobs import HORIZON_KNOBS, KNOBS
 
-__all__ = ["Recipe", "Swarm", "Wrong"]
+__all__ = ["CheckFailed", "Recipe", "Swarm"]
 
 ROOMS: Final = ("room:a", "room:b", "room:c")
 USERS: Final = tuple(f"user{number}" for number in range(7))
 REASONS: Final = ("left", "timeout", "replaced", "gateway_lost", REASON_UNKNOWN)
-_PEOPLE_MAX: Final = 12
+_CLIENTS_MAX: Final = 12
 _CHURN_MS: Final = 9_000
 _STEP_MS: Final = 250
-#: All leases, graces and silences in a row, and a little.
+#: Slightly more than all leases, grace periods and silence timeouts in sequence.
 _QUIET_MS: Final = 16_000
 
 
-class Wrong(AssertionError):
-    """What must be true is not; the recipe to see it again comes first."""
+class CheckFailed(AssertionError):
+    """A failed check. The message begins with the command that reproduces it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Recipe:
-    """What decides a run, and how to see it again."""
+    """The seed of a run. Prints as the command that reproduces the run."""
 
     seed: int
 
@@ -72,8 +72,8 @@ class Recipe:
 
 
 @dataclass(slots=True)
-class _Chances:
-    """What may happen in one run; drawn from the seed, so that runs differ in kind."""
+class _EnabledFaults:
+    """The faults enabled in one run, drawn from the seed so that runs differ in kind."""
 
     cuts: bool
     worker_deaths: bool
@@ -81,9 +81,9 @@ class _Chances:
     pauses: bool
     skew: bool
     faults: bool
-    #: Cuts shorter than what replicas bear of a silent gateway: nobody may look offline then.
+    #: Partitions end before replicas give up on a silent gateway, so no user may appear offline.
     short_cuts: bool
-    #: A cut of more than the horizon, in which life goes on on both sides.
+    #: One partition outlasts the horizon, with activity on both sides.
     away: bool
 
 
@@ -94,20 +94,20 @@ class Swarm:
     recipe: Recipe
     world: World = field(init=False)
     random: Random = field(init=False)
-    chances: _Chances = field(init=False)
+    enabled: _EnabledFaults = field(init=False)
     watchers: list[Client] = field(default_factory=list)
-    people: list[Client] = field(default_factory=list)
-    #: People whom nothing befalls but what befalls the cluster.
+    clients: list[Client] = field(default_factory=list)
+    #: Clients that stay unchanged and are affected only by faults of the cluster.
     steady: list[Client] = field(default_factory=list)
     log: list[str] = field(default_factory=list)
-    #: When each death may be followed by the next.
-    _calm_at: int = 0
+    #: The earliest time at which the next process may die.
+    _next_death_at: int = 0
     _cut_until: int = 0
 
     def __post_init__(self) -> None:
         self.random = Random(self.recipe.seed)
         draw = self.random.random
-        self.chances = _Chances(
+        self.enabled = _EnabledFaults(
             cuts=draw() < 0.7,
             worker_deaths=draw() < 0.5,
             gateway_deaths=draw() < 0.4,
@@ -131,19 +131,19 @@ class Swarm:
     # The run.
 
     def run(self) -> None:
-        """Both phases; raises `Wrong` at the first thing that is."""
+        """Run both phases. Raise `CheckFailed` at the first violation."""
         self._begin()
-        if self.chances.skew:
+        if self.enabled.skew:
             for name in sorted(self.world.processes):
                 self.world.set_clock(name, ahead_ms=self.random.randrange(KNOBS.drift_ms_max - 100))
-        if self.chances.faults:
+        if self.enabled.faults:
             self.world.set_faults(Faults(loss=0.03, duplication=0.05, delay=0.05, delay_ms=120))
         self._churn(_CHURN_MS)
-        if self.chances.away:
-            self._go_away()
+        if self.enabled.away:
+            self._partition_beyond_horizon()
         self.world.set_faults(Faults())
         self.world.heal()
-        self._say("heals")
+        self._log("heals")
         self.world.run(_QUIET_MS)
         self._check_always()
         self._check_end()
@@ -155,18 +155,18 @@ class Swarm:
             self._act()
             self._check_always()
 
-    def _go_away(self) -> None:
-        """Some are cut off for more than the horizon, perhaps for longer than ends are kept."""
-        # By then the last of the shorter cuts has healed, and whoever started anew has filled
-        # itself. Nobody starts anew in this cut: it could reach no peer, and what people chose
-        # would be lost with its memory, as the documents say.
+    def _partition_beyond_horizon(self) -> None:
+        """Partition the cluster beyond the horizon, possibly beyond tombstone retention."""
+        # Wait until the last short partition has healed and restarted workers have synced. No
+        # worker restarts during this partition. Otherwise it might reach no peer, and intents would
+        # be lost with its memory, which is a documented limit.
         self.world.run(max(0, self._cut_until - self.world.elapsed_ms) + 3_000)
-        self.chances.worker_deaths = False
+        self.enabled.worker_deaths = False
         names = sorted(self.world.processes)
         left = [name for name in names if self.random.random() < 0.4]
         right = [name for name in names if name not in left]
         span = int(HORIZON_KNOBS.horizon_ms * self.random.uniform(1.05, 2.2))
-        self._say(f"cut {left} | {right} for {span}")
+        self._log(f"cut {left} | {right} for {span}")
         self.world.cut(left, right)
         self._cut_until = self.world.elapsed_ms + span + 1_000
         self._churn(span)
@@ -191,14 +191,14 @@ class Swarm:
         order = self.random.sample(range(count), count)
         device = self.random.choice(["desktop", "mobile"])
         client = self.world.client(user, gateways=order, device=device)
-        self.people.append(client)
-        self._say(f"{user} arrives ({len(self.people) - 1}) at g{order[0]}")
+        self.clients.append(client)
+        self._log(f"{user} arrives ({len(self.clients) - 1}) at g{order[0]}")
         return client
 
-    def _say(self, what: str) -> None:
+    def _log(self, what: str) -> None:
         self.log.append(f"{self.world.elapsed_ms:6} {what}")
 
-    # What happens.
+    # Actions.
 
     def _act(self) -> None:
         actions: list[tuple[int, Callable[[], None]]] = [
@@ -214,85 +214,85 @@ class Swarm:
             (2, self._act_vanish),
             (2, self._act_bye),
         ]
-        if self.chances.cuts:
+        if self.enabled.cuts:
             actions.append((5, self._act_cut))
-        if self.chances.worker_deaths:
+        if self.enabled.worker_deaths:
             actions.append((2, self._act_worker_death))
-        if self.chances.pauses:
+        if self.enabled.pauses:
             actions.append((2, self._act_pause))
-        if self.chances.gateway_deaths:
+        if self.enabled.gateway_deaths:
             actions.append((2, self._act_gateway_death))
         weights = [weight for weight, _ in actions]
         (action,) = self.random.choices([act for _, act in actions], weights)
         action()
 
-    def _someone(self) -> Client | None:
+    def _random_client(self) -> Client | None:
         able = [
             client
-            for client in self.people
+            for client in self.clients
             if client not in self.steady and not client.frozen and _is_up(client)
         ]
         return self.random.choice(able) if able else None
 
     def _act_arrive(self) -> None:
-        if sum(_is_up(client) for client in self.people) < _PEOPLE_MAX:
+        if sum(_is_up(client) for client in self.clients) < _CLIENTS_MAX:
             client = self._arrive(self.random.choice(USERS[2:]))
             client.ask(Set(topic=self.random.choice(ROOMS), meta={"n": self.random.randrange(9)}))
 
     def _act_join(self) -> None:
-        if (client := self._someone()) is not None:
+        if (client := self._random_client()) is not None:
             room, number = self.random.choice(ROOMS), self.random.randrange(9)
-            self._say(f"{self._name(client)} joins {room}")
+            self._log(f"{self._name(client)} joins {room}")
             client.ask(Set(topic=room, meta={"n": number}))
 
     def _act_leave_room(self) -> None:
-        if (client := self._someone()) is not None:
+        if (client := self._random_client()) is not None:
             room = self.random.choice(ROOMS)
-            self._say(f"{self._name(client)} leaves {room}")
+            self._log(f"{self._name(client)} leaves {room}")
             client.ask(Unset(topic=room))
 
     def _act_change(self) -> None:
-        if (client := self._someone()) is not None:
+        if (client := self._random_client()) is not None:
             room = self.random.choice(ROOMS)
             client.ask(Patch(topic=room, meta={"p": self.random.randrange(9)}))
 
     def _act_status(self) -> None:
-        if (client := self._someone()) is not None:
+        if (client := self._random_client()) is not None:
             client.ask(Set(status=self.random.choice(["online", "away", "dnd"])))
 
     def _act_intent(self) -> None:
-        if (client := self._someone()) is not None:
+        if (client := self._random_client()) is not None:
             status = self.random.choice(["", "dnd", "invisible", "invisible"])
             span = self.random.choice([None, None, 500, 3_000])
-            self._say(f"{self._name(client)} chooses {status!r} for {span}")
+            self._log(f"{self._name(client)} chooses {status!r} for {span}")
             until = None if span is None else self.world.now.wall + span
             client.ask(Intent(status=status, until=until))
 
     def _act_drop(self) -> None:
-        if (client := self._someone()) is not None:
-            self._say(f"{self._name(client)} is dropped")
+        if (client := self._random_client()) is not None:
+            self._log(f"{self._name(client)} is dropped")
             self.world.drop(client)
 
     def _act_freeze(self) -> None:
-        if (client := self._someone()) is not None:
-            self._say(f"{self._name(client)} freezes")
+        if (client := self._random_client()) is not None:
+            self._log(f"{self._name(client)} freezes")
             client.freeze()
 
     def _act_thaw(self) -> None:
-        frozen = [client for client in self.people if client.frozen and not client.closed]
+        frozen = [client for client in self.clients if client.frozen and not client.closed]
         if frozen:
             client = self.random.choice(frozen)
-            self._say(f"{self._name(client)} thaws")
+            self._log(f"{self._name(client)} thaws")
             client.thaw()
 
     def _act_vanish(self) -> None:
-        if (client := self._someone()) is not None:
-            self._say(f"{self._name(client)} vanishes")
+        if (client := self._random_client()) is not None:
+            self._log(f"{self._name(client)} vanishes")
             client.vanish()
 
     def _act_bye(self) -> None:
-        if (client := self._someone()) is not None:
-            self._say(f"{self._name(client)} says bye")
+        if (client := self._random_client()) is not None:
+            self._log(f"{self._name(client)} says bye")
             client.ask(Bye())
 
     def _act_cut(self) -> None:
@@ -302,29 +302,29 @@ class Swarm:
         left = [name for name in names if self.random.random() < 0.4]
         right = [name for name in names if name not in left]
         one_way = self.random.random() < 0.3
-        longest = 1_500 if self.chances.short_cuts else 6_000
+        longest = 1_500 if self.enabled.short_cuts else 6_000
         span = self.random.randrange(100, longest)
-        self._say(f"cut {left} | {right} one_way={one_way} for {span}")
+        self._log(f"cut {left} | {right} one_way={one_way} for {span}")
         self.world.cut(left, right, one_way=one_way)
         self._cut_until = self.world.elapsed_ms + span
         self.world.at(Instant(self.world.instant + span), self.world.heal)
 
     def _act_worker_death(self) -> None:
-        if self.world.elapsed_ms < self._calm_at:
+        if self.world.elapsed_ms < self._next_death_at:
             return
         name = NodeName(f"a/w{self.random.randrange(3)}")
         after = self.random.choice([50, 500, 1_500])
-        self._calm_at = self.world.elapsed_ms + after + 3_000
-        self._say(f"{name} dies for {after}")
+        self._next_death_at = self.world.elapsed_ms + after + 3_000
+        self._log(f"{name} dies for {after}")
         self.world.kill(name, restart_after_ms=after)
 
     def _act_gateway_death(self) -> None:
-        if self.world.elapsed_ms < self._calm_at:
+        if self.world.elapsed_ms < self._next_death_at:
             return
         name = NodeName(f"a/g{self.random.randrange(self.world.config.gateways)}")
         after = self.random.choice([50, 500, 4_000])
-        self._calm_at = self.world.elapsed_ms + after + 3_000
-        self._say(f"{name} dies for {after}")
+        self._next_death_at = self.world.elapsed_ms + after + 3_000
+        self._log(f"{name} dies for {after}")
         self.world.kill(name, restart_after_ms=after)
 
     def _act_pause(self) -> None:
@@ -333,14 +333,14 @@ class Swarm:
             return
         name = self.random.choice(sorted(running))
         span = self.random.randrange(100, 1_800)
-        self._say(f"{name} pauses for {span}")
+        self._log(f"{name} pauses for {span}")
         self.world.pause(name)
         self.world.at(Instant(self.world.instant + span), lambda: self.world.resume(name))
 
     def _name(self, client: Client) -> str:
-        return f"{client.name}({self.people.index(client)})"
+        return f"{client.name}({self.clients.index(client)})"
 
-    # What must be true.
+    # Checks.
 
     def _check_always(self) -> None:
         for shard in range(self.world.config.shards):
@@ -349,9 +349,9 @@ class Swarm:
                 presence = replica.maps()[PRESENCE]
                 if presence.columns.uncovered_count():
                     continue
-                rows = presence.canonical_bytes(ends_since=self._ends_since)
+                rows = presence.canonical_bytes(ends_since=self._tombstones_since)
                 known = seen.setdefault(presence.vector, rows)
-                self._demand(
+                self._require(
                     known == rows,
                     f"I1: shard {shard}: equal vectors, different rows",
                 )
@@ -360,14 +360,14 @@ class Swarm:
                 self._check_steady(watcher)
 
     @property
-    def _ends_since(self) -> Stamp:
-        """Tombstones that no replica may have dropped yet, whatever its clock says."""
+    def _tombstones_since(self) -> Stamp:
+        """The stamp from which every replica must still store tombstones, whatever its clock."""
         return pack_stamp(self.world.now.wall - HORIZON_KNOBS.horizon_ms, 0)
 
     @property
     def _may_not_look_offline(self) -> bool:
-        return not (self.chances.gateway_deaths or self.chances.away) and (
-            self.chances.short_cuts or not self.chances.cuts
+        return not (self.enabled.gateway_deaths or self.enabled.away) and (
+            self.enabled.short_cuts or not self.enabled.cuts
         )
 
     def _check_steady(self, watcher: Client) -> None:
@@ -392,9 +392,9 @@ class Swarm:
         for shard in range(self.world.config.shards):
             for replica in self._replicas(ShardId(shard)):
                 for row in replica.maps()[PRESENCE].live_rows():
-                    self._demand(row.key in there, f"ghost in shard {shard}: {row}")
+                    self._require(row.key in there, f"ghost in shard {shard}: {row}")
         for watcher in (*self.watchers, *self._up()):
-            self._demand(
+            self._require(
                 watcher.machine.inspect().pending == 0,
                 f"{watcher.name} waits for {watcher.machine.inspect().pending} answers",
             )
@@ -404,27 +404,27 @@ class Swarm:
     def _check_replicas_equal(self) -> None:
         for shard in range(self.world.config.shards):
             for which in (PRESENCE, DURABLE):
-                since = self._ends_since if which == PRESENCE else None
+                since = self._tombstones_since if which == PRESENCE else None
                 states = {
                     replica.maps()[which].canonical_bytes(ends_since=since)
                     for replica in self._replicas(ShardId(shard))
                 }
-                self._demand(len(states) == 1, f"I2: shard {shard} map {which} differs")
+                self._require(len(states) == 1, f"I2: shard {shard} map {which} differs")
 
     def _check_reasons(self) -> None:
         for watcher in self.watchers:
             for at, event in watcher.told:
                 if isinstance(event, LeaveHappened):
-                    self._demand(
+                    self._require(
                         event.reason in REASONS, f"{watcher.name} at {at}: reason {event.reason!r}"
                     )
 
     def _truth(self) -> dict[tuple[str, str, str], Client]:
-        """Every entry that is there, by key."""
+        """Return the entries that should exist, by key."""
         there: dict[tuple[str, str, str], Client] = {}
         for client in (*self._up(), *self.watchers):
             view = client.machine.inspect()
-            self._demand(view.phase == Phase.STANDING, f"{client.name} is {view.phase}")
+            self._require(view.phase == Phase.STANDING, f"{client.name} is {view.phase}")
             session = str(view.session)
             there[(f"default/user:{client.name}", client.name, session)] = client
             for room in view.rooms:
@@ -432,11 +432,11 @@ class Swarm:
         return there
 
     def _up(self) -> Iterator[Client]:
-        return (client for client in self.people if _is_up(client) and not client.frozen)
+        return (client for client in self.clients if _is_up(client) and not client.frozen)
 
     def _check_watcher(self, watcher: Client, there: dict[tuple[str, str, str], Client]) -> None:
         machine = watcher.machine
-        hidden = self._hidden_users()
+        invisible = self._invisible_users()
         for room in ROOMS:
             expected = {
                 entry_ref(key): (
@@ -445,38 +445,38 @@ class Swarm:
                     client.machine._requests.status,
                 )
                 for key, client in there.items()
-                if key[0] == f"default/{room}" and client.name not in hidden
+                if key[0] == f"default/{room}" and client.name not in invisible
             }
             shown = {
                 ref: (entry.key, entry.meta, entry.status)
                 for ref, entry in machine.entries(room).items()
             }
-            self._demand(shown == expected, f"{watcher.name} {room}: {shown} is not {expected}")
-            self._demand(
+            self._require(shown == expected, f"{watcher.name} {room}: {shown} is not {expected}")
+            self._require(
                 machine.view(room).quality == Quality.COMPLETE,
                 f"{watcher.name} {room}: {machine.view(room)}",
             )
         for user in USERS:
             frame = machine.statuses.get(user)
-            self._demand(frame is not None, f"{watcher.name} knows nothing of {user}")
+            self._require(frame is not None, f"{watcher.name} has no status for {user}")
             if frame is not None:
-                self._check_status(watcher, frame, hidden, there)
+                self._check_status(watcher, frame, invisible, there)
 
     def _check_status(
         self,
         watcher: Client,
         frame: StatusFrame,
-        hidden: set[str],
+        invisible: set[str],
         there: dict[tuple[str, str, str], Client],
     ) -> None:
         present = any(key[0] == f"default/user:{frame.user}" for key in there)
-        if frame.user in hidden or not present:
+        if frame.user in invisible or not present:
             fits = frame.status == UserStatus.OFFLINE
         else:
             fits = frame.status in (UserStatus.ONLINE, UserStatus.AWAY, UserStatus.DND)
-        self._demand(fits, f"{watcher.name}: {frame}, hidden={hidden}, present={present}")
+        self._require(fits, f"{watcher.name}: {frame}, invisible={invisible}, present={present}")
 
-    def _hidden_users(self) -> set[str]:
+    def _invisible_users(self) -> set[str]:
         wall = self.world.now.wall
         return {
             row.key[1]
@@ -492,13 +492,13 @@ class Swarm:
             if replica is not None:
                 yield replica
 
-    def _demand(self, fact: bool, words: str) -> None:
+    def _require(self, fact: bool, message: str) -> None:
         if not fact:
-            self._fail(words)
+            self._fail(message)
 
-    def _fail(self, words: str) -> None:
+    def _fail(self, message: str) -> None:
         screen = "\n".join(self.log[-60:])
-        raise Wrong(f"{self.recipe}\n{self.chances}\n{screen}\n{words}")
+        raise CheckFailed(f"{self.recipe}\n{self.enabled}\n{screen}\n{message}")
 
 
 def _is_up(client: Client) -> bool:
@@ -506,13 +506,13 @@ def _is_up(client: Client) -> bool:
 
 
 def main(first: int, last: int) -> int:
-    """Runs these seeds; how many of them went wrong."""
+    """Run the seeds `first` to `last` and return the number of failures."""
     wrong = 0
     for seed in range(first, last + 1):
         try:
             Swarm(Recipe(seed)).run()
             verdict = "right"
-        except (Wrong, InvariantBroken) as error:
+        except (CheckFailed, InvariantBroken) as error:
             wrong += 1
             verdict = f"WRONG\n{error}"
         sys.stdout.write(f"{seed} {verdict}\n")

@@ -1,4 +1,4 @@
-"""What a watcher was told, event by event: whether each could be so after those before it."""
+"""Checks that each event a watcher receives is consistent with the events before it."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from presence_actors.core.vocabulary import Entry, StatusFrame
 from presence_actors.sim.world import Client
 from tests.simulation.short_knobs import KNOBS
 
-__all__ = ["LATE_MS", "Parted", "Watcher", "number_of"]
+__all__ = ["LATE_MS", "Departures", "Watcher", "number_of"]
 
-#: Who became invisible while a watcher was away is gone for it within this: idle replicas have
-#: promised then.
+#: The bound for a watcher to drop a user that turned invisible while the watcher was disconnected.
+#: Idle replicas have sent a promise by then.
 LATE_MS: Final = 2 * KNOBS.drift_ms_max + KNOBS.unreachable_after_ms + 1_500
 
 
 @dataclass(slots=True)
-class Parted:
-    """What explains a leave: when an entry ended last, and when somebody last hid or came out."""
+class Departures:
+    """The times that justify a leave: when each entry last ended, or user changed visibility."""
 
     gone_at: dict[str, int] = field(default_factory=dict)
     hid_at: dict[str, int] = field(default_factory=dict)
@@ -33,68 +33,72 @@ class Parted:
 
 @dataclass(slots=True)
 class Watcher:
-    """A watcher, and what it was told so far."""
+    """A watching client and the state built from its events so far."""
 
     client: Client
-    #: How many of its events were judged.
-    judged: int = 0
+    #: The number of events already checked.
+    checked: int = 0
     shown: set[str] = field(default_factory=set)
-    #: The newest number of each entry that was ever told.
+    #: The highest version number received for each entry.
     newest: dict[str, int] = field(default_factory=dict)
     joined_at: dict[str, int] = field(default_factory=dict)
     texts: dict[str, int] = field(default_factory=dict)
     statuses: dict[str, object] = field(default_factory=dict)
-    #: Cursors of earlier times, by room.
+    #: Earlier cursors, by room.
     cursors: dict[str, list[str]] = field(default_factory=dict)
 
-    def doubled(self, event: Presence, at: int, parted: Parted) -> str:
-        """What is wrong with an event that came then; empty if nothing is."""
+    def check_event(self, event: Presence, at: int, departures: Departures) -> str:
+        """Record an event received at `at`. Return what is wrong with it, or an empty string."""
         match event:
             case JoinHappened(entry=entry):
                 if entry.ref in self.shown:
-                    return "joins once more"
+                    return "duplicate join"
                 self.joined_at[entry.ref] = at
-                hid = at - parted.hid_at.get(entry.key, -LATE_MS) < LATE_MS
-                return self._older(entry, least=0 if hid else 1)
+                hid = at - departures.hid_at.get(entry.key, -LATE_MS) < LATE_MS
+                return self._check_version(entry, least=0 if hid else 1)
             case UpdateHappened(entry=entry, previous=previous):
                 if entry.ref not in self.shown:
-                    return "changes, and never joined"
-                # Only who hides takes a choice back.
-                goes_back = previous.intent and not entry.intent and entry.key not in parted.hid_at
+                    return "update without a join"
+                # In these trials only a user that toggles invisibility clears an intent.
+                goes_back = (
+                    previous.intent and not entry.intent and entry.key not in departures.hid_at
+                )
                 is_same = entry.intent == previous.intent
-                return self._older(entry, least=int(is_same or bool(goes_back)))
+                return self._check_version(entry, least=int(is_same or bool(goes_back)))
             case LeaveHappened(entry=entry):
                 if entry.ref not in self.shown:
-                    return "leaves, and was not there"
+                    return "leave without a join"
                 self.shown.discard(entry.ref)
-                gone = max(parted.gone_at.get(entry.ref, -1), parted.hid_at.get(entry.key, -1))
+                gone = max(
+                    departures.gone_at.get(entry.ref, -1), departures.hid_at.get(entry.key, -1)
+                )
                 if gone < self.joined_at[entry.ref] - LATE_MS:
-                    return "leaves, and did not go"
+                    return "leave of an entry that has not ended"
             case StatusHappened(status=frame):
-                return self._shown_again(frame)
+                return self._check_status(frame)
             case _:
                 pass
         return ""
 
-    def _shown_again(self, frame: StatusFrame) -> str:
+    def _check_status(self, frame: StatusFrame) -> str:
         before = self.texts.get(frame.user, 0)
         number = int(frame.text or before)
         self.texts[frame.user] = max(before, number)
         shown = (frame.status, frame.devices, frame.text, frame.last_seen)
         if shown == self.statuses.get(frame.user):
-            return "shows what it showed before"
+            return "duplicate status"
         self.statuses[frame.user] = shown
-        return "chooses what it chose before" if number < before else ""
+        return "intent older than the previous one" if number < before else ""
 
-    def _older(self, entry: Entry, *, least: int) -> str:
+    def _check_version(self, entry: Entry, *, least: int) -> str:
         before, number = self.newest.get(entry.ref, 0), number_of(entry.meta)
         self.shown.add(entry.ref)
         self.newest[entry.ref] = max(number, before)
-        return f"was {before} already" if number < before + least else ""
+        return f"version {before} was already received" if number < before + least else ""
 
 
 def number_of(meta: dict[str, object]) -> int:
-    """The number that an entry shows."""
+    """Return the version number in an entry's meta."""
     number = meta["n"]
     assert isinstance(number, int)
     return number

@@ -1,4 +1,4 @@
-"""Phoenix clients in the simulated world: dialogs, and what the stock client would make of them."""
+"""Simulates stock Phoenix clients: their dialogs and the presence state that they build."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ from tests.simulation.steering import ROOM, G
 __all__ = ["Guest", "GuestWorld"]
 
 _NAMESPACE: Final = Namespace("default")
-#: What a stock client waits for its first attempts.
-_BACK_MS: Final = 50
+#: The reconnect delay of a stock client on its first attempts.
+_RECONNECT_MS: Final = 50
 
 Metas = list[dict[str, Any]]
 
 
 class GuestWorld(World):
-    """A world that guests may enter, too."""
+    """A world that also accepts guests."""
 
     def __init__(self, *, workers: int = 2, gateways: int = 2, seed: int = 1) -> None:
         super().__init__(
@@ -47,13 +47,13 @@ class GuestWorld(World):
         self.run(600)
 
     def enter(self, guest: Guest, gateway: NodeName) -> tuple[Process, ConnectionId]:
-        """A guest has a connection."""
+        """Open a connection from a guest to a gateway."""
         connection = ConnectionId(next(self._guest_connections))
         self.guests[connection] = guest
         return self.processes[gateway], connection
 
     def kill(self, name: NodeName, *, restart_after_ms: int | None) -> None:
-        """The guests of a gateway lose their connections with it."""
+        """Kill a process and disconnect its guests."""
         super().kill(name, restart_after_ms=restart_after_ms)
         self.rooms.pop(name, None)
         for guest in [guest for guest in self.guests.values() if guest.gateway == name]:
@@ -76,18 +76,18 @@ class GuestWorld(World):
 
 
 class Guest:
-    """One tab with a stock Phoenix client: comes back by itself, and remembers what it saw.
+    """One tab with a stock Phoenix client. Reconnects automatically and records its events.
 
     Args:
-        world: Where it lives.
-        name: Of its user.
-        gateways: Where it connects, in the order in which it tries.
-        meta: What it shows.
-        rooms: Where.
-        params: Of its socket.
+        world: The simulated world.
+        name: The user's name.
+        gateways: The gateways to try, in order.
+        meta: The meta to publish.
+        rooms: The rooms to join.
+        params: The socket's parameters.
     """
 
-    def __init__(  # what a tab is
+    def __init__(
         self,
         world: GuestWorld,
         name: str,
@@ -103,24 +103,24 @@ class Guest:
         self.meta = meta if meta is not None else {"from": name}
         self.channels = list(rooms)
         self._params = params
-        self.back_ms = _BACK_MS
+        self.back_ms = _RECONNECT_MS
         self.gateway: NodeName | None = None
-        #: How its gateway knows it.
+        #: The id of the connection at the gateway.
         self.connection = ConnectionId(0)
         self.closed: list[int] = []
-        #: Channels that were closed for good: a stock client never joins them again by itself.
+        #: Permanently closed channels, which a stock client never rejoins automatically.
         self.closed_channels: list[str] = []
-        #: What its handlers were told: (room, "join" or "leave" or "sync", key, meta).
+        #: The calls of the client's handlers: (room, "join" or "leave" or "sync", key, meta).
         self.heard: list[tuple[str, str, str, Any]] = []
         self.state: dict[str, dict[str, Metas]] = {}
         self._refs = count(1)
         self.frozen = False
-        #: What reached the tab while it read nothing, in order.
+        #: The frames that arrived while the tab was frozen, in order.
         self.asleep: list[bytes] = []
         self.connect()
 
     def connect(self) -> None:
-        """Connect to the first gateway that lives, and join."""
+        """Connect to the first live gateway and join the rooms."""
         gateway = next(name for name in self.gateways if self._world.processes[name].alive)
         self.gateway = gateway
         self._process, self.connection = self._world.enter(self, gateway)
@@ -134,34 +134,34 @@ class Guest:
             self.say(room, "phx_join", {"meta": self.meta})
 
     def say(self, room: str, event: str, payload: object) -> None:
-        """One frame."""
+        """Send one frame."""
         ref = str(next(self._refs))
         join_ref = ref if event == "phx_join" else None
         self.converse(self.dialog.receive(json.dumps([join_ref, ref, room, event, payload])))
 
     def converse(self, turn: Turn) -> None:
-        """What the driver does with a turn."""
+        """Carry out a turn of the dialog, as the driver does."""
         self.asleep.extend(turn.frames)
         if not self.frozen:
             self.thaw()
         world, identity = self._world, Identity(_NAMESPACE, UserId(self.name))
         if turn.introduction is not None:
-            word = turn.introduction
+            intro = turn.introduction
             event = GuestConnected(
-                self.connection, identity, word.family, word.device, word.topic, word.meta
+                self.connection, identity, intro.family, intro.device, intro.topic, intro.meta
             )
             world._post(self._process, event)
         for message in turn.messages:
             sent = ClientSent(self.connection, message)
-            # As a driver does from within `carry_out`: when the effects at hand are done.
+            # Post after the current effects are done, as a driver does from within `carry_out`.
             world.at(world.instant, lambda sent=sent: world._post(self._process, sent))  # type: ignore[misc]
 
     def freeze(self) -> None:
-        """The tab reads nothing: what comes in waits."""
+        """Stop reading. Incoming frames are queued."""
         self.frozen = True
 
     def thaw(self) -> None:
-        """It reads all that waits, and reads on."""
+        """Read all queued frames and resume reading."""
         self.frozen = False
         waiting, self.asleep = self.asleep, []
         for frame in waiting:
@@ -169,11 +169,11 @@ class Guest:
             self._take(room, event, payload)
 
     def lost(self, *, come_back: bool, goodbye: bool = False) -> None:
-        """The connection is gone."""
+        """Close the connection, and schedule a reconnect if `come_back` is set."""
         if self.gateway is None:
             return
         self.gateway = None
-        # What had reached the socket of the tab is gone with it.
+        # Unread frames are lost with the socket.
         self.frozen, self.asleep = False, []
         self.dialog.closed()
         del self._world.guests[self.connection]
@@ -197,28 +197,28 @@ class Guest:
             assert payload["status"] == "ok", payload
 
     def _sync_state(self, room: str, new: dict[str, Metas]) -> None:
-        held = self.state.setdefault(room, {})
-        self._sync_diff(room, _beyond(new, held), _beyond(held, new))
+        state = self.state.setdefault(room, {})
+        self._sync_diff(room, _difference(new, state), _difference(state, new))
 
     def _sync_diff(self, room: str, joins: dict[str, Metas], leaves: dict[str, Metas]) -> None:
-        held = self.state.setdefault(room, {})
+        state = self.state.setdefault(room, {})
         for key, metas in joins.items():
-            held.setdefault(key, []).extend(metas)
+            state.setdefault(key, []).extend(metas)
             self.heard.extend((room, "join", key, meta) for meta in metas)
         for key, metas in leaves.items():
             gone = {meta["phx_ref"] for meta in metas}
-            held[key] = [meta for meta in held.get(key, []) if meta["phx_ref"] not in gone]
+            state[key] = [meta for meta in state.get(key, []) if meta["phx_ref"] not in gone]
             self.heard.extend((room, "leave", key, meta) for meta in metas)
-            if not held[key]:
-                del held[key]
+            if not state[key]:
+                del state[key]
         self.heard.append((room, "sync", "", None))
 
     def there(self, room: str = ROOM) -> dict[str, int]:
-        """How many metas each key has."""
+        """Return the number of metas of each key."""
         return {key: len(metas) for key, metas in sorted(self.state.get(room, {}).items())}
 
     def news(self, since: int = 0) -> list[tuple[str, str, Any]]:
-        """The joins and leaves that were told since so many items: what, whose, and which meta."""
+        """Return the joins and leaves from index `since` on, as (kind, key, the meta's "from")."""
         return [
             (kind, key, meta.get("from"))
             for _, kind, key, meta in self.heard[since:]
@@ -226,12 +226,12 @@ class Guest:
         ]
 
 
-def _beyond(these: dict[str, Metas], those: dict[str, Metas]) -> dict[str, Metas]:
-    """The metas that only the first have, by their refs."""
+def _difference(these: dict[str, Metas], those: dict[str, Metas]) -> dict[str, Metas]:
+    """Return the metas that are in `these` and not in `those`, compared by ref."""
     found: dict[str, Metas] = {}
     for key, metas in these.items():
-        known = {meta["phx_ref"] for meta in those.get(key, [])}
-        missing = [meta for meta in metas if meta["phx_ref"] not in known]
+        refs = {meta["phx_ref"] for meta in those.get(key, [])}
+        missing = [meta for meta in metas if meta["phx_ref"] not in refs]
         if missing:
             found[key] = missing
     return found

@@ -1,17 +1,17 @@
-"""Trials of returning: a wire is lost at some moment, and its client comes back somewhere else.
+"""Random resume trials: a client loses its connection and reconnects to another gateway.
 
-In each world a few watchers look at two rooms and at everybody in them, over gateways that are
-attached to different replicas. Round by round they lose their wires: both ends at once, or with
-frames under way that never arrive, or with their gateway; some lose the next one, too, before all
-was said again. Meanwhile people come, change, hide, go, and lose their wires themselves, replicas
-are cut from each other, gateways die. Some come back with a cursor that is of no use, or older than
-what they have seen. Each loss is a trial.
+In each world a few watchers subscribe to two rooms and their users, through gateways attached to
+different replicas. In each round they lose their connections: at both ends at once, with frames in
+flight, or with their gateway. Some lose the next connection too, before they have resubscribed.
+Meanwhile users join, change, turn invisible, leave and reconnect, replicas are partitioned, and
+gateways die. Some watchers return with an unusable cursor, or with one that is older than their
+local state. Each lost connection is one trial.
 
-Judged is what the client tells its application, and nothing else: in each round it must come to be
-what is there (nothing missed), by changes of which each really changes the picture and each version
-of an entry comes once and in order (nothing doubled).
+Only what the client reports to its application is checked. In each round the client must converge
+to the real state (nothing missed). Every event must change the local state, and each version of an
+entry must arrive at most once and in order (nothing duplicated).
 
-`python -m tests.simulation.resuming SEED` runs the world of a seed again.
+`python -m tests.simulation.resuming SEED` replays the world of a seed.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ from presence_actors.core.vocabulary import (
     UserStatus,
 )
 from presence_actors.sim.world import Client, World
-from tests.simulation.event_order import LATE_MS, Parted, Watcher, number_of
+from tests.simulation.event_order import LATE_MS, Departures, Watcher, number_of
 from tests.simulation.short_knobs import HORIZON_KNOBS
 
 __all__ = ["Missed", "Trials", "renamed", "run"]
@@ -62,24 +62,23 @@ _GATEWAYS: Final = 3
 _WATCHERS: Final = 6
 _NAMES: Final = ("alice", "bob", "carol", "dave")
 _ROUNDS: Final = 24
-#: In a round, wires are lost and people act within this.
+#: The period of a round in which connections are lost and users act.
 _SPAN_MS: Final = 300
-#: When everybody is back and all is healed, what changed must have been told within this.
+#: The bound for delivering all changes once clients have reconnected and partitions have healed.
 _SOON_MS: Final = 700
 _STEP_MS: Final = 40
-#: What one of the watchers looks at: bob and carol.
+#: The key range of one of the watchers: bob and carol.
 _PART: Final = KeyRange(start="b", end="d")
-#: What may be the matter with a cursor that is of no use; the oldest ones are so, too, when they
-#: are from before the horizon.
-UNUSABLE: Final = ("garbage", "another zone", "another life")
+#: The kinds of unusable cursor. An "oldest" cursor is also unusable if it predates the horizon.
+UNUSABLE: Final = ("garbage", "another zone", "another incarnation")
 
 
 class Missed(AssertionError):
-    """Something was missed, or told twice; the seed that shows it comes first."""
+    """A missed or duplicated event. The message begins with the command that reproduces it."""
 
 
 def _rooms() -> list[str]:
-    """Two rooms of different shards."""
+    """Return two rooms on different shards."""
     names = (f"room:{number}" for number in range(100))
     found: dict[int, str] = {}
     for name in names:
@@ -92,12 +91,12 @@ ROOMS: Final = _rooms()
 
 @dataclass(slots=True)
 class _Device:
-    """A device of somebody, and what it did."""
+    """A user's device and the changes that it has made."""
 
     name: str
     client: Client
     inside: set[str] = field(default_factory=set)
-    #: {room: how often it changed there}: the number that its entry shows.
+    #: The number of changes per room, which the device's entry carries as its version.
     counts: Counter[str] = field(default_factory=Counter)
 
     def ref(self, room: str) -> str:
@@ -106,7 +105,7 @@ class _Device:
 
 
 class Trials:
-    """One world, and what is done in it."""
+    """Runs the trials of one world."""
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
@@ -126,19 +125,19 @@ class Trials:
         )
         self.world.run(600)
         self.kind = ""
-        #: How many wires were lost.
+        #: The number of lost connections.
         self.count = 0
         self.kinds: Counter[str] = Counter()
         self.log: list[str] = []
         self.devices = [self._device(name) for name in (*_NAMES, _NAMES[0])]
-        self.hidden = dict.fromkeys(_NAMES, False)
-        self.choices: Counter[str] = Counter()
-        self.parted = Parted()
-        #: Who lost a wire during the present cut, and so may have written on both sides of it.
+        self.invisible = dict.fromkeys(_NAMES, False)
+        self.intents: Counter[str] = Counter()
+        self.departures = Departures()
+        #: Users that lost a connection in this partition, and may have written on both sides.
         self.crossed: set[str] = set()
         self.is_cut = False
         self.hid = False
-        #: How many events were other than they should be because of a cut.
+        #: The number of unexpected events that a partition explains.
         self.excused = 0
         self.watchers = [self._watcher(number) for number in range(_WATCHERS)]
         self.world.run(400)
@@ -153,41 +152,41 @@ class Trials:
 
     def _watcher(self, number: int) -> Watcher:
         client = self.world.client(f"watcher{number}", gateways=self._gateways())
-        # One of them looks at a part of the rooms only.
+        # One watcher subscribes to a key range only.
         keys = _PART if number == 0 else None
         client.ask(Sub(topics=list(ROOMS), keys=keys))
         client.ask(Sub(users=list(_NAMES)))
         return Watcher(client)
 
-    # What happens.
+    # Actions.
 
     def round(self) -> None:
-        """Wires are lost amid what people do, all comes back, and what was told is judged."""
+        """Drop connections while users act, let everything recover, and check the events."""
         random = self.random
         kind = random.choice(["calm", "calm", "cut", "cut", "kill"])
         self.hid = random.random() < 0.2
         if kind == "cut":
             self._cut()
         self.kind = kind
-        self._say(f"round: {kind}")
+        self._log(f"round: {kind}")
         for _ in range(random.randrange(2, 9)):
             self._later(self._act)
-        tampered = self._lose_wires() if kind != "kill" else []
+        tampered = self._lose_connections() if kind != "kill" else []
         if kind == "kill":
             self._later(self._kill)
         self.world.run(random.randrange(_SPAN_MS, 2 * _SPAN_MS))
         self.world.heal()
         self.is_cut = False
         if tampered:
-            self._return_with_others(tampered)
-        self._judge()
+            self._resume_tampered(tampered)
+        self._check_round()
         self.crossed.clear()
 
     def _later(self, action: Callable[[], None]) -> None:
         self.world.at(Instant(self.world.instant + self.random.randrange(_SPAN_MS)), action)
 
     def _cut(self) -> None:
-        """One worker, and the gateways that are attached to it, from all others."""
+        """Partition one worker and its attached gateways from all other processes."""
         self.is_cut = True
         names = sorted(self.world.processes)
         worker = self.random.choice([name for name in names if "/w" in name])
@@ -202,7 +201,7 @@ class Trials:
 
     def _kill(self) -> None:
         name = NodeName(f"a/g{self.random.randrange(_GATEWAYS)}")
-        self._say(f"{name} is killed")
+        self._log(f"{name} is killed")
         lost = sum(self._is_at(watcher.client, name) for watcher in self.watchers)
         self.count += lost
         self.kinds["killed"] += lost
@@ -212,8 +211,8 @@ class Trials:
     def _is_at(client: Client, name: NodeName) -> bool:
         return client.link is not None and client.link[0] == name
 
-    def _lose_wires(self) -> list[Watcher]:
-        """At random; who comes back later, with another cursor than its own."""
+    def _lose_connections(self) -> list[Watcher]:
+        """Schedule random disconnects. Return the watchers that will get an altered cursor."""
         tampered: list[Watcher] = []
         for watcher in self.watchers:
             draw = self.random.random()
@@ -235,7 +234,7 @@ class Trials:
         if asleep:
             client.freeze()
         elif self.random.random() < 0.4:
-            # Again, perhaps before all was said.
+            # Disconnect again, possibly before the client has resubscribed.
             soon = Instant(self.world.instant + self.random.randrange(1, 160))
             self.world.at(soon, partial(self._lose, watcher))
 
@@ -244,14 +243,14 @@ class Trials:
             self.world.drop(client)
             return "both ends at once"
         noticed = self.random.choice([0, 3, 30, 300])
-        self._say(f"{client.name} is torn from {client.link}, noticed after {noticed}")
+        self._log(f"{client.name} loses its connection to {client.link}, noticed after {noticed}")
         self.world.tear(client, noticed_after_ms=noticed)
-        return "with frames under way"
+        return "with frames in flight"
 
-    def _return_with_others(self, tampered: list[Watcher]) -> None:
-        """They return when all replicas know the same, and their gateways do.
+    def _resume_tampered(self, tampered: list[Watcher]) -> None:
+        """Reconnect the watchers with altered cursors once replicas and gateways have converged.
 
-        Before that, one that is behind could not tell so from a cursor of no use.
+        Otherwise a lagging gateway could not detect its lag, because the cursor is unusable.
         """
         for _ in range(_SOON_MS // _STEP_MS):
             self.world.run(_STEP_MS)
@@ -263,12 +262,12 @@ class Trials:
             watcher.client.thaw()
 
     def _tamper(self, watcher: Watcher) -> None:
-        pictures = watcher.client.machine._presence._pictures
+        states = watcher.client.machine._presence._pictures
         kind = self.random.choice(["older", "oldest", *UNUSABLE])
         self.kinds[kind] += 1
-        self._say(f"{watcher.client.name} returns with a cursor: {kind}")
+        self._log(f"{watcher.client.name} returns with a cursor: {kind}")
         for room in ROOMS:
-            own = pictures[room].cursor
+            own = states[room].cursor
             if own is None:
                 continue
             match kind:
@@ -281,11 +280,11 @@ class Trials:
                 case "another zone":
                     cursor = renamed(own, zone="b")
                 case _:
-                    cursor = renamed(own, life="0000000000010000000000000002")
-            pictures[room].cursor = cursor
+                    cursor = renamed(own, incarnation="0000000000010000000000000002")
+            states[room].cursor = cursor
 
     def _act(self) -> None:
-        """Somebody does something."""
+        """Make a random device perform a random action."""
         device = self.random.choice(self.devices)
         room = self.random.choice(ROOMS)
         name, client = device.name, device.client
@@ -293,11 +292,11 @@ class Trials:
         if draw < 0.12:
             if self.is_cut:
                 self.crossed.add(name)
-            self._say(f"{name} is lost")
+            self._log(f"{name} loses its connection")
             self._break(client)
-        elif draw < 0.22 and not self.hidden[name] and device is self._first(name):
-            self.choices[name] += 1
-            client.ask(Intent(status="dnd", text=str(self.choices[name])))
+        elif draw < 0.22 and not self.invisible[name] and device is self._first(name):
+            self.intents[name] += 1
+            client.ask(Intent(status="dnd", text=str(self.intents[name])))
         elif draw < 0.4 and self.hid:
             self._hide(self._first(name))
         elif room not in device.inside:
@@ -306,59 +305,59 @@ class Trials:
             client.ask(Set(topic=room, meta={"n": device.counts[room]}))
         elif draw < 0.6:
             device.inside.discard(room)
-            self.parted.gone_at[device.ref(room)] = self.world.elapsed_ms
-            self._say(f"{name} leaves {room}: {device.ref(room)}")
+            self.departures.gone_at[device.ref(room)] = self.world.elapsed_ms
+            self._log(f"{name} leaves {room}: {device.ref(room)}")
             client.ask(Unset(topic=room))
         else:
             device.counts[room] += 1
             client.ask(Patch(topic=room, meta={"n": device.counts[room]}))
-            self._say(f"{name} in {room} is {device.counts[room]}: {device.ref(room)}")
+            self._log(f"{name} in {room} is {device.counts[room]}: {device.ref(room)}")
 
     def _first(self, name: str) -> _Device:
-        """The device by which somebody chooses: of two at once nobody could say which was later."""
+        """Return the device that sets a user's intents. Two at once would have no clear order."""
         return next(device for device in self.devices if device.name == name)
 
     def _hide(self, device: _Device) -> None:
         name = device.name
-        hidden = self.hidden[name] = not self.hidden[name]
-        self._say(f"{name} hides: {hidden}")
-        device.client.ask(Intent(status="invisible" if hidden else ""))
-        self.parted.hid_at[name] = self.world.elapsed_ms
+        invisible = self.invisible[name] = not self.invisible[name]
+        self._log(f"{name} is invisible: {invisible}")
+        device.client.ask(Intent(status="invisible" if invisible else ""))
+        self.departures.hid_at[name] = self.world.elapsed_ms
 
-    # What must be so.
+    # Checks.
 
-    def _judge(self) -> None:
+    def _check_round(self) -> None:
         for watcher in self.watchers:
-            self._hear(watcher)
+            self._check_events(watcher)
         self._wait_for_all()
-        trouble = self._lasting(LATE_MS if self.hid else _SOON_MS)
+        mismatch = self._mismatch_after(LATE_MS if self.hid else _SOON_MS)
         for watcher in self.watchers:
-            self._hear(watcher)
+            self._check_events(watcher)
             for room in ROOMS:
                 cursor = watcher.client.machine._presence.cursor(room)
                 if cursor is not None:
                     watcher.cursors.setdefault(room, []).append(cursor)
-        if trouble:
-            self._fail(f"missed: {trouble}")
+        if mismatch:
+            self._fail(f"missed: {mismatch}")
 
-    def _lasting(self, within_ms: int) -> str:
-        """What is still wrong after this time."""
-        trouble = self._trouble()
-        while trouble and within_ms > 0:
+    def _mismatch_after(self, within_ms: int) -> str:
+        """Wait up to `within_ms` for convergence and return the remaining mismatch, if any."""
+        mismatch = self._mismatch()
+        while mismatch and within_ms > 0:
             self.world.run(_STEP_MS)
             within_ms -= _STEP_MS
-            trouble = self._trouble()
-        return trouble
+            mismatch = self._mismatch()
+        return mismatch
 
     def _wait_for_all(self) -> None:
-        """Until everybody is connected and was told something of each room."""
+        """Run until all clients are connected and all watchers are synced in every room."""
         for _ in range(100):
             if all(self._is_in(watcher.client) for watcher in self.watchers) and all(
                 device.client.machine.inspect().phase is Phase.STANDING for device in self.devices
             ):
                 return
             self.world.run(_STEP_MS)
-        self._fail("somebody never came back")
+        self._fail("a client never reconnected")
 
     @staticmethod
     def _is_in(client: Client) -> bool:
@@ -366,37 +365,39 @@ class Trials:
         standing = machine.inspect().phase is Phase.STANDING
         return standing and all(machine._presence.is_synced(room) for room in ROOMS)
 
-    def _trouble(self) -> str:
-        """In what a picture differs from what is there; empty if in nothing."""
+    def _mismatch(self) -> str:
+        """Return how a watcher's state differs from the real state, or an empty string."""
         differing = self._differing()
         if differing:
             return f"replicas differ in {differing}"
-        hidden = self._hidden()
+        invisible = self._invisible_users()
         for room in ROOMS:
             there = {
                 entry_ref(row.key): (row.key[1], number_of(decode_entry(row.value).meta))
                 for row in self._rows(0, room)
-                if row.live and row.key[1] not in hidden
+                if row.live and row.key[1] not in invisible
             }
             for watcher in self.watchers:
                 entries = watcher.client.machine.entries(room)
                 shown = {ref: (e.key, number_of(e.meta)) for ref, e in entries.items()}
                 keys = watcher.client.machine._presence.keys(room) or KeyRange()
-                wanted = {ref: told for ref, told in there.items() if told[0] in keys}
+                wanted = {ref: value for ref, value in there.items() if value[0] in keys}
                 if shown != wanted:
                     return f"{watcher.client.name} shows {shown} in {room} and not {wanted}"
         for watcher in self.watchers:
             for name in _NAMES:
                 frame = watcher.client.machine.statuses.get(name)
                 fits = (
-                    (UserStatus.OFFLINE,) if name in hidden else (UserStatus.ONLINE, UserStatus.DND)
+                    (UserStatus.OFFLINE,)
+                    if name in invisible
+                    else (UserStatus.ONLINE, UserStatus.DND)
                 )
                 if frame is None or frame.status not in fits:
-                    return f"{watcher.client.name} shows {frame} for {name}, hidden: {hidden}"
+                    return f"{watcher.client.name} shows {frame} for {name}, invisible: {invisible}"
         return ""
 
     def _differing(self) -> list[str]:
-        """The rooms of which the replicas hold different rows."""
+        """Return the rooms for which the replicas store different rows."""
         workers = range(1, self.world.config.workers)
         return [
             room
@@ -410,8 +411,8 @@ class Trials:
         rows = replica.maps()[PRESENCE].topic_rows(f"default/{room}")
         return sorted(rows, key=lambda row: row.key)
 
-    def _hidden(self) -> set[str]:
-        """Of two choices on both sides of a cut the private one wins: so replicas are asked."""
+    def _invisible_users(self) -> set[str]:
+        """Read the invisible users from a replica: across a partition the last intent may lose."""
         rows = [
             row
             for shard in range(_SHARDS)
@@ -420,7 +421,7 @@ class Trials:
         ]
         found = {row.key[1] for row in rows}
         for name in _NAMES:
-            self.hidden[name] = name in found
+            self.invisible[name] = name in found
         return found
 
     def _durable(self, shard: ShardId) -> list[Row]:
@@ -428,22 +429,22 @@ class Trials:
         assert replica is not None
         return list(replica.maps()[DURABLE].live_rows())
 
-    def _hear(self, watcher: Watcher) -> None:
-        """Each change that was told changes the picture, and comes once and in order."""
-        told = watcher.client.told
-        for at, event in told[watcher.judged :]:
-            words = watcher.doubled(event, at, self.parted)
-            if words and self._excused(watcher, event):
+    def _check_events(self, watcher: Watcher) -> None:
+        """Check that each new event changes the local state, and arrives once and in order."""
+        events = watcher.client.told
+        for at, event in events[watcher.checked :]:
+            message = watcher.check_event(event, at, self.departures)
+            if message and self._excused(watcher, event):
                 self.excused += 1
-            elif words:
-                self._fail(f"{watcher.client.name} at {at}: {words}: {event}")
-        watcher.judged = len(told)
+            elif message:
+                self._fail(f"{watcher.client.name} at {at}: {message}: {event}")
+        watcher.checked = len(events)
 
     def _excused(self, watcher: Watcher, event: Presence) -> bool:
-        """Whether a cut explains it.
+        """Return whether a partition explains an unexpected event.
 
-        Who acts on both sides of one may be seen as both sides have it. And a status has no cursor:
-        a watcher that goes to the other side is told what that side has.
+        A user that acts on both sides may appear in the version of either side. Also, a status has
+        no cursor, so a watcher that changes sides receives the status stored there.
         """
         if self.kind != "cut":
             return False
@@ -457,29 +458,29 @@ class Trials:
             case _:
                 return False
 
-    def _say(self, words: str) -> None:
-        self.log.append(f"{self.world.elapsed_ms} {words}")
+    def _log(self, message: str) -> None:
+        self.log.append(f"{self.world.elapsed_ms} {message}")
 
-    def _fail(self, words: str) -> None:
+    def _fail(self, message: str) -> None:
         screen = "\n".join(self.log[-40:])
-        raise Missed(f"python -m tests.simulation.resuming {self.seed}\n{screen}\n{words}")
+        raise Missed(f"python -m tests.simulation.resuming {self.seed}\n{screen}\n{message}")
 
 
-def renamed(cursor: str, *, zone: str = "a", life: str = "") -> str:
-    """The cursor, with the lives of another zone, or of another time, in place of those it has."""
+def renamed(cursor: str, *, zone: str = "a", incarnation: str = "") -> str:
+    """Return the cursor with the zone or the incarnation of its origins replaced."""
     found: dict[ShardId, VersionVector] = {}
     for shard, vector in read_cursor(cursor).items():
         renamed: dict[Origin, Stamp] = {}
         for origin, stamp in vector.items():
             name = name_of(origin)
             own = origin[len(name) + 1 :]
-            renamed[Origin(f"{zone}/{name.partition('/')[2]}/{life or own}")] = stamp
+            renamed[Origin(f"{zone}/{name.partition('/')[2]}/{incarnation or own}")] = stamp
         found[shard] = VersionVector(renamed)
     return write_cursor(found)
 
 
 def run(seed: int) -> Trials:
-    """One world; raises `Missed` at the first thing that is wrong."""
+    """Run one world. Raise `Missed` at the first violation."""
     trials = Trials(seed)
     for _ in range(_ROUNDS):
         trials.round()
@@ -487,7 +488,7 @@ def run(seed: int) -> Trials:
 
 
 def main(first: int, last: int) -> int:
-    """Runs the worlds of these seeds; how many of them went wrong."""
+    """Run the worlds of the seeds `first` to `last` and return the number of failures."""
     wrong, trials, excused = 0, Counter[str](), 0
     for seed in range(first, last + 1):
         try:

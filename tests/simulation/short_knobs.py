@@ -1,4 +1,4 @@
-"""Knobs of the simulated worlds in these tests."""
+"""Settings for the simulated worlds of these tests."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from presence_actors.config import Knobs
 
 __all__ = ["ALL_OVER_MS", "HORIZON_KNOBS", "KNOBS", "RETENTION_MS"]
 
-#: Short, so that each lease, grace and silence is crossed in a run of seconds.
+#: Short timeouts, so that every lease, grace period and silence timeout expires within seconds.
 KNOBS: Final = Knobs(
     heartbeat_ms=300,
     client_lease_ms=1_000,
@@ -31,7 +31,7 @@ KNOBS: Final = Knobs(
     reconnect_jitter_ms=300,
     reconnect_ms_max=1_000,
 )
-#: After this everything that runs out by itself has run out.
+#: The time after which every timeout has expired.
 ALL_OVER_MS: Final = (
     KNOBS.client_lease_ms
     + KNOBS.grace_connection_ms
@@ -39,7 +39,7 @@ ALL_OVER_MS: Final = (
     + KNOBS.grace_gateway_ms
     + KNOBS.unreachable_ms_max
 )
-#: The same with the shortest horizon that they allow, or nearly: it is crossed in some seconds.
+#: `KNOBS` with nearly the shortest horizon that they allow.
 HORIZON_KNOBS: Final = msgspec.structs.replace(KNOBS, horizon_ms=12_000).check()
-#: So long ends are kept then.
+#: How long tombstones are kept with `HORIZON_KNOBS`.
 RETENTION_MS: Final = HORIZON_KNOBS.horizon.retention_ms

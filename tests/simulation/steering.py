@@ -1,4 +1,4 @@
-"""What hand-steered scenarios have in common: a small world, people in it, and what they saw."""
+"""Helpers for scripted scenarios: a small world, its clients, and the events they received."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def small_world(
     seed: int = 1,
     knobs: Knobs = KNOBS,
 ) -> World:
-    """One shard, a replica on each worker, everybody ready."""
+    """Return a ready world with one shard and, by default, a replica on each worker."""
     world = World(
         ClusterConfig(
             workers=workers,
@@ -65,7 +65,7 @@ def small_world(
 
 
 def place(world: World, homes: dict[int, int]) -> None:
-    """Has each of these gateways attach to that worker."""
+    """Attach each gateway in `homes` to the worker that it maps to."""
     names = [name for name in world.processes if "/w" in name]
     for gateway, worker in homes.items():
         world.cut([G[gateway]], [name for name in names if name != W[worker]])
@@ -77,7 +77,7 @@ def place(world: World, homes: dict[int, int]) -> None:
 
 
 def home(world: World, gateway: int) -> NodeName | None:
-    """The worker that a gateway is attached to."""
+    """Return the worker that a gateway is attached to."""
     (attachment,) = world.gateway(gateway).inspect().attachments
     return attachment.worker if attachment.attached else None
 
@@ -85,7 +85,7 @@ def home(world: World, gateway: int) -> NodeName | None:
 def arrive(
     world: World, name: str, gateways: list[int], *rooms: str, device: str = "desktop"
 ) -> Client:
-    """Somebody comes, and is in these rooms."""
+    """Connect a client and join `rooms`, or `ROOM` if none is given."""
     client = world.client(name, gateways=gateways, device=device)
     for room in rooms or (ROOM,):
         client.ask(Set(topic=room, meta={"from": name}))
@@ -101,7 +101,7 @@ def watch(
     topics: Iterable[str] = (ROOM,),
     name: str = "watcher",
 ) -> Client:
-    """Somebody who is in no room and looks on."""
+    """Connect a client that subscribes without joining a room."""
     client = world.client(name, gateways=gateways)
     client.ask(Sub(topics=list(topics), users=list(users)))
     world.run(150)
@@ -109,19 +109,19 @@ def watch(
 
 
 def asks(world: World, client: Client, message: ClientMessage, *, within_ms: int = 200) -> object:
-    """What somebody gets for an answer, if any comes in time."""
+    """Send a request and return its answer, or None if none arrives in time."""
     request = client.ask(message)
     world.run(within_ms)
     return client.answers.get(request)
 
 
 def in_room(watcher: Client, room: str = ROOM) -> list[str]:
-    """Who is in the room, as far as this client knows; one name for each device."""
+    """Return the users that a client shows in the room, one name per device."""
     return sorted(entry.key for entry in watcher.machine.entries(room).values())
 
 
 def leaves(watcher: Client) -> list[tuple[str, str]]:
-    """All leaves that were told so far: (user, reason)."""
+    """Return the leaves received so far, as (user, reason)."""
     return [
         (event.entry.key, event.reason)
         for _, event in watcher.told
@@ -130,24 +130,24 @@ def leaves(watcher: Client) -> list[tuple[str, str]]:
 
 
 def joins(watcher: Client) -> list[str]:
-    """All joins that were told so far."""
+    """Return the users of the joins received so far."""
     return [event.entry.key for _, event in watcher.told if isinstance(event, JoinHappened)]
 
 
 def statuses(watcher: Client, user: str) -> list[str]:
-    """All that was told of a user so far, in order."""
+    """Return the statuses received for a user so far, in order."""
     return [frame.status for frame in status_frames(watcher, user)]
 
 
 def status_frames(watcher: Client, user: str, *, after: int = 0) -> Iterator[StatusFrame]:
-    """The same as frames, without the first events that were told."""
+    """Yield the status frames received for a user, skipping the first `after` events."""
     for _, event in watcher.told[after:]:
         if isinstance(event, StatusHappened) and event.status.user == user:
             yield event.status
 
 
 def replicas(world: World) -> list[ReplicaMachine]:
-    """The replicas of the one shard."""
+    """Return the replicas of the only shard."""
     found: list[ReplicaMachine] = []
     for index in range(world.config.workers):
         replica = world.worker(index).replica(SHARD)
@@ -157,12 +157,12 @@ def replicas(world: World) -> list[ReplicaMachine]:
 
 
 def live_rows(world: World, worker: int, topic: str) -> list[Row]:
-    """The live rows of a topic at a worker."""
+    """Return the live rows of a topic at a worker."""
     return list(replicas(world)[worker].maps()[PRESENCE].topic_rows(f"default/{topic}"))
 
 
 def agree(world: World) -> bool:
-    """Whether all replicas hold the same, down to the byte."""
+    """Return whether all replicas store byte-identical state."""
     return all(
         len({replica.maps()[which].canonical_bytes() for replica in replicas(world)}) == 1
         for which in (PRESENCE, DURABLE)

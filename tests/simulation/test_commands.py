@@ -1,6 +1,6 @@
-"""Hand-steered scenarios about acts of app servers: kicks, choices, and devices without a socket.
+"""Scripted scenarios for the commands of app servers: kicks, intents and HTTP sessions.
 
-Time lines read from left to right; `X` is where something is lost or breaks.
+Timelines read from left to right; `X` marks a loss or a failure.
 """
 
 from __future__ import annotations
@@ -43,17 +43,17 @@ LEASE_MS = CARRIED_LEASE_MS_MIN
 _requests = count(1_000_000)
 
 
-def answered(world: World, gateway: int, act: Command) -> CommandResult | None:
-    """What an app server is answered within two seconds."""
+def answered(world: World, gateway: int, command: Command) -> CommandResult | None:
+    """Send a command and return its result, or None if none arrives within two seconds."""
     request = RequestId(next(_requests))
-    world._post(world.processes[G[gateway]], ActRequested(request, Namespace("default"), act))
+    world._post(world.processes[G[gateway]], ActRequested(request, Namespace("default"), command))
     world.run_until(lambda: request in world.acted, 2_000)
     return world.acted.get(request)
 
 
-def done(world: World, gateway: int, act: Command) -> WallMs:
-    """The act is answered, and was not refused."""
-    acted = answered(world, gateway, act)
+def done(world: World, gateway: int, command: Command) -> WallMs:
+    """Send a command, assert that it succeeds, and return the time in its result."""
+    acted = answered(world, gateway, command)
     assert acted is not None
     assert acted.refusal is None
     assert acted.at is not None
@@ -61,7 +61,7 @@ def done(world: World, gateway: int, act: Command) -> WallMs:
 
 
 def ended(client: Client) -> list[tuple[int, str]]:
-    """With which codes and words a client was told that its session is over."""
+    """Return the code and reason of each `SessionEnded` event of a client."""
     return [
         (event.code, event.reason) for _, event in client.told if isinstance(event, SessionEnded)
     ]
@@ -70,12 +70,12 @@ def ended(client: Client) -> list[tuple[int, str]]:
 def posted(
     meta: Meta | None = None, *, room: str = ROOM, status: str = "online", lease_ms: int = LEASE_MS
 ) -> Publish:
-    """What alice's door posts."""
+    """Return a post of alice's HTTP session, a device named "door"."""
     return Publish(ALICE, DOOR, status, "door", {room: meta or {}}, lease_ms)
 
 
 def test_a_kick_reaches_every_session_of_the_user_behind_whatever_gateway() -> None:
-    """It is asked of one gateway, and both devices of alice are at others; bob is left alone.
+    """The kick goes to one gateway while alice's devices are at two others. Bob is unaffected.
 
     ```
     app server --kick alice--> g0        alice (desktop) at g1, alice (telephone) at g2
@@ -92,19 +92,19 @@ def test_a_kick_reaches_every_session_of_the_user_behind_whatever_gateway() -> N
     assert statuses(watcher, "alice")[-1] == UserStatus.OFFLINE
     assert ended(bob) == []
     assert in_room(watcher) == ["bob"]
-    # Nobody is locked out: whoever comes anew is somebody else's business.
+    # A kick is not a ban: the user may start a new session.
     arrive(world, "alice", [1])
     assert in_room(watcher) == ["alice", "bob"]
     assert agree(world)
 
 
 def test_a_kick_waits_behind_a_cut_and_spares_whoever_came_later() -> None:
-    """It is acknowledged on its side of the cut, and the far holder obeys when it hears of it.
+    """The kick is acknowledged on its own side, and the remote holder applies it after the heal.
 
     ```
     g0 w0  --kick alice--> ok        heal -- the old session ends
       X    (cut)                     |
-    g1 w1  alice was here before; comes with a telephone during the cut: that one stays
+    g1 w1  alice has an old session; her phone connects during the partition, and stays
     ```
     """
     world = small_world()
@@ -129,7 +129,7 @@ def test_a_kick_waits_behind_a_cut_and_spares_whoever_came_later() -> None:
 
 
 def test_a_kick_of_one_session_by_its_ref_leaves_the_others() -> None:
-    """The ref is that of an entry in a room: all that an app server can see of a session."""
+    """The ref names an entry in a room, which is all that an app server can see of a session."""
     world = small_world()
     watcher = watch(world, [0])
     desk = arrive(world, "alice", [0])
@@ -145,8 +145,8 @@ def test_a_kick_of_one_session_by_its_ref_leaves_the_others() -> None:
     assert in_room(watcher) == ["alice"]
 
 
-def test_a_kick_means_a_session_that_a_faster_clock_began_in_our_future() -> None:
-    """The gateway of alice is ahead of the one that is asked, within the bound."""
+def test_a_kick_ends_a_session_that_a_fast_clock_dated_in_the_future() -> None:
+    """The clock of alice's gateway is ahead of the kicking gateway's, within the drift bound."""
     world = small_world()
     world.set_clock(G[1], ahead_ms=KNOBS.drift_ms_max - 100)
     watcher = watch(world, [0])
@@ -159,7 +159,7 @@ def test_a_kick_means_a_session_that_a_faster_clock_began_in_our_future() -> Non
 
 
 def test_a_kick_survives_the_death_of_the_replica_that_took_it() -> None:
-    """The holder's gateway was cut off from it; another replica has the kick by then.
+    """The holder is partitioned from that replica, and gets the kick from another one.
 
     ```
     kick --> g0 --> w0 --gossip--> w1      w0 dies     g1 (attached to w0, cut off) turns to w1
@@ -179,9 +179,9 @@ def test_a_kick_survives_the_death_of_the_replica_that_took_it() -> None:
 
 @pytest.mark.parametrize("by_ref", [False, True])
 def test_a_session_that_was_kicked_does_not_come_back_at_another_gateway(*, by_ref: bool) -> None:
-    """Its own gateway died before it could say so, and the client resumes elsewhere.
+    """The gateway dies before it can deliver the kick, and the client resumes elsewhere.
 
-    By the name of its entry in a room it is known as soon as it is in that room again (seed 3949).
+    A kick by the ref of a room entry matches as soon as the session rejoins that room.
     """
     world = small_world()
     watcher = watch(world, [1])
@@ -196,7 +196,7 @@ def test_a_session_that_was_kicked_does_not_come_back_at_another_gateway(*, by_r
 
 
 def test_without_any_replica_nothing_is_acknowledged_and_nothing_is_lost() -> None:
-    """The kick waits at the gateway that was asked, and goes out when it can."""
+    """The gateway queues the kick and sends it once a replica is reachable."""
     world = small_world()
     alice = arrive(world, "alice", [1])
     world.cut([G[0]], [W[0], W[1]])
@@ -209,8 +209,8 @@ def test_without_any_replica_nothing_is_acknowledged_and_nothing_is_lost() -> No
     assert [acted.refusal for acted in world.acted.values()] == [None]
 
 
-def test_a_phoenix_client_is_told_by_closed_channels_and_does_not_rejoin() -> None:
-    """`phx_close` is what keeps a stock client from joining again by itself."""
+def test_a_kick_closes_the_channels_of_a_phoenix_client() -> None:
+    """`phx_close` keeps a stock client from rejoining automatically."""
     world = GuestWorld()
     alice, bob = Guest(world, "alice", [0]), Guest(world, "bob", [1])
     world.run(300)
@@ -222,8 +222,8 @@ def test_a_phoenix_client_is_told_by_closed_channels_and_does_not_rejoin() -> No
     assert alice.closed_channels == [ROOM]
 
 
-def test_a_phoenix_client_that_was_kicked_is_told_so_where_it_comes_back() -> None:
-    """Its gateway died before it could say so; the client joins at the next one by itself."""
+def test_a_kick_reaches_a_phoenix_client_at_its_next_gateway() -> None:
+    """The first gateway dies before it can deliver the kick, and the client rejoins elsewhere."""
     world = GuestWorld()
     alice, bob = Guest(world, "alice", [0, 1]), Guest(world, "bob", [1])
     world.run(300)
@@ -237,8 +237,8 @@ def test_a_phoenix_client_that_was_kicked_is_told_so_where_it_comes_back() -> No
     assert bob.there() == {"bob": 1}
 
 
-def test_an_app_server_chooses_for_a_user() -> None:
-    """As the user could: it holds on all devices, and until it ends or is taken back."""
+def test_an_app_server_sets_the_intent_of_a_user() -> None:
+    """Like a user's own intent, it applies to all devices until it expires or is cleared."""
     world = small_world()
     watcher = watch(world, [0], users=["alice"])
     arrive(world, "alice", [1])
@@ -257,8 +257,8 @@ def test_an_app_server_chooses_for_a_user() -> None:
     assert statuses(watcher, "alice")[-1] == UserStatus.ONLINE
 
 
-def test_a_sequence_of_posts_is_presence_and_its_end_is_the_end_of_the_lease() -> None:
-    """Nobody hears of posts that change nothing.
+def test_posts_keep_a_user_online_until_the_lease_expires() -> None:
+    """Posts that change nothing cause no events.
 
     ```
     door   post -- post -- post -------------------- (no more)
@@ -281,8 +281,8 @@ def test_a_sequence_of_posts_is_presence_and_its_end_is_the_end_of_the_lease() -
     assert statuses(watcher, "alice")[-1] == UserStatus.OFFLINE
 
 
-def test_what_is_posted_is_the_whole_of_it() -> None:
-    """A room that is not in a post is left, a status and a meta are replaced."""
+def test_a_post_replaces_the_whole_state_of_its_session() -> None:
+    """The session leaves rooms that the post omits, and its status and meta are replaced."""
     world = small_world()
     watcher = watch(world, [0], users=["alice"], topics=[ROOM, "room:yard"])
     done(world, 1, posted({"open": True}))
@@ -295,8 +295,8 @@ def test_what_is_posted_is_the_whole_of_it() -> None:
     assert leaves(watcher) == [("alice", "left")]
 
 
-def test_a_device_posts_to_another_gateway_each_time_and_nobody_hears_of_it() -> None:
-    """As behind a balancer: the session goes to whoever was asked last, with its beginning."""
+def test_posting_to_a_different_gateway_each_time_causes_no_event() -> None:
+    """As behind a load balancer: the session moves with each post and keeps its start time."""
     world = small_world(gateways=3)
     watcher = watch(world, [0], users=["alice"])
     since = done(world, 0, posted())
@@ -306,13 +306,13 @@ def test_a_device_posts_to_another_gateway_each_time_and_nobody_hears_of_it() ->
     world.run(KNOBS.grace_connection_ms + 200)
     assert joins(watcher) == ["alice"]
     assert leaves(watcher) == []
-    assert sum(len(world.gateway(index)._registry) for index in range(3)) == 2  # And the watcher.
+    assert sum(len(world.gateway(index)._registry) for index in range(3)) == 2  # With the watcher.
     world.run(LEASE_MS)
     assert leaves(watcher) == [("alice", "timeout")]
 
 
 def test_two_posts_at_the_same_moment_at_two_gateways_do_not_fight() -> None:
-    """One of them yields, the next post decides, and the device is there once."""
+    """One gateway yields, the next post decides the holder, and the device appears once."""
     world = small_world()
     place(world, {0: 0, 1: 1})
     watcher = watch(world, [0])
@@ -323,7 +323,7 @@ def test_two_posts_at_the_same_moment_at_two_gateways_do_not_fight() -> None:
     world.run(2_000)
     frames = world.frames_carried
     world.run(500)
-    assert world.frames_carried - frames < 100, "they would answer each other for ever"
+    assert world.frames_carried - frames < 100, "the gateways keep refuting each other"
     done(world, 1, posted())
     world.run(500)
     assert in_room(watcher) == ["alice"]
@@ -331,7 +331,7 @@ def test_two_posts_at_the_same_moment_at_two_gateways_do_not_fight() -> None:
 
 
 def test_a_device_says_goodbye_at_another_gateway_than_it_posted_to() -> None:
-    """Whoever holds it ends it; whoever is asked again has nothing to do."""
+    """The holder ends the session, and a repeated withdrawal has no effect."""
     world = small_world()
     watcher = watch(world, [0])
     done(world, 0, posted())
@@ -352,7 +352,7 @@ def test_a_device_says_goodbye_at_another_gateway_than_it_posted_to() -> None:
 
 
 def test_a_device_that_posts_survives_its_gateway_unseen() -> None:
-    """It posts to the next one within the grace of gateways."""
+    """The device posts to another gateway within `grace_gateway_ms`."""
     world = small_world()
     watcher = watch(world, [1], users=["alice"])
     since = done(world, 0, posted())
@@ -365,8 +365,8 @@ def test_a_device_that_posts_survives_its_gateway_unseen() -> None:
     assert statuses(watcher, "alice")[1:] == [UserStatus.ONLINE]
 
 
-def test_a_device_that_was_kicked_is_told_so_at_whichever_gateway_it_posts() -> None:
-    """It goes on under another name, or not at all."""
+def test_every_gateway_refuses_the_posts_of_a_kicked_session() -> None:
+    """The device can continue only under another session name."""
     world = small_world()
     watcher = watch(world, [0])
     done(world, 1, posted())
@@ -387,7 +387,7 @@ def test_a_device_that_was_kicked_is_told_so_at_whichever_gateway_it_posts() -> 
 
 
 def test_a_device_without_a_socket_and_one_with_are_two_devices_of_one_user() -> None:
-    """Each ends by itself."""
+    """The two sessions end independently."""
     world = small_world()
     watcher = watch(world, [0], users=["alice"])
     done(world, 1, posted(status="away"))

@@ -1,6 +1,6 @@
-"""Guests: stock Phoenix clients that are lost, come back anywhere, and open several tabs.
+"""Guests: stock Phoenix clients that disconnect, reconnect anywhere, and open several tabs.
 
-Time lines read from left to right; `X` is where a connection or a process ends.
+Timelines read from left to right; `X` marks the end of a connection or a process.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tests.simulation.steering import ROOM, G, W, arrive, in_room, joins, leaves
 pytestmark = pytest.mark.simulation
 
 SEEDS = (1, 2, 3)
-#: After this everything that runs out by itself has run out.
+#: The time after which every timeout has expired.
 ALL_OVER_MS = (
     KNOBS.grace_connection_ms
     + KNOBS.gateway_lease_ms
@@ -27,7 +27,7 @@ ALL_OVER_MS = (
 
 
 def test_guests_and_native_clients_meet() -> None:
-    """Each sees the other come and go, whichever gateway and protocol they use."""
+    """Each sees the other join and leave, across gateways and protocols."""
     world = GuestWorld()
     native = arrive(world, "nina", [1])
     guest = Guest(world, "paul", [0])
@@ -42,8 +42,8 @@ def test_guests_and_native_clients_meet() -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_guest_that_is_lost_and_comes_back_here_is_not_missed(seed: int) -> None:
-    """It adopts the session that it left in its grace.
+def test_a_guest_reconnects_to_the_same_gateway_without_an_event(seed: int) -> None:
+    """The guest adopts its old session, which is in its grace period.
 
     ```
     guest    ---X  50 ms  ---------->
@@ -64,8 +64,8 @@ def test_a_guest_that_is_lost_and_comes_back_here_is_not_missed(seed: int) -> No
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_guest_whose_gateway_dies_is_not_missed(seed: int) -> None:
-    """It derives the same session at the next gateway, with a greater resume number.
+def test_a_guest_survives_its_gateway_without_an_event(seed: int) -> None:
+    """The next gateway derives the same session, with a greater resume number.
 
     ```
     g0       --------X            (starts again)
@@ -88,14 +88,14 @@ def test_a_guest_whose_gateway_dies_is_not_missed(seed: int) -> None:
 
 
 def test_tabs_of_one_user_find_their_own_sessions_again() -> None:
-    """Where the room is known at the next gateway, each takes the slot that shows its meta."""
+    """If the next gateway has a view of the room, each tab takes the slot that has its meta."""
     world = GuestWorld()
     other = Guest(world, "olga", [1])
     tabs = [Guest(world, "paul", [0, 1], meta={"from": f"tab{number}"}) for number in range(3)]
     world.run(500)
     assert other.there() == {"olga": 1, "paul": 3}
     before = len(other.heard)
-    # They come back in another order than that in which they came.
+    # The tabs reconnect in reverse order.
     for number, tab in enumerate(tabs):
         tab.back_ms = 100 - number
     world.kill(G[0], restart_after_ms=None)
@@ -104,8 +104,8 @@ def test_tabs_of_one_user_find_their_own_sessions_again() -> None:
     assert other.news(before) == []
 
 
-def test_equal_tabs_are_told_apart_by_their_number() -> None:
-    """Three tabs that say the same are three metas; one that goes takes one of them."""
+def test_equal_tabs_are_distinguished_by_their_number() -> None:
+    """Three identical tabs are three metas, and closing one tab removes one meta."""
     world = GuestWorld()
     other = Guest(world, "olga", [1])
     tabs = [Guest(world, "paul", [0]) for _ in range(3)]
@@ -119,10 +119,10 @@ def test_equal_tabs_are_told_apart_by_their_number() -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_equal_tabs_at_two_gateways_are_two_devices(seed: int) -> None:
-    """The second takes the slot of the first, whose gateway moves its tab into a free one.
+    """The second tab takes the slot of the first, and g0 moves the first to a free slot.
 
     ```
-    tab 1 at g0  slot 0 -----------(beaten) slot 1 ---->
+    tab 1 at g0  slot 0 -------(superseded) slot 1 ---->
     tab 2 at g1          slot 0 ----------------------->
     watchers             one device more
     ```
@@ -147,7 +147,7 @@ def test_equal_tabs_at_two_gateways_are_two_devices(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_equal_tabs_that_come_at_the_same_time_do_not_fight(seed: int) -> None:
-    """Their resume numbers are equal; one of them moves, and then there is peace."""
+    """Their resume numbers are equal. One tab of each pair moves, and the conflict ends."""
     world = GuestWorld(gateways=3, seed=seed)
     other = Guest(world, "olga", [1])
     world.run(500)
@@ -158,13 +158,13 @@ def test_equal_tabs_that_come_at_the_same_time_do_not_fight(seed: int) -> None:
     assert all(tab.closed == [] for tab in tabs)
     changes = world.frames_carried
     world.run(2_000)
-    # Beats and promises only: nobody refutes anybody any more.
+    # Only heartbeats and promises remain: the gateways have stopped refuting each other.
     assert other.news(before)[-1][0] == "join"
     assert world.frames_carried - changes < 2_000
 
 
 def test_a_moved_tab_stays_in_all_its_rooms() -> None:
-    """And the rooms of which the other tab knows nothing lose the old entry after the grace."""
+    """In rooms that the other tab has not joined, the old entry ends after the grace period."""
     world = GuestWorld()
     side = "room:side"
     other = Guest(world, "olga", [1], rooms=(ROOM, side))
@@ -181,8 +181,8 @@ def test_a_moved_tab_stays_in_all_its_rooms() -> None:
     assert other.state[side]["paul"][0]["from"] == "moved"
 
 
-def test_what_a_guest_does_not_join_again_ends_after_the_grace() -> None:
-    """A reloaded page may have other rooms than the one before."""
+def test_a_guest_leaves_rooms_that_it_does_not_rejoin_after_the_grace_period() -> None:
+    """A reloaded page may join different rooms."""
     world = GuestWorld()
     side = "room:side"
     other = Guest(world, "olga", [1], rooms=(ROOM, side))
@@ -202,7 +202,7 @@ Way = tuple[tuple[int, str], ...]
 
 
 def _visit(stay_ms: int) -> tuple[Guest, dict[str, Way]]:
-    """One guest for each way to visit three gateways and rooms, and one that sees them all."""
+    """Run one guest per sequence of three visits. Return a watching guest and the sequences."""
     world = GuestWorld()
     other = Guest(world, "olga", [1], rooms=(ROOM, SIDE))
     visits = list(product((0, 1), (ROOM, SIDE)))
@@ -220,7 +220,7 @@ def _visit(stay_ms: int) -> tuple[Guest, dict[str, Way]]:
 
 
 def test_a_guest_may_visit_gateways_and_rooms_in_any_order() -> None:
-    """Each room that it visits has one join, and a leave unless it is there in the end.
+    """Each visited room gets one join, and one leave unless the guest ends up in that room.
 
     ```
     one of them  g0: lobby --X-- g1: side --X-- g0: lobby ---------->
@@ -237,16 +237,16 @@ def test_a_guest_may_visit_gateways_and_rooms_in_any_order() -> None:
             assert heard == ["join"] * joined + ["leave"] * left, (way, room)
 
 
-def test_a_guest_that_hardly_stays_anywhere_is_there_once_in_the_end() -> None:
-    """Gateways that took its session within a quarter of a second agree on who gives it up."""
+def test_a_guest_that_changes_gateways_rapidly_ends_up_with_one_entry() -> None:
+    """Gateways that took the session within a quarter of a second agree on one holder."""
     other, ways = _visit(stay_ms=55)
     for room in (ROOM, SIDE):
         expected = {name: 1 for name, way in ways.items() if way[-1][1] == room}
         assert other.there(room) == {"olga": 1, **expected}
 
 
-def test_a_guest_that_visits_the_other_side_of_a_cut_is_not_missed() -> None:
-    """The later visit has the greater number, though neither side has heard of the other's.
+def test_a_guest_crosses_a_partition_and_returns_without_an_event() -> None:
+    """The later visit has the greater resume number, although the sides cannot communicate.
 
     ```
     cut      --------|=====================|------
@@ -271,7 +271,7 @@ def test_a_guest_that_visits_the_other_side_of_a_cut_is_not_missed() -> None:
 
 
 def test_a_guest_that_never_comes_back_leaves_after_the_grace() -> None:
-    """With the reason for native watchers, and not before."""
+    """Native watchers receive the leave with its reason, and no earlier."""
     world = GuestWorld()
     native = watch(world, [1])
     guest = Guest(world, "paul", [0])
@@ -284,8 +284,8 @@ def test_a_guest_that_never_comes_back_leaves_after_the_grace() -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_cut_between_tabs_ends_in_two_devices(seed: int) -> None:
-    """Both sides gave the same slot away; after the heal one tab moves, and both stay connected.
+def test_tabs_on_both_sides_of_a_partition_become_two_devices(seed: int) -> None:
+    """Both sides assign the same slot. After the heal one tab moves, and both stay connected.
 
     ```
     tab 1 at g0 --|cut|-- slot 0 ----heal-- slot 0
@@ -306,8 +306,8 @@ def test_a_cut_between_tabs_ends_in_two_devices(seed: int) -> None:
         assert tab.closed == []
 
 
-def test_a_native_watcher_sees_since_when_a_returned_guest_is_there() -> None:
-    """Where the room is known, the new gateway says what the old one said."""
+def test_a_reconnected_guest_keeps_its_join_time() -> None:
+    """If the new gateway has a view of the room, it publishes the same entry as the old one."""
     world = GuestWorld()
     native = watch(world, [1])
     Guest(world, "paul", [0, 1])
@@ -320,30 +320,30 @@ def test_a_native_watcher_sees_since_when_a_returned_guest_is_there() -> None:
 
 
 def _turmoil(seed: int) -> None:
-    """Tabs come, go, are lost and come back; gateways and workers die, and are cut apart."""
+    """Open, close and reconnect tabs while gateways and workers die and are partitioned."""
     world = GuestWorld(gateways=3, workers=2, seed=seed)
-    chance = Random(seed)
+    rng = Random(seed)
     tabs: list[Guest] = []
     for step in range(25):
-        match chance.randrange(8):
+        match rng.randrange(8):
             case 0 | 1 | 2:
-                gateways = chance.sample(range(3), 3)
-                user = chance.choice(("paul", "pia"))
-                tabs.append(Guest(world, user, gateways, meta={"from": chance.randrange(2)}))
+                gateways = rng.sample(range(3), 3)
+                user = rng.choice(("paul", "pia"))
+                tabs.append(Guest(world, user, gateways, meta={"from": rng.randrange(2)}))
             case 3 if tabs:
-                tabs.pop(chance.randrange(len(tabs))).lost(come_back=False, goodbye=True)
+                tabs.pop(rng.randrange(len(tabs))).lost(come_back=False, goodbye=True)
             case 4 if tabs:
-                chance.choice(tabs).lost(come_back=True)
+                rng.choice(tabs).lost(come_back=True)
             case 5:
-                world.kill(G[step % 3], restart_after_ms=chance.randrange(100, 600))
+                world.kill(G[step % 3], restart_after_ms=rng.randrange(100, 600))
             case 6:
-                world.kill(W[step % 2], restart_after_ms=chance.randrange(100, 600))
+                world.kill(W[step % 2], restart_after_ms=rng.randrange(100, 600))
             case 7:
                 world.cut([W[0], G[0]], [W[1], G[1], G[2]])
             case _:
                 world.heal()
-        # One process at a time is away.
-        world.run(chance.choice((700, 1_300, 3_000)))
+        # At most one process is down at a time.
+        world.run(rng.choice((700, 1_300, 3_000)))
         world.heal()
     world.run(ALL_OVER_MS)
     expected = {user: len([tab for tab in tabs if tab.name == user]) for user in ("paul", "pia")}
@@ -358,7 +358,7 @@ def _turmoil(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_after_any_turmoil_each_tab_is_one_meta(seed: int) -> None:
-    """Nobody is missing, nobody is there twice, and no gateway has closed a connection."""
+    """No tab is missing or duplicated, and no gateway has closed a connection."""
     _turmoil(seed)
 
 

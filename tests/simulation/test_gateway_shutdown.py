@@ -1,4 +1,4 @@
-"""A gateway that ends with many clients: when each of them comes back, and who hears of it."""
+"""Shutdown of a gateway with many clients: when they reconnect, and what watchers receive."""
 
 from __future__ import annotations
 
@@ -13,18 +13,16 @@ from tests.simulation.steering import ROOM, G, in_room, joins, leaves, small_wor
 
 pytestmark = pytest.mark.simulation
 
-#: What chance adds for each client, at most: the spread after a lost connection.
+#: The maximum jitter that a client adds after a lost connection.
 _QUICK_MS = 1_000
 
 
-def test_the_clients_of_a_gateway_that_ends_come_back_in_their_slots_and_nobody_hears_of_it() -> (
-    None
-):
-    """Each is told a time of its own, all are back within their grace, and nobody left.
+def test_clients_of_a_stopping_gateway_reconnect_in_their_slots_without_an_event() -> None:
+    """Each client is assigned a delay, and all are back within the grace period.
 
     ```
     g0      300 clients X
-    g1                   20 20 20 20 ... in every 50 ms, and what chance adds
+    g1                   20 20 20 20 ... in every 50 ms, plus jitter
     watcher (nothing) ------------------>
     ```
     """

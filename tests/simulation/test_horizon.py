@@ -1,4 +1,4 @@
-"""What is forgotten once the horizon has passed, and what comes of those who were away longer."""
+"""What replicas drop after the horizon, and how nodes recover from a longer absence."""
 
 from __future__ import annotations
 
@@ -33,15 +33,15 @@ HORIZON_MS = HORIZON_KNOBS.horizon_ms
 
 
 def users(world: World, worker: int, room: str = ROOM) -> list[str]:
-    """Whom a worker holds for present in a room."""
+    """Return the users with a live row in a room at a worker."""
     return sorted(row.key[1] for row in live_rows(world, worker, room))
 
 
-def test_ends_are_kept_for_their_time_and_then_forgotten_everywhere() -> None:
-    """Each replica forgets alone; what lives stays, though nobody writes it again.
+def test_tombstones_are_kept_for_the_retention_time_and_then_dropped_everywhere() -> None:
+    """Each replica drops tombstones independently. Live rows stay without being rewritten.
 
     ```
-    w0, w1  bob leaves --retention--> no trace of bob; alice, who only beats, is there
+    w0, w1  bob leaves --retention--> no trace of bob; alice only sends heartbeats, and stays
     ```
     """
     world = small_world(knobs=HORIZON_KNOBS)
@@ -66,7 +66,7 @@ def test_ends_are_kept_for_their_time_and_then_forgotten_everywhere() -> None:
 def test_who_was_cut_off_comes_back_without_a_ghost_and_without_a_loss(
     times: float, parts_of: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However long it was away, and in however many parts the rows come.
+    """This holds for any length of the partition and any number of parts in the transfer.
 
     ```
     w0 g0  alice  carol leaves  dora, d1 ... d5 come             all agree
@@ -93,12 +93,12 @@ def test_who_was_cut_off_comes_back_without_a_ghost_and_without_a_loss(
     world.run(int(times * HORIZON_MS))
     world.heal()
     world.run(3_000)
-    everybody = sorted(["alice", "bob", "erik", *newcomers])
-    assert [users(world, worker) for worker in (0, 1)] == [everybody, everybody]
-    assert [in_room(watcher) for watcher in watchers] == [everybody, everybody]
+    expected = sorted(["alice", "bob", "erik", *newcomers])
+    assert [users(world, worker) for worker in (0, 1)] == [expected, expected]
+    assert [in_room(watcher) for watcher in watchers] == [expected, expected]
     assert agree(world)
     world.run(RETENTION_MS)
-    assert [in_room(watcher) for watcher in watchers] == [everybody, everybody]
+    assert [in_room(watcher) for watcher in watchers] == [expected, expected]
     assert agree(world)
 
 
@@ -106,7 +106,7 @@ def test_who_was_cut_off_comes_back_without_a_ghost_and_without_a_loss(
 def test_a_third_replica_that_was_cut_off_does_not_bring_back_what_others_have_forgotten(
     times: float,
 ) -> None:
-    """It keeps what it knew, and speaks for nobody but itself until it has heard anew.
+    """The replica keeps its stale rows, but relays no other origin until it has resynced.
 
     ```
     w0  carol leaves --retention--> forgotten
@@ -136,11 +136,11 @@ def test_a_third_replica_that_was_cut_off_does_not_bring_back_what_others_have_f
     assert agree(world)
 
 
-def test_old_lives_are_forgotten_with_all_that_they_wrote() -> None:
-    """Lives of workers and gateways come and go; the names that are known do not grow.
+def test_old_incarnations_are_forgotten_with_all_their_rows() -> None:
+    """Restarts of workers and gateways do not grow the set of origins.
 
     ```
-    w0  dies, starts ... six times --horizon--> one life of each worker is known
+    w0  dies, starts ... six times --horizon--> one incarnation of each worker remains
     ```
     """
     world = small_world(knobs=HORIZON_KNOBS)
@@ -158,12 +158,12 @@ def test_old_lives_are_forgotten_with_all_that_they_wrote() -> None:
     assert agree(world)
 
 
-def test_what_gateways_handed_over_is_not_sent_again_with_each_life_that_is_forgotten() -> None:
-    """They showed it to replicas that knew nothing, so no vector covers it (seed 10255).
+def test_forwarded_rows_are_not_resent_when_an_incarnation_is_forgotten() -> None:
+    """Gateways forwarded the rows to empty replicas, so no vector covers them.
 
     ```
-    w0, w1  both die, start anew, get bob's choice and carol's end from g1
-    w1      dies, starts anew --horizon--> the life before is forgotten, and nothing is sent for it
+    w0, w1  both restart, get bob's intent and carol's tombstone from g1
+    w1      restarts --horizon--> its old incarnation is forgotten, and nothing is sent
     ```
     """
     world = small_world(knobs=HORIZON_KNOBS)
@@ -186,7 +186,7 @@ def test_what_gateways_handed_over_is_not_sent_again_with_each_life_that_is_forg
 
 
 def test_an_old_life_that_keeps_running_behind_a_cut_is_believed_by_those_who_hear_it() -> None:
-    """Nobody forgets what he hears; who hears only the new life forgets the old one.
+    """Replicas never forget an incarnation from which they still receive messages.
 
     ```
     w1     X-------- paused for more than the horizon ----- goes on
@@ -206,7 +206,7 @@ def test_an_old_life_that_keeps_running_behind_a_cut_is_believed_by_those_who_he
 
 
 def test_a_gateway_that_was_away_for_longer_than_the_horizon_drops_what_ended_meanwhile() -> None:
-    """Its cursor is too old for a difference, so it begins anew, and its clients see the net.
+    """The cursor is too old for a diff. After a full resync the clients get the net change.
 
     ```
     g1  watcher  X---------------------------X  carol is gone, dora is there
@@ -229,12 +229,12 @@ def test_a_gateway_that_was_away_for_longer_than_the_horizon_drops_what_ended_me
     assert in_room(watcher) == ["dora"]
 
 
-def test_a_gateway_drops_what_a_dead_life_wrote_that_its_next_replica_has_forgotten() -> None:
-    """No replica will tell of its end, and no vector covers it any more (seed 10332).
+def test_a_gateway_drops_rows_of_an_incarnation_that_its_next_replica_has_forgotten() -> None:
+    """No replica will send a tombstone for these rows, and no vector covers them.
 
     ```
     w0 g0  watcher sees alice  X------------------ w0 lost -> g0 attaches to w2
-    w1 g1  alice goes, both die, w1 starts anew --retention--> forgotten
+    w1 g1  alice goes, both die, w1 restarts --retention--> forgotten
     w2
     ```
     """
@@ -258,11 +258,11 @@ def test_a_gateway_drops_what_a_dead_life_wrote_that_its_next_replica_has_forgot
 
 
 def test_memory_is_what_it_was_after_many_have_come_and_gone() -> None:
-    """Ten times as many sessions as there ever are at once leave nothing behind.
+    """Ten generations of sessions leave no state behind.
 
     ```
     alice --------------------------------------------------------------->
-    ten at a time come and go, ten times --retention--> rows, lives, log as before
+    ten at a time come and go, ten times --retention--> rows, origins, log as before
     ```
     """
     world = small_world(knobs=HORIZON_KNOBS)

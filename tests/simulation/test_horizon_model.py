@@ -1,6 +1,6 @@
-"""What the model of the horizon found (`tests/model`), told with whole replicas.
+"""Replays counterexamples from the model of the horizon (`tests/model`) with real replicas.
 
-Each story is the history of a rule of decision 13 in `tests/model/histories.py`.
+Each scenario is the history in `tests/model/histories.py` for one rule of decision 13.
 """
 
 from __future__ import annotations
@@ -34,45 +34,45 @@ GUESTS = [f"guest{number}" for number in range(6)]
 
 @pytest.fixture(autouse=True)
 def _small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A few rows make a transfer in parts."""
+    """Split a transfer of even a few rows into parts."""
     monkeypatch.setattr(transfer, "GOSSIP_ROWS_MAX", 2)
 
 
 def users(world: World, worker: int) -> list[str]:
-    """Whom a worker holds for present in the room."""
+    """Return the users with a live row in the room at a worker."""
     return sorted(row.key[1] for row in live_rows(world, worker, ROOM))
 
 
-def held(world: World, worker: int) -> int:
-    """How many rows a worker holds."""
+def stored_rows(world: World, worker: int) -> int:
+    """Return the number of rows that a worker stores."""
     return len(replicas(world)[worker].maps()[PRESENCE])
 
 
 def cut_within_a_transfer(
     world: World, receiver: int, *, sender: int, before: int, acked: bool
 ) -> None:
-    """Lets a worker have the first part of what it lacks; its answer may be lost."""
-    everybody = [name for name in world.processes if name != W[receiver]]
+    """Isolate a worker after the first part of a transfer. Its ack arrives only if `acked`."""
+    others = [name for name in world.processes if name != W[receiver]]
 
     def has_begun() -> bool:
-        return world.processes[W[receiver]].alive and held(world, receiver) > before
+        return world.processes[W[receiver]].alive and stored_rows(world, receiver) > before
 
     assert world.run_until(has_begun, 3_000)
     if acked:
         world.run(2)
-    world.cut([W[receiver]], everybody)
-    assert before < held(world, receiver) < held(world, sender)
+    world.cut([W[receiver]], others)
+    assert before < stored_rows(world, receiver) < stored_rows(world, sender)
 
 
 def leave(world: World, guests: list[Client]) -> None:
-    """All of them say goodbye."""
+    """Send `Bye` from every client."""
     for guest in guests:
         guest.ask(Bye())
     world.run(500)
 
 
-#: With the third, who was away ceases to count somebody amid the transfer after the heal,
-#: and its sender looks through its log again.
+#: With the third value, an origin lapses at the partitioned replica in the middle of the transfer
+#: after the heal, and the sender scans its log again.
 AWAY: list[int] = [
     2_000,
     HORIZON_KNOBS.horizon_ms + 500,
@@ -86,11 +86,11 @@ AWAY: list[int] = [
 def test_rows_of_somebody_who_was_never_heard_are_replaced_with_the_others(
     away_ms: int, acked: bool
 ) -> None:
-    """Rule `count_rows`: of the first part's origin only rows are held, and no component.
+    """Rule `count_rows`: w1 stores rows of the first part's origin, but no vector component.
 
     ```
-    w1  (new life)  <--part--  X------------- longer than ends are kept ---- X  <-- all of it
-    w0              guests leave, their ends are forgotten
+    w1  (restarted) <--part--  X---------- longer than tombstones are kept ---- X  <-- all rows
+    w0              guests leave, their tombstones are dropped
     ```
     """
     world = small_world(knobs=HORIZON_KNOBS)
@@ -112,11 +112,11 @@ def test_rows_of_somebody_who_was_never_heard_are_replaced_with_the_others(
 def test_what_came_in_a_transfer_that_broke_off_is_replaced_as_well(
     away_ms: int, acked: bool
 ) -> None:
-    """Rule `by_transfer`: the next transfer spares only what came with its own parts.
+    """Rule `by_transfer`: the next transfer spares only the rows of its own parts.
 
     ```
-    w1  X-- horizon --X  <--part--  X----- longer than ends are kept ------- X  <-- all of it
-    w0  guests come                 they leave, their ends are forgotten
+    w1  X-- horizon --X  <--part--  X----- longer than tombstones are kept ---- X  <-- all rows
+    w0  guests come                 they leave, their tombstones are dropped
     ```
     """
     world = small_world(knobs=HORIZON_KNOBS)
@@ -125,7 +125,7 @@ def test_what_came_in_a_transfer_that_broke_off_is_replaced_as_well(
     guests = [arrive(world, name, [0]) for name in GUESTS]
     arrive(world, "alice", [0])
     world.run(HORIZON_KNOBS.horizon_ms + 500)
-    before = held(world, 1)
+    before = stored_rows(world, 1)
     world.heal()
     cut_within_a_transfer(world, 1, sender=0, before=before, acked=acked)
     leave(world, guests)
@@ -137,11 +137,11 @@ def test_what_came_in_a_transfer_that_broke_off_is_replaced_as_well(
 
 
 def test_who_left_while_a_replica_was_lost_is_not_seen_again_when_it_is_back() -> None:
-    """Rule `move_ends`: what the lost replica wrote with a clock that is ahead does not win.
+    """Rule `move_ends`: a row that the isolated replica stamped with a fast clock does not win.
 
     ```
-    w0      (clock ahead) bob is here  X------------------------------X  heard again
-    g0      bob leaves                 X  --the end--> w1
+    w0      (clock ahead) bob is here  X------------------------------X  healed
+    g0      bob leaves                 X  --tombstone--> w1
     w2, g1                                 <-- bob has left --            nothing of bob
     ```
     """

@@ -1,4 +1,4 @@
-"""Devices that nobody uses show `away`, and stay so through a reconnect."""
+"""Idle devices show `away`, and keep that status across a reconnect."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ def _idle_world() -> World:
     return world
 
 
-def test_a_device_that_nobody_uses_shows_away_until_it_is_used() -> None:
-    """Beats are no use: a program can beat while its user is at lunch."""
+def test_an_idle_device_shows_away_until_it_is_used() -> None:
+    """Heartbeats are not activity: a program sends them while its user is at lunch."""
     world = _idle_world()
     watcher = watch(world, [0], users=["alice"])
     alice = arrive(world, "alice", [1])
@@ -37,12 +37,12 @@ def test_a_device_that_nobody_uses_shows_away_until_it_is_used() -> None:
     assert statuses(watcher, "alice")[-1] == UserStatus.ONLINE
 
 
-def test_who_is_away_by_idleness_stays_away_through_a_reconnect() -> None:
-    """The client tells the next gateway how long nobody has used the device.
+def test_an_idle_device_stays_away_across_a_reconnect() -> None:
+    """The client reports its idle time to the next gateway.
 
     ```
     g1  alice: online ... away --X
-    g0                           alice: away (nobody hears anything)
+    g0                           alice: away (no event)
     ```
     """
     world = _idle_world()
@@ -57,7 +57,7 @@ def test_who_is_away_by_idleness_stays_away_through_a_reconnect() -> None:
 
 
 def test_a_second_device_that_is_used_keeps_its_user_online() -> None:
-    """The most available device shows."""
+    """The most available device determines the status."""
     world = _idle_world()
     watcher = watch(world, [0], users=["alice"])
     arrive(world, "alice", [1])

@@ -1,4 +1,4 @@
-"""A choice ends by itself: it is over then, whatever clocks and links do."""
+"""An intent with an expiry time ends then, despite faults of clocks and links."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ pytestmark = pytest.mark.simulation
 
 @pytest.mark.parametrize("back_ms", [4, KNOBS.gateway_tick_ms - 1, 5_000])
 def test_a_clock_that_is_set_back_does_not_leave_anybody_hidden(back_ms: int) -> None:
-    """The end of a choice is to come again then, and is waited for again (2026-11-24, seed 1177).
+    """The timer fires before the expiry time, so the gateway sets it again.
 
     ```
-    g0's clock  ---------- set back --- the alarm rings, too early --- the end ---------->
+    g0's clock  ---------- set back --- the timer fires, too early --- expiry ----------->
     bob         invisible .................................................. seen again
     ```
     """
@@ -44,13 +44,13 @@ def test_a_clock_that_is_set_back_does_not_leave_anybody_hidden(back_ms: int) ->
 def test_a_clock_that_was_wrong_when_a_choice_ended_leaves_nobody_hidden_nor_seen(
     ahead_ms: int,
 ) -> None:
-    """Once it is right, the choice is looked at again (2026-12-20, seed 1635).
+    """The user is neither invisible for too long nor visible too early.
 
     ```
     g0's clock  ---- a minute behind ---------------- right ------------------------------>
-    bob         invisible .......... the end ........ seen
+    bob         invisible .......... expiry ......... visible
     g0's clock  ---- a minute ahead -- right --------------------------------------------->
-    carol       invisible ............................ the end ....... seen
+    bob         invisible ............................ expiry ........ visible
     ```
     """
     world = small_world()
@@ -70,8 +70,8 @@ def test_a_clock_that_was_wrong_when_a_choice_ended_leaves_nobody_hidden_nor_see
 
 
 @pytest.mark.parametrize("span_ms", range(6, 30, 3))
-def test_a_choice_that_is_over_before_the_next_tick_hides_nobody_for_good(span_ms: int) -> None:
-    """It hid its user's entries when it came back from the replica (2026-11-24)."""
+def test_an_intent_that_expires_before_the_next_tick_leaves_the_user_visible(span_ms: int) -> None:
+    """The copy that returns from the replica must not hide the user's entries permanently."""
     world = small_world()
     watcher = watch(world, [1], users=["bob"])
     bob = arrive(world, "bob", [0])

@@ -1,4 +1,4 @@
-"""The intent that a user made last holds, however late others arrive and whatever clocks show."""
+"""A user's latest intent wins, despite late arrivals and wrong clocks."""
 
 from __future__ import annotations
 
@@ -30,13 +30,12 @@ pytestmark = pytest.mark.simulation
 
 
 def test_a_choice_that_reaches_a_replica_late_does_not_beat_those_made_since() -> None:
-    """Its gateway had given that replica up, and had another one write it.
+    """The gateway has given up on that replica and written the intent through another one.
 
     ```
     alice --dnd, then not--> g0 - - dnd - - - - - - - - - - - - - -> w0   late
                              g0 --dnd, then not--> w1                     not dnd
     ```
-    Found by seed 1558 of `presence sim` (plan version 3), 2026-12-20.
     """
     world = small_world()
     place(world, {0: 0})
@@ -52,17 +51,16 @@ def test_a_choice_that_reaches_a_replica_late_does_not_beat_those_made_since() -
     for arrive_late in line.held:
         arrive_late()
     world.run(1_000)
-    assert {chosen(replica) for replica in replicas(world)} == {""}
+    assert {stored_intent(replica) for replica in replicas(world)} == {""}
 
 
 def test_a_choice_that_a_gateway_reads_late_does_not_beat_those_made_since() -> None:
-    """It stood still, and its client has long been at another one.
+    """The gateway stalls, and its client moves to another gateway meanwhile.
 
     ```
-    alice --dnd--> g0 (asleep) ............................. wakes up, reads "dnd", reads the end
+    alice --dnd--> g0 (stalled) ........................ resumes, reads "dnd" and the disconnect
           --dnd, then not--> g1 --> not dnd                                              not dnd
     ```
-    Found by seed 3161 of `presence sim` (plan version 3), 2026-12-20.
     """
     world = small_world()
     alice = arrive(world, "alice", [0, 1])
@@ -74,17 +72,16 @@ def test_a_choice_that_a_gateway_reads_late_does_not_beat_those_made_since() -> 
     assert isinstance(asks(world, alice, Intent(status="")), Ok)
     world.resume(G[0])
     world.run(1_000)
-    assert {chosen(replica) for replica in replicas(world)} == {""}
+    assert {stored_intent(replica) for replica in replicas(world)} == {""}
 
 
-def test_a_choice_that_its_gateway_could_tell_nobody_does_not_beat_those_made_since() -> None:
-    """Its client has gone on to another one.
+def test_an_intent_queued_at_an_isolated_gateway_does_not_supersede_newer_ones() -> None:
+    """The client moves to another gateway meanwhile.
 
     ```
-    alice --away--> g0 -x- workers ......................... g0 hears them again, and tells: away
+    alice --away--> g0 -x- workers ......................... heal, g0 sends: away
           --away, then invisible--> g1 --> invisible                                     invisible
     ```
-    Found by seed 6158 of `presence sim` (plan version 3), 2026-12-21.
     """
     world = small_world()
     alice = arrive(world, "alice", [0, 1])
@@ -97,17 +94,16 @@ def test_a_choice_that_its_gateway_could_tell_nobody_does_not_beat_those_made_si
     assert isinstance(asks(world, alice, Intent(status="invisible")), Ok)
     world.heal()
     world.run(1_000)
-    assert {chosen(replica) for replica in replicas(world)} == {"invisible"}
+    assert {stored_intent(replica) for replica in replicas(world)} == {"invisible"}
 
 
-def test_a_choice_for_replicas_that_know_nothing_yet_is_not_beaten_by_the_one_before_it() -> None:
-    """An app server asks a gateway that knows nothing of alice, and all replicas start anew.
+def test_an_intent_sent_to_empty_replicas_is_not_superseded_by_an_older_one() -> None:
+    """While all replicas restart, an app server sets it at a gateway with no state for alice.
 
     ```
-    g0 knows: invisible ---------------- w0, w1 (new) --- g0 tells them: invisible
-    g1 <--alice is to be shown as dnd--                 `-- waits until then ------- dnd
+    g0 stores: invisible --------------- w0, w1 (new) --- g0 forwards: invisible
+    g1 <--set alice's intent to dnd----                 `-- waits until then ------- dnd
     ```
-    Found by seed 5156 of `presence sim` (plan version 3), 2026-12-20.
     """
     world = small_world()
     alice = arrive(world, "alice", [0])
@@ -120,7 +116,7 @@ def test_a_choice_for_replicas_that_know_nothing_yet_is_not_beaten_by_the_one_be
     request = world.act(G[1], Choose(UserId("alice"), Intent(status="dnd")))
     world.run(KNOBS.startup_grace_ms + 2_000)
     assert world.acted[request].refusal is None
-    assert {chosen(replica) for replica in replicas(world)} == {"dnd"}
+    assert {stored_intent(replica) for replica in replicas(world)} == {"dnd"}
 
 
 @pytest.mark.parametrize("sends_time", [True, False])
@@ -139,7 +135,7 @@ def test_intents_keep_their_order_across_a_stalled_gateway(last, sends_time, mon
     world.resume(G[0])
     world.run(2_000)
     expected = "dnd" if last == "stalled" and sends_time else "away"
-    assert {chosen(replica) for replica in replicas(world)} == {expected}
+    assert {stored_intent(replica) for replica in replicas(world)} == {expected}
 
 
 def test_a_stall_keeps_the_order_of_the_intents_of_one_connection(monkeypatch):
@@ -152,7 +148,7 @@ def test_a_stall_keeps_the_order_of_the_intents_of_one_connection(monkeypatch):
     world.run(KNOBS.stall_ms + 1_000)
     world.resume(G[0])
     world.run(2_000)
-    assert {chosen(replica) for replica in replicas(world)} == {"dnd"}
+    assert {stored_intent(replica) for replica in replicas(world)} == {"dnd"}
 
 
 @pytest.mark.parametrize("ahead_ms", [-3_600_000, 3_600_000])
@@ -169,11 +165,11 @@ def test_a_gateway_with_a_wrong_clock_dates_intents_by_the_clocks_of_the_workers
         world.run(200)
     world.heal()
     world.run(3_000)
-    assert {chosen(replica) for replica in replicas(world)} == {steps[-1][1]}
+    assert {stored_intent(replica) for replica in replicas(world)} == {steps[-1][1]}
 
 
-def chosen(replica: ReplicaMachine) -> str:
-    """What alice chose last, as a replica has it."""
+def stored_intent(replica: ReplicaMachine) -> str:
+    """Return the status of alice's intent as a replica stores it."""
     row = replica.maps()[DURABLE].get(("default/user:alice", "alice", INTENT_KEY))
     assert row is not None
     return decode_intent(row.value).status

@@ -1,8 +1,8 @@
-"""A watcher who compares: choosing `invisible` looks exactly like an orderly goodbye.
+"""To a watcher, turning `invisible` looks exactly like an orderly goodbye.
 
-Each situation is told in two worlds of one seed. In one of them ann chooses `invisible`, in the
-other she says goodbye on all her devices at that moment. Watchers at all gateways, by subscription
-and by polling, must be told and answered the same.
+Each situation runs in two worlds with the same seed. In one, ann turns invisible. In the other, all
+her devices send `Bye` at that moment. Watchers at all gateways must receive the same frames and the
+same answers to polls.
 """
 
 from __future__ import annotations
@@ -37,13 +37,13 @@ from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
 pytestmark = pytest.mark.simulation
 
 ROOMS: Final = ["room:lobby", "room:yard", "room:attic"]
-#: Devices at several gateways hear of the choice one after the other, as they would say goodbye.
+#: The timing tolerance. The intent reaches gateways one after another, as goodbyes would.
 SOON_MS: Final = 150
-Told = StatusFrame | Diff | Snap | ViewFrame
+PresenceFrame = StatusFrame | Diff | Snap | ViewFrame
 
 
 class Scene(NamedTuple):
-    """A world with ann in it, and those who watch her."""
+    """A world with ann's devices and her watchers."""
 
     world: World
     watchers: list[Client]
@@ -51,17 +51,17 @@ class Scene(NamedTuple):
     hides: bool
 
     def reconnects(self, *devices: int) -> None:
-        """Lines of hers break, if she is still there."""
+        """Drop the connections of these devices, unless ann has left."""
         for index in devices if self.hides else ():
             self.world.drop(self.devices[index])
 
 
 def nothing(scene: Scene) -> None:
-    """Nothing else happens."""
+    """Do nothing."""
 
 
 class Situation(NamedTuple):
-    """Where ann is, what happens before the moment, and what after it."""
+    """Ann's gateways, and the steps before and after she disappears."""
 
     at: list[str]
     before: Callable[[Scene], None] = nothing
@@ -93,7 +93,7 @@ def come_and_go(scene: Scene) -> None:
 
 
 def watchers_return(scene: Scene) -> None:
-    """They lose their lines, and come back with cursors after the moment."""
+    """Disconnect the watchers, which resume with cursors after ann has disappeared."""
     for watcher in scene.watchers:
         scene.world.drop(watcher)
 
@@ -120,29 +120,29 @@ SITUATIONS: Final = {
 
 
 class Watcher:
-    """A client that notes each frame that it gets."""
+    """A client that records the frames it receives."""
 
     def __init__(self, world: World, gateway: str) -> None:
-        self.frames: list[tuple[int, Told]] = []
+        self.frames: list[tuple[int, PresenceFrame]] = []
         self.client = world.newcomer("eve", gateways=[NodeName(gateway)], device="desktop")
-        honest = self.client.post
+        original = self.client.post
 
         def post(event: object) -> None:
-            if isinstance(event, ServerSent) and isinstance(event.message, Told):
+            if isinstance(event, ServerSent) and isinstance(event.message, PresenceFrame):
                 self.frames.append((world.elapsed_ms, bare(event.message)))
-            honest(event)
+            original(event)
 
         self.client.post = post
         self.client.ask(Sub(topics=ROOMS, users=["ann"]))
 
-    def picture(self) -> object:
+    def local_state(self) -> object:
         machine = self.client.machine
         rooms = [(machine.entries(room), machine.view(room)) for room in ROOMS]
         return machine.statuses, rooms
 
 
 def bare(message: ServerMessage) -> ServerMessage:
-    """Without cursors, which are for gateways, and the time of the last gossip before a cut."""
+    """Strip the cursor, which is opaque, and the time of the last gossip before a partition."""
     if isinstance(message, Diff | Snap):
         return msgspec.structs.replace(message, cursor=None)
     if isinstance(message, StatusFrame | ViewFrame) and message.as_of is not None:
@@ -165,7 +165,7 @@ def polled(world: World, gateway: str) -> object:
 
 
 def begin(at: list[str], *, hides: bool = True) -> tuple[Scene, dict[str, Watcher]]:
-    """Two zones with a watcher at each gateway, and ann at these."""
+    """Start two zones with a watcher at each gateway, and a device of ann at each of `at`."""
     config = ClusterConfig(workers=2, gateways=2, shards=4, replicas=2, knobs=KNOBS)
     world = World(config, seed=1, zones=("a", "b"))
     world.run(3_000)
@@ -181,8 +181,8 @@ def begin(at: list[str], *, hides: bool = True) -> tuple[Scene, dict[str, Watche
     return Scene(world, [one.client for one in watchers.values()], devices, hides), watchers
 
 
-def tell(situation: Situation, *, hides: bool) -> tuple[dict[str, list], dict[str, list]]:
-    """What watchers were told and answered from the moment on."""
+def run_situation(situation: Situation, *, hides: bool) -> tuple[dict[str, list], dict[str, list]]:
+    """Return the frames and answers that watchers receive after ann disappears."""
     scene, watchers = begin(situation.at, hides=hides)
     world, devices = scene.world, scene.devices
     situation.before(scene)
@@ -198,7 +198,7 @@ def tell(situation: Situation, *, hides: bool) -> tuple[dict[str, list], dict[st
     for span_ms in (1_000, ALL_OVER_MS):
         world.run(span_ms)
         for name in watchers:
-            answers[name] += [polled(world, name), watchers[name].picture()]
+            answers[name] += [polled(world, name), watchers[name].local_state()]
     told = {
         name: [(at - moment, frame) for at, frame in watcher.frames if at >= moment]
         for name, watcher in watchers.items()
@@ -206,8 +206,8 @@ def tell(situation: Situation, *, hides: bool) -> tuple[dict[str, list], dict[st
     return told, answers
 
 
-def bursts(frames: list[tuple[int, Told]]) -> list[tuple[int, dict[str, object]]]:
-    """What came together, each as its beginning and the net of it."""
+def bursts(frames: list[tuple[int, PresenceFrame]]) -> list[tuple[int, dict[str, object]]]:
+    """Group frames into bursts, and return the start time and net effect of each."""
     found: list[tuple[int, dict[str, object]]] = []
     last = -SOON_MS
     for at, frame in frames:
@@ -229,7 +229,7 @@ def bursts(frames: list[tuple[int, Told]]) -> list[tuple[int, dict[str, object]]
 @pytest.mark.parametrize("name", SITUATIONS)
 def test_hiding_looks_like_a_goodbye(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(network, "_JITTER_MS", 0)
-    hidden, gone = (tell(SITUATIONS[name], hides=hides) for hides in (True, False))
+    hidden, gone = (run_situation(SITUATIONS[name], hides=hides) for hides in (True, False))
     assert hidden[1] == gone[1]
     if name == "one device":
         assert hidden[0] == gone[0]
@@ -239,8 +239,8 @@ def test_hiding_looks_like_a_goodbye(name: str, monkeypatch: pytest.MonkeyPatch)
         assert all(abs(a[0] - b[0]) < SOON_MS for a, b in zip(mine, others, strict=True))
 
 
-def told_since(watchers: dict[str, Watcher], moment: int) -> list[str]:
-    """What told watchers that ann is there, and that she left."""
+def sightings_since(watchers: dict[str, Watcher], moment: int) -> list[str]:
+    """Describe the frames since `moment` that show ann as present or as leaving."""
     found = []
     for name, watcher in watchers.items():
         for at, frame in watcher.frames:
@@ -256,7 +256,7 @@ def told_since(watchers: dict[str, Watcher], moment: int) -> list[str]:
 
 @pytest.mark.parametrize("again", [False, True], ids=["chosen before", "chosen in the cut"])
 def test_devices_behind_a_cut_are_in_no_view(again: bool) -> None:
-    """Their gateway may not hear of the choice, and cannot end them."""
+    """Their gateway may not receive the intent, and so cannot end their entries."""
     scene, watchers = begin(["a/g0", "b/g0"])
     world = scene.world
     if not again:
@@ -275,11 +275,11 @@ def test_devices_behind_a_cut_are_in_no_view(again: bool) -> None:
     world.heal()
     world.run(ALL_OVER_MS)
     mine = {name: watcher for name, watcher in watchers.items() if name.startswith("a")}
-    assert told_since(mine, moment) == []
+    assert sightings_since(mine, moment) == []
 
 
-def test_a_choice_that_loses_against_a_private_one_shows_nobody_for_a_moment() -> None:
-    """Made on the other side of a cut by a gateway that did not hear of the private one."""
+def test_an_intent_that_loses_to_invisible_never_reveals_the_user() -> None:
+    """The losing intent is set across a partition, at a gateway that lacks the `invisible` one."""
     scene, watchers = begin(["a/g0", "b/g0"])
     world = scene.world
     scene.devices[0].ask(Intent(status="invisible"))
@@ -292,11 +292,11 @@ def test_a_choice_that_loses_against_a_private_one_shows_nobody_for_a_moment() -
     moment = world.elapsed_ms
     world.heal()
     world.run(ALL_OVER_MS)
-    assert told_since({name: watchers[name] for name in ("a/g0", "a/g1")}, moment) == []
+    assert sightings_since({name: watchers[name] for name in ("a/g0", "a/g1")}, moment) == []
 
 
-def test_a_poll_with_a_cursor_hears_once_that_a_device_behind_a_cut_has_left() -> None:
-    """Nothing that its cursor covers has changed: only the choice is new."""
+def test_a_poll_with_a_cursor_gets_one_leave_for_a_device_behind_a_cut() -> None:
+    """No row that the cursor covers has changed; only the intent is new."""
     scene, _ = begin(["a/g0", "b/g0"])
     cut(scene)
     (room,) = polls(scene.world, "a/g1", ["room:attic"]).topics

@@ -1,4 +1,4 @@
-"""Who looks at a part of a long list hears of that part, at any gateway, and of nobody else."""
+"""A subscriber to a key range receives only the users in that range, at any gateway."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _B_TO_D: Final = KeyRange(start="b", end="d")
 
 
 def _frames_to(world: World, reader: Client) -> list[str]:
-    """All frames that reach the reader from now on."""
+    """Return a list that collects all further frames sent to the reader."""
     frames: list[str] = []
     tell = world._tell
 
@@ -40,8 +40,8 @@ def _frames_to(world: World, reader: Client) -> list[str]:
     return frames
 
 
-def test_a_reader_of_a_range_hears_of_its_users_and_of_nobody_else() -> None:
-    """Neither in snapshots nor in differences, and changes of others make no frames.
+def test_a_reader_of_a_range_receives_only_the_users_in_it() -> None:
+    """Other users appear in no snapshot or diff, and their changes cause no frames.
 
     ```
     alice  bob  caro  dave
@@ -67,7 +67,7 @@ def test_a_reader_of_a_range_hears_of_its_users_and_of_nobody_else() -> None:
 
 
 def test_a_reader_of_a_range_resumes_at_another_gateway_where_it_was() -> None:
-    """By its cursor: only what changed in its range comes, and each change once.
+    """With its cursor the reader receives only the changes in its range, each once.
 
     ```
     g0  reader X                     reader at g1: carol changed, bob left
@@ -97,13 +97,13 @@ def test_a_reader_of_a_range_resumes_at_another_gateway_where_it_was() -> None:
     assert not [frame for frame in frames if "alice" in frame]
 
 
-def test_a_reader_that_looks_at_another_range_sees_that_one() -> None:
-    """Its cursor is of no use for that: who is there comes as a snapshot, the others leave.
+def test_a_reader_that_changes_its_range_sees_the_new_one() -> None:
+    """The cursor does not apply: the new range arrives as a snapshot, and other users leave.
 
     ```
     alice  bob  carol  dave
     [-----------)              at first
-           [-----------)       then, amid a loss of the wire
+           [-----------)       then, as the connection is lost
     ```
     """
     world = small_world(seed=13)

@@ -1,6 +1,6 @@
-"""Hand-steered scenarios for what went wrong in other presence systems.
+"""Scripted scenarios for known bugs of other presence systems.
 
-Time lines read from left to right; `X` is where something is lost or breaks.
+Timelines read from left to right; `X` marks a loss or a failure.
 """
 
 from __future__ import annotations
@@ -73,11 +73,11 @@ PART: int = 6
 def test_two_full_replicas_that_meet_first_end_with_all_of_both(
     left: int, right: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Two replicas have never met, and what each holds just fits into a part, or does not (P1).
+    """Each replica's row count is just below, at, or just above the size of one part (P1).
 
     ```
-    w0  --left people--   (first contact) --parts--> left + right
-    w1  --right people--                  --parts--> left + right
+    w0  --left users--   (first contact) --parts--> left + right
+    w1  --right users--                  --parts--> left + right
     ```
     """
     monkeypatch.setattr(transfer, "GOSSIP_ROWS_MAX", PART)
@@ -101,7 +101,7 @@ def test_two_full_replicas_that_meet_first_end_with_all_of_both(
 
 
 def test_each_coming_and_going_passes_a_triangle_with_one_cut_edge() -> None:
-    """Whoever comes and goes at one end is seen to do so at the other, step by step (P2).
+    """Each change at one end of the broken link appears at the other, step by step (P2).
 
     ```
     w0 --X-- w2        w0 -- w1 -- w2: + user0, + user1, - user0, + user2, - user1 ...
@@ -129,7 +129,7 @@ def test_each_coming_and_going_passes_a_triangle_with_one_cut_edge() -> None:
 
 
 def test_who_was_at_servers_that_never_come_back_leaves_once() -> None:
-    """A gateway and its worker end together; the next life of the worker is enough (P8).
+    """A gateway and its worker die together. Restarting the worker alone ends the entry (P8).
 
     ```
     w0, g0, alice   X (both for ever)            w0' (empty)
@@ -157,7 +157,7 @@ def test_who_was_at_servers_that_never_come_back_leaves_once() -> None:
 
 
 def test_an_expiry_on_one_side_loses_against_a_return_on_the_other() -> None:
-    """The end is later by the clock than the return, and of an earlier attempt (I9).
+    """The tombstone has a later stamp than the resumed entry, but a lower resume number (I9).
 
     ```
     g0/w0  alice  X drop ----- grace is over: timeout ---- (heal)  is there again
@@ -184,10 +184,10 @@ def test_an_expiry_on_one_side_loses_against_a_return_on_the_other() -> None:
 
 @pytest.mark.parametrize("goes", ["first", "after the row"])
 def test_rows_in_flight_through_a_third_while_their_zone_is_given_up_do_not_stay(goes: str) -> None:
-    """What a removed replica wrote last arrives late, by another one, and must end, too (P4).
+    """The last row of a retired replica arrives late through a third one, and must end too (P4).
 
     ```
-    b  bob arrives --> b/w0 --X (cut from a/w0)   given up by an operator
+    b  bob arrives --> b/w0 --X (cut from a/w0)   retired by an operator
        row --> a/w1 --(clog)----------------> a/w0     bob does not stay
     ```
     """
@@ -216,20 +216,20 @@ def test_rows_in_flight_through_a_third_while_their_zone_is_given_up_do_not_stay
     assert in_room(watcher) == []
     assert statuses(watcher, "bob")[-1] == UserStatus.OFFLINE
     assert [len(live_rows(world, index, ROOM)) for index in (0, 1)] == [0, 0]
-    # And who is expected again is there again, once.
+    # When the zone is restored, its user reappears once.
     world.heal()
     world.restore("b")
     world.run(ALL_OVER_MS)
     assert in_room(watcher) == ["bob"]
 
 
-def test_what_a_replica_that_is_behind_left_out_comes_from_the_next_one() -> None:
-    """A gateway that has seen more than its replica lacks what it asks for there (seed 185).
+def test_rows_that_a_lagging_replica_omitted_come_from_the_next_replica() -> None:
+    """A gateway that is ahead of its replica gets an incomplete copy of a new topic.
 
     ```
     w1   + bob          (cut off from w0 and g0)                          g0 comes
-    g0   has seen as much, but not the room    asks w0 for the room
-    w0                  starts anew, empty                      dies
+    g0   is up to date, but lacks the room     asks w0 for the room
+    w0                  restarts, empty                         dies
     ```
     """
     world = small_world()
@@ -256,10 +256,10 @@ _DOUBLED: Final = (Attach, Beat, Segment, GossipDelta, GossipPromise, GossipAck,
     "kind", [*_DOUBLED, None], ids=lambda kind: getattr(kind, "__name__", "all")
 )
 def test_each_message_twice_does_what_it_does_once(kind: type[PeerMessage] | None) -> None:
-    """Whatever comes again, at once or late, ends nobody twice and breaks no process (P6).
+    """An immediate or late duplicate ends no entry twice and crashes no process (P6).
 
     ```
-    alice joins, changes, leaves a room, says goodbye; bob vanishes; g0 moves; w1 starts anew
+    alice joins, changes, leaves a room, says goodbye; bob vanishes; g0 moves; w1 restarts
     each message of one kind arrives twice: at once, and again 200 ms later
     ```
     """
@@ -301,7 +301,7 @@ def test_each_message_twice_does_what_it_does_once(kind: type[PeerMessage] | Non
 
 @pytest.mark.parametrize("forgotten", [False, True], ids=["kept", "forgotten"])
 def test_a_removal_that_comes_late_does_not_hit_what_was_made_anew(*, forgotten: bool) -> None:
-    """The end is forgotten or not, somebody comes again, and then the end comes late (P9).
+    """A copy of the tombstone arrives after a rejoin, with the original kept or dropped (P9).
 
     ```
     w0   - alice --(clog: to w1)--     (retention)   + alice        - alice arrives at w1
@@ -337,7 +337,7 @@ def test_a_removal_that_comes_late_does_not_hit_what_was_made_anew(*, forgotten:
 
 
 def test_two_lives_that_write_at_once_never_write_under_one_name() -> None:
-    """An old life runs on beside the new one, both write, and no dot names two writes (P9).
+    """An old incarnation keeps running beside the new one, and both write (P9).
 
     ```
     w0   (old) --- carol ---X          w0' (new) --- dave ---
@@ -362,10 +362,7 @@ def test_two_lives_that_write_at_once_never_write_under_one_name() -> None:
 
 
 def test_poison_has_a_wrong_stamp_and_is_true_otherwise(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It said that its sender had no gateways: these passed for silent until the next round.
-
-    Found by seed 6144 of `presence sim` (plan version 3), 2026-12-21.
-    """
+    """The message must list its sender's gateways, or they look silent until the next round."""
     world = small_world()
     place(world, {0: 0})
     sent: list[PeerMessage] = []
@@ -378,11 +375,10 @@ def test_poison_has_a_wrong_stamp_and_is_true_otherwise(monkeypatch: pytest.Monk
     assert world.processes[G[0]].node in [report.gateway for report in message.holders]
 
 
-def test_poison_from_another_zone_speaks_for_all_of_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It named the gateways of its sender only: those of that zone's other workers seemed silent.
-
-    Found by seed 4568 of `presence sim` (plan version 3), 2026-12-21.
-    """
+def test_poison_from_another_zone_lists_all_gateways_of_that_zone(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Otherwise the gateways of that zone's other workers look silent."""
     config = ClusterConfig(workers=2, shards=1, replicas=2, gateways=2, knobs=KNOBS)
     world = World(config, seed=1, zones=("a", "b"))
     world.run(3_000)
@@ -401,7 +397,7 @@ def test_poison_from_another_zone_speaks_for_all_of_it(monkeypatch: pytest.Monke
 
 @pytest.mark.parametrize("ahead_ms", [KNOBS.drift_ms_max + 50, 3_600_000, 315_360_000_000, -1])
 def test_a_stamp_from_the_future_wins_nothing_and_leaves_nothing(ahead_ms: int) -> None:
-    """A peer sends an entry from the future, whose epoch would beat all: nobody takes it in (P10).
+    """Replicas refuse an entry from the future, although its epoch would supersede all (P10).
 
     ```
     w0 --{poison, from the future}--> w1: refused whole; alice's next change is seen at once

@@ -1,4 +1,4 @@
-"""Sessions that went on at another gateway while replicas were apart."""
+"""Sessions that resume at another gateway while replicas are partitioned or restarted."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ from tests.simulation.steering import (
 pytestmark = pytest.mark.simulation
 
 
-def test_who_went_on_elsewhere_does_not_leave_at_a_replica_that_has_not_heard_of_it() -> None:
-    """The gateway hands over what beat its entry, before what it lacks ends (seed 2018).
+def test_a_resumed_session_does_not_leave_at_a_replica_that_missed_the_resume() -> None:
+    """The old gateway forwards the superseding row before its announcement ends missing entries.
 
     ```
     w0, w1  ------ cut ------------------------------------------- heal
     alice   g0 -> g2 (resumed; known to w0 only)
-    g0      given up ......... w0 lost -> attaches to w1 .......... nobody left
+    g0      given up ......... w0 lost -> attaches to w1 .......... no leave
     ```
     """
     world = small_world(gateways=3)
@@ -50,7 +50,7 @@ def test_who_went_on_elsewhere_does_not_leave_at_a_replica_that_has_not_heard_of
     assert world.run_until(lambda: home(world, 0) == W[1], 9_000)
     world.run(500)
     assert in_room(watcher) == ["alice"]
-    # w1 knows the newer entry from the gateway that gave up the older one.
+    # w1 got the newer entry from the gateway that gave up the older one.
     (row,) = live_rows(world, 1, ROOM)
     assert row.holder.startswith(G[2])
     world.heal()
@@ -58,15 +58,15 @@ def test_who_went_on_elsewhere_does_not_leave_at_a_replica_that_has_not_heard_of
     assert (joins(watcher), leaves(watcher)) == (["alice"], [])
 
 
-@pytest.mark.parametrize("is_lost", [False, True], ids=["gateway stays", "gateway starts anew"])
-def test_who_went_on_elsewhere_and_then_left_does_not_come_back_with_new_replicas(
+@pytest.mark.parametrize("is_lost", [False, True], ids=["gateway stays", "gateway restarts"])
+def test_a_session_that_resumed_and_left_does_not_reappear_at_new_replicas(
     is_lost: bool,
 ) -> None:
-    """What beat the entry is over by then, which its old gateway never heard (seed 6555).
+    """The superseding entry has ended by then, but the old gateway never received its tombstone.
 
     ```
     alice   g0 -> g2 (resumed) ... goodbye
-    w0, w1                                  both start anew; g0 attaches ... nobody came
+    w0, w1                                  both restart; g0 attaches ... no join
     ```
     """
     world = small_world(gateways=3)

@@ -1,6 +1,6 @@
-"""Hand-steered scenarios about what app servers are told: at least once, in the end the truth.
+"""Scripted scenarios for webhooks: delivery is at least once, and the last status is correct.
 
-Time lines read from left to right; `X` is where something is lost or breaks.
+Timelines read from left to right; `X` marks a loss or a failure.
 """
 
 from __future__ import annotations
@@ -23,39 +23,38 @@ from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import G, W, agree, arrive, asks, place
 
 DEBOUNCE_MS = 500
-#: There and back.
 ROUND_TRIP_MS = 20
 
 
 class Receiver:
-    """An app server: what reached it, from which worker, and whether it takes it."""
+    """An app server that records each accepted notification and the worker that sent it."""
 
     def __init__(self) -> None:
-        self.heard: list[tuple[NodeName, Notify]] = []
+        self.accepted: list[tuple[NodeName, Notify]] = []
         self.is_up = True
-        #: Whether its answers get lost.
+        #: Whether its responses are lost.
         self.is_mute = False
-        #: Workers whose next notice it does not take, and how long its answers take to others.
+        #: Workers that have their next notification refused, and round-trip times by worker.
         self.refused_once: list[NodeName] = []
         self.round_trips_ms: dict[NodeName, int] = {}
 
-    def told(self) -> list[tuple[str, str]]:
-        """(user, status) of all that it took, without doubles."""
-        once = {notify.id: notify for _, notify in self.heard}
+    def distinct(self) -> list[tuple[str, str]]:
+        """Return (user, status) of the accepted notifications, without duplicates."""
+        once = {notify.id: notify for _, notify in self.accepted}
         return [(notify.user, notify.status) for notify in once.values()]
 
-    def believes(self) -> dict[str, str]:
-        """What it takes users for, by the recipe of docs/app-servers.md."""
+    def statuses(self) -> dict[str, str]:
+        """Return each user's status, computed by the recipe in docs/app-servers.md."""
         return {user: status for user, (_, status) in self._followed()[0].items()}
 
     def pushes(self) -> list[tuple[str, str]]:
-        """The (user, status) that it passes on, by the same recipe."""
+        """Return the (user, status) pairs that the same recipe passes on."""
         return self._followed()[1]
 
     def _followed(self) -> tuple[dict[str, tuple[int, str]], list[tuple[str, str]]]:
         shown: dict[str, tuple[int, str]] = {}
         pushes = []
-        for _, notify in self.heard:
+        for _, notify in self.accepted:
             number, status = shown.get(notify.user, (0, "offline"))
             if notify.number > number:
                 shown[notify.user] = notify.number, notify.status
@@ -64,7 +63,7 @@ class Receiver:
         return shown, pushes
 
 
-class NoticeWorld(World):
+class WebhookWorld(World):
     """A world with an app server, which every worker can reach."""
 
     def __init__(self, *, workers: int = 2, gateways: int = 2, zones: tuple[str, ...] = ()) -> None:
@@ -92,20 +91,20 @@ class NoticeWorld(World):
     def _listen(
         self, process: Process, machine: WorkerMachine, handle: Callable[..., list[WorkerEffect]]
     ) -> None:
-        def heard(*arguments: object) -> list[WorkerEffect]:
+        def intercept(*arguments: object) -> list[WorkerEffect]:
             effects = handle(*arguments)
             for effect in effects:
                 if isinstance(effect, Notify):
                     self._carry(process, effect)
             return effects
 
-        machine.handle = heard  # type: ignore[assignment, method-assign]
+        machine.handle = intercept  # type: ignore[assignment, method-assign]
 
     def _carry(self, process: Process, notify: Notify) -> None:
         receiver = self.receiver
         taken = receiver.is_up and process.name not in receiver.refused_once
         if taken:
-            receiver.heard.append((process.name, notify))
+            receiver.accepted.append((process.name, notify))
         elif receiver.is_up:
             receiver.refused_once.remove(process.name)
         answer = NoticeAnswered(notify.shard, notify.id, taken=taken, reason="503")
@@ -115,9 +114,9 @@ class NoticeWorld(World):
             self.at(due, lambda: self._post(process, answer))
 
 
-def test_an_app_server_hears_once_of_who_comes_changes_and_goes() -> None:
-    """From one replica, the smallest one; not of a reconnect, nor of a second device."""
-    world = NoticeWorld()
+def test_an_app_server_is_notified_once_of_each_status_change() -> None:
+    """Only the replica with the smallest name sends. Reconnects and second devices are silent."""
+    world = WebhookWorld()
     alice = arrive(world, "alice", [0, 1])
     world.run(DEBOUNCE_MS + 200)
     arrive(world, "alice", [1], device="mobile").ask(Bye())
@@ -127,59 +126,59 @@ def test_an_app_server_hears_once_of_who_comes_changes_and_goes() -> None:
     world.run(DEBOUNCE_MS + 200)
     alice.ask(Bye())
     world.run(5_000)
-    assert [(n.user, n.status) for _, n in world.receiver.heard] == [
+    assert [(n.user, n.status) for _, n in world.receiver.accepted] == [
         ("alice", "online"),
         ("alice", "dnd"),
         ("alice", "offline"),
     ]
-    first, second, third = (n.number for _, n in world.receiver.heard)
+    first, second, third = (n.number for _, n in world.receiver.accepted)
     assert first < second < third
-    assert {name for name, _ in world.receiver.heard} == {W[0]}
+    assert {name for name, _ in world.receiver.accepted} == {W[0]}
     assert agree(world)
 
 
 def test_numbers_grow_even_if_all_processes_have_ended() -> None:
-    """A receiver that keeps the greatest is not left with what is no longer so.
+    """Otherwise a receiver that keeps the greatest number would be left with a stale status.
 
     ```
-    w0 w1 g0 g1   online, dnd, away told ... X (all end) ... away told ..... offline told
+    w0 w1 g0 g1   online, dnd, away sent ... X (all end) ... away sent ..... offline sent
     alice         .......................................... is back ....... goes
     ```
     """
-    world = NoticeWorld()
+    world = WebhookWorld()
     alice = arrive(world, "alice", [0])
     world.run(DEBOUNCE_MS + 300)
     for status in ("dnd", "away"):
         asks(world, alice, Intent(id=1, status=status))
         world.run(DEBOUNCE_MS + 300)
-    assert world.receiver.believes() == {"alice": "away"}
+    assert world.receiver.statuses() == {"alice": "away"}
     for name in (W[0], W[1], G[0], G[1]):
         world.kill(name, restart_after_ms=500)
     world.run(KNOBS.startup_grace_ms + 3_000)
-    assert world.receiver.believes() == {"alice": "away"}
+    assert world.receiver.statuses() == {"alice": "away"}
     alice.ask(Bye())
     world.run(DEBOUNCE_MS + 3_000)
-    assert world.receiver.believes() == {"alice": "offline"}
+    assert world.receiver.statuses() == {"alice": "offline"}
 
 
-def test_who_flickers_is_not_told_of() -> None:
-    """Here for less than the time of debouncing is not here."""
-    world = NoticeWorld()
+def test_a_brief_visit_causes_no_notification() -> None:
+    """The user is online for less than the debounce time."""
+    world = WebhookWorld()
     alice = arrive(world, "alice", [0])
     alice.ask(Bye())
     world.run(3_000)
-    assert world.receiver.heard == []
+    assert world.receiver.accepted == []
 
 
 def test_the_next_replica_speaks_when_the_speaker_dies() -> None:
-    """What it had not told is told, and nothing that it had told is told again.
+    """The successor sends the outstanding notifications and repeats none of the delivered ones.
 
     ```
-    w0  tells bob --X
-    w1                alice comes, w1 speaks: alice     bob goes: told by w1
+    w0  sends bob --X
+    w1                alice comes, w1 sends alice     bob goes, w1 sends bob
     ```
     """
-    world = NoticeWorld()
+    world = WebhookWorld()
     place(world, {0: 1, 1: 1})
     bob = arrive(world, "bob", [0])
     world.run(DEBOUNCE_MS + 200)
@@ -188,64 +187,65 @@ def test_the_next_replica_speaks_when_the_speaker_dies() -> None:
     world.run(KNOBS.peer_silence_ms + DEBOUNCE_MS + 1_000)
     bob.ask(Bye())
     world.run(DEBOUNCE_MS + 1_000)
-    assert world.receiver.told() == [("bob", "online"), ("alice", "online"), ("bob", "offline")]
-    assert [name for name, _ in world.receiver.heard] == [W[0], W[1], W[1]]
+    assert world.receiver.distinct() == [("bob", "online"), ("alice", "online"), ("bob", "offline")]
+    assert [name for name, _ in world.receiver.accepted] == [W[0], W[1], W[1]]
 
 
 def test_what_the_dead_speaker_may_have_said_is_put_right() -> None:
-    """It said that alice is online, and died before anybody knew that; then she was gone.
+    """The sender reports alice online and dies before it can record the delivery. She leaves.
 
     ```
-    w0   tells: alice online --X (the answer is lost, w0 dies)
-    w1                             alice has gone: nothing new by the record, told all the same
+    w0   sends: alice online --X (the response is lost, w0 dies)
+    w1                             alice has gone: no delivery on record, sends offline anyway
     ```
     """
-    world = NoticeWorld()
+    world = WebhookWorld()
     place(world, {0: 1, 1: 1})
     alice = arrive(world, "alice", [0])
     world.receiver.is_mute = True
-    world.run_until(lambda: bool(world.receiver.heard), 2_000)
+    world.run_until(lambda: bool(world.receiver.accepted), 2_000)
     world.run(DEBOUNCE_MS)
     world.kill(W[0], restart_after_ms=None)
     world.receiver.is_mute = False
     alice.ask(Bye())
     world.run(KNOBS.peer_silence_ms + 2 * DEBOUNCE_MS + 1_000)
-    assert world.receiver.believes() == {"alice": "offline"}
+    assert world.receiver.statuses() == {"alice": "offline"}
 
 
-def test_a_speaker_that_stalls_and_its_successor_tell_one_change_under_one_id() -> None:
-    """
+def test_a_stalled_sender_and_its_successor_use_one_id_for_one_change() -> None:
+    """The receiver can drop the duplicate.
+
     ```
-    w0 g0   tells: alice online --(no answer)-- stalls ................ goes on, tells again
-    w1                                              takes over, tells
+    w0 g0   sends: alice online --(no answer)-- stalls ................ resumes, sends again
+    w1                                              takes over, sends
     ```
     """
-    world = NoticeWorld()
+    world = WebhookWorld()
     place(world, {0: 0, 1: 1})
     arrive(world, "alice", [0, 1])
     world.receiver.is_mute = True
-    assert world.run_until(lambda: bool(world.receiver.heard), 2_000)
+    assert world.run_until(lambda: bool(world.receiver.accepted), 2_000)
     world.run(100)
     world.pause(W[0])
-    assert world.run_until(lambda: len(world.receiver.heard) > 1, 20_000)
+    assert world.run_until(lambda: len(world.receiver.accepted) > 1, 20_000)
     world.resume(W[0])
     world.receiver.is_mute = False
     world.run(NOTICE_ANSWER_MS_MAX + 2_000)
-    assert {name for name, _ in world.receiver.heard} == {W[0], W[1]}
-    assert len({notify.id for _, notify in world.receiver.heard}) == 1
+    assert {name for name, _ in world.receiver.accepted} == {W[0], W[1]}
+    assert len({notify.id for _, notify in world.receiver.accepted}) == 1
     assert world.receiver.pushes() == [("alice", "online")]
 
 
-def test_two_that_speak_at_once_use_one_id_and_end_with_the_truth() -> None:
-    """Each side of a cut takes the other for dead; a receiver drops what it has heard.
+def test_concurrent_senders_share_ids_and_end_with_the_real_status() -> None:
+    """Each side of a partition treats the other as dead. The receiver drops duplicates.
 
     ```
-    w0 g0   alice comes  -- tells
-      X (cut)                        heal: nothing more to tell
-    w1 g1   bob comes    -- tells
+    w0 g0   alice comes  -- sends
+      X (cut)                        heal: nothing more to send
+    w1 g1   bob comes    -- sends
     ```
     """
-    world = NoticeWorld()
+    world = WebhookWorld()
     place(world, {0: 0, 1: 1})
     carol = arrive(world, "carol", [0, 1])
     world.run(DEBOUNCE_MS + 300)
@@ -254,26 +254,26 @@ def test_two_that_speak_at_once_use_one_id_and_end_with_the_truth() -> None:
     arrive(world, "alice", [0])
     arrive(world, "bob", [1])
     world.run(DEBOUNCE_MS + 500)
-    assert world.receiver.believes() == dict.fromkeys(("carol", "alice", "bob"), "online")
+    assert world.receiver.statuses() == dict.fromkeys(("carol", "alice", "bob"), "online")
     world.heal()
     carol.ask(Bye())
     world.run(5_000)
-    assert world.receiver.believes() == {"carol": "offline", "alice": "online", "bob": "online"}
-    doubles = len(world.receiver.heard) - len(world.receiver.told())
+    assert world.receiver.statuses() == {"carol": "offline", "alice": "online", "bob": "online"}
+    doubles = len(world.receiver.accepted) - len(world.receiver.distinct())
     assert doubles <= 1
     assert agree(world)
 
 
-def test_what_two_told_under_one_number_is_told_once_more() -> None:
-    """Each side chose for alice. What holds was heard first, and its record came last.
+def test_two_statuses_under_one_number_cause_another_notification() -> None:
+    """Each side sets an intent for alice. The winner is delivered first, but recorded last.
 
     ```
-    w0 g0   dnd --refused-- again ------> heard          its record is the older one
-      X (cut)                                     heal -- away is told again
-    w1 g1      away --> heard                ... recorded
+    w0 g0   dnd --refused-- again ------> delivered      its record is the older one
+      X (cut)                                     heal -- away is sent again
+    w1 g1      away --> delivered            ... recorded
     ```
     """
-    world = NoticeWorld()
+    world = WebhookWorld()
     place(world, {0: 0, 1: 1})
     desk, phone = arrive(world, "alice", [0]), arrive(world, "alice", [1], device="mobile")
     world.run(DEBOUNCE_MS + 300)
@@ -284,56 +284,56 @@ def test_what_two_told_under_one_number_is_told_once_more() -> None:
     asks(world, desk, Intent(id=1, status="dnd"))
     asks(world, phone, Intent(id=1, status="away"))
     world.run(5_000)
-    both = [(name, notify.status) for name, notify in world.receiver.heard[-2:]]
+    both = [(name, notify.status) for name, notify in world.receiver.accepted[-2:]]
     assert both == [(W[1], "away"), (W[0], "dnd")]
-    assert len({notify.number for _, notify in world.receiver.heard[-2:]}) == 1
+    assert len({notify.number for _, notify in world.receiver.accepted[-2:]}) == 1
     world.heal()
     world.run(3_000)
-    assert world.receiver.believes() == {"alice": "away"}
+    assert world.receiver.statuses() == {"alice": "away"}
 
 
-def test_a_user_who_cannot_be_heard_of_is_not_told_to_be_gone() -> None:
-    """Behind a cut between zones people are unreachable, and that is no transition."""
-    world = NoticeWorld(workers=1, gateways=1, zones=("a", "b"))
+def test_an_unreachable_user_is_not_reported_offline() -> None:
+    """A partition between zones makes users unreachable, which is not a reported transition."""
+    world = WebhookWorld(workers=1, gateways=1, zones=("a", "b"))
     world.newcomer("bob", gateways=[NodeName("b/g0")], device="desktop")
     world.run(DEBOUNCE_MS + 1_000)
-    told = world.receiver.told()
+    told = world.receiver.distinct()
     assert told == [("bob", "online")]
     world.cut([NodeName("a/w0"), NodeName("a/g0")], [NodeName("b/w0"), NodeName("b/g0")])
     world.run(20_000)
     world.heal()
     world.run(5_000)
-    assert world.receiver.told() == told
+    assert world.receiver.distinct() == told
 
 
-def test_each_zone_speaks_and_says_the_same_under_the_same_id() -> None:
-    """A receiver of both hears everything twice, and can drop the second."""
-    world = NoticeWorld(workers=1, gateways=1, zones=("a", "b"))
+def test_all_zones_send_the_same_notification_under_the_same_id() -> None:
+    """A receiver for both zones can drop the second copy."""
+    world = WebhookWorld(workers=1, gateways=1, zones=("a", "b"))
     world.newcomer("bob", gateways=[NodeName("b/g0")], device="desktop")
     world.run(DEBOUNCE_MS + 2_000)
-    assert {name for name, _ in world.receiver.heard} <= {NodeName("a/w0"), NodeName("b/w0")}
-    assert world.receiver.told() == [("bob", "online")]
+    assert {name for name, _ in world.receiver.accepted} <= {NodeName("a/w0"), NodeName("b/w0")}
+    assert world.receiver.distinct() == [("bob", "online")]
 
 
 def test_what_an_app_server_missed_it_is_told_in_the_end() -> None:
-    """It was down while people came and went: what is so now is told, and not all that was."""
-    world = NoticeWorld()
+    """The app server receives the current statuses, not every change that it missed."""
+    world = WebhookWorld()
     world.receiver.is_up = False
     alice, bob = arrive(world, "alice", [0]), arrive(world, "bob", [1])
     world.run(DEBOUNCE_MS + 1_500)
     alice.ask(Bye())
     asks(world, bob, Intent(id=1, status="away"))
     world.run(3_000)
-    assert world.receiver.heard == []
+    assert world.receiver.accepted == []
     world.receiver.is_up = True
     world.run(30_000)
-    assert world.receiver.believes() == {"alice": "offline", "bob": "away"}
-    assert len(world.receiver.heard) == 2
+    assert world.receiver.statuses() == {"alice": "offline", "bob": "away"}
+    assert len(world.receiver.accepted) == 2
 
 
-def test_a_replica_that_starts_anew_takes_up_what_was_left() -> None:
-    """Both replicas are replaced one after the other, and nothing is told twice or forgotten."""
-    world = NoticeWorld()
+def test_a_restarted_replica_continues_the_notifications() -> None:
+    """Both replicas restart in turn, and no notification is repeated or lost."""
+    world = WebhookWorld()
     alice = arrive(world, "alice", [0])
     world.run(DEBOUNCE_MS + 300)
     for name in (W[0], W[1]):
@@ -341,33 +341,33 @@ def test_a_replica_that_starts_anew_takes_up_what_was_left() -> None:
         world.run(4_000)
     alice.ask(Bye())
     world.run(DEBOUNCE_MS + 1_500)
-    assert world.receiver.told() == [("alice", "online"), ("alice", "offline")]
+    assert world.receiver.distinct() == [("alice", "online"), ("alice", "offline")]
 
 
-def test_who_speaks_no_longer_says_what_may_have_been_taken() -> None:
-    """Else whoever speaks finds nothing new: nobody was there, and nobody is (seed 10737).
+def test_a_former_sender_records_notifications_that_may_have_been_delivered() -> None:
+    """Otherwise the next sender finds no change: the user was offline and is offline again.
 
     ```
-    w0      speaks X---- cut -----------------X speaks again: alice is offline
-    w1 g1          alice comes, is told of, goes
-    app server     takes it, and its answers are lost
+    w0      sender X---- cut -----------------X sender again: alice is offline
+    w1 g1          alice comes, is reported online, goes
+    app server     accepts the notification, but its responses are lost
     ```
     """
-    world = NoticeWorld()
+    world = WebhookWorld()
     place(world, {0: 0, 1: 1})
     world.cut([W[0], G[0]], [W[1], G[1]])
     world.receiver.is_mute = True
     alice = arrive(world, "alice", [1])
     world.run(KNOBS.peer_silence_ms + 2 * DEBOUNCE_MS)
-    assert world.receiver.believes() == {"alice": "online"}
+    assert world.receiver.statuses() == {"alice": "online"}
     alice.ask(Bye())
     world.run(100)
     world.heal()
     world.receiver.is_mute = False
 
-    def is_put_right() -> bool:
-        return world.receiver.believes() == {"alice": "offline"}
+    def is_corrected() -> bool:
+        return world.receiver.statuses() == {"alice": "offline"}
 
-    assert world.run_until(is_put_right, NOTICE_ANSWER_MS_MAX + NOTICE_RETRY_MS_MAX)
+    assert world.run_until(is_corrected, NOTICE_ANSWER_MS_MAX + NOTICE_RETRY_MS_MAX)
     world.run(1_000)
     assert agree(world)

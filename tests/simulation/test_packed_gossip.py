@@ -1,4 +1,4 @@
-"""Whole clusters whose gossip takes the way of large batches, with as few full keys as can be."""
+"""Whole clusters that gossip by the code path for large batches, omitting keys where possible."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ pytestmark = pytest.mark.simulation
 
 
 @pytest.fixture
-def _as_in_crowds(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each delta is merged in columns, and leaves out each key that the peer once got."""
+def _columnar_gossip(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Merge every delta in columns, and omit every key that the peer has received before."""
     monkeypatch.setattr(store, "PLAIN_ROWS_MAX", 0)
     monkeypatch.setattr(entries, "BIRTH_SHIFT", 0)
 
 
 @pytest.fixture
 def _keys_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Plain rows, and each key is left out that the peer once got."""
+    """Merge plain rows, and omit every key that the peer has received before."""
     monkeypatch.setattr(entries, "BIRTH_SHIFT", 0)
 
 
-@pytest.mark.usefixtures("_as_in_crowds")
+@pytest.mark.usefixtures("_columnar_gossip")
 @pytest.mark.parametrize("seed", range(3))
-def test_no_promise_is_broken_by_gossip_in_columns(seed: int) -> None:
-    """Cuts, restarts, lost and repeated frames: what is merged in columns is merged all the same.
+def test_invariants_hold_with_gossip_in_columns(seed: int) -> None:
+    """The columnar merge is correct under partitions, restarts, and lost or duplicated frames.
 
     ```
     w0 --hash, without the key--> w1, which was cut off and has forgotten it --refused--> w0
@@ -41,7 +41,7 @@ def test_no_promise_is_broken_by_gossip_in_columns(seed: int) -> None:
 
 @pytest.mark.usefixtures("_keys_left_out")
 @pytest.mark.parametrize("seed", range(3, 5))
-def test_no_promise_is_broken_by_keys_that_are_left_out(seed: int) -> None:
-    """Of a few rows as of many: who lacks one asks."""
+def test_invariants_hold_with_omitted_keys(seed: int) -> None:
+    """In small deltas as in large ones, a replica that lacks a key requests it."""
     verdict = run_seed(seed, Options())
     assert verdict.violation is None, f"presence sim --seed {seed}: {verdict.violation}"

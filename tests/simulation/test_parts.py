@@ -1,4 +1,4 @@
-"""Worlds in which a few rows fill a message: what is told in parts misleads nobody."""
+"""Worlds in which a few rows fill a message: state sent in parts causes no false events."""
 
 from __future__ import annotations
 
@@ -28,40 +28,40 @@ pytestmark = pytest.mark.simulation
 
 @pytest.fixture(autouse=True)
 def short(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two rows, or two topics, fill a message."""
+    """Limit a message to two rows or two topics."""
     for module in (attached_gateways, upstream):
         monkeypatch.setattr(module, "ROWS_PER_SEGMENT_MAX", 2)
         monkeypatch.setattr(module, "TOPICS_PER_SEGMENT_MAX", 2)
 
 
 def test_a_crowd_outlives_its_worker_and_nobody_looks_gone() -> None:
-    """A gateway that holds many people loses the worker to which it was attached.
+    """A gateway with many users loses the worker that it is attached to.
 
     ```
-    g0 (7 people)  --> w0 X
-                   --> w1  2 rows, 2 rows, ... the last says: all
-    g1 (watcher)   --> w1  hears of no leave, and then of one that came and one that left meanwhile
+    g0 (7 users)   --> w0 X
+                   --> w1  2 rows, 2 rows, ... the last part completes the announcement
+    g1 (watcher)   --> w1  receives only the one join and the one leave that happened meanwhile
     ```
     """
     world = small_world()
     place(world, {0: 0, 1: 1})
     people = [arrive(world, f"user-{number}", [0]) for number in range(7)]
     watcher = watch(world, [1])
-    everybody = [f"user-{number}" for number in range(7)]
-    assert in_room(watcher) == everybody
+    names = [f"user-{number}" for number in range(7)]
+    assert in_room(watcher) == names
     world.kill(W[0], restart_after_ms=None)
     world.run(KNOBS.peer_silence_ms)
     people[0].ask(Unset(topic=ROOM))
     arrive(world, "late", [0])
     world.run(KNOBS.unreachable_ms_max + KNOBS.gateway_lease_ms)
     assert home(world, 0) == W[1]
-    assert in_room(watcher) == ["late", *everybody[1:]]
+    assert in_room(watcher) == ["late", *names[1:]]
     assert leaves(watcher) == [("user-0", "left")]
-    assert sorted(joins(watcher)) == ["late", *everybody]
+    assert sorted(joins(watcher)) == ["late", *names]
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_no_promise_is_broken_in_a_run_in_which_all_comes_in_parts(seed: int) -> None:
-    """Faults find every place between two of them."""
+def test_invariants_hold_when_everything_is_sent_in_parts(seed: int) -> None:
+    """Faults can strike between any two parts."""
     verdict = run_seed(seed, Options(people=12))
     assert verdict.violation is None, verdict.violation

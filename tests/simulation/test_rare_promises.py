@@ -1,4 +1,4 @@
-"""Replicas that have little to say to each other are not silent for that."""
+"""Idle replicas that rarely gossip do not treat each other as silent."""
 
 from __future__ import annotations
 
@@ -12,14 +12,13 @@ from tests.simulation.steering import arrive, place, small_world, statuses, watc
 pytestmark = pytest.mark.simulation
 
 
-def test_idle_rounds_may_be_further_apart_than_the_silence_that_counts() -> None:
-    """Both took each other for silent in each of them, and said no more than who they are.
+def test_the_idle_gossip_interval_may_exceed_the_peer_silence_timeout() -> None:
+    """Otherwise each replica would find the other silent in every round, and only greet it.
 
     ```
     w0  promise ........ (silent for too long?) ........ promise
     w1  promise ........ (silent for too long?) ........ promise
     ```
-    Found by seed 5173 of `presence sim` (plan version 3), 2026-12-20.
     """
     rare = msgspec.structs.replace(KNOBS, gossip_idle_ms=320, unreachable_after_ms=1_300).check()
     assert rare.gossip_idle_ms > rare.peer_silence_ms

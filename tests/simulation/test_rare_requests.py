@@ -1,7 +1,4 @@
-"""What simulated crowds never ask for: counts, ranges, polls; and goodbyes at an odd moment.
-
-All of these were found on 2026-12-21, by reading.
-"""
+"""Requests that the random workload never makes: counts, ranges, polls, ill-timed goodbyes."""
 
 from __future__ import annotations
 
@@ -35,14 +32,14 @@ pytestmark = pytest.mark.simulation
 
 @pytest.fixture
 def world() -> World:
-    """With the times of a real cluster."""
+    """Return a world with the default timeouts."""
     world = small_world(seed=3, knobs=Knobs())
     world.run(3_000)
     return world
 
 
 def poll(world: World, request: int, cursor: str | None = None, *, wait_ms: int = 0) -> TopicAnswer:
-    """Somebody asks gateway 0 for the room over HTTP, and waits for news so long."""
+    """Poll gateway 0 for the room as an HTTP client does, waiting up to `wait_ms` for changes."""
     event = QueryReceived(
         RequestId(request), Namespace("default"), [ROOM], [], cursor=cursor, wait_ms=wait_ms
     )
@@ -52,8 +49,8 @@ def poll(world: World, request: int, cursor: str | None = None, *, wait_ms: int 
     return room
 
 
-def test_who_polls_a_room_while_its_worker_dies_sees_who_is_there_later(world: World) -> None:
-    """The first answer shows nobody yet, so its cursor says that nobody was shown."""
+def test_polling_a_room_while_its_worker_dies_returns_its_users_later(world: World) -> None:
+    """The first answer is empty, so its cursor must not cover any entry."""
     arrive(world, "bob", [1])
     arrive(world, "eve", [0], "room:other")
     world.run(500)
@@ -70,8 +67,8 @@ def test_who_polls_a_room_while_its_worker_dies_sees_who_is_there_later(world: W
     assert [entry.key for entry in found.entries] == ["bob"]
 
 
-def test_a_count_that_is_as_before_is_news_to_who_has_heard_another(world: World) -> None:
-    """Of two who want counts one left, and one came in between."""
+def test_a_count_that_returns_to_an_earlier_value_reaches_a_new_subscriber(world: World) -> None:
+    """One subscriber to counts unsubscribes, and another subscribes while the count differs."""
     one, other = (watch(world, [0], name=name, topics=[]) for name in ("one", "other"))
     one.ask(Sub(topics=[ROOM], counts=True))
     world.run(100)
@@ -87,8 +84,8 @@ def test_a_count_that_is_as_before_is_news_to_who_has_heard_another(world: World
     assert [event.users for _, event in other.told if isinstance(event, CountHappened)] == [2, 1]
 
 
-def test_who_asks_for_too_much_may_leave_all_the_same(world: World) -> None:
-    """A room that could not be left would show somebody who has closed it."""
+def test_a_rate_limited_client_can_still_leave_a_room(world: World) -> None:
+    """Otherwise the room would keep showing a user that has closed it."""
     watcher = watch(world, [1])
     bob = arrive(world, "bob", [0])
     world.run(2_000)
@@ -99,8 +96,8 @@ def test_who_asks_for_too_much_may_leave_all_the_same(world: World) -> None:
     assert in_room(watcher) == []
 
 
-def test_who_asks_for_too_many_ranges_sees_the_last_of_them(world: World) -> None:
-    """A refusal means "not now", and the client asks again."""
+def test_a_rate_limited_client_gets_the_last_range_that_it_requested(world: World) -> None:
+    """The refusal is temporary, and the client retries."""
     for name in ("ann", "bob", "zoe"):
         arrive(world, name, [1])
     watcher = watch(world, [0])
@@ -112,10 +109,10 @@ def test_who_asks_for_too_many_ranges_sees_the_last_of_them(world: World) -> Non
 
 
 @pytest.mark.parametrize("has_welcome", [True, False])
-def test_who_says_goodbye_just_after_coming_elsewhere_is_gone_at_once(
+def test_a_goodbye_right_after_changing_gateways_takes_effect_at_once(
     world: World, has_welcome: bool
 ) -> None:
-    """Others still know the entries of the gateway before, and there nobody will say so."""
+    """Watchers still show the entries of the previous gateway, which never gets the goodbye."""
     watcher = watch(world, [1])
     bob = arrive(world, "bob", [0, 1])
     world.run(2_000)
@@ -123,9 +120,9 @@ def test_who_says_goodbye_just_after_coming_elsewhere_is_gone_at_once(
         world.kill(G[0], restart_after_ms=None)
     else:
         world.drop(bob)
-    words = ("STANDING",) if has_welcome else ("GREETING", "STANDING")
+    phases = ("STANDING",) if has_welcome else ("GREETING", "STANDING")
     world.run_until(
-        lambda: bob.machine.phase.name in words and bob.link is not None and bob.link[0] == G[1],
+        lambda: bob.machine.phase.name in phases and bob.link is not None and bob.link[0] == G[1],
         60_000,
     )
     assert in_room(watcher) == ["bob"]
@@ -136,10 +133,10 @@ def test_who_says_goodbye_just_after_coming_elsewhere_is_gone_at_once(
 
 
 @pytest.mark.parametrize("counts", [True, False])
-def test_who_did_not_read_while_a_cut_healed_knows_that_the_room_is_whole(
+def test_slow_readers_and_count_subscribers_get_a_complete_view_after_a_heal(
     world: World, counts: bool
 ) -> None:
-    """It was told of the cut, and not of its end."""
+    """The subscriber received the partial view, and receives no diffs when the partition heals."""
     watcher = watch(world, [0], topics=[])
     watcher.ask(Sub(topics=[ROOM], counts=counts))
     world.run(500)
@@ -157,7 +154,7 @@ def test_who_did_not_read_while_a_cut_healed_knows_that_the_room_is_whole(
 
 
 def test_a_tab_that_moves_on_takes_no_rooms_of_another_tab_along() -> None:
-    """It had taken up that one's session, and never joined its second room."""
+    """The tab adopted the other tab's session, but never joined that session's second room."""
     world = GuestWorld()
     watcher = watch(world, [1], topics=["room:b"])
     one = Guest(world, "paul", [0], rooms=[ROOM, "room:b"])
@@ -174,8 +171,8 @@ def test_a_tab_that_moves_on_takes_no_rooms_of_another_tab_along() -> None:
     assert in_room(watcher, "room:b") == []
 
 
-def test_a_range_that_is_asked_for_shows_nobody_of_the_one_before(world: World) -> None:
-    """Whose people may be on their way, whenever the wish changes."""
+def test_a_new_range_shows_no_user_of_the_previous_range(world: World) -> None:
+    """Entries of the previous range may be in flight when the subscription changes."""
     for name in ("ann", "bob", "zoe"):
         arrive(world, name, [1])
     for after_ms in range(40):
@@ -189,23 +186,23 @@ def test_a_range_that_is_asked_for_shows_nobody_of_the_one_before(world: World) 
         assert in_room(watcher) == ["zoe"]
 
 
-def test_who_watches_a_room_anew_while_its_parts_come_keeps_the_connection(
+def test_resubscribing_between_the_parts_of_a_snapshot_keeps_the_connection(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The rest of them is of the room as it was wanted before."""
+    """The remaining parts belong to the previous subscription."""
     monkeypatch.setattr("presence_actors.core.gateway.snapshots.ENTRIES_PER_PART_MAX", 1)
     for name in ("ann", "bob", "zoe"):
         arrive(world, name, [1])
     watcher = world.client("watcher", gateways=[0, 1])
     world.run(300)
-    honest = World._tell
+    original = World._tell
 
     def between(
         world: World, client: Client, attempt: int, frame: str, message: ServerMessage
     ) -> None:
-        honest(world, client, attempt, frame, message)
+        original(world, client, attempt, frame, message)
         if client is watcher and isinstance(message, Snap):
-            monkeypatch.setattr(World, "_tell", honest)
+            monkeypatch.setattr(World, "_tell", original)
             watcher.ask(Unsub(topics=[ROOM]))
             watcher.ask(Sub(topics=[ROOM]))
 
@@ -216,10 +213,10 @@ def test_who_watches_a_room_anew_while_its_parts_come_keeps_the_connection(
     assert in_room(watcher) == ["ann", "bob", "zoe"]
 
 
-def test_who_swaps_a_room_while_disconnected_has_space_for_the_new_one(
+def test_swapping_a_room_while_disconnected_stays_within_the_room_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The old one is left first."""
+    """The client leaves the old room first."""
     world = small_world(gateways=1)
     monkeypatch.setattr("presence_actors.core.gateway.sessions.ROOMS_PER_SESSION_MAX", 2)
     monkeypatch.setattr("presence_actors.core.gateway.session_registry.ROOMS_PER_SESSION_MAX", 2)

@@ -1,6 +1,6 @@
-"""A subscriber that loses its connection again and again, and comes back to any gateway.
+"""A subscriber that repeatedly loses its connection and resumes at any gateway.
 
-The trials at random are in `resuming`; the stories here are those of which no trial tells.
+The random trials are in `resuming`. The scenarios here cover cases that the trials do not.
 """
 
 from __future__ import annotations
@@ -33,20 +33,20 @@ from tests.simulation.steering import (
 
 pytestmark = pytest.mark.simulation
 
-#: Within this all is told that can be: replicas meet, and idle ones have promised.
+#: The time for all changes to arrive: replicas reconnect, and idle ones send a promise.
 _QUIET_MS: Final = 2 * KNOBS.drift_ms_max + 1_500
-#: Worlds of the short form; each has some 120 trials.
+#: The number of worlds in the short test. Each has about 120 trials.
 _WORLDS: Final = 24
-#: The long form is told in parts, so that they can run side by side.
+#: The soak test is split into parts that can run in parallel.
 _PARTS: Final = 10
 _TRIALS: Final = 100_000
 
 
 @pytest.mark.parametrize("seed", range(1, 1 + _WORLDS))
-def test_a_subscriber_that_returns_anywhere_misses_nothing_and_hears_nothing_twice(
+def test_a_subscriber_that_resumes_anywhere_misses_nothing_and_gets_no_duplicates(
     seed: int,
 ) -> None:
-    """Some thousand returns, each at random to a gateway with the same or another replica."""
+    """A few thousand resumes, each at a random gateway with the same or another replica."""
     assert resuming.run(seed).count > 0
 
 
@@ -54,15 +54,15 @@ def test_a_subscriber_that_returns_anywhere_misses_nothing_and_hears_nothing_twi
 @pytest.mark.timeout(7_200)
 @pytest.mark.parametrize("part", range(_PARTS))
 def test_a_hundred_thousand_returns_miss_nothing_and_double_nothing(part: int) -> None:
-    """The same for as many worlds as that takes."""
+    """Runs as many worlds as it takes to reach that number of trials."""
     count, seed = 0, 1_000 + 10_000 * part
     while count < _TRIALS // _PARTS:
         count += resuming.run(seed).count
         seed += 1
 
 
-def test_a_cursor_from_a_zone_that_nobody_knows_is_answered_by_a_snapshot() -> None:
-    """What it says would be waited for in vain, and the check of the picture with it.
+def test_a_cursor_from_an_unknown_zone_is_answered_by_a_snapshot() -> None:
+    """Otherwise the gateway would wait in vain to reach the cursor, and withhold the checksum.
 
     ```
     g0  reader X                      reader at g1, with a cursor of zone b --> bob is gone
@@ -78,15 +78,15 @@ def test_a_cursor_from_a_zone_that_nobody_knows_is_answered_by_a_snapshot() -> N
     world.run(400)
     assert in_room(reader) == ["bob"]
     world.tear(reader, noticed_after_ms=0)
-    picture = reader.machine._presence._pictures[ROOM]
-    assert picture.cursor is not None
-    picture.cursor = resuming.renamed(picture.cursor, zone="b")
+    state = reader.machine._presence._pictures[ROOM]
+    assert state.cursor is not None
+    state.cursor = resuming.renamed(state.cursor, zone="b")
     bob.ask(Intent(status="invisible"))
     assert world.run_until(lambda: in_room(reader) == [], _QUIET_MS)
 
 
-def test_a_return_tells_nothing_of_somebody_who_was_never_seen() -> None:
-    """Neither that somebody invisible came, nor that it went: no frame names it.
+def test_a_resume_reveals_nothing_about_an_invisible_user() -> None:
+    """No frame names the user, neither in a join nor in a leave.
 
     ```
     g0  reader X                                reader again
@@ -120,8 +120,8 @@ def test_a_return_tells_nothing_of_somebody_who_was_never_seen() -> None:
     assert in_room(reader) == []
 
 
-def test_who_hid_while_a_subscriber_was_away_leaves_its_picture() -> None:
-    """No frame names her who became invisible; the check shows that the picture is not right.
+def test_a_resumed_subscriber_drops_a_user_that_turned_invisible_meanwhile() -> None:
+    """No frame names the invisible user; the checksum reveals that the local state is stale.
 
     ```
     g0  reader X                     reader at g1 --> she has left
@@ -141,12 +141,12 @@ def test_who_hid_while_a_subscriber_was_away_leaves_its_picture() -> None:
     assert world.run_until(lambda: in_room(reader) == [], _QUIET_MS)
 
 
-def test_who_leaves_while_its_wire_is_lost_has_left_when_it_is_back() -> None:
-    """And not after the grace: the next gateway, which knew nothing of the room, ends the entry.
+def test_a_leave_while_disconnected_takes_effect_on_reconnect() -> None:
+    """The next gateway ends the entry before the grace period does, though it never held it.
 
     ```
     g0  eve X --leaves-->
-    g1                   eve again --> she has left, by her own will
+    g1                   eve again --> leave, with reason `left`
     ```
     """
     world = small_world(seed=8)
@@ -161,14 +161,13 @@ def test_who_leaves_while_its_wire_is_lost_has_left_when_it_is_back() -> None:
     assert isinstance(eve.answers[asked], Ok)
 
 
-def test_who_joins_as_the_wire_is_lost_has_joined_once_and_since_one_time() -> None:
-    """The next gateway has not heard of it, and would take the time of its own clock.
+def test_a_join_repeated_after_a_reconnect_appears_once_with_one_join_time() -> None:
+    """The next gateway has not received the join, and must not date it by its own clock.
 
     ```
     g0  eve --joins--> (the answer is lost) X
     g1                                       eve again --joins-->
     ```
-    Found by seeds 41057, 61022, 71069 and 91032 of `resuming`, 2026-11-25.
     """
     world = small_world(seed=8)
     place(world, {0: 0, 1: 1})
@@ -183,8 +182,8 @@ def test_who_joins_as_the_wire_is_lost_has_joined_once_and_since_one_time() -> N
     assert [event.entry.key for event in told] == ["eve"]
 
 
-def test_who_comes_to_a_gateway_whose_clock_is_behind_has_been_there_since_the_same_time() -> None:
-    """Within the bound of drift nobody hears of the return, neither in the room nor of the user.
+def test_resuming_at_a_gateway_with_a_slow_clock_keeps_the_join_time() -> None:
+    """Within the drift bound the resume causes no event, for the room or for the user.
 
     ```
     g0  eve --joins-- X        its clock is 400 ms ahead
@@ -204,14 +203,13 @@ def test_who_comes_to_a_gateway_whose_clock_is_behind_has_been_there_since_the_s
     assert len(reader.told) == told
 
 
-def test_who_saw_a_session_on_both_sides_of_a_cut_sees_in_the_end_where_it_is() -> None:
-    """And where it is seen to be, whenever the reader is on the side where that is known.
+def test_a_reader_that_saw_a_session_on_both_sides_of_a_partition_converges() -> None:
+    """During the partition the reader shows the state of the side that it is connected to.
 
     ```
     w1, g1  eve --joins, leaves-- X                reader --> eve has left
     w0, g0                          eve --joins--  reader --> eve is there     reader again
     ```
-    Found by seed 11077 of `resuming`, 2026-11-25.
     """
     world = small_world(seed=9)
     place(world, {0: 0, 1: 1})
@@ -237,16 +235,15 @@ def test_who_saw_a_session_on_both_sides_of_a_cut_sees_in_the_end_where_it_is() 
 
 
 @pytest.mark.parametrize("returns", [[1], [1, 0], [1, 0, 1]])
-def test_who_is_shown_an_older_change_on_the_other_side_sees_the_newer_one_in_the_end(
+def test_a_reader_sent_an_older_change_across_a_partition_ends_with_the_newer_one(
     returns: list[int],
 ) -> None:
-    """Its cursor covers the newer one, which it no longer shows.
+    """The reader's cursor covers the newer change, although the reader shows the older one.
 
     ```
     w1, g1  eve 1, 2 X                    reader --> 2           heal --> 3
     w0, g0              eve 3  reader --> 3         reader again
     ```
-    Found by seed 18 of `resuming` when shards spoke at other moments, 2026-12-19.
     """
     world = small_world(seed=9)
     place(world, {0: 0, 1: 1})
@@ -265,26 +262,25 @@ def test_who_is_shown_an_older_change_on_the_other_side_sees_the_newer_one_in_th
         world.run(250)
         assert reader.link is not None
         assert reader.link[0] == G[side]
-        # The second time it knows the older one as well.
+        # On the second visit the cursor covers the older change too.
         assert shown(reader) == [2 if number == 0 else 3]
     world.heal()
     assert world.run_until(lambda: shown(reader) == [3], _QUIET_MS)
 
 
 def shown(watcher: Client) -> list[object]:
-    """What the entries in the room have for a number now."""
+    """Return the version numbers that a watcher shows for the entries in the room."""
     return [entry.meta.get("n") for entry in watcher.machine.entries(ROOM).values()]
 
 
-def test_who_comes_back_from_a_side_that_is_lost_for_good_sees_who_is_there() -> None:
-    """What its cursor covers ended somebody, and will never be heard of here.
+def test_a_reader_from_a_permanently_lost_side_sees_the_present_users() -> None:
+    """The reader's cursor covers a tombstone that will never reach this side.
 
     ```
     w0, g0           alice is unreachable, and ended at last  X  for good
     w1, g1  alice is there all the time -------------------------------->
     reader  at g1            at g0 --> she left                at g1 --> she is there
     ```
-    Found by seed 10062 of `presence sim` (plan version 3), 2026-11-25.
     """
     world = small_world(seed=9)
     place(world, {0: 0, 1: 0})
@@ -303,14 +299,13 @@ def test_who_comes_back_from_a_side_that_is_lost_for_good_sees_who_is_there() ->
     assert joins(reader) == ["alice", "alice"]
 
 
-def test_who_changes_sides_keeps_those_of_the_other_for_as_long_as_anybody_is_waited_for() -> None:
-    """However long the cut has been: of who came there, nobody here can have heard.
+def test_a_reader_that_changes_sides_keeps_remote_users_for_unreachable_ms_max() -> None:
+    """The age of the partition is irrelevant: this side cannot have received the later joins.
 
     ```
     w0, g0 --x-- w1, g1   (longer than unreachable_ms_max)   dave comes to g1
-    reader at g1, which sees him --> at g0 --> he is there ------------> gone from its picture
+    reader at g1, which sees him --> at g0 --> he is there ------------> dropped by the reader
     ```
-    Found by seed 86 of `presence sim` (plan version 3), 2026-11-25.
     """
     world = small_world(seed=9)
     place(world, {0: 0, 1: 1})
@@ -327,14 +322,13 @@ def test_who_changes_sides_keeps_those_of_the_other_for_as_long_as_anybody_is_wa
     assert world.run_until(lambda: in_room(reader) == [], 3_000)
 
 
-def test_a_snapshot_of_a_side_that_is_behind_takes_nobody_away_because_of_a_dead_life() -> None:
-    """A cursor that still names a life which all have forgotten is good for the rest of it.
+def test_a_forgotten_incarnation_in_a_cursor_causes_no_leaves_on_a_lagging_side() -> None:
+    """A cursor that names a forgotten incarnation stays valid for its other origins.
 
     ```
     w2 X again     (horizon)   w0, g0 --x-- w1, w2, g1     dave comes to g1
     reader at g1, which sees him --> at g0, which cannot know of him --> he is still there
     ```
-    Found by seed 10752 of `presence sim` (plan version 3), 2026-11-25.
     """
     world = small_world(workers=3, seed=3, knobs=HORIZON_KNOBS)
     place(world, {0: 0, 1: 1})
@@ -358,15 +352,14 @@ def test_a_snapshot_of_a_side_that_is_behind_takes_nobody_away_because_of_a_dead
     assert leaves(reader) == []
 
 
-def test_a_dead_life_that_the_next_gateway_has_yet_to_forget_takes_no_reader_back() -> None:
-    """It was forgotten where the cursor comes from, so nothing of it is lacking.
+def test_a_dead_incarnation_missing_from_a_cursor_does_not_roll_the_reader_back() -> None:
+    """The cursor's source has forgotten the incarnation, so the reader lacks none of its rows.
 
     ```
     w2 X again     (horizon)     alice 1 --> w1, g1, reader       alice 2 --> w1, g1, reader
                                        '---> w0, g0                     '---> w0 - - - > g0
-    reader comes to g0, which still knows the dead life of w2, and alice 1
+    reader comes to g0, which still has the dead incarnation of w2, and alice 1
     ```
-    Found by seed 301 of `presence sim` (plan version 3), 2026-12-20.
     """
     world = small_world(workers=3, seed=3, knobs=HORIZON_KNOBS)
     place(world, {0: 0, 1: 1})
@@ -389,12 +382,12 @@ def test_a_dead_life_that_the_next_gateway_has_yet_to_forget_takes_no_reader_bac
     assert [numbers(client) for client in (reader, other)] == [[1, 2], [1, 2]]
 
 
-def test_what_comes_late_to_a_side_that_is_behind_takes_no_reader_back() -> None:
-    """It has seen a newer version elsewhere, and its cursor says so.
+def test_a_late_change_on_a_lagging_side_does_not_roll_the_reader_back() -> None:
+    """The reader's cursor shows that it has received a newer version elsewhere.
 
     ```
     w0 g0  alice 1, 2, 3   watcher sees 3 -> g1
-    w2     alice 1, 2 X ------ heal -> w1    g1 hears of 2, which is no news to the watcher
+    w2     alice 1, 2 X ------ heal -> w1    g1 receives 2, which the watcher already has
     w1 g1  alice 1 X
     ```
     """
@@ -423,7 +416,7 @@ def test_what_comes_late_to_a_side_that_is_behind_takes_no_reader_back() -> None
 
 
 def numbers(watcher: Client) -> list[object]:
-    """The changes of entries that a watcher was told, in order."""
+    """Return the version numbers that a watcher has received, in order."""
     return [
         event.entry.meta["n"]
         for _, event in watcher.told

@@ -1,6 +1,6 @@
-"""Hand-steered scenarios: one fault, one story, told by what people see.
+"""Scripted scenarios with one fault each, checked by what clients see.
 
-Time lines read from left to right; `X` is where something is lost or breaks.
+Timelines read from left to right; `X` marks a loss or a failure.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ pytestmark = pytest.mark.simulation
 def test_a_delta_in_parts_claims_nothing_before_its_last_part(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Parts of one delta move the vector together, also when the link breaks between them.
+    """The parts of a delta advance the vector together, even if the link breaks between them.
 
     ```
     w0  --p1--p2--X      (breaks)      --parts again--last-->
@@ -69,7 +69,7 @@ def test_a_delta_in_parts_claims_nothing_before_its_last_part(
 
 
 def test_a_restarted_replica_gets_back_even_what_it_wrote_itself() -> None:
-    """What came from a peer is sent to its next life again, which knows nothing of it.
+    """Rows that came from a peer are sent back to its next incarnation, which starts empty.
 
     ```
     w0  --put-->              X (dies)   w0' --empty-->  has all
@@ -87,7 +87,7 @@ def test_a_restarted_replica_gets_back_even_what_it_wrote_itself() -> None:
 
 
 def test_a_clock_far_ahead_is_refused_and_moves_nothing() -> None:
-    """What is stamped beyond the drift bound counts nowhere else, and all is well once it is right.
+    """Peers refuse stamps beyond the drift bound, and converge once the clock is corrected.
 
     ```
     w0  (clock ahead) --put alice-->        (clock right) ---------> alice everywhere
@@ -113,7 +113,7 @@ def test_a_clock_far_ahead_is_refused_and_moves_nothing() -> None:
 
 
 def test_a_clock_far_behind_does_not_keep_its_gateways_waiting() -> None:
-    """A worker whose clock fell back must not stamp; its gateways are served by another one.
+    """A worker must not stamp after its clock jumps back, so another one serves its gateways.
 
     ```
     w0  (clock falls back) refuses to stamp
@@ -132,7 +132,7 @@ def test_a_clock_far_behind_does_not_keep_its_gateways_waiting() -> None:
 
 @pytest.mark.parametrize("deaf", [0, 1])
 def test_a_link_that_carries_one_way_only_makes_nobody_offline(deaf: int) -> None:
-    """Each side says `unreachable` of what it cannot hear, and both agree after the heal.
+    """A side that receives nothing reports `unreachable`, and both sides agree after the heal.
 
     ```
     w0 --X--> w1    w0 <----- w1     (or the reverse)
@@ -160,7 +160,7 @@ def test_a_link_that_carries_one_way_only_makes_nobody_offline(deaf: int) -> Non
 
 
 def test_news_come_by_a_third_replica_when_two_cannot_hear_each_other() -> None:
-    """In a triangle with one cut edge both joins and leaves reach everybody (P2).
+    """In a triangle with one broken link, joins and leaves reach every replica (P2).
 
     ```
     w0 --X-- w2        w0 -- w1 -- w2
@@ -181,7 +181,7 @@ def test_news_come_by_a_third_replica_when_two_cannot_hear_each_other() -> None:
 
 
 def test_silence_is_told_even_if_nobody_known_was_there() -> None:
-    """A cut-off replica may have taken in people that we cannot see: the view is partial.
+    """A partitioned replica may have accepted new users, so the view is partial.
 
     ```
     w0  (no rows of w1) --X--  w1 <- bob joins
@@ -204,7 +204,7 @@ def test_silence_is_told_even_if_nobody_known_was_there() -> None:
 
 
 def test_any_loss_repetition_and_reordering_still_ends_in_agreement() -> None:
-    """Machines repeat what was not acknowledged, and take everything once and in order."""
+    """Machines resend unacknowledged messages, and apply each message once and in order."""
     world = small_world(workers=3)
     watcher = watch(world, [0])
     world.set_faults(Faults(loss=0.2, duplication=0.3, delay=0.3, delay_ms=80))
@@ -222,10 +222,10 @@ def test_any_loss_repetition_and_reordering_still_ends_in_agreement() -> None:
 
 
 def test_an_end_is_written_even_where_the_entry_is_not_known() -> None:
-    """A worker dies with an entry untold to its peer; the end that comes later still reaches all.
+    """A worker dies before it gossips an entry. The later tombstone still reaches all watchers.
 
     ```
-    w0  --put alice--> X (dies, untold)   w0'
+    w0  --put alice--> X (dies, unsent)   w0'
     g1     saw it                                 -- end --> leaves
     g0                       --end alice--> w0'
     ```
@@ -248,7 +248,7 @@ def test_an_end_is_written_even_where_the_entry_is_not_known() -> None:
 
 
 def test_who_hops_across_a_cut_hears_the_end_of_what_was_seen_on_the_other_side() -> None:
-    """A cursor may be ahead of the gateway it comes to; what it knew ends for it, too.
+    """A cursor may be ahead of its new gateway. Entries from the old gateway must still end.
 
     ```
     g1/w1   alice joins  -- watcher sees her         alice leaves --X
@@ -262,7 +262,7 @@ def test_who_hops_across_a_cut_hears_the_end_of_what_was_seen_on_the_other_side(
     alice = arrive(world, "alice", [1])
     world.run(1_200)
     bob = arrive(world, "bob", [1])  # A diff with a fresh cursor.
-    carol = arrive(world, "carol", [1])  # One without: the cursor comes once in a second.
+    carol = arrive(world, "carol", [1])  # A diff without: cursors are sent once per second.
     assert in_room(watcher) == ["alice", "bob", "carol"]
     world.kill(G[1], restart_after_ms=None)
     alice.vanish()
@@ -276,7 +276,7 @@ def test_who_hops_across_a_cut_hears_the_end_of_what_was_seen_on_the_other_side(
 
 
 def test_a_view_that_was_starting_is_told_when_it_is_complete() -> None:
-    """Who came to a cut-off gateway hears first that the view is starting, then that it is not.
+    """A subscriber at an isolated gateway receives `starting`, and `complete` after the heal.
 
     ```
     g0 --X-- w0, w1        watcher -- starting -- (heal) -- snapshot, complete
@@ -298,7 +298,7 @@ def test_a_view_that_was_starting_is_told_when_it_is_complete() -> None:
 
 
 def test_a_cut_off_holder_that_moved_often_loses_against_the_client_that_resumed() -> None:
-    """`resume` counts before `move`: however often the old holder attached, it has been left.
+    """`resume` outranks `move` in an epoch, however often the old holder has attached.
 
     ```
     g0  --attaches 1, 2, 3, 4 ...-- (client gone, does not know)
@@ -331,10 +331,10 @@ def test_a_cut_off_holder_that_moved_often_loses_against_the_client_that_resumed
 
 
 def test_a_late_announcement_ends_nothing_that_was_written_elsewhere_since() -> None:
-    """An announcement is on its way for so long that the gateway has moved on when it arrives.
+    """An announcement is delayed until its gateway has attached to another worker.
 
     ```
-    g0  --attach n-------- (slow) ----------------------> w0: too late, nobody leaves
+    g0  --attach n-------- (slow) ----------------------> w0: too late, no leave
     g0        --attach n+1--> w1 --gossip--> w0
     ```
     """
@@ -351,7 +351,7 @@ def test_a_late_announcement_ends_nothing_that_was_written_elsewhere_since() -> 
             world.set_faults(Faults())
     world.set_faults(Faults())
     world.heal()
-    # It hears nothing of w0 any more, and goes back.
+    # The gateway gets no answer from w0 and returns to w1.
     world.cut([G[0]], [W[0]], one_way=True)
     world.run(1_000)
     assert home(world, 0) == W[1]
@@ -367,10 +367,10 @@ def test_a_late_announcement_ends_nothing_that_was_written_elsewhere_since() -> 
 
 
 def test_a_gateway_that_wakes_up_reads_before_it_judges() -> None:
-    """The grace ran out while the gateway slept, but the client had called again before.
+    """The grace period ends during the gateway's stall, but the client has reconnected in time.
 
     ```
-    g0     --|  asleep: beats, hello wait  |-- reads all of it, then looks at leases and graces
+    g0     --|  stalled: beats, hello wait |-- reads them, then checks leases and grace periods
     alice  X drop  --hello-->
     bob    beat beat beat beat beat beat
     ```
@@ -389,7 +389,7 @@ def test_a_gateway_that_wakes_up_reads_before_it_judges() -> None:
 
 
 def test_a_worker_that_wakes_up_reads_before_it_says_who_is_silent() -> None:
-    """What the other replica said meanwhile waits unread; nobody becomes unreachable by that."""
+    """The other replica's messages are waiting unread, so no user becomes unreachable."""
     world = small_world()
     place(world, {0: 0, 1: 1})
     watcher = watch(world, [0], users=["bob"])
@@ -405,27 +405,27 @@ def test_a_worker_that_wakes_up_reads_before_it_says_who_is_silent() -> None:
 
 
 @pytest.mark.parametrize("beats", range(8))
-def test_a_machine_that_stood_still_for_a_moment_costs_nobody_anything(beats: int) -> None:
-    """All of it, as when its host does not let it run; each judges others by what waits unread.
+def test_a_brief_stall_of_the_whole_host_causes_no_event(beats: int) -> None:
+    """All processes stall together, and each must count its unread messages as signs of life.
 
-    The last word of everybody is up to a beat old when it begins.
+    When the stall begins, the last message from each process is up to one heartbeat old.
     """
     world = small_world(seed=beats)
     place(world, {0: 0, 1: 1})
     watcher = watch(world, [0], users=["bob"])
     arrive(world, "bob", [1])
-    lives = [world.gateway(index).inspect().attachments for index in (0, 1)]
+    before = [world.gateway(index).inspect().attachments for index in (0, 1)]
     count = len(watcher.told)
     for span in range(KNOBS.gateway_beat_ms // 2, KNOBS.client_lease_ms - KNOBS.heartbeat_ms, 60):
         world.run(1_000 + 13 * beats)
         world.stall(span)
         world.run(1_000)
-        assert [world.gateway(index).inspect().attachments for index in (0, 1)] == lives, span
+        assert [world.gateway(index).inspect().attachments for index in (0, 1)] == before, span
     assert [event for _, event in watcher.told[count:]] == []
 
 
 def test_a_new_life_whose_clock_is_behind_is_still_the_new_one() -> None:
-    """A worker comes back at once, on a machine whose clock is a little behind: it is heard.
+    """A worker restarts at once on a host with a slightly slower clock, and peers accept it.
 
     ```
     w0 (clock +400) X      w0' (clock -0, so its name sorts before the old one)

@@ -1,6 +1,6 @@
-"""Hand-steered scenarios: links and crowds that make trouble, told by what people see.
+"""Scripted scenarios with faulty links and large crowds, checked by what clients see.
 
-Time lines read from left to right; `X` is where something is lost or breaks.
+Timelines read from left to right; `X` marks a loss or a failure.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ from tests.simulation.steering import (
 pytestmark = pytest.mark.simulation
 
 
-def befall(world: World, fault: Fault) -> Injected:
-    """Begins a fault now; it ends by itself."""
+def start_fault(world: World, fault: Fault) -> Injected:
+    """Start a fault immediately. It ends after its span."""
     nemesis = Nemesis(world, lambda _: None)
     nemesis.schedule([fault])
     world.run(1)
@@ -45,7 +45,7 @@ def befall(world: World, fault: Fault) -> Injected:
 
 @pytest.mark.parametrize("period", [200, 800, 2_000])
 def test_a_link_that_flaps_ends_nobody_and_tells_each_change_once(period: int) -> None:
-    """Cut and joined for many times, faster and slower than leases and silences.
+    """The link fails and recovers repeatedly, faster and slower than leases and timeouts.
 
     ```
     w0, g0 --X--  --X--  --X-- w1, g1     alice changes n = 1, 2, 3 ...    at last: n, no leave
@@ -57,7 +57,7 @@ def test_a_link_that_flaps_ends_nobody_and_tells_each_change_once(period: int) -
     alice = arrive(world, "alice", [0])
     pairs = [(one, other) for one in (W[0], G[0]) for other in (W[1], G[1])]
     pairs += [(other, one) for one, other in pairs]
-    injected = befall(
+    injected = start_fault(
         world, Fault(kind=FaultKind.FLAP, at_ms=0, span_ms=8_000, pairs=pairs, amount=period)
     )
     for number in range(16):
@@ -85,7 +85,7 @@ SLOW = [
 
 @pytest.mark.parametrize(("kind", "amount"), SLOW)
 def test_what_is_slow_is_late_and_nothing_else(kind: FaultKind, amount: int) -> None:
-    """A replica's links carry everything, and too late: nobody leaves, and at last all is there.
+    """A replica's links deliver everything late. No false leave occurs, and all changes arrive.
 
     ```
     w0 ---- (late, in any order) ---- all others      alice joins, changes; bob says goodbye
@@ -96,7 +96,9 @@ def test_what_is_slow_is_late_and_nothing_else(kind: FaultKind, amount: int) -> 
     watcher = watch(world, [1], users=["alice", "bob"])
     alice = arrive(world, "alice", [0])
     bob = arrive(world, "bob", [0])
-    injected = befall(world, Fault(kind=kind, at_ms=0, span_ms=3_000, where=[W[0]], amount=amount))
+    injected = start_fault(
+        world, Fault(kind=kind, at_ms=0, span_ms=3_000, where=[W[0]], amount=amount)
+    )
     for number in range(5):
         alice.ask(Patch(topic=ROOM, meta={"n": number}))
         world.run(500)
@@ -112,10 +114,10 @@ def test_what_is_slow_is_late_and_nothing_else(kind: FaultKind, amount: int) -> 
 
 
 def test_a_storm_of_reconnects_is_no_event_for_anybody() -> None:
-    """Everybody loses the connection at one moment, and comes back within the grace.
+    """All clients lose their connections at once, and reconnect within the grace period.
 
     ```
-    g0, g1  40 people, X all at once --- back, at any gateway        0 leaves, 0 joins
+    g0, g1  40 users, X all at once --- back, at any gateway        0 leaves, 0 joins
     ```
     """
     world = small_world(workers=3)
@@ -123,7 +125,9 @@ def test_a_storm_of_reconnects_is_no_event_for_anybody() -> None:
     people = [arrive(world, f"user{number}", [number % 2, 1 - number % 2]) for number in range(40)]
     told = len(watcher.told)
     assert len(in_room(watcher)) == 40
-    injected = befall(world, Fault(kind=FaultKind.STORM, at_ms=0, span_ms=10, where=[G[0], G[1]]))
+    injected = start_fault(
+        world, Fault(kind=FaultKind.STORM, at_ms=0, span_ms=10, where=[G[0], G[1]])
+    )
     world.run(ALL_OVER_MS)
     assert injected.hits == 41
     changes = (JoinHappened, LeaveHappened, UpdateHappened, StatusHappened)
@@ -134,10 +138,10 @@ def test_a_storm_of_reconnects_is_no_event_for_anybody() -> None:
 
 
 def test_a_storm_at_the_very_moment_of_a_heal_is_no_event_either() -> None:
-    """Clients that were cut off return with the links, while replicas are repairing.
+    """All clients reconnect while the replicas are catching up with each other.
 
     ```
-    w0, g0 --X-- w1, g1       (heal, and X all clients)     everybody is there, nobody left
+    w0, g0 --X-- w1, g1       (heal, and X all clients)     all users present, no leave
     ```
     """
     world = small_world(workers=2)
@@ -148,7 +152,7 @@ def test_a_storm_at_the_very_moment_of_a_heal_is_no_event_either() -> None:
         arrive(world, f"user{number}", [number % 2, 1 - number % 2])
     world.run(2_000)
     world.heal()
-    befall(world, Fault(kind=FaultKind.STORM, at_ms=0, span_ms=10, where=[G[0], G[1]]))
+    start_fault(world, Fault(kind=FaultKind.STORM, at_ms=0, span_ms=10, where=[G[0], G[1]]))
     world.run(ALL_OVER_MS)
     for watcher in watchers:
         assert len(in_room(watcher)) == 20
@@ -158,10 +162,10 @@ def test_a_storm_at_the_very_moment_of_a_heal_is_no_event_either() -> None:
 
 
 def test_all_leases_that_run_out_at_a_heal_end_once() -> None:
-    """People vanish during a cut; their ends and the heal come together.
+    """Clients vanish during a partition, and their sessions expire as it heals.
 
     ```
-    w0, g0  ten people vanish --X-- w1, g1 (unreachable)   (lease and grace over, heal)  ten leaves
+    w0, g0  ten users vanish --X-- w1, g1 (unreachable)   (lease and grace over, heal)  ten leaves
     ```
     """
     world = small_world()
@@ -181,7 +185,7 @@ def test_all_leases_that_run_out_at_a_heal_end_once() -> None:
 
 
 def test_one_user_whom_very_many_watch_costs_one_message_for_each_gateway() -> None:
-    """A hot key: what goes between processes does not grow with who watches.
+    """A hot key: traffic between processes does not grow with the number of watchers.
 
     ```
     celebrity changes --> one Changed for g0, one for g1 --> 60 watchers
@@ -209,10 +213,10 @@ def test_one_user_whom_very_many_watch_costs_one_message_for_each_gateway() -> N
 
 
 def test_a_room_of_many_through_a_cut_and_a_heal_is_told_net() -> None:
-    """A huge topic: half of it is on the other side of a cut, and nobody leaves.
+    """Half of the room's users are on each side of a partition, and no leave occurs.
 
     ```
-    w0, g0  100 people --X-- w1, g1  100 people       (heal)  200 on both sides, 0 leaves
+    w0, g0  100 users --X-- w1, g1  100 users       (heal)  200 on both sides, 0 leaves
     ```
     """
     world = small_world()
@@ -236,7 +240,7 @@ def test_a_room_of_many_through_a_cut_and_a_heal_is_told_net() -> None:
 
 @pytest.mark.parametrize("times", [0.9, 1.1, 10])
 def test_apart_for_so_many_horizons_and_then_one_again(times: float) -> None:
-    """Who stays is there after it, who left is not, and what lapsed comes once more.
+    """Users that stayed are present, users that left are gone, and lapsed rows are sent again.
 
     ```
     w0, g0  alice, bob (leaves) --X (times x horizon)-- w1, g1  carol, dave (leaves)   (heal)

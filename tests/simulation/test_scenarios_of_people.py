@@ -1,6 +1,6 @@
-"""Hand-steered scenarios about people: what they chose, how they left, where they went.
+"""Scripted scenarios about users: intents, last-seen times, leave reasons and moving sessions.
 
-Time lines read from left to right; `X` is where something is lost or breaks.
+Timelines read from left to right; `X` marks a loss or a failure.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from tests.simulation.steering import (
 pytestmark = pytest.mark.simulation
 
 
-# -------------------------------------------------------------------------------- what people chose
+# ------------------------------------------------------------------------------------------ intents
 
 
 def _intents(world: World, worker: int) -> list[str]:
@@ -51,7 +51,7 @@ def _intents(world: World, worker: int) -> list[str]:
 
 
 def test_of_two_choices_on_both_sides_of_a_cut_the_private_one_wins() -> None:
-    """`invisible` takes the epoch it saw + 1, so a later `dnd` that did not see it loses.
+    """`invisible` increments the epoch, so a later `dnd` based on the old epoch loses.
 
     ```
     w0  --invisible-->      (heal)  invisible
@@ -72,15 +72,15 @@ def test_of_two_choices_on_both_sides_of_a_cut_the_private_one_wins() -> None:
     assert _intents(world, 0) == _intents(world, 1) == ["invisible"]
     assert in_room(watcher) == []
     assert statuses(watcher, "alice")[-1] == UserStatus.OFFLINE
-    # One that saw it may take it back.
+    # An intent that is set after `invisible` has arrived can replace it.
     asks(world, mobile, Intent(id=2, status="dnd"))
     world.run(500)
     assert statuses(watcher, "alice")[-1] == UserStatus.DND
     assert in_room(watcher) == ["alice", "alice"]
 
 
-def test_a_choice_that_ends_by_itself_ends_in_rooms_too() -> None:
-    """Who is invisible until a time is seen again after it, without a word from anybody."""
+def test_an_intent_expires_in_rooms_too() -> None:
+    """A user that is invisible until a given time reappears then, without any request."""
     world = small_world()
     watcher = watch(world, [0], users=["alice"])
     alice = arrive(world, "alice", [1])
@@ -92,7 +92,7 @@ def test_a_choice_that_ends_by_itself_ends_in_rooms_too() -> None:
 
 
 def test_the_invisible_are_seen_nowhere_whatever_breaks() -> None:
-    """Neither at a reconnect at another gateway, nor with a second device, nor after a death.
+    """Neither a change of gateway, a second device nor a worker's death reveals the user.
 
     ```
     alice  --invisible--  g0 dies -- comes back at g1 -- w0 dies -- joins with a telephone
@@ -123,8 +123,8 @@ def test_the_invisible_are_seen_nowhere_whatever_breaks() -> None:
         ] == []
 
 
-def test_a_second_device_is_as_invisible_as_a_choice_that_is_still_on_its_way() -> None:
-    """The choice waits, since the user's shard cannot be reached; rooms elsewhere obey it at once.
+def test_a_pending_invisible_intent_applies_to_a_second_device() -> None:
+    """The intent waits for the user's unreachable shard, but applies at once on other shards.
 
     ```
     g0  --X-- the shard of alice      alice (desktop) --invisible-->  (waits)
@@ -155,11 +155,11 @@ def test_a_second_device_is_as_invisible_as_a_choice_that_is_still_on_its_way() 
     assert joins(watcher) == []
 
 
-# ----------------------------------------------------------------------------- who was last seen
+# ------------------------------------------------------------------------------------- last seen
 
 
-def test_the_last_of_two_devices_that_leave_on_both_sides_of_a_cut_was_seen_last() -> None:
-    """Neither replica can know that its device is the last one; together they still say when.
+def test_last_seen_is_the_later_of_two_leaves_across_a_partition() -> None:
+    """Neither replica can determine that its device is the last, yet the merged time is right.
 
     ```
     w0  desktop leaves --X    (heal)   offline, last seen at the later of both
@@ -188,7 +188,7 @@ def test_the_last_of_two_devices_that_leave_on_both_sides_of_a_cut_was_seen_last
 
 
 def test_the_time_of_an_invisible_end_stays_hidden() -> None:
-    """Who left while invisible was last seen when last visible, also when the choice has ended."""
+    """`last_seen` stays at the last visible moment, even after the intent has expired."""
     world = small_world()
     alice = arrive(world, "alice", [0])
     seen = world.now.wall
@@ -208,7 +208,7 @@ def test_the_time_of_an_invisible_end_stays_hidden() -> None:
 
 
 def test_the_reason_of_an_end_survives_two_attempts_to_tell_it() -> None:
-    """An end that was in an unanswered announcement goes into the next one, reason and all.
+    """The next announcement repeats the tombstone, including its reason.
 
     ```
     g0  (no replica)  alice times out   --attach w0--X   --attach w1--> `timeout`
@@ -233,11 +233,11 @@ def test_the_reason_of_an_end_survives_two_attempts_to_tell_it() -> None:
     assert leaves(watcher) == [("alice", "timeout")]
 
 
-# --------------------------------------------------------------------------------- where they went
+# --------------------------------------------------------------------------------- moving sessions
 
 
 def test_a_room_that_was_left_elsewhere_does_not_come_back_with_its_session() -> None:
-    """The old gateway still has the room when the client returns to it without a word of it.
+    """The old gateway still holds the room's entry when the client returns without that room.
 
     ```
     g0  alice in the lobby  X                          hello resume=3 --> not in the lobby
@@ -267,8 +267,8 @@ def test_a_room_that_was_left_elsewhere_does_not_come_back_with_its_session() ->
     assert alice.machine.inspect().rooms == ["room:kept"]
 
 
-def test_a_session_that_hops_during_a_cut_is_at_one_place_after_it() -> None:
-    """The old gateway cannot know; after the heal the client's last hello decides, without a leave.
+def test_a_session_that_moves_during_a_partition_has_one_holder_after_the_heal() -> None:
+    """The old gateway misses the move. After the heal the last hello wins, without a leave.
 
     ```
     g0/w0  alice  X drop                     (heal) gives her up
@@ -295,10 +295,10 @@ def test_a_session_that_hops_during_a_cut_is_at_one_place_after_it() -> None:
 
 
 def test_an_old_holder_does_not_refute_the_end_of_a_session_that_was_resumed_elsewhere() -> None:
-    """A greater resumption, live or ended, means that the holder has been replaced.
+    """A row with a greater resume number, live or tombstone, supersedes the holder.
 
     ```
-    g0 (cut off)  alice (lingers) ---------------------------- (heal) writes nothing
+    g0 (cut off)  alice (in grace)--------------------------- (heal) writes nothing
     g1                 --hello resume=1-- alice says bye -->   stays gone
     ```
     """
@@ -322,7 +322,7 @@ def test_an_old_holder_does_not_refute_the_end_of_a_session_that_was_resumed_els
 
 
 def test_a_gateway_cut_off_for_long_is_unreachable_then_lost_and_comes_back_as_it_was() -> None:
-    """A holder that lives refutes what was ended in its place.
+    """A live holder refutes the tombstones that were written on its behalf.
 
     ```
     g0  alice ----X (cut off)                                (heal) --attach--> alice again
@@ -347,8 +347,8 @@ def test_a_gateway_cut_off_for_long_is_unreachable_then_lost_and_comes_back_as_i
     assert agree(world)
 
 
-def test_clients_of_a_cut_off_gateway_see_everybody_else_unreachable_and_nobody_leave() -> None:
-    """Their own neighbours at the same gateway they still see."""
+def test_clients_of_an_isolated_gateway_see_remote_users_unreachable_and_no_leave() -> None:
+    """Users at the same gateway stay online."""
     world = small_world()
     place(world, {0: 0, 1: 1})
     watcher = watch(world, [0], users=["alice", "bob"])
@@ -367,7 +367,7 @@ def test_clients_of_a_cut_off_gateway_see_everybody_else_unreachable_and_nobody_
 
 
 def test_closing_one_device_never_turns_a_user_off() -> None:
-    """Online while any is there; the room hears of each device."""
+    """The user is online while any device is present. The room gets a leave for each device."""
     world = small_world()
     watcher = watch(world, [0], users=["alice"])
     devices = [
@@ -386,7 +386,7 @@ def test_closing_one_device_never_turns_a_user_off() -> None:
 
 
 def test_after_all_workers_died_together_nobody_was_ever_offline() -> None:
-    """Unknown until the gateways have announced; then everybody is where they were.
+    """Statuses are unknown until the gateways have announced; then all entries are back.
 
     ```
     w0, w1  X X      w0' w1' (empty) --starting-- grace -- ready
@@ -418,7 +418,7 @@ def test_after_all_workers_died_together_nobody_was_ever_offline() -> None:
 
 
 def test_reasons_reach_watchers() -> None:
-    """Who says bye has left, who vanishes has timed out, who unsets has left the room."""
+    """`Bye` and `Unset` give the reason `left`, and a vanished client gives `timeout`."""
     world = small_world()
     watcher = watch(world, [0])
     people = {name: arrive(world, name, [1]) for name in ("alice", "bob", "carol")}
@@ -430,11 +430,11 @@ def test_reasons_reach_watchers() -> None:
 
 
 def test_what_only_a_watcher_saw_ends_when_its_worker_and_its_holder_died() -> None:
-    """The watcher's gateway is the only witness: it tells its next replica what it was shown.
+    """The watcher's gateway has the only copy, and forwards it to its next replica.
 
     ```
-    g1  alice --> w0 --> g0 (watcher sees her)      X g1, X w0, both before w0 told w1
-    w1     never heard of her
+    g1  alice --> w0 --> g0 (watcher sees her)      X g1, X w0, both before w0 gossips
+    w1     never received her entry
     ```
     """
     world = small_world()
@@ -452,14 +452,13 @@ def test_what_only_a_watcher_saw_ends_when_its_worker_and_its_holder_died() -> N
     assert in_room(watcher) == []
 
 
-def test_a_choice_made_while_all_replicas_were_down_is_not_beaten_by_the_one_before_it() -> None:
-    """The first replica that is back has heard of neither, and is told of the new one first.
+def test_an_intent_set_while_all_replicas_are_down_is_not_superseded_by_an_older_one() -> None:
+    """The first replica to restart has neither intent, and receives the newer one first.
 
     ```
     alice --invisible, then not--> g0 --> w0, w1 X  both empty again
           --invisible-------------> g0 waits -----> invisible, and bob sees her offline
     ```
-    Found by seed 10164 of `presence sim` (plan version 3), 2026-11-25.
     """
     world = small_world()
     alice = arrive(world, "alice", [0])
@@ -479,11 +478,10 @@ def test_a_choice_made_while_all_replicas_were_down_is_not_beaten_by_the_one_bef
     assert statuses(bob, "alice")[-1] == "offline"
 
 
-def test_a_choice_outlives_the_one_replica_that_had_it_where_a_gateway_saw_it() -> None:
-    """What was shown to a gateway is handed to its next replica, as entries are.
+def test_an_intent_outlives_its_only_replica_if_a_gateway_received_it() -> None:
+    """A gateway forwards intents to its next replica, as it does entries.
 
-    Else that gateway alone would obey it, for good. Found by seed 1009 of `presence sim`,
-    2026-11-24.
+    Otherwise only that gateway would ever apply the intent.
 
     ```
     alice --invisible--> g0 --> w0 --X (cut)  X (w0 dies)

@@ -1,4 +1,4 @@
-"""Connections that stay open and carry nothing: clients notice, say so, and go elsewhere."""
+"""Connections that stay open but carry nothing: clients detect and report it, and reconnect."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from tests.simulation.steering import ROOM, G, arrive, in_room, leaves, small_wo
 
 pytestmark = pytest.mark.simulation
 
-#: The longest silence until the gateway is asked, its time to answer, and another gateway's turn.
+#: The longest silence before a ping, the timeout for its answer, and the time to change gateways.
 ASKED_MS, ANSWER_MS, TURN_MS = 25_000, 5_000, 10_000
 SOON_MS = 1_000
 
@@ -22,7 +22,7 @@ def world() -> World:
 
 
 def company(world: World) -> list[Client]:
-    """People at the first gateway who see each other."""
+    """Connect ten clients to the first gateway, each joining and watching the room."""
     people = [arrive(world, f"p{index}", [0, 1]) for index in range(10)]
     for person in people:
         person.ask(Sub(topics=[ROOM]))
@@ -35,7 +35,8 @@ def gateway_of(client: Client) -> str | None:
 
 
 def test_clients_of_a_gateway_that_hangs_go_to_another_one_and_nobody_leaves(world):
-    """
+    """Their views are partial until they have moved.
+
     ```
     g0  p0 ... p9 --(hangs for 40 s)--------------
     g1  watcher ----------------- p0 ... p9 ------

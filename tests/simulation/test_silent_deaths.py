@@ -1,4 +1,4 @@
-"""Deaths of processes that nobody hears of, to the event."""
+"""Process deaths that cause no presence event at any watcher."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from tests.simulation.steering import G, W, arrive, in_room, place, small_world,
 pytestmark = pytest.mark.simulation
 
 
-def _news(client: Client, since: int) -> list[Presence]:
+def _changes(client: Client, since: int) -> list[Presence]:
     kinds = (JoinHappened, LeaveHappened, UpdateHappened, StatusHappened)
     return [event for _, event in client.told[since:] if isinstance(event, kinds)]
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_nobody_hears_of_the_death_of_a_worker(seed: int) -> None:
-    """Its gateways attach elsewhere before its silence would show.
+def test_the_death_of_a_worker_causes_no_event(seed: int) -> None:
+    """The worker's gateways attach elsewhere before its silence is reported.
 
     ```
-    w0  serves g0 --X         (new life)
+    w0  serves g0 --X         (restarts)
     w1  serves g1 ----------- serves both
     ```
     """
@@ -43,16 +43,16 @@ def test_nobody_hears_of_the_death_of_a_worker(seed: int) -> None:
     world.kill(W[0], restart_after_ms=1_500)
     world.run(10_000)
     for watcher, since in zip(watchers, told, strict=True):
-        assert _news(watcher, since) == []
+        assert _changes(watcher, since) == []
         assert in_room(watcher) == sorted(person.name for person in people)
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_nobody_hears_of_the_death_of_a_gateway(seed: int) -> None:
-    """Its clients are at another one before their grace ends.
+def test_the_death_of_a_gateway_causes_no_event(seed: int) -> None:
+    """The gateway's clients reconnect to another one within the grace period.
 
     ```
-    g0  p0 ... p19 --X      (new life)
+    g0  p0 ... p19 --X      (restarts)
     g1  watcher ----------- p0 ... p19
     ```
     """
@@ -62,5 +62,5 @@ def test_nobody_hears_of_the_death_of_a_gateway(seed: int) -> None:
     since = len(watcher.told)
     world.kill(G[0], restart_after_ms=1_500)
     world.run(KNOBS.gateway_lease_ms + KNOBS.grace_gateway_ms + 5_000)
-    assert _news(watcher, since) == []
+    assert _changes(watcher, since) == []
     assert in_room(watcher) == [person.name for person in people]

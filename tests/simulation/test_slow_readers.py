@@ -24,18 +24,18 @@ pytestmark = pytest.mark.simulation
 
 
 def _stall(world: World, client: Client) -> None:
-    """The client reads nothing, and its gateway's driver says so."""
+    """Stop the client from reading and report the lag, as the gateway's driver does."""
     client.freeze()
-    _say(world, client, ClientLagging)
+    _report(world, client, ClientLagging)
 
 
 def _read(world: World, client: Client) -> None:
-    """It has read all that was sent."""
+    """Let the client read its backlog, and report that it has caught up."""
     client.thaw()
-    _say(world, client, ClientCaughtUp)
+    _report(world, client, ClientCaughtUp)
 
 
-def _say(world: World, client: Client, kind: type[ClientLagging | ClientCaughtUp]) -> None:
+def _report(world: World, client: Client, kind: type[ClientLagging | ClientCaughtUp]) -> None:
     assert client.link is not None
     name, connection = client.link
     world._post(world.processes[name], kind(connection))
@@ -54,7 +54,7 @@ def _read_guest(world: GuestWorld, guest: Guest) -> None:
 
 
 def _beat(world: World, client: Client | Guest) -> None:
-    """It says what a client says when it has nothing to say, whether it reads or not."""
+    """Send a heartbeat from a client, whether or not it is reading."""
     if isinstance(client, Guest):
         assert client.gateway is not None
         name, connection = client.gateway, client.connection
@@ -65,19 +65,19 @@ def _beat(world: World, client: Client | Guest) -> None:
 
 
 def _beats(world: GuestWorld, guest: Guest, span_ms: int) -> None:
-    """So much time passes meanwhile."""
+    """Run for `span_ms` while the guest sends heartbeats."""
     for _ in range(0, span_ms, LAG_STATE_MS):
         _beat(world, guest)
         world.run(LAG_STATE_MS)
 
 
 def _shown(guest: Guest, user: str) -> list[object]:
-    """The number that a stock client shows on each device of somebody."""
+    """Return the version number that a stock client shows for each device of a user."""
     return [meta["n"] for meta in guest.state[ROOM][user]]
 
 
 def _frames(guest: Guest, since: int) -> list[str]:
-    """What was told of the room since then: each sync is one frame."""
+    """Return the sync events from index `since` on. Each stands for one frame."""
     return [kind for _, kind, _, _ in guest.heard[since:] if kind == "sync"]
 
 
@@ -86,7 +86,7 @@ def _steps(client: Client) -> list[str]:
 
 
 def test_a_slow_reader_gets_a_snapshot_then_counts_and_is_then_closed_and_resumes() -> None:
-    """Its backlog is never more than what had been sent when it stopped reading.
+    """The backlog never exceeds what had been sent when the client stopped reading.
 
     ```
     alice   0 1 2 ... 9              10 ... 19            20 ... 29
@@ -108,7 +108,7 @@ def test_a_slow_reader_gets_a_snapshot_then_counts_and_is_then_closed_and_resume
     _stall(world, slow)
     heard = len(slow._asleep)
     storm(0)
-    # The answers to its beats and the like; no difference was queued.
+    # Only answers to heartbeats and the like are queued, and no diff.
     assert len(slow._asleep) - heard <= 12
     before = len(slow.told)
     _read(world, slow)
@@ -149,13 +149,13 @@ def test_a_slow_reader_gets_a_snapshot_then_counts_and_is_then_closed_and_resume
 
 
 def latest_of(client: Client, user: str) -> object:
-    """The number that a client sees on somebody."""
+    """Return the version number that a client shows for a user."""
     (entry,) = client.machine.who(ROOM)[user]  # type: ignore[index]
     return entry.meta["n"]
 
 
-def test_who_keeps_up_with_the_counts_gets_everything_again() -> None:
-    """After the time that a lag is remembered, with one snapshot."""
+def test_a_reader_that_keeps_up_with_counts_gets_full_updates_again() -> None:
+    """Full updates resume after `LAG_MEMORY_MS`, starting with one snapshot."""
     world = small_world(seed=4)
     arrive(world, "alice", [0])
     slow = watch(world, [0], name="slow")
@@ -174,8 +174,8 @@ def test_who_keeps_up_with_the_counts_gets_everything_again() -> None:
     assert in_room(slow) == ["alice", "bob"]
 
 
-def test_who_asks_for_counts_gets_them_at_most_once_a_second() -> None:
-    """At once, and then when they change."""
+def test_counts_are_sent_at_most_once_a_second() -> None:
+    """The first count is sent immediately, and further ones on change."""
     world = small_world(seed=5)
     counter = world.client("counter", gateways=[0])
     counter.ask(Sub(topics=[ROOM], counts=True))
@@ -190,12 +190,12 @@ def test_who_asks_for_counts_gets_them_at_most_once_a_second() -> None:
 
 
 def test_a_stock_client_gets_states_in_place_of_what_it_cannot_read() -> None:
-    """It knows no counts and no words for a lag; its own difference is all that it tells.
+    """A stock client supports no counts or lag frames, and computes its own diff from a state.
 
     ```
     alice   0 ... 9           10 ... 19                20 ...                  30 ...
-    slow      X    state 9    X     state 19   10 s     state      60 s         every difference
-    quick   every difference
+    slow      X    state 9    X     state 19   10 s     state      60 s         every diff
+    quick   every diff
     ```
     """
     world = GuestWorld(seed=6)
@@ -227,7 +227,7 @@ def test_a_stock_client_gets_states_in_place_of_what_it_cannot_read() -> None:
     assert _frames(slow, since) == []
     world.run(LAG_STATE_MS)
     assert _shown(slow, "alice") == [29]
-    # Nothing changes, and so nothing is said.
+    # Nothing changes, so nothing is sent.
     _beats(world, slow, 3 * LAG_STATE_MS)
     assert len(_frames(slow, since)) == 1
 
@@ -241,10 +241,8 @@ def test_a_stock_client_gets_states_in_place_of_what_it_cannot_read() -> None:
     assert [kind for kind, key, _ in slow.news() if key in ("slow", "quick")] == ["join", "join"]
 
 
-def test_a_room_that_a_stock_client_joins_meanwhile_is_shown_at_once_and_then_as_the_others() -> (
-    None
-):
-    """Also while it reads nothing: then as soon as it has read all."""
+def test_a_slow_stock_client_gets_the_state_of_a_newly_joined_room_at_once() -> None:
+    """If the client is not reading, it gets the state as soon as it has caught up."""
     world = GuestWorld(seed=7)
     slow = Guest(world, "slow", [0])
     world.run(300)
@@ -270,7 +268,7 @@ def test_a_room_that_a_stock_client_joins_meanwhile_is_shown_at_once_and_then_as
 
 
 def test_a_stock_client_that_reads_nothing_for_too_long_is_closed_and_comes_back() -> None:
-    """With a code after which it reconnects by itself; nobody hears of it."""
+    """The close code makes the client reconnect automatically, and watchers get no event."""
     world = GuestWorld(seed=8)
     quick = Guest(world, "quick", [1])
     slow = Guest(world, "slow", [0])

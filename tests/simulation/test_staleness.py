@@ -1,4 +1,4 @@
-"""How old an answer may be that says nothing of its age."""
+"""The maximum age of an answer that is not marked as stale."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.simulation
 def test_an_answer_is_no_older_than_was_asked_for(
     knobs: Knobs, here: list[str], there: list[str]
 ) -> None:
-    """The smallest value that is not refused is kept from the last sign of the other side on."""
+    """The smallest accepted `max_staleness_ms` holds, counted from the start of the partition."""
     world = small_world(knobs=knobs)
     place(world, {0: 0, 1: 1})
     arrive(world, "bob", [1])

@@ -1,4 +1,4 @@
-"""The stories of tests/stories, told in the simulated world."""
+"""Runs the scenarios of tests/stories in the simulated world."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ pytestmark = pytest.mark.simulation
 @pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize("name", STORIES)
 def test_the_story_holds(name: str, seed: int) -> None:
-    """Each story of the cluster holds under the virtual clock, under any seed."""
-    telling = STORIES[name](WorldStage(seed=seed))
+    """Each single-zone scenario passes under the virtual clock, with any seed."""
+    scenario = STORIES[name](WorldStage(seed=seed))
     with pytest.raises(StopIteration):
-        telling.__await__().__next__()
+        scenario.__await__().__next__()
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize("name", ZONE_STORIES)
 def test_the_story_of_two_zones_holds(name: str, seed: int) -> None:
-    """Each story of two zones holds under the virtual clock, under any seed."""
-    telling = ZONE_STORIES[name](WorldStage(seed=seed, zones=("a", "b")))
+    """Each two-zone scenario passes under the virtual clock, with any seed."""
+    scenario = ZONE_STORIES[name](WorldStage(seed=seed, zones=("a", "b")))
     with pytest.raises(StopIteration):
-        telling.__await__().__next__()
+        scenario.__await__().__next__()

@@ -1,4 +1,4 @@
-"""What a gateway says of a user whose choice it cannot know yet."""
+"""What a gateway publishes about a user while the user's intent is not yet available."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ pytestmark = pytest.mark.simulation
 
 
 def test_an_empty_replica_shows_nobody_who_may_be_invisible() -> None:
-    """A replica that knows no choice does not know that there is none (2026-11-24).
+    """An unsynced replica cannot conclude from a missing intent that the user has none.
 
     ```
-    w0  --X (new life, empty) x---- cut ----x   bob connects: not seen ......... heal: not seen
+    w0  --X (restarts, empty) x---- cut ----x   bob connects: not seen ......... heal: not seen
     w1      bob is invisible  x             x
     ```
     """
@@ -58,11 +58,11 @@ def test_an_empty_replica_shows_nobody_who_may_be_invisible() -> None:
 
 
 def test_who_comes_back_while_the_choice_is_unknown_stays_seen() -> None:
-    """Unsure of the choice, the replica keeps to what was seen of the session before.
+    """Without the intent, the replica keeps the session's previous visibility.
 
     ```
     g1  x-- cannot reach the shard of alice --x
-    g1      alice comes back here             :  nobody in the room hears of it
+    g1      alice comes back here             :  no event in the room
     ```
     """
     world = World(ClusterConfig(shards=2, replicas=1, knobs=KNOBS), seed=1)
@@ -87,10 +87,10 @@ def test_who_comes_back_while_the_choice_is_unknown_stays_seen() -> None:
 
 
 def test_an_empty_replica_makes_nobody_offline_before_it_has_said_that_it_is_empty() -> None:
-    """What the last replica vouched for, the next one does not (2026-11-24, seed 1197).
+    """A gateway must not assume that its next replica is synced because the last one was.
 
     ```
-    w0, w1  --X  (both start anew, empty)  --attached-->  X (lost for 100 ms)  --not ready-->
+    w0, w1  --X  (both restart, empty)  --attached-->  X (lost for 100 ms)  --not ready-->
     g0      alice is unknown ............................................... unknown, then back
     ```
     """
@@ -113,13 +113,11 @@ def test_an_empty_replica_makes_nobody_offline_before_it_has_said_that_it_is_emp
     assert statuses(watcher, "alice")[told:] == [UserStatus.OFFLINE]
 
 
-def test_a_gateway_does_not_go_back_to_a_worker_that_started_anew_beside_one_that_knows_all() -> (
-    None
-):
-    """What the worker's last life had caught up with says nothing of the new one (seed 2697).
+def test_a_gateway_prefers_a_synced_worker_to_its_restarted_one() -> None:
+    """A new incarnation does not inherit the sync state of the previous one.
 
     ```
-    g0 --change--> w0 (new life, empty): "I do not know you"      g0 --> w1
+    g0 --change--> w0 (restarted, empty): unknown attachment      g0 --> w1
     ```
     """
     world = small_world()
@@ -134,16 +132,15 @@ def test_a_gateway_does_not_go_back_to_a_worker_that_started_anew_beside_one_tha
 
 
 def test_a_worker_that_started_anew_knows_whom_it_has_never_met() -> None:
-    """That one may have taken people in, of whom nobody else can tell.
+    """That peer may have accepted users that no other replica stores.
+
+    Otherwise the room would look complete, and the users on the far side offline.
 
     ```
-    w0 ---- w1 (new life)        w1 learns all from w0
-    w0 -X- w2 -X- w1             and has never heard w2
+    w0 ---- w1 (restarted)       w1 syncs from w0
+    w0 -X- w2 -X- w1             and has no message from w2
     g1 ---- w1                   room: partial, without w2
     ```
-
-    It took the room for complete, and the far side's people for offline (seed 338 of `presence
-    sim`, 2026-12-21).
     """
     world = small_world(workers=3)
     place(world, {1: 1})

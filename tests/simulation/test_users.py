@@ -1,7 +1,4 @@
-"""One user on many devices: choices, posts, kicks and webhooks where two things cross.
-
-All of these were found on 2026-12-21, by a second reader with small random worlds.
-"""
+"""One user on many devices: races between intents, posts, kicks and webhooks."""
 
 from __future__ import annotations
 
@@ -38,43 +35,43 @@ from tests.simulation.steering import (
     watch,
 )
 from tests.simulation.test_commands import ALICE, DOOR, answered, done
-from tests.simulation.test_notifications import NoticeWorld
+from tests.simulation.test_notifications import WebhookWorld
 
 pytestmark = pytest.mark.simulation
 
 
 @pytest.fixture
 def world() -> World:
-    """With the times of a real cluster."""
+    """Return a world with the default timeouts."""
     world = small_world(knobs=Knobs())
     world.run(3_000)
     return world
 
 
 @pytest.fixture
-def notices(monkeypatch: pytest.MonkeyPatch) -> NoticeWorld:
-    """The same with an app server that hears of people."""
+def webhooks(monkeypatch: pytest.MonkeyPatch) -> WebhookWorld:
+    """Return a world with the default timeouts and an app server that receives webhooks."""
     monkeypatch.setattr(test_notifications, "KNOBS", Knobs())
     monkeypatch.setattr(test_notifications, "DEBOUNCE_MS", 2_000)
-    world = NoticeWorld()
+    world = WebhookWorld()
     world.run(5_000)
     return world
 
 
 def post(*rooms: str, user: UserId = ALICE) -> Publish:
-    """A device without a socket says that it is in these rooms, for an hour."""
+    """Return a post that puts an HTTP session in `rooms` for an hour."""
     return Publish(user, DOOR, "online", "door", {room: {} for room in rooms}, 3_600_000)
 
 
-# Choices.
+# Intents.
 
 
-def test_who_became_invisible_while_an_older_choice_waited_here_is_seen_nowhere(
+def test_invisible_applies_at_a_gateway_with_an_older_pending_intent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The gateway heard of it while its own was pending, which replicas then refused."""
-    honest = Network.arrivals
-    monkeypatch.setattr(Network, "arrivals", lambda *given: [at + 4 for at in honest(*given)])
+    """The gateway receives `invisible` while its own intent, which replicas refuse, is pending."""
+    original = Network.arrivals
+    monkeypatch.setattr(Network, "arrivals", lambda *given: [at + 4 for at in original(*given)])
     world = small_world(knobs=Knobs())
     world.run(3_000)
     watcher = watch(world, [1], users=["alice"])
@@ -91,8 +88,8 @@ def test_who_became_invisible_while_an_older_choice_waited_here_is_seen_nowhere(
     assert (statuses(watcher, "alice")[-1], in_room(watcher)) == ("offline", [])
 
 
-def test_a_choice_that_was_made_without_a_network_yields_to_a_later_one(world: World) -> None:
-    """It comes last, and says how old it is."""
+def test_an_intent_set_without_a_network_yields_to_a_later_one(world: World) -> None:
+    """The older intent arrives last, but carries its age."""
     watcher = watch(world, [1], users=["alice"])
     desk = arrive(world, "alice", [1])
     phone = arrive(world, "alice", [0], device="mobile")
@@ -108,8 +105,8 @@ def test_a_choice_that_was_made_without_a_network_yields_to_a_later_one(world: W
     assert (statuses(watcher, "alice")[-1], in_room(watcher)) == ("offline", [])
 
 
-def test_the_reason_of_an_end_says_nothing_of_a_visit_that_was_hidden(world: World) -> None:
-    """Nor of a kick that found nobody."""
+def test_the_offline_reason_does_not_reveal_an_invisible_visit(world: World) -> None:
+    """A kick that matches no session does not change the reason either."""
 
     def reason() -> str | None:
         answer = world.query(1, topics=[], users=["alice"])
@@ -133,8 +130,8 @@ def test_the_reason_of_an_end_says_nothing_of_a_visit_that_was_hidden(world: Wor
 # Kicks.
 
 
-def test_who_kicks_one_tab_ends_no_other_one_that_moves_later() -> None:
-    """The slot of the kicked one stays free."""
+def test_kicking_one_tab_does_not_end_another_that_moves_later() -> None:
+    """The slot of the kicked tab stays free."""
     world = GuestWorld()
     watcher = watch(world, [1])
     first, _ = (Guest(world, "paul", [0], meta={"tab": tab}) for tab in "AB")
@@ -151,7 +148,7 @@ def test_who_kicks_one_tab_ends_no_other_one_that_moves_later() -> None:
 
 
 def test_a_kicked_device_does_not_post_again_though_its_gateway_died(world: World) -> None:
-    """The replica ends it in the holder's place, and keeps the reason."""
+    """The replica ends the session on the holder's behalf, and keeps the reason."""
     done(world, 0, post(ROOM))
     world.run(1_000)
     world.kill(G[0], restart_after_ms=5_000)
@@ -163,11 +160,11 @@ def test_a_kicked_device_does_not_post_again_though_its_gateway_died(world: Worl
     assert acted.refusal.code == "kicked"
 
 
-# Devices that post.
+# HTTP sessions.
 
 
 def test_a_room_that_is_posted_again_is_kept(world: World) -> None:
-    """It was posted here, then another one elsewhere, then this one here."""
+    """The device posts the room at g0, another room at g1, and the first room at g0 again."""
     watcher = watch(world, [1])
     for gateway, room in ((0, ROOM), (1, "room:yard"), (0, ROOM)):
         done(world, gateway, post(room))
@@ -177,7 +174,7 @@ def test_a_room_that_is_posted_again_is_kept(world: World) -> None:
 
 
 def test_of_two_posts_at_once_one_holds() -> None:
-    """In all shards the same, though a worker has restarted and attachments differ."""
+    """The same post wins in all shards, although a worker has restarted and attachments differ."""
     knobs = Knobs()
     world = World(ClusterConfig(workers=3, gateways=2, shards=8, knobs=knobs), seed=2)
     world.run(3_000)
@@ -195,8 +192,8 @@ def test_of_two_posts_at_once_one_holds() -> None:
     assert {frame.status for frame in answer.users} == {"online"}
 
 
-def test_a_goodbye_at_a_gateway_that_has_not_heard_of_the_device_is_heard(world: World) -> None:
-    """It came a moment ago, elsewhere."""
+def test_a_withdrawal_works_at_a_gateway_that_has_not_received_the_session(world: World) -> None:
+    """The session began a moment earlier at another gateway."""
     place(world, {0: 0, 1: 1})
     world.run(5_000)
     watcher = watch(world, [0])
@@ -207,7 +204,7 @@ def test_a_goodbye_at_a_gateway_that_has_not_heard_of_the_device_is_heard(world:
 
 
 def test_a_post_after_a_goodbye_elsewhere_holds(world: World) -> None:
-    """Though the goodbye arrives after it."""
+    """The goodbye reaches the holder after the post."""
     watcher = watch(world, [0])
     done(world, 0, post(ROOM))
     world.run(5_000)
@@ -220,48 +217,48 @@ def test_a_post_after_a_goodbye_elsewhere_holds(world: World) -> None:
 # Webhooks.
 
 
-def test_a_page_that_is_loaded_again_is_no_news_for_an_app_server(notices: NoticeWorld) -> None:
-    """Whatever its user did just before."""
-    alice = arrive(notices, "alice", [0])
-    notices.run(10_000)
+def test_a_page_reload_causes_no_notification(webhooks: WebhookWorld) -> None:
+    """This holds even if the user's status changed just before."""
+    alice = arrive(webhooks, "alice", [0])
+    webhooks.run(10_000)
     alice.ask(Set(status="away"))
-    notices.run(100)
+    webhooks.run(100)
     alice.ask(Set(status="online"))
-    notices.run(1_600)
+    webhooks.run(1_600)
     alice.ask(Bye())
-    notices.run(600)
-    arrive(notices, "alice", [1])
-    notices.run(10_000)
-    assert [notice.status for _, notice in notices.receiver.heard] == ["online"]
+    webhooks.run(600)
+    arrive(webhooks, "alice", [1])
+    webhooks.run(10_000)
+    assert [notify.status for _, notify in webhooks.receiver.accepted] == ["online"]
 
 
-def test_an_app_server_hears_of_somebody_who_never_rests(notices: NoticeWorld) -> None:
-    """After a while, of whatever is shown then."""
-    alice = arrive(notices, "alice", [0])
+def test_a_status_that_keeps_changing_is_eventually_notified(webhooks: WebhookWorld) -> None:
+    """Debouncing is bounded: after a while the current status is sent."""
+    alice = arrive(webhooks, "alice", [0])
     for number in range(60):
         alice.ask(Set(status=("away", "online")[number % 2]))
-        notices.run(500)
-    assert notices.receiver.heard
+        webhooks.run(500)
+    assert webhooks.receiver.accepted
 
 
-def test_what_was_told_is_noted_though_the_clock_was_set_back(notices: NoticeWorld) -> None:
-    """Else the app server would believe it for good."""
-    alice = arrive(notices, "alice", [1])
-    notices.run_until(lambda: bool(notices.receiver.heard), 10_000)
-    notices.set_clock(W[0], ahead_ms=-10_000)
-    notices.run(5_000)
-    notices.set_clock(W[0], ahead_ms=0)
-    notices.run(20_000)
+def test_a_notification_is_recorded_although_the_clock_was_set_back(webhooks: WebhookWorld) -> None:
+    """Otherwise the app server would keep that status forever."""
+    alice = arrive(webhooks, "alice", [1])
+    webhooks.run_until(lambda: bool(webhooks.receiver.accepted), 10_000)
+    webhooks.set_clock(W[0], ahead_ms=-10_000)
+    webhooks.run(5_000)
+    webhooks.set_clock(W[0], ahead_ms=0)
+    webhooks.run(20_000)
     alice.ask(Bye())
-    notices.run(60_000)
-    assert notices.receiver.believes() == {"alice": "offline"}
+    webhooks.run(60_000)
+    assert webhooks.receiver.statuses() == {"alice": "offline"}
 
 
-# Zones, last seen, idleness, gateways that go.
+# Zones, last seen, idleness and drained gateways.
 
 
-def test_a_zone_that_is_retired_in_one_other_only_does_not_come_and_go() -> None:
-    """It lives, and is heard by way of the third."""
+def test_a_zone_retired_in_only_one_other_zone_does_not_flap() -> None:
+    """The zone is alive, and its rows arrive through the third zone."""
     world = World(ClusterConfig(shards=1, knobs=Knobs()), zones=("a", "b", "c"), seed=1)
     world.run(1_000)
     world.relink(*world.processes)
@@ -278,8 +275,8 @@ def test_a_zone_that_is_retired_in_one_other_only_does_not_come_and_go() -> None
     assert (joins(watcher), leaves(watcher)) == (["bert"], [])
 
 
-def test_who_was_at_a_zone_that_is_retired_was_last_seen_when_that_was_heard() -> None:
-    """And not when an operator got round to it; nor does that undo a later goodbye."""
+def test_users_of_a_retired_zone_were_last_seen_at_its_last_contact() -> None:
+    """The time of the retirement is not used, and does not override a later goodbye."""
     world = World(ClusterConfig(shards=1, knobs=Knobs()), zones=("a", "b"), seed=1, check_every=500)
     world.run(6_000)
     phone = world.client("bert", gateways=[0], zone="b")
@@ -301,8 +298,8 @@ def test_who_was_at_a_zone_that_is_retired_was_last_seen_when_that_was_heard() -
     assert abs(frame.last_seen - went) < 1_000
 
 
-def test_who_does_something_while_a_gateway_greets_is_not_away(world: World) -> None:
-    """The hello said that nobody had used the device for long."""
+def test_activity_during_the_handshake_clears_away(world: World) -> None:
+    """The hello, sent before the activity, reported a long idle time."""
     watcher = watch(world, [0], users=["alice"])
     alice = arrive(world, "alice", [1])
     world.run(610_000)
@@ -323,12 +320,12 @@ def test_who_does_something_while_a_gateway_greets_is_not_away(world: World) -> 
 @pytest.mark.parametrize(
     "wish",
     [Unset(topic=ROOM), Set(status="online"), Intent(text="on my way")],
-    ids=["leave", "status", "choice"],
+    ids=["leave", "status", "intent"],
 )
-def test_what_was_wished_without_a_network_long_ago_is_no_use_now(
+def test_a_request_queued_long_ago_does_not_count_as_recent_activity(
     world: World, wish: ClientMessage
 ) -> None:
-    """The telephone lay in a drawer since, and tells it when it is back in a network."""
+    """The phone has been idle since, and sends the request when its network returns."""
     watcher = watch(world, [0], users=["alice"])
     alice = arrive(world, "alice", [1])
     arrive(world, "alice", [0], device="desktop")
@@ -345,8 +342,8 @@ def test_what_was_wished_without_a_network_long_ago_is_no_use_now(
     assert statuses(watcher, "alice")[-1] == "away"
 
 
-def test_who_comes_to_a_gateway_that_has_just_lost_its_home_is_known_when_it_has_another() -> None:
-    """Until then nobody else can know of the device, and the user may be offline (seed 2535)."""
+def test_a_device_at_a_gateway_without_a_worker_appears_once_the_gateway_reattaches() -> None:
+    """Until then no other process has the device's entry, and the user may appear offline."""
     world = small_world(workers=2, gateways=2, knobs=Knobs())
     place(world, {0: 0, 1: 1})
     watcher = watch(world, [0], users=["alice"])
@@ -361,8 +358,8 @@ def test_who_comes_to_a_gateway_that_has_just_lost_its_home_is_known_when_it_has
     assert statuses(watcher, "alice")[-2:] == ["offline", "online"]
 
 
-def test_who_is_sent_away_twice_finds_the_third_gateway() -> None:
-    """Each of the two names the others, among them the one that is going, too."""
+def test_a_client_of_two_draining_gateways_finds_the_third() -> None:
+    """Each draining gateway suggests all the others, including the second draining one."""
     world = small_world(gateways=3, knobs=Knobs())
     world.run(5_000)
     watcher = watch(world, [2])

@@ -1,4 +1,4 @@
-"""All processes of a cluster end, and start anew, while clients stay."""
+"""All processes of a cluster restart while its clients keep running."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from tests.simulation.steering import (
 
 pytestmark = pytest.mark.simulation
 
-#: Clients take their time, far beyond `startup_grace_ms`.
+#: Reconnect delays far longer than `startup_grace_ms`.
 PATIENT = msgspec.structs.replace(KNOBS, reconnect_jitter_ms=2_000, reconnect_ms_max=6_000).check()
-PEOPLE = [f"user{number}" for number in range(8)]
+USERS = [f"user{number}" for number in range(8)]
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_nobody_is_heard_to_leave_who_comes_back_after_a_restart_of_everything(seed: int) -> None:
-    """The first client to return finds an empty cluster, and may not be told that the others went.
+    """The first client to return finds an empty cluster, and must get no leaves for the others.
 
     ```
     all processes  --X ... outage ... start, empty --
@@ -43,13 +43,13 @@ def test_nobody_is_heard_to_leave_who_comes_back_after_a_restart_of_everything(s
     notices: list[tuple[str, str]] = []
     world.notified = lambda _node, notify, _answer: notices.append((notify.user, notify.status))
     world.run(600)
-    for number, name in enumerate(PEOPLE):
+    for number, name in enumerate(USERS):
         arrive(world, name, [number % 2, 1 - number % 2], ROOM, "room:other")
     zoe = arrive(world, "zoe", [0])
-    watcher = watch(world, [0, 1], users=[*PEOPLE, "zoe"])
+    watcher = watch(world, [0, 1], users=[*USERS, "zoe"])
     reader = watch(world, [1, 0], name="reader")
     before = len(watcher.told)
-    assert joins(watcher) == [*PEOPLE, "zoe"]
+    assert joins(watcher) == [*USERS, "zoe"]
     for name in list(world.processes):
         world.kill(name, restart_after_ms=3_000 + world.random.randrange(500))
     world.run(1_000)
@@ -62,7 +62,7 @@ def test_nobody_is_heard_to_leave_who_comes_back_after_a_restart_of_everything(s
     newcomer = watch(world, [0, 1], name="newcomer")
     assert world.run_until(lambda: in_room(newcomer) != [], 10_000)
     assert newcomer.machine.view(ROOM).quality == Quality.STARTING
-    # Nor does anybody wait for a room that they open for the first time.
+    # A first subscription to a room does not have to wait either.
     reader.ask(Sub(topics=["room:other"]))
     assert world.run_until(lambda: in_room(reader, "room:other") != [], 10_000)
     assert reader.machine.view("room:other").quality == Quality.STARTING
@@ -70,10 +70,10 @@ def test_nobody_is_heard_to_leave_who_comes_back_after_a_restart_of_everything(s
     world.run(500)
     assert in_view(watcher, before) == [*lost, Quality.COMPLETE]
     assert [user for user, _ in leaves(watcher)] == ["zoe"]
-    assert joins(watcher) == [*PEOPLE, "zoe"]
-    assert in_room(watcher) == in_room(newcomer) == PEOPLE
+    assert joins(watcher) == [*USERS, "zoe"]
+    assert in_room(watcher) == in_room(newcomer) == USERS
     assert leaves(newcomer) == []
-    for name in PEOPLE:
+    for name in USERS:
         assert UserStatus.OFFLINE not in statuses(watcher, name)
         assert statuses(watcher, name)[-1] == UserStatus.ONLINE
     assert statuses(watcher, "zoe")[-1] == UserStatus.OFFLINE
@@ -81,7 +81,7 @@ def test_nobody_is_heard_to_leave_who_comes_back_after_a_restart_of_everything(s
 
 
 def test_choices_outlive_a_restart_of_everything_with_the_clients_that_made_them() -> None:
-    """The client says its choice at its hello, so nobody sees an invisible user for a moment.
+    """A client sends its intent in its hello, so an invisible user never appears.
 
     ```
     alice  --invisible--   all processes die, and start empty   back: seen nowhere
@@ -108,6 +108,6 @@ def test_choices_outlive_a_restart_of_everything_with_the_clients_that_made_them
 
 
 def in_view(watcher, after):
-    """How well the room could be seen, as the application was told."""
+    """Return the view qualities reported to the application, skipping the first `after` events."""
     events = [event for _, event in watcher.told[after:] if isinstance(event, ViewHappened)]
     return [event.quality for event in events]

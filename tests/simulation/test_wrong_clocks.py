@@ -1,4 +1,4 @@
-"""Workers whose wall clock is wrong by more than `drift_ms_max`."""
+"""Workers with a wall clock that is wrong by more than `drift_ms_max`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.simulation
 
 
 def test_who_has_gone_on_at_another_worker_is_not_ended_by_one_whose_clock_is_behind() -> None:
-    """It hears that the gateway beats there, even if it can take nothing in (seed 2652).
+    """The worker refuses its peer's rows, but still accepts the report that the gateway is alive.
 
     ```
     w0      clock 2 s behind: refuses what w1 stamps .................. right again
@@ -51,7 +51,7 @@ def test_who_has_gone_on_at_another_worker_is_not_ended_by_one_whose_clock_is_be
 
 
 def test_who_moves_to_a_worker_whose_clock_is_far_ahead_has_left_until_it_is_right() -> None:
-    """Elsewhere nothing is taken in of that one: it is as if a cut were between them (seed 7811).
+    """Peers refuse all rows from that worker, with the same effect as a partition.
 
     ```
     w1      clock far ahead: w0 refuses what it stamps ............ right again

@@ -1,4 +1,4 @@
-"""Two zones in the simulated world: what the stories do not tell."""
+"""Two zones in the simulated world: cases that tests/stories does not cover."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.simulation.world_stage import WorldStage
 from tests.stories.stage import Person
 from tests.stories.telling import (
     all_online,
-    merge_result_of,
+    changes_since,
     of_kind,
     shows,
     statuses_of,
@@ -23,13 +23,13 @@ pytestmark = pytest.mark.simulation
 
 
 def inside(person: Person) -> set[str]:
-    """Whom the person sees in the lobby."""
+    """Return the users that the client shows in the lobby."""
     return set(person.who("lobby"))
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_a_zone_that_was_retired_by_mistake_is_back_when_it_is_restored(seed: int) -> None:
-    """It lives, so its gateways refute what was ended in their place; its own people saw nothing.
+    """The zone is alive, so its gateways refute the tombstones. Its own users see no leave.
 
     zone a   alice   ...  retire b: bert leaves  ...  restore b: bert is back
     zone b   bert    ...  alice is unreachable   ...  all is well
@@ -50,7 +50,10 @@ def test_a_zone_that_was_retired_by_mistake_is_back_when_it_is_restored(seed: in
         stage.world.restore("b")
         await until_all(stage, people, "see both", lambda p: inside(p) == {"alice", "bert"})
         await until_all(
-            stage, people, "see all there is", lambda p: of_kind(p, View)[-1].quality == "complete"
+            stage,
+            people,
+            "see a complete view",
+            lambda p: of_kind(p, View)[-1].quality == "complete",
         )
         await stage.elapse(1_000)
         assert await stage.replicas_agree()
@@ -60,15 +63,15 @@ def test_a_zone_that_was_retired_by_mistake_is_back_when_it_is_restored(seed: in
 
 
 def homes(stage: WorldStage) -> set[NodeName | None]:
-    """Where bert's gateway is attached."""
+    """Return the workers that bert's gateway is attached to."""
     return {one.worker for one in stage.world.gateway(0, "b").inspect().attachments}
 
 
 @pytest.mark.parametrize("seed", [1, 2, 4])
-def test_a_gateway_that_left_the_bridge_of_its_zone_is_not_doubted_by_the_other_zone(
+def test_a_gateway_that_left_its_bridge_stays_reachable_for_the_other_zone(
     seed: int,
 ) -> None:
-    """The bridge does not hear it any more, but another worker of its zone does, and that counts.
+    """The bridge loses contact with the gateway, but contact with any worker of the zone counts.
 
     ```
     b/g0     at b/w0, the bridge  -- x --  at b/w1 ............ the way to b/w0 stays cut
@@ -86,7 +89,7 @@ def test_a_gateway_that_left_the_bridge_of_its_zone_is_not_doubted_by_the_other_
         for person in people:
             await person.join("lobby")
             await person.watch(*names - {person.name})
-        await until_all(stage, people, "know everybody", lambda p: all_online(p, names))
+        await until_all(stage, people, "see all online", lambda p: all_online(p, names))
         left, bridge = NodeName("b/g0"), NodeName("b/w0")
         assert homes(stage) == {bridge}
         before = {person.name: len(person.heard) for person in people}
@@ -108,10 +111,10 @@ def test_a_gateway_that_left_the_bridge_of_its_zone_is_not_doubted_by_the_other_
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_a_zone_that_restarts_whole_in_a_cut_knows_whom_it_misses(seed: int) -> None:
-    """It has nothing of the other zone and cannot hear it, and says so to whoever asks.
+    """The zone has no rows of the other zone and cannot reach it, so its views are partial.
 
     ```
-    zone a   alice   ...  cut  ...  all processes die  ...  she is told what may be wrong  ...
+    zone a   alice   ...  cut  ...  all processes die  ...  her view is marked as partial  ...
     zone b   bert    ..................................................................... heal
     ```
     """
@@ -142,12 +145,12 @@ def test_a_zone_that_restarts_whole_in_a_cut_knows_whom_it_misses(seed: int) -> 
 
 
 @pytest.mark.parametrize("seed", [2, 4])
-def test_a_cut_is_told_of_once_whenever_it_comes(seed: int) -> None:
-    """Not of one worker behind it, then of another one, and of the zone at last.
+def test_a_partition_is_reported_once_whenever_it_begins(seed: int) -> None:
+    """One view names the whole zone, rather than one worker after another.
 
     ```
-    zone a   alice      sees bert and bea unreachable in one view: zone b cannot be heard
-    zone b   bert, bea  are held by two workers, which were heard at different moments
+    zone a   alice      sees bert and bea unreachable in one view: zone b is silent
+    zone b   bert, bea  are at two workers with different times of last contact
     ```
     """
 
@@ -183,12 +186,12 @@ LINKS = [(left, right) for left in ("a/w0", "a/w1") for right in ("b/w0", "b/w1"
 
 @pytest.mark.parametrize("left", LINKS)
 def test_one_link_of_four_is_enough_for_two_zones(left: tuple[str, str]) -> None:
-    """Nobody is in doubt while any worker of the one hears any worker of the other.
+    """No user is unreachable while any worker of one zone reaches any worker of the other.
 
     ```
     a/w0 --- b/w0     the bridges
     a/w0 -x- b/w1     each link in turn is the only one left
-    a/w1 -x- b/w0     alice changes, and bert hears of it
+    a/w1 -x- b/w0     alice changes, and bert receives it
     a/w1 -x- b/w1
     ```
     """
@@ -202,7 +205,7 @@ def test_one_link_of_four_is_enough_for_two_zones(left: tuple[str, str]) -> None
                 await stage.cut([link[0]], [link[1]])
         await stage.elapse(stage.knobs.unreachable_after_ms + 20_000)
         for person in people:
-            assert merge_result_of(person, before[person.name]) == []
+            assert changes_since(person, before[person.name]) == []
         await people[0].update("lobby", mood="calm")
         await until_all(stage, people[2:], "see it", lambda p: shows(p, "alice", {"mood": "calm"}))
         await stage.heal()
@@ -214,13 +217,15 @@ def test_one_link_of_four_is_enough_for_two_zones(left: tuple[str, str]) -> None
 
 
 @pytest.mark.parametrize("unheard", LINKS)
-def test_who_is_not_heard_by_the_bridge_looks_for_another_way(unheard: tuple[str, str]) -> None:
-    """A worker of each zone hears the others, and is heard by none of them but the other one.
+def test_a_worker_that_cannot_reach_its_bridge_finds_another_route(
+    unheard: tuple[str, str],
+) -> None:
+    """One worker in each zone receives from all workers, but can send only to its counterpart.
 
     ```
-    a/w0 --> a/w1     a/w1 hears a/w0 say that it speaks to zone b,
-      |        |      and b/w0 hears b/w1 say the same of zone a:
-    b/w1 --> b/w0     neither can say there what these two know
+    a/w0 --> a/w1     a/w0 reports to a/w1 that it is the bridge to zone b,
+      |        |      and b/w1 reports to b/w0 that it is the bridge to zone a,
+    b/w1 --> b/w0     but neither bridge receives the rows of these two
     ```
     """
 
@@ -252,13 +257,13 @@ def test_who_is_not_heard_by_the_bridge_looks_for_another_way(unheard: tuple[str
         story().__await__().__next__()
 
 
-def test_a_gateway_that_left_is_not_doubted_where_its_new_home_is_heard_by_way_of_others() -> None:
-    """What workers hear of gateways they do not pass on, so that must not be taken for silence.
+def test_a_gateway_stays_reachable_if_its_new_worker_is_reached_only_indirectly() -> None:
+    """Workers do not forward gateway reports, so a missing report must not count as silence.
 
     ```
     alice   a/g0 --- a/w1 --- b/w0 --- a/w0 --- a/g1   anna
              |                          |
-             |------------ x -----------|      a/w0 was alice's home, and does not hear a/w1
+             |------------ x -----------|      a/w0 was alice's home, and has no link to a/w1
     ```
     """
 
@@ -274,7 +279,7 @@ def test_a_gateway_that_left_is_not_doubted_where_its_new_home_is_heard_by_way_o
         knobs = stage.knobs
         await stage.elapse(knobs.gateway_lease_ms + knobs.grace_gateway_ms + 20_000)
         for person in people:
-            assert merge_result_of(person, before[person.name]) == []
+            assert changes_since(person, before[person.name]) == []
         await people[0].update("lobby", mood="calm")
         await until_all(stage, people[1:], "see it", lambda p: shows(p, "alice", {"mood": "calm"}))
 
@@ -283,16 +288,16 @@ def test_a_gateway_that_left_is_not_doubted_where_its_new_home_is_heard_by_way_o
 
 
 @pytest.mark.parametrize("seed", [1, 2, 4])
-def test_a_gateway_of_another_zone_that_is_lost_is_doubted_by_all_workers(seed: int) -> None:
-    """One of them speaks to that zone, and tells the others.
+def test_a_lost_gateway_of_another_zone_is_unreachable_at_all_workers(seed: int) -> None:
+    """The bridge to that zone informs the other workers.
+
+    Otherwise bert would stay online at a/w1 until zone b ends his session.
 
     ```
-    b/g0     -- x -- b/w0, its home, which a hears
-    a/w0     speaks to b/w0: bert is unreachable
-    a/w1     hears of b from a/w0 only: the same
+    b/g0     -- x -- b/w0, its worker, which zone a reaches
+    a/w0     bridge to b/w0: bert is unreachable
+    a/w1     receives zone b only through a/w0: the same
     ```
-
-    At a/w1 he was online until b ended him (seed 488 of `presence sim`, 2026-12-21).
     """
 
     async def story() -> None:

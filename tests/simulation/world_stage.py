@@ -1,4 +1,4 @@
-"""The stage in the simulated world: a story runs to its end without ever suspending."""
+"""Implements `Stage` in the simulated world, where a scenario runs without ever suspending."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _ANSWER_MS = 5_000
 
 
 class WorldPerson:
-    """A client of the world."""
+    """A `Person` backed by a simulated client."""
 
     def __init__(self, world: World, client: Client) -> None:
         self._world = world
@@ -69,7 +69,7 @@ class WorldPerson:
 
     async def drop(self) -> None:
         self._world.hang_up(self._client)
-        self._client.post(ConnectionLost(1006, "the network went"))
+        self._client.post(ConnectionLost(1006, "network lost"))
 
     async def freeze(self) -> None:
         self._client.freeze()
@@ -90,7 +90,7 @@ class WorldPerson:
 
 
 class WorldStage:
-    """Two workers, two gateways, virtual time."""
+    """A `Stage` with two workers and two gateways per zone, in virtual time."""
 
     def __init__(
         self, *, seed: int, knobs: Knobs = STORY_KNOBS, zones: tuple[str, ...] = ("a",)
@@ -117,7 +117,7 @@ class WorldStage:
 
     async def until(self, what: str, condition: Callable[[], bool], *, within_ms: int) -> int:
         start = self.world.elapsed_ms
-        assert self.world.run_until(condition, within_ms), f"in vain for {within_ms} ms: {what}"
+        assert self.world.run_until(condition, within_ms), f"timed out after {within_ms} ms: {what}"
         return self.world.elapsed_ms - start
 
     async def elapse(self, span_ms: int) -> None:
@@ -130,12 +130,12 @@ class WorldStage:
         self.world.heal()
 
     async def kill(self, name: str, *, hard: bool) -> None:
-        # What differs is how fast the process is back.
+        # The two kinds differ only in how soon the process restarts.
         self.world.kill(self._name(name), restart_after_ms=1_500 if hard else 3_000)
 
     async def drain(self, gateway: str, *, spread_ms: int) -> None:
         process = self.world.processes[self._name(gateway)]
-        self.world._post(process, DrainRequested("an operator empties it", spread_ms))
+        self.world._post(process, DrainRequested("drained by an operator", spread_ms))
 
     async def end_drain(self, gateway: str) -> None:
         self.world._post(self.world.processes[self._name(gateway)], DrainCancelled())

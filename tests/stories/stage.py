@@ -1,7 +1,7 @@
-"""What a story needs of the place where it is told: the simulated world, or real Ray.
+"""The interface that lets one scenario run both in the simulated world and on real Ray.
 
-A story is one text. `WorldStage` (in simulation/) tells it under the virtual clock, `RayStage` (in
-integration/ray/) with actors, sockets and real time; times in a story are bounds for both.
+`WorldStage` (in simulation/) uses the virtual clock. `RayStage` (in integration/ray/) uses actors,
+sockets and real time. The times in a scenario are bounds for both.
 """
 
 from __future__ import annotations
@@ -17,8 +17,7 @@ from presence_actors.core.vocabulary import Entry
 
 __all__ = ["REAL_KNOBS", "STORY_KNOBS", "Person", "Stage"]
 
-#: Short leases and graces, so that each is crossed within a story; the proportions are the real
-#: ones.
+#: Short leases and grace periods in realistic proportions, so that each expires in a scenario.
 STORY_KNOBS = Knobs(
     heartbeat_ms=1_000,
     client_lease_ms=4_000,
@@ -31,21 +30,21 @@ STORY_KNOBS = Knobs(
     reconnect_ms_max=5_000,
     startup_grace_ms=3_000,
 )
-#: For real processes: those of a slow machine with much to do need time to come back, too.
+#: Settings for real processes, which need longer to recover on a slow or busy machine.
 REAL_KNOBS = msgspec.structs.replace(
     STORY_KNOBS, client_lease_ms=6_000, grace_connection_ms=4_000, grace_gateway_ms=16_000
 )
 
 
 class Person(Protocol):
-    """Somebody with one device."""
+    """A user's client on one device."""
 
     @property
     def name(self) -> str: ...
 
     @property
     def heard(self) -> list[Event]:
-        """All that the device told its application, in order."""
+        """All events that the client has delivered to its application, in order."""
         ...
 
     async def join(self, room: str, **meta: object) -> None: ...
@@ -63,11 +62,11 @@ class Person(Protocol):
     async def set_intent(self, status: str, *, text: str = "") -> None: ...
 
     async def drop(self) -> None:
-        """The connection is lost; the device comes back by itself, at the next gateway."""
+        """Drop the connection. The client reconnects automatically, to the next gateway."""
         ...
 
     async def freeze(self) -> None:
-        """The device falls silent and keeps its connection, for good."""
+        """Stop sending permanently, but keep the connection open."""
         ...
 
     def who(self, room: str) -> dict[str, list[Entry]]: ...
@@ -92,11 +91,11 @@ class Stage(Protocol):
         zone: str = "a",
         stays: bool = False,
     ) -> Person:
-        """Somebody comes to a gateway, and knows no other one if they are to stay."""
+        """Connect a client to a gateway. With `stays`, it has no other gateway to fall back on."""
         ...
 
     async def until(self, what: str, condition: Callable[[], bool], *, within_ms: int) -> int:
-        """Waits for the condition and returns how long it took; fails with `what` if in vain."""
+        """Wait for the condition and return the time taken. Fail with `what` on timeout."""
         ...
 
     async def elapse(self, span_ms: int) -> None: ...
@@ -106,45 +105,45 @@ class Stage(Protocol):
     async def heal(self) -> None: ...
 
     async def kill(self, name: str, *, hard: bool) -> None:
-        """Ends a process: `hard` by kill -9, else by the means of Ray. It is started again."""
+        """Kill a process, with SIGKILL if `hard` and otherwise through Ray. It is restarted."""
         ...
 
     async def drain(self, gateway: str, *, spread_ms: int) -> None:
-        """Empties a gateway: its clients go elsewhere, and it takes nobody in."""
+        """Drain a gateway: its clients move elsewhere, and it accepts no new ones."""
         ...
 
     async def end_drain(self, gateway: str) -> None:
-        """It takes clients in again."""
+        """Let a drained gateway accept clients again."""
         ...
 
     async def life(self, name: str) -> str:
-        """The present life of a process."""
+        """Return the current incarnation of a process."""
         ...
 
     async def homes(self, gateway: str) -> set[str]:
-        """The workers that a gateway is attached to."""
+        """Return the workers that a gateway is attached to."""
         ...
 
     async def is_ready(self, worker: str) -> bool:
-        """Whether every replica of the worker may vouch for absence."""
+        """Return whether every replica of the worker is synced."""
         ...
 
     async def in_contact(self) -> bool:
-        """Whether every replica has just heard every other one."""
+        """Return whether every replica has a recent message from each of its peers."""
         ...
 
     async def replicas_agree(self) -> bool:
-        """Whether the replicas of every shard hold the same rows."""
+        """Return whether the replicas of every shard store the same rows."""
         ...
 
     async def sessions_at(self, gateway: str) -> int:
-        """How many sessions the gateway holds."""
+        """Return the number of sessions that the gateway holds."""
         ...
 
     async def end_zone(self, zone: str) -> None:
-        """The whole zone ends, and does not come back."""
+        """Kill a whole zone permanently."""
         ...
 
     async def retire_zone(self, zone: str) -> None:
-        """An operator tells the other zone that this one will not come back."""
+        """Retire this zone in the other one, as an operator does when a zone will not return."""
         ...

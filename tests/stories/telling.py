@@ -1,4 +1,4 @@
-"""What storytellers need: questions to people, and waiting."""
+"""Helpers for scenarios: queries on clients, and waiting for conditions."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ __all__ = [
     "SOON_MS",
     "all_online",
     "at_home",
+    "changes_since",
+    "event_log",
     "gone_after_ms",
     "is_back",
     "is_lobby_whole",
-    "merge_result_of",
     "of_kind",
     "shows",
     "statuses_of",
-    "told",
     "until_all",
     "until_true",
 ]
@@ -32,57 +32,57 @@ SOON_MS = 5_000
 
 
 def gone_after_ms(stage: Stage) -> int:
-    """How long after its last beat a silent client is gone."""
+    """Return the time from a client's last heartbeat to the end of its session."""
     return stage.knobs.client_lease_ms + stage.knobs.grace_connection_ms
 
 
 def of_kind(person: Person, kind: type[E]) -> list[E]:
-    """What the person heard of one kind."""
+    """Return the client's events of one type."""
     return [event for event in person.heard if isinstance(event, kind)]
 
 
 def statuses_of(person: Person, user: str) -> list[str]:
-    """What the person was told of a user, in order."""
+    """Return the statuses that the client has received for a user, in order."""
     return [event.status for event in of_kind(person, Status) if event.user == user]
 
 
-def merge_result_of(person: Person, before: int) -> list[Event]:
-    """What the person heard of others since then; the device's own connection does not count."""
+def changes_since(person: Person, before: int) -> list[Event]:
+    """Return the presence events from index `before` on, without connection events."""
     kinds = (Join, Update, Leave, Status, View)
     return [event for event in person.heard[before:] if isinstance(event, kinds)]
 
 
-def told(person: Person, before: int) -> str:
-    """What a failure says: where there was more than the net, all that was told shows why."""
-    return "\n".join([f"{person.name} was told:", *map(repr, person.heard[before:])])
+def event_log(person: Person, before: int) -> str:
+    """Format all events from index `before` on, for a failure message."""
+    return "\n".join([f"{person.name} received:", *map(repr, person.heard[before:])])
 
 
 def all_online(person: Person, names: set[str]) -> bool:
-    """Whether the person sees all others online."""
+    """Return whether the client shows all other users in `names` as online."""
     return all(person.status(name) == "online" for name in names - {person.name})
 
 
 def shows(person: Person, user: str, meta: dict[str, object]) -> bool:
-    """Whether the person sees the user in the lobby with one device and this meta."""
+    """Return whether the client shows the user in the lobby with one device and this meta."""
     return [entry.meta for entry in person.who("lobby").get(user, ())] == [meta]
 
 
 def is_lobby_whole(person: Person) -> bool:
-    """Whether the person was told last that nobody in the lobby is in doubt."""
+    """Return whether the client's latest view of the lobby is complete."""
     views = [view for view in of_kind(person, View) if view.topic == "room:lobby"]
     return views[-1].quality == "complete"
 
 
 async def is_back(stage: Stage, worker: str, old: str) -> bool:
-    """Whether a new life of the worker has filled itself."""
+    """Return whether a new incarnation of the worker is synced."""
     return await stage.life(worker) not in ("", old) and await stage.is_ready(worker)
 
 
 async def at_home(stage: Stage) -> None:
-    """Each gateway is attached to the worker of its number, as after a start.
+    """Attach each gateway to the worker with the same number, as after startup.
 
-    One that had to leave it, in an earlier story or since the machine stood still for a moment,
-    stays away; a new life of it begins there.
+    A gateway that left its worker, in an earlier scenario or during a stall of the host, does not
+    move back. It is restarted, because a new incarnation begins at that worker.
     """
     for gateway, worker in (("g0", "a/w0"), ("g1", "a/w1")):
         if await stage.homes(gateway) == {worker}:
@@ -98,7 +98,7 @@ async def at_home(stage: Stage) -> None:
 async def until_all(
     stage: Stage, people: list[Person], what: str, condition: Callable[[Person], bool]
 ) -> None:
-    """Waits until the condition holds for each of them."""
+    """Wait until the condition holds for each client."""
     for person in people:
         await stage.until(f"{person.name}: {what}", partial(condition, person), within_ms=SOON_MS)
 
@@ -106,10 +106,10 @@ async def until_all(
 async def until_true(
     stage: Stage, what: str, condition: Callable[[], Awaitable[bool]], *, within_ms: int = 20_000
 ) -> None:
-    """Asks again and again, in steps, until the answer is yes."""
+    """Poll an async condition until it holds. Fail with `what` on timeout."""
     step_ms = 100
     for _ in range(within_ms // step_ms):
         if await condition():
             return
         await stage.elapse(step_ms)
-    assert await condition(), f"in vain for {within_ms} ms: {what}"
+    assert await condition(), f"timed out after {within_ms} ms: {what}"

@@ -1,4 +1,4 @@
-"""The stories of two zones: two clusters, joined by peer links alone."""
+"""Scenarios with two zones: two clusters connected only by peer links."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from tests.stories.stage import Person, Stage
 from tests.stories.telling import (
     SOON_MS,
     all_online,
-    merge_result_of,
+    changes_since,
+    event_log,
     of_kind,
-    told,
     until_all,
     until_true,
 )
@@ -24,7 +24,7 @@ _WORKERS_B = ["b/w0", "b/w1"]
 
 
 async def people_of_two_zones(stage: Stage) -> list[Person]:
-    """Alice and anna in zone a, bert and bea in zone b, all in the lobby and on watch lists."""
+    """Connect two users per zone, all in the lobby and watching each other."""
     people = [
         await stage.person("alice", gateway=0),
         await stage.person("anna", gateway=1),
@@ -35,13 +35,13 @@ async def people_of_two_zones(stage: Stage) -> list[Person]:
     for person in people:
         await person.join("lobby")
         await person.watch(*names - {person.name})
-    await until_all(stage, people, "see everybody", lambda p: set(p.who("lobby")) == names)
-    await until_all(stage, people, "know everybody", lambda p: all_online(p, names))
+    await until_all(stage, people, "see all users", lambda p: set(p.who("lobby")) == names)
+    await until_all(stage, people, "see all online", lambda p: all_online(p, names))
     return people
 
 
 async def two_zones_cut_apart(stage: Stage) -> None:
-    """Each zone goes on; nobody is offline by the cut; after it everybody hears the net.
+    """Both zones keep working, no user goes offline, and the heal delivers only the net change.
 
     zone a   alice, anna   ----- x  30 s  x --- contact, equal within 1 s
     zone b   bert, bea     ----- x        x ---
@@ -70,18 +70,18 @@ async def two_zones_cut_apart(stage: Stage) -> None:
     await until_true(stage, "contact", stage.in_contact)
     await until_true(stage, "the replicas agree", stage.replicas_agree, within_ms=1_000)
     inside = (names - {"anna"}) | {"boris"}
-    await until_all(stage, people, "see the net", lambda p: set(p.who("lobby")) == inside)
-    await until_all(stage, people[1:], "see alice's choice", lambda p: p.status("alice") == "dnd")
+    await until_all(stage, people, "see the net change", lambda p: set(p.who("lobby")) == inside)
+    await until_all(stage, people[1:], "see alice's intent", lambda p: p.status("alice") == "dnd")
     await until_all(stage, people, "see bert", lambda p: p.name == "bert" or _online(p, "bert"))
     await until_all(
-        stage, people, "see all there is", lambda p: of_kind(p, View)[-1].quality == "complete"
+        stage, people, "see a complete view", lambda p: of_kind(p, View)[-1].quality == "complete"
     )
     for person in people:
-        news = merge_result_of(person, before[person.name])
-        joined = [event.entry.key for event in news if isinstance(event, Join)]
-        left = [event.entry.key for event in news if isinstance(event, Leave)]
-        assert (joined, left) == (["boris"], ["anna"]), told(person, before[person.name])
-        statuses = [event.status for event in news if isinstance(event, Status)]
+        changes = changes_since(person, before[person.name])
+        joined = [event.entry.key for event in changes if isinstance(event, Join)]
+        left = [event.entry.key for event in changes if isinstance(event, Leave)]
+        assert (joined, left) == (["boris"], ["anna"]), event_log(person, before[person.name])
+        statuses = [event.status for event in changes if isinstance(event, Status)]
         assert "offline" not in statuses
 
 
@@ -90,7 +90,7 @@ def _online(person: Person, user: str) -> bool:
 
 
 async def a_zone_killed_for_good(stage: Stage) -> None:
-    """Its people stay unreachable until an operator retires the zone; then they leave."""
+    """The zone's users stay unreachable until an operator retires it; then they leave."""
     alice, anna, *_ = await people_of_two_zones(stage)
     before = {person.name: len(person.heard) for person in (alice, anna)}
     await stage.end_zone("b")
@@ -103,12 +103,14 @@ async def a_zone_killed_for_good(stage: Stage) -> None:
     for watcher in (alice, anna):
         await stage.until(
             f"{watcher.name} sees zone b leave",
-            partial(_has_heard_of_the_end, watcher),
+            partial(_sees_zone_b_gone, watcher),
             within_ms=SOON_MS,
         )
         assert {leave.reason for leave in of_kind(watcher, Leave)} == {"retired"}
-        news = merge_result_of(watcher, before[watcher.name])
-        ended = [event for event in news if isinstance(event, Status) and event.status == "offline"]
+        changes = changes_since(watcher, before[watcher.name])
+        ended = [
+            event for event in changes if isinstance(event, Status) and event.status == "offline"
+        ]
         assert {(event.user, event.reason) for event in ended} == {
             ("bert", "retired"),
             ("bea", "retired"),
@@ -116,7 +118,7 @@ async def a_zone_killed_for_good(stage: Stage) -> None:
         assert of_kind(watcher, View)[-1].quality == "complete"
 
 
-def _has_heard_of_the_end(person: Person) -> bool:
+def _sees_zone_b_gone(person: Person) -> bool:
     return (
         set(person.who("lobby")) == {"alice", "anna"}
         and person.status("bert") == person.status("bea") == "offline"
