@@ -124,7 +124,8 @@ def test_users_have_unique_names_and_one_to_three_devices() -> None:
 
 def test_the_demo_shares_no_user_name_with_the_examples() -> None:
     examples = [text_of(path) for path in python_files("examples")]
-    code = re.findall(r"```\w+\n(.*?)```", text_of(ROOT / "README.md"), re.DOTALL)
+    pages = [ROOT / "README.md", ROOT / "docs/operating.md", *ROOT.glob("docs/clients/*.md")]
+    code = re.findall(r"```\w+\n(.*?)```", "\n".join(map(text_of, pages)), re.DOTALL)
     taken = set(re.findall(r"\w+", "\n".join([*examples, *code])))
     assert taken & set(names(PEOPLE_MAX)) == set()
 

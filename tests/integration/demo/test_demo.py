@@ -74,14 +74,15 @@ def test_an_interrupted_demo_exits_cleanly(newcomer: Newcomer) -> None:
 def test_a_reader_of_the_readme_tries_its_examples_and_commands_beside_a_demo(
     newcomer: Newcomer,
 ) -> None:
-    """Each prints what the README shows. `node/test_readme.py` covers the JavaScript."""
+    """Each prints what the documents show. `node/test_readme.py` covers the JavaScript."""
     demo = newcomer.begin_with_people()
     readme = text_of(ROOT / "README.md")
     examples = re.findall(r"(?m)^# (examples/\w+\.py)$", readme)
     assert examples == ["examples/see_a_friend.py"]
     shown = newcomer.runs("python", examples[0], newcomer.url)
     assert (shown.stdout, shown.stderr) == ("bob is offline\nbob is online on mobile\n", "")
-    tries_the_commands(newcomer, readme.partition("## Try it")[2].partition("```\n\n")[0])
+    operating = text_of(ROOT / "docs/operating.md")
+    tries_the_commands(newcomer, operating.partition("## Try it")[2].partition("```\n\n")[0])
     cut = newcomer.runs("presence", "cut", "a", "b")
     assert (cut.returncode, cut.stderr) == (0, "")
     for one, other in ("ab", "ba"):

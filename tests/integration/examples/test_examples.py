@@ -1,4 +1,4 @@
-"""Every file of examples/, run as a reader runs it."""
+"""Runs every file in examples/ as a user would."""
 
 import os
 import subprocess
@@ -11,7 +11,7 @@ import pytest
 from tests.integration.ray.conftest import start_cluster
 from tests.project_files import ROOT, name_of, python_files
 
-#: {example: lines that must be among what it prints}. These need no cluster.
+#: Expected output lines of the examples that need no cluster.
 ALONE = {
     "crdt_only.py": [
         "vectors:  concurrent",
@@ -26,7 +26,7 @@ ALONE = {
     ],
     "write_a_driver.py": ["a/w0 tells a/g0: Attached", "a/w1 holds the entry: True"],
 }
-#: These are clients.
+#: Expected output lines of the examples that connect to a cluster.
 CLIENTS = {
     "app_server.py": ["alice is dnd: in class", "- alice (kicked)", "alice hears: go home"],
     "hello_presence.py": ["+ bob on mobile, curious", "~ bob is busy", "- bob (left)"],
@@ -37,14 +37,14 @@ CLIENTS = {
 
 
 def run(example: str, *arguments: str) -> str:
-    """What an example prints; it must end by itself, without an error and without a warning."""
+    """Run an example and return its output. It must exit without errors or warnings."""
     done = subprocess.run(
         [sys.executable, str(ROOT / "examples" / example), *arguments],
         capture_output=True,
         text=True,
         timeout=60,
         check=False,
-        # So that they run from a checkout that is not installed, too.
+        # Lets the examples run from a checkout that is not installed.
         env={**os.environ, "PYTHONPATH": str(ROOT)},
     )
     assert (done.returncode, done.stderr) == (0, "")
@@ -52,7 +52,7 @@ def run(example: str, *arguments: str) -> str:
 
 
 def missing(lines: list[str], printed: str) -> list[str]:
-    """Those of the lines that were not printed, in this order."""
+    """Return the expected lines, starting at the first that was not printed in order."""
     found = -1
     for index, line in enumerate(lines):
         found = printed.find(line, found + 1)
@@ -62,14 +62,13 @@ def missing(lines: list[str], printed: str) -> list[str]:
 
 
 def test_each_example_is_run() -> None:
-    """No example is forgotten here."""
     there = {Path(name_of(path)).name for path in python_files("examples")}
     assert there == ALONE.keys() | CLIENTS.keys()
 
 
 @pytest.mark.parametrize("example", ALONE)
 def test_an_example_without_a_cluster_shows_what_it_says(example: str) -> None:
-    """It needs nothing but the package, and shows the same in each run."""
+    """The example needs only the package, and its output is deterministic."""
     printed = run(example)
     assert missing(ALONE[example], printed) == []
     assert run(example) == printed
@@ -89,7 +88,7 @@ def gateway_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 @pytest.mark.ray
 @pytest.mark.parametrize("example", CLIENTS)
 def test_an_example_shows_what_it_says_on_a_cluster(example: str, gateway_url: str) -> None:
-    """A client of a real cluster sees what its docstring promises, and ends."""
+    """The example prints what its docstring describes, and exits."""
     assert missing(CLIENTS[example], run(example, gateway_url)) == []
 
 

@@ -1,4 +1,4 @@
-"""The tutorial: its files are taken out of the page, and do what it promises."""
+"""Extracts the tutorial's files from the page and checks that they behave as described."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _BACKEND, _GATEWAY = "127.0.0.1:8000", "127.0.0.1:4000"
 
 
 class Tutorial(NamedTuple):
-    """What a reader has after the third step."""
+    """The running services after step 3 of the tutorial."""
 
     url: str
     cluster: SmallCluster
@@ -56,7 +56,7 @@ class Tutorial(NamedTuple):
 
 @asynccontextmanager
 async def followed(folder: Path) -> AsyncIterator[Tutorial]:
-    """Do as the page says, with ports that are free."""
+    """Follow the tutorial's steps, using free ports."""
     page = text_of(_PAGE)
     (make_keys,) = _KEYS.findall(page)
     await (await asyncio.create_subprocess_shell(make_keys, cwd=folder)).wait()
@@ -87,12 +87,12 @@ async def followed(folder: Path) -> AsyncIterator[Tutorial]:
 
 
 def _browser() -> aiohttp.ClientSession:
-    """What keeps cookies of an address without a name, too."""
+    """Return an HTTP session that also keeps cookies from IP addresses."""
     return aiohttp.ClientSession(cookie_jar=aiohttp.CookieJar(unsafe=True))
 
 
 def test_the_backend_of_the_tutorial_logs_people_in_and_hears_of_them(tmp_path: Path) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with followed(tmp_path) as tutorial, _browser() as http:
             url = tutorial.url
             async with http.get(f"{url}/friends") as answer:
@@ -112,7 +112,7 @@ def test_the_backend_of_the_tutorial_logs_people_in_and_hears_of_them(tmp_path: 
             async with http.post(f"{url}/hello/ben") as answer:
                 assert await answer.text() == "ben gets a mail"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.browser
@@ -120,7 +120,7 @@ def test_the_page_of_the_tutorial_shows_friends_as_they_come_and_go(
     browser_program: str,  # noqa: F811  # as above
     tmp_path: Path,
 ) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with AsyncExitStack() as stack:
             tutorial = await stack.enter_async_context(followed(tmp_path))
             http = await stack.enter_async_context(_browser())
@@ -141,10 +141,10 @@ def test_the_page_of_the_tutorial_shows_friends_as_they_come_and_go(
                 await page.look("document.querySelector('#friends button').click()")
                 await page.until("a message", "answer.textContent === 'ben gets a message'")
             await page.until("ben goes", _shows("ben is offline", "cho is offline"))
-            # Refused before the login are the friends, and there is no icon.
+            # Network errors are expected: /friends before the login, and the missing favicon.
             assert [one for one in page.complaints if "'source': 'network'" not in one] == []
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def _shows(*lines: str) -> str:

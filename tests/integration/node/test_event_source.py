@@ -77,7 +77,7 @@ def test_a_page_goes_on_watching_whatever_ends_its_stream(
 ) -> None:
     """Covers a draining gateway, an expired token and an interrupted stream."""
     recipe = re.search(
-        r"```js\n((?:(?!```).)*EventSource.*?)```", text_of(ROOT / "docs/protocol.md"), re.DOTALL
+        r"```js\n((?:(?!```).)*EventSource.*?)```", text_of(ROOT / "docs/http-api.md"), re.DOTALL
     )
     assert recipe is not None
     monkeypatch.setattr(event_streams, "_BUSY_RETRY_MS", 50)

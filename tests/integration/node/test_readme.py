@@ -1,4 +1,4 @@
-"""Runs the README's JavaScript unchanged against the demo: each client sees the others."""
+"""Runs the first example of each JavaScript client's page against the demo, all in one room."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ _PACKAGES = {
 }
 #: A global WebSocket exists in browsers, but in Node.js only from version 22.
 _WEBSOCKET = 'import WebSocket from "ws"\nglobalThis.WebSocket ??= WebSocket\n'
-#: The output about dave that each code block prints, in README order.
+_PAGES = ("docs/clients/javascript.md", "docs/clients/phoenix.md", "docs/clients/supabase.md")
+#: The output about dave that each example prints, in the order of `_PAGES`.
 _PRINTED = (r"\[[^]]*'dave'[^]]*\]", r"^\+ dave$", r"^  dave: \[\s+{[^}]*mood: 'curious'")
 
 
@@ -35,7 +36,7 @@ def test_the_clients_of_the_readme_see_each_other(node: None, tmp_path: Path) ->
         link.parent.mkdir(parents=True, exist_ok=True)
         link.symlink_to(folder)
     (tmp_path / "websocket.mjs").write_text(_WEBSOCKET)
-    blocks = _BLOCK.findall(text_of(ROOT / "README.md"))
+    blocks = [_BLOCK.findall(text_of(ROOT / page))[0] for page in _PAGES]
     with Newcomer(tmp_path) as newcomer:
         demo = newcomer.begin_with_people()
 
