@@ -1,4 +1,4 @@
-"""House rules of the documents: titles, links, examples and the glossary agree with the project."""
+"""Checks the titles, links and examples of the documents, and the glossary."""
 
 import ast
 import re
@@ -25,7 +25,7 @@ HEADING = re.compile(r"^(#{1,6})\s+(.+?)\s*#*$")
 
 
 def prose(text: str) -> list[str]:
-    """The lines outside of fenced blocks."""
+    """Return the lines outside fenced blocks."""
     lines = []
     fenced = False
     for line in text.splitlines():
@@ -37,13 +37,13 @@ def prose(text: str) -> list[str]:
 
 
 def headings(text: str) -> list[tuple[int, str]]:
-    """(level, title) of each heading."""
+    """Return the level and title of each heading."""
     found = (HEADING.match(line) for line in prose(text))
     return [(len(match[1]), match[2]) for match in found if match]
 
 
 def anchors(text: str) -> set[str]:
-    """What a link may point at within a document."""
+    """Return the anchors of a document's headings."""
     return {
         re.sub(r"[^\w\- ]", "", title.lower()).strip().replace(" ", "-")
         for _level, title in headings(text)
@@ -51,19 +51,19 @@ def anchors(text: str) -> set[str]:
 
 
 def blocks(text: str, language: str) -> Iterator[str]:
-    """The fenced blocks of a language."""
+    """Yield the fenced blocks of a language."""
     for match in re.finditer(rf"^```{language}\n(.*?)^```$", text, re.MULTILINE | re.DOTALL):
         yield match[1]
 
 
 def test_no_two_decisions_have_one_number() -> None:
-    """Elsewhere they are called by it."""
+    """Other files refer to decisions by number."""
     numbers = Counter(path.name[:4] for path in (ROOT / "docs/decisions").glob("*.md"))
     assert {number for number, count in numbers.items() if count > 1} == set()
 
 
 def test_each_document_has_one_title() -> None:
-    """One first-level heading, on top."""
+    """The first heading is the only first-level heading."""
     broken = [
         f"{name_of(path)}: {levels.count(1)} first-level headings"
         for path in markdown_files()
@@ -90,7 +90,7 @@ def test_links_between_documents_resolve() -> None:
 
 
 def test_each_document_that_is_named_exists() -> None:
-    """A comment or a document sends nobody to a page that is not there."""
+    """Covers page names in comments and plain text, which the link check misses."""
     named = re.compile(r"(?<![\w/.*-])((?:docs/[\w/-]+|[A-Z]{3,})\.md)\b")
     broken = [
         f"{name_of(path)}: {name}"
@@ -103,7 +103,7 @@ def test_each_document_that_is_named_exists() -> None:
 
 
 def test_examples_in_the_readme_are_the_example_files() -> None:
-    """What a reader copies from the README is what the tests run."""
+    """Other tests run the example files, so the copies in the README must match them."""
     broken = []
     for block in blocks(text_of(ROOT / "README.md"), "python"):
         match = re.match(r"# (examples/\w+\.py)\n", block)
@@ -131,10 +131,10 @@ def test_each_example_says_what_one_will_see_and_is_short() -> None:
 def test_the_words_of_the_glossary_live_where_it_says() -> None:
     """Each row names a file that exists and that uses the word."""
     rows = re.findall(
-        r"^\| ([^|]+) \| [^|]+ \| ([^|]+) \|$", text_of(ROOT / "docs/glossary.md"), re.MULTILINE
+        r"^\| ([^|]+) \| [^|]+ \| (`[^|]+) \|$", text_of(ROOT / "docs/glossary.md"), re.MULTILINE
     )
     broken = []
-    for terms, places in rows[1:]:
+    for terms, places in rows:
         for place in re.findall(r"`([^`]+)`", places):
             path = next(
                 (

@@ -1,4 +1,4 @@
-"""What the documents name is there: tests, stories, modules, commands and options."""
+"""Checks that the tests, stories, packages, commands and options in the documents exist."""
 
 import ast
 import re
@@ -17,13 +17,13 @@ from tests.stories.zone_stories import ZONE_STORIES
 NAMED_TEST = re.compile(r"`(tests/[\w/]+\.py)(?:::|`\s*\()[`(]*(test_\w+)`")
 NAMED_STORY = re.compile(r"`story (\w+)`")
 TABLE_ROW = re.compile(r"^\|(.+)\|$", re.MULTILINE)
-COMMAND = re.compile(r"(?:^\$ |`)presence ([a-z]+(?:-[a-z]+)*)([^`#\n]*)", re.MULTILINE)
+COMMAND = re.compile(r"(?:^\$ |`)presence ((?:fault )?[a-z]+(?:-[a-z]+)*)([^`#\n]*)", re.MULTILINE)
 TARGET = re.compile(r"(?:^\$ |`)make ([a-z]+)", re.MULTILINE)
 
 
 @cache
 def names_in(file: str) -> frozenset[str]:
-    """The names of the tests in a file."""
+    """Return the names of the functions in a file."""
     path = ROOT / file
     if not path.exists():
         return frozenset()
@@ -34,15 +34,15 @@ def names_in(file: str) -> frozenset[str]:
 
 
 def rows_of(document: str, heading: str) -> Iterator[list[str]]:
-    """The cells of each row of the table under a heading, without its head."""
+    """Yield the cells of each body row of the tables in a section."""
     _, _, rest = text_of(ROOT / document).partition(f"\n## {heading}\n")
     section = rest.partition("\n## ")[0]
-    for row in TABLE_ROW.findall(section)[2:]:
-        yield [cell.strip() for cell in row.split(" | ")]
+    for paragraph in section.split("\n\n"):
+        for row in TABLE_ROW.findall(paragraph)[2:]:
+            yield [cell.strip() for cell in row.split(" | ")]
 
 
 def test_each_test_and_story_that_a_document_names_exists() -> None:
-    """A promise is checked by something that can be found."""
     broken = []
     for path in markdown_files():
         text = text_of(path)
@@ -62,12 +62,12 @@ def test_each_test_and_story_that_a_document_names_exists() -> None:
 @pytest.mark.parametrize(
     ("document", "heading"),
     [
-        ("README.md", "What it promises"),
+        ("docs/semantics.md", "What it promises"),
         ("ARCHITECTURE.md", "Invariants"),
-        ("docs/failure-model.md", "Faults"),
-        ("docs/failure-model.md", "Known bugs of peers"),
-        ("docs/failure-model.md", "Counterexamples of the design"),
-        ("docs/failure-model.md", "The fault matrix"),
+        ("docs/internals/failure-model.md", "Faults"),
+        ("docs/internals/failure-model.md", "Known bugs of other systems"),
+        ("docs/internals/failure-model.md", "Counterexamples of the design"),
+        ("docs/internals/failure-model.md", "The fault matrix"),
     ],
 )
 def test_each_promise_names_what_checks_it(document: str, heading: str) -> None:
@@ -83,8 +83,8 @@ def test_each_promise_names_what_checks_it(document: str, heading: str) -> None:
 
 
 def test_the_scenarios_and_topologies_that_are_named_exist() -> None:
-    """Each row of the fault matrix can be asked for by the option that it shows."""
-    text = text_of(ROOT / "docs/failure-model.md")
+    """`presence sim` accepts the option values in the fault matrix."""
+    text = text_of(ROOT / "docs/internals/failure-model.md")
     scenarios = set(re.findall(r"`--scenario ([a-z-]+)`", text))
     topologies = set(re.findall(r"`--topology ([a-z-]+)`", text))
     assert scenarios
@@ -99,7 +99,7 @@ def test_the_map_of_the_code_names_each_package() -> None:
 
 
 def test_the_commands_of_the_documents_exist() -> None:
-    """Each `make` target is one, and each `presence` command takes the options that are shown."""
+    """Each `make` target exists, and each `presence` command takes the options that are shown."""
     texts = {name_of(path): text_of(path) for path in markdown_files()}
     targets = set(re.findall(r"^([a-z]+):", text_of(ROOT / "Makefile"), re.MULTILINE))
     broken = [
@@ -124,6 +124,6 @@ def test_the_commands_of_the_documents_exist() -> None:
 
 
 def _help_of(command: str) -> str:
-    done = run_here(command, "--help", COLUMNS="200", NO_COLOR="1")
+    done = run_here(*command.split(), "--help", COLUMNS="200", NO_COLOR="1")
     assert done.returncode == 0, f"presence {command}: {done.stderr}"
     return done.stdout
