@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from operator import itemgetter
-from typing import Final
 
 from presence_actors.core.gateway.session_states import (
     EXPIRES_BY,
@@ -17,12 +15,10 @@ from presence_actors.core.gateway.sessions import Session, SessionKey
 from presence_actors.core.ids import NodeId, Topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import DUE_AT_ONCE
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.lease import LeaseTable, first_end
 from presence_actors.errors import InvariantBroken
 
 __all__ = ["SessionTable"]
-
-_DEADLINES: Final = tuple(Deadline)
 
 
 class SessionTable:
@@ -33,15 +29,21 @@ class SessionTable:
         self._sessions: dict[SessionKey, Session] = {}
         #: The same sessions, by the topic of their user.
         self._by_user: dict[Topic, dict[SessionKey, Session]] = {}
-        self._deadlines: LeaseTable[tuple[Deadline, SessionKey]] = LeaseTable()
-        #: The number of sessions in `GRACE` or `REPLACED`.
-        self.in_grace = 0
+        #: The table of deadlines: a column for each kind, a row for each session.
+        self._deadlines: dict[Deadline, LeaseTable[SessionKey]] = {
+            kind: LeaseTable() for kind in Deadline
+        }
 
     def __len__(self) -> int:
         return len(self._sessions)
 
     def __iter__(self) -> Iterator[Session]:
         return iter(self._sessions.values())
+
+    @property
+    def in_grace(self) -> int:
+        """The number of sessions in `GRACE` or `REPLACED`."""
+        return len(self._deadlines[Deadline.GRACE])
 
     def get(self, key: SessionKey) -> Session | None:
         """Return the session, if this gateway holds it."""
@@ -63,7 +65,6 @@ class SessionTable:
             raise self._broken(session, f"cannot become {state.name}")
         old, new = EXPIRES_BY.get(session.state), EXPIRES_BY.get(state)
         session.state = state
-        self.in_grace += (new is Deadline.GRACE) - (old is Deadline.GRACE)
         if old is not None and old is not new:
             self.cancel(session, old)
         if until is not None:
@@ -72,7 +73,7 @@ class SessionTable:
             self._remove(session)
 
     def _remove(self, session: Session) -> None:
-        for deadline in _DEADLINES:
+        for deadline in self._deadlines:
             self.cancel(session, deadline)
         del self._sessions[session.key]
         del self._by_user[session.topic][session.key]
@@ -81,42 +82,40 @@ class SessionTable:
 
     def schedule(self, session: Session, deadline: Deadline, at: Instant) -> None:
         """Set or move a deadline."""
-        self._deadlines.renew((deadline, session.key), at)
+        self._deadlines[deadline].renew(session.key, at)
 
     def cancel(self, session: Session, deadline: Deadline) -> None:
         """Remove a deadline, if it is set."""
-        self._deadlines.release((deadline, session.key))
+        self._deadlines[deadline].release(session.key)
 
     def due_at(self, session: Session, deadline: Deadline) -> Instant | None:
         """Return when a deadline is due, or None if it is not set."""
-        return self._deadlines.end_of((deadline, session.key))
+        return self._deadlines[deadline].end_of(session.key)
 
     def deadline(self) -> Instant | None:
         """Return an instant at or before the next deadline of any session."""
-        return self._deadlines.deadline()
+        return first_end(*self._deadlines.values())
 
     def take_due(self, now: Instant) -> Iterator[tuple[Session, Deadline]]:
-        """Yield up to `DUE_AT_ONCE` due deadlines, skipping sessions that end meanwhile."""
-        due = self._deadlines.take_expired(now, at_most=DUE_AT_ONCE)
-        for deadline, key in sorted(due, key=itemgetter(0)):
-            if key in self._sessions:
+        """Yield the due deadlines, up to `DUE_AT_ONCE` of each kind."""
+        for deadline, column in self._deadlines.items():
+            for key in column.take_expired(now, at_most=DUE_AT_ONCE):
                 yield self._sessions[key], deadline
 
     def check(self) -> None:
         """Raise `InvariantBroken` unless every session is legal between two events."""
         deadlines: dict[SessionKey, list[Deadline]] = {}
-        for deadline, key in self._deadlines.keys():  # noqa: SIM118  # not a dict
-            deadlines.setdefault(key, []).append(deadline)
-        in_grace = 0
+        for deadline, column in self._deadlines.items():
+            for key in column.keys():  # noqa: SIM118  # not a dict
+                deadlines.setdefault(key, []).append(deadline)
         for key, session in self._sessions.items():
-            in_grace += session.state in (State.GRACE, State.REPLACED)
             for holds, rule in _rules(session, deadlines.pop(key, [])):
                 if not holds:
                     raise self._broken(session, f"breaks the rule: {rule}")
         if deadlines:
             raise InvariantBroken(f"{self._node}: ended sessions have deadlines: {deadlines}")
-        if in_grace != self.in_grace or sum(map(len, self._by_user.values())) != len(self):
-            raise InvariantBroken(f"{self._node}: the indexes of the sessions are out of date")
+        if sum(map(len, self._by_user.values())) != len(self):
+            raise InvariantBroken(f"{self._node}: the index by user is out of date")
 
     def _broken(self, session: Session, problem: str) -> InvariantBroken:
         return InvariantBroken(

@@ -17,7 +17,7 @@ from presence_actors.core.instants import Instant
 
 __all__ = ["LeaseTable", "first_end"]
 
-K = TypeVar("K", bound=int | str | tuple[object, ...])
+K = TypeVar("K", bound=int | str | tuple[str, ...])
 
 
 class LeaseTable(Generic[K]):

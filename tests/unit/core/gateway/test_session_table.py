@@ -35,7 +35,6 @@ def session(table):
         ({"connection": None}, [], "have a connection"),
         ({}, [Deadline.GRACE], "have a grace period"),
         ({"state": State.GRACE, "connection": None}, [], "have a grace period"),
-        ({"state": State.GRACE, "connection": None}, [Deadline.GRACE], "indexes"),
         ({}, [Deadline.HTTP_LEASE], "have an HTTP lease"),
         ({"posted": 5}, [], "have a last post"),
         ({"announcement": Announcement.PENDING}, [], "wait for the user's intent"),
