@@ -109,10 +109,10 @@ class Horizon:
         return Stamp(max(1, pack_stamp(max(0, wall_ms - self.horizon_ms + 1), 0)) - 1)
 
 
-class HeardOrigins:
+class OriginLiveness:
     """Tracks when each origin was last active, on the local clock.
 
-    >>> liveness = HeardOrigins(
+    >>> liveness = OriginLiveness(
     ...     Horizon(
     ...         horizon_ms=1000,
     ...         client_lease_ms=0,

@@ -97,7 +97,7 @@ class Line:
 
     def hear(self, message: ServerMessage) -> list[Any]:
         """Deliver a message from the machine and return the resulting frames."""
-        return frames_of(self.dialog.hear(message))
+        return frames_of(self.dialog.on_message(message))
 
     def joined(self, topic: str = LOBBY, ref: str = "3", **params: object) -> Line:
         """Join a room and return self."""

@@ -11,7 +11,7 @@ from presence_actors.wire.phoenix_frames import Version
 from presence_actors.wire.phoenix_presence import Rooms
 from presence_actors.wire.refusals import FrameRefused
 from presence_actors.wire.supabase import SupabaseDialog
-from presence_actors.wire.supabase_broadcasts import Hall
+from presence_actors.wire.supabase_broadcasts import BroadcastCache
 from tests.phoenix_wire import Line
 
 __all__ = ["ALICE", "LOBBY", "join_params", "line", "said", "verify"]
@@ -32,7 +32,7 @@ def line(
     version: Version = Version.V2,
     *,
     rooms: Rooms | None = None,
-    broadcasts: Hall | None = None,
+    broadcasts: BroadcastCache | None = None,
     identity: Identity | None = ALICE,
     python: bool = False,
     **params: str,
@@ -44,7 +44,7 @@ def line(
             identity=identity,
             params={"apikey": "default/alice", **params},
             rooms=Rooms() if rooms is None else rooms,
-            hall=Hall() if broadcasts is None else broadcasts,
+            broadcasts=BroadcastCache() if broadcasts is None else broadcasts,
             verify=verify,
             small_frames=python,
         )

@@ -179,3 +179,17 @@ def test_each_mutant_matches_the_source_exactly_once():
         if text_of(ROOT / mutant.file).count(mutant.old) != 1
     ]
     assert not report(broken)
+
+
+BARE_WHO = re.compile(r"\b(?:Who|Whom|Whose|[Ww]hoever) [a-z]")
+
+
+def test_no_sentence_has_a_bare_pronoun_for_its_subject():
+    """CONTRIBUTING.md asks for a component or a user as the subject."""
+    broken = [
+        f"{name_of(path)}: {line.strip()}"
+        for path in all_files()
+        for line in text_of(path).splitlines()
+        if BARE_WHO.search(line)
+    ]
+    assert not report(broken)

@@ -9,13 +9,11 @@ __all__ = [
     "BROADCASTS_PER_SECOND_MAX",
     "BROADCAST_BYTES_PER_SECOND_MAX",
     "BROADCAST_DEPTH_MAX",
-    "CARRIED_LEASE_MS_MAX",
-    "CARRIED_LEASE_MS_MIN",
+    "BURST_DELAY_MS",
+    "BURST_ENTRIES",
     "CLIENT_FRAME_BYTES_MAX",
     "COMMANDS_PENDING_MAX",
-    "CROWD_ENTRIES",
-    "CROWD_REST_MS",
-    "DEAD_NOTICES_MAX",
+    "DEAD_NOTIFICATIONS_MAX",
     "DEVICE_CHARACTERS_MAX",
     "DROPPED_ROWS_MAX",
     "DUE_AT_ONCE",
@@ -25,6 +23,8 @@ __all__ = [
     "EVENT_ID_CHARACTERS_MAX",
     "GOSSIP_ROWS_MAX",
     "GUEST_LEASE_MS_MIN",
+    "HTTP_LEASE_MS_MAX",
+    "HTTP_LEASE_MS_MIN",
     "HTTP_SESSIONS_PER_USER_MAX",
     "ID_CHARACTERS_MAX",
     "LAG_BRIEF_MS",
@@ -33,19 +33,19 @@ __all__ = [
     "LAG_STATE_MS",
     "META_BYTES_MAX",
     "META_DEPTH_MAX",
-    "NOTICES_FLYING_MAX",
-    "NOTICE_ANSWER_MS_MAX",
-    "NOTICE_RETRY_MS_MAX",
-    "NOTICE_RETRY_MS_MIN",
-    "NOTICE_SPAN_MS_MAX",
+    "NOTIFICATIONS_IN_FLIGHT_MAX",
+    "NOTIFICATION_ANSWER_MS_MAX",
+    "NOTIFICATION_RETRY_MS_MAX",
+    "NOTIFICATION_RETRY_MS_MIN",
+    "NOTIFICATION_SPAN_MS_MAX",
     "PARTS_UNACKNOWLEDGED_MAX",
-    "PASSED_ON_BYTES_PER_SECOND_MAX",
     "QUERY_ENTRIES_MAX",
     "QUERY_TOPICS_MAX",
+    "RECONNECTS_PER_SECOND",
+    "RELAYED_BYTES_PER_SECOND_MAX",
+    "REQUESTS_COOLDOWN_MS",
     "REQUESTS_PER_SECOND_MAX",
-    "REQUESTS_REST_MS",
     "RESUME_MAX",
-    "RETURNS_PER_SECOND",
     "ROOMS_PER_SESSION_MAX",
     "ROWS_PER_SEGMENT_MAX",
     "SEGMENTS_UNACKNOWLEDGED_MAX",
@@ -75,7 +75,7 @@ ENTRIES_SORTED_MAX: Final = 50_000
 #: native clients can be in a hundred rooms, and resend all of them after a reconnect.
 REQUESTS_PER_SECOND_MAX: Final = 500
 #: How long all requests are refused after a client exceeds that rate.
-REQUESTS_REST_MS: Final = 1_000
+REQUESTS_COOLDOWN_MS: Final = 1_000
 #: Unreadable frames of one connection. Beyond: close 4400.
 BAD_FRAMES_MAX: Final = 5
 #: Characters of a topic, user or session. Beyond: `too_long`.
@@ -91,8 +91,8 @@ META_BYTES_MAX: Final = 4 * 1024
 META_DEPTH_MAX: Final = 8
 #: Joins and leaves of a room in one tick. Beyond: the room's next tick is delayed by the time
 #: below. A burst of joins tends to continue, and each frame goes to all subscribers.
-CROWD_ENTRIES: Final = 10
-CROWD_REST_MS: Final = 100
+BURST_ENTRIES: Final = 10
+BURST_DELAY_MS: Final = 100
 #: Characters of a cursor used as an event id. The id returns in a header line, which HTTP servers
 #: limit to 8 kB. Beyond: the event has no id, and a resuming client gets a full resync.
 EVENT_ID_CHARACTERS_MAX: Final = 6_000
@@ -104,7 +104,7 @@ SUBSCRIPTIONS_PER_CONNECTION_MAX: Final = 2_000
 RESUME_MAX: Final = (1 << 31) - 1
 #: Rate at which the clients of a stopping gateway reconnect to other gateways. It is exceeded only
 #: if their grace periods would otherwise expire.
-RETURNS_PER_SECOND: Final = 400
+RECONNECTS_PER_SECOND: Final = 400
 #: Minimum lease of a guest. A stock client sends a heartbeat every 25 or 30 s, and once a minute if
 #: the browser throttles the timers of a background page. On expiry: close 4508.
 GUEST_LEASE_MS_MIN: Final = 90_000
@@ -115,23 +115,23 @@ QUERY_ENTRIES_MAX: Final = 1_000
 #: Commands of app servers that wait for a replica's acknowledgement. Beyond: `unavailable`.
 COMMANDS_PENDING_MAX: Final = 1_000
 #: Range of the lease that an HTTP session may request. Beyond: `bad_frame`.
-CARRIED_LEASE_MS_MIN: Final = 5_000
-CARRIED_LEASE_MS_MAX: Final = 3_600_000
+HTTP_LEASE_MS_MIN: Final = 5_000
+HTTP_LEASE_MS_MAX: Final = 3_600_000
 #: HTTP sessions of one user at one gateway. Beyond: `too_many`.
 HTTP_SESSIONS_PER_USER_MAX: Final = 100
 #: Users of one shard with a notification in flight. Beyond: further users wait, and their
 #: notifications carry the status at the time of sending.
-NOTICES_FLYING_MAX: Final = 500
+NOTIFICATIONS_IN_FLIGHT_MAX: Final = 500
 #: Timeout for the answer to a notification: the receiver's 15 s, plus time in a queue. Beyond: the
 #: attempt counts as failed.
-NOTICE_ANSWER_MS_MAX: Final = 20_000
+NOTIFICATION_ANSWER_MS_MAX: Final = 20_000
 #: Delay before a failed notification is retried. It doubles from the minimum up to the maximum.
-NOTICE_RETRY_MS_MIN: Final = 1_000
-NOTICE_RETRY_MS_MAX: Final = 300_000
+NOTIFICATION_RETRY_MS_MIN: Final = 1_000
+NOTIFICATION_RETRY_MS_MAX: Final = 300_000
 #: How long a notification is retried: three days. Beyond: it is given up as dead.
-NOTICE_SPAN_MS_MAX: Final = 3 * 24 * 3_600_000
+NOTIFICATION_SPAN_MS_MAX: Final = 3 * 24 * 3_600_000
 #: Dead notifications of one shard that are kept for operators. Beyond: the oldest are dropped.
-DEAD_NOTICES_MAX: Final = 100
+DEAD_NOTIFICATIONS_MAX: Final = 100
 #: Rows in one part of a gossip delta. Beyond: further parts.
 GOSSIP_ROWS_MAX: Final = 5_000
 #: Rows that a replica drops in one step. Beyond: the rest follow a moment later.
@@ -170,7 +170,7 @@ BROADCAST_BYTES_PER_SECOND_MAX: Final = 1024 * 1024
 BROADCAST_DEPTH_MAX: Final = 64
 #: Rate and burst of broadcast bytes from one process to another, so that links keep capacity for
 #: presence. Beyond: the listeners behind that link miss the broadcast.
-PASSED_ON_BYTES_PER_SECOND_MAX: Final = 8 * 1024 * 1024
+RELAYED_BYTES_PER_SECOND_MAX: Final = 8 * 1024 * 1024
 #: Leases of one kind that a gateway expires in one step. Beyond: the rest expire in later steps, so
 #: that a mass disconnect does not delay the remaining clients.
 DUE_AT_ONCE: Final = 50

@@ -70,7 +70,7 @@ class Worker(msgspec.Struct, frozen=True, array_like=True):
         return not self.host
 
     @property
-    def has_come(self) -> bool:
+    def has_started(self) -> bool:
         """Whether the worker has ever run. Until then it cannot have accepted any session."""
         return bool(self.host or self.address)
 

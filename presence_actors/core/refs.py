@@ -16,7 +16,7 @@ from presence_actors.core.values import (
 )
 from presence_actors.core.vocabulary import Entry, Leave
 
-__all__ = ["check_of", "entry_of", "entry_ref", "leave_of"]
+__all__ = ["checksum_of", "entry_of", "entry_ref", "leave_of"]
 
 
 def entry_ref(key: tuple[str, str, str]) -> str:
@@ -27,10 +27,10 @@ def entry_ref(key: tuple[str, str, str]) -> str:
     return hashlib.blake2b("\x00".join(key).encode(), digest_size=8).hexdigest()
 
 
-def check_of(refs: Iterable[str]) -> str:
+def checksum_of(refs: Iterable[str]) -> str:
     """Return the checksum of a room: the XOR of its refs.
 
-    >>> check_of(["00000000000000a1", "00000000000000b0"])
+    >>> checksum_of(["00000000000000a1", "00000000000000b0"])
     '11'
     """
     checksum = 0

@@ -264,7 +264,7 @@ class EdgeServer:
         if decision.status == _BUSY:
             # Assign the retry slot here: the check runs twice, since `PortRouter` calls it too.
             now_ms = asyncio.get_running_loop().time() * 1_000
-            wait_ms = self._driver.admission_rate.give(now_ms)
+            wait_ms = self._driver.admission_rate.assign_retry(now_ms)
             headers = {"Retry-After": str(math.ceil(wait_ms / 1_000))}
         return failure(decision.status, decision.code, decision.message, headers=headers)
 

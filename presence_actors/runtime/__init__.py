@@ -2,5 +2,5 @@
 
 Start with `host`. Machines get their time only from `clock`. A change must keep two rules: events
 are handled one at a time, and after a stall pending input is handled before deadlines.
-`tests/unit/links/test_machine_host.py` checks both.
+`tests/unit/runtime/test_host.py` checks both.
 """

@@ -18,7 +18,7 @@ from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import NodeId, RequestId, SessionId, UserId, name_of
 from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.limits import NOTICE_ANSWER_MS_MAX, NOTICE_RETRY_MS_MIN
+from presence_actors.core.limits import NOTIFICATION_ANSWER_MS_MAX, NOTIFICATION_RETRY_MS_MIN
 from presence_actors.core.refs import entry_ref
 from presence_actors.core.vocabulary import Intent, UserStatus
 from presence_actors.sim.history import Call, Device, History, Outcome
@@ -234,8 +234,8 @@ class AppServers:
 
         This is the timeout for a lost response, plus a backoff of about the time spent retrying.
         """
-        tried_ms = NOTICE_RETRY_MS_MIN + max(0, self.up_since_ms - self._outages_began_ms)
-        return NOTICE_ANSWER_MS_MAX + tried_ms * 5 // 4
+        tried_ms = NOTIFICATION_RETRY_MS_MIN + max(0, self.up_since_ms - self._outages_began_ms)
+        return NOTIFICATION_ANSWER_MS_MAX + tried_ms * 5 // 4
 
     def status_of(self, user: str) -> UserStatus:
         """Return a user's status according to the accepted webhooks."""

@@ -23,7 +23,7 @@ from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import PeerMessage
 from presence_actors.errors import InvariantBroken
-from presence_actors.sim.traffic_meter import Meter
+from presence_actors.sim.traffic_meter import TrafficMeter
 from presence_actors.wire.peer import decode_frame, encode_frame
 
 __all__ = [
@@ -167,7 +167,7 @@ class Network:
         self._arrival: dict[Pair, Instant] = {}
         self.faults = Faults()
         #: Observes every sent frame that no clog queues.
-        self.meter: Meter | None = None
+        self.meter: TrafficMeter | None = None
 
     # Impairments.
 

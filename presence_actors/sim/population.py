@@ -6,7 +6,7 @@ from random import Random
 from typing import Final
 
 from presence_actors.core.ids import NodeName, zone_of
-from presence_actors.core.limits import CARRIED_LEASE_MS_MIN
+from presence_actors.core.limits import HTTP_LEASE_MS_MIN
 from presence_actors.sim.plan import AppServer, Behaviour, Persona, Plan, is_gateway
 from presence_actors.sim.workload import ROOMS
 
@@ -53,7 +53,7 @@ def draw_app_server(plan: Plan) -> AppServer:
         users=list(_USERS),
         http_devices=random.choice([0, 1, 2]),
         rooms=list(ROOMS),
-        lease_ms=random.randrange(CARRIED_LEASE_MS_MIN, 2 * CARRIED_LEASE_MS_MIN),
+        lease_ms=random.randrange(HTTP_LEASE_MS_MIN, 2 * HTTP_LEASE_MS_MIN),
         debounce_ms=random.randrange(200, 1_500),
         outages=outages,
     )

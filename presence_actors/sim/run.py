@@ -26,7 +26,7 @@ from presence_actors.sim.network import Cut
 from presence_actors.sim.plan import FaultKind, Plan, matrix_rows
 from presence_actors.sim.scene import STEP_MS, Scene
 from presence_actors.sim.swarm import Options, draw_plan
-from presence_actors.sim.traffic_meter import Meter
+from presence_actors.sim.traffic_meter import TrafficMeter
 from presence_actors.sim.workload import Workload
 from presence_actors.sim.world import World
 
@@ -128,7 +128,7 @@ class Run:
         self.nemesis.heal()
         self.world.network.heal()
         self.world.relink(*self.plan.hosts)
-        meter = self.world.network.meter = Meter(frozenset(self.plan.core))
+        meter = self.world.network.meter = TrafficMeter(frozenset(self.plan.core))
         meter.note_stored(self.scene.replicas(core=True))
 
     def _heal(self) -> None:

@@ -376,7 +376,7 @@ class _FaultGenerator:
         if kind is FaultKind.DRIFT:
             return self.random.choice([-20_000, -200, 200, 20_000])
         # No large forward jumps: once corrected, a worker could not stamp for equally long. See
-        # docs/failure-model.md.
+        # docs/internals/failure-model.md.
         return self.random.choice([-4, 4, drift // 3, -drift // 3, 2 * drift, -2 * drift, -288_000])
 
     def _amount(self, kind: FaultKind) -> float:

@@ -31,7 +31,7 @@ from presence_actors.core.messages import (
 )
 from presence_actors.core.replica import ReplicaMachine
 
-__all__ = ["Meter", "Sent", "row_sizes"]
+__all__ = ["Sent", "TrafficMeter", "row_sizes"]
 
 #: Hash, stamp, epoch, status, and the indices of origin and holder.
 _FIXED_BYTES: Final = 16 + 8 + 8 + 1 + 2 * 2
@@ -62,7 +62,7 @@ class Sent:
 
 
 @dataclass(slots=True)
-class Meter:
+class TrafficMeter:
     """Observes all messages between `members`."""
 
     members: frozenset[NodeName]

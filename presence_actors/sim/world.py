@@ -534,10 +534,10 @@ class World(LinkFaults):
         self, recipients: list[tuple[Client, ConnectionId]], frame: str, message: ServerMessage
     ) -> None:
         for client, connection in recipients:
-            deliver = partial(self._tell, client, connection, frame, message)
+            deliver = partial(self._deliver_frame, client, connection, frame, message)
             client.carry(partial(client.meet, deliver))
 
-    def _tell(
+    def _deliver_frame(
         self, client: Client, connection: ConnectionId, frame: str, message: ServerMessage
     ) -> None:
         if client.has(connection) and not client.closed:

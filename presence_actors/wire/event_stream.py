@@ -13,7 +13,7 @@ import msgspec
 from presence_actors.core.vocabulary import ClientMessage, ErrorCode, ServerMessage
 from presence_actors.wire.refusals import FrameRefused
 
-__all__ = ["BEAT", "EventAdapter", "close_event", "mark_event", "put_off", "retry_event"]
+__all__ = ["BEAT", "EventAdapter", "close_event", "mark_event", "retry_event", "retry_later_stream"]
 
 #: A comment line. Readers skip it, but it shows proxies that the connection is alive.
 BEAT: Final = b": beat\n\n"
@@ -51,7 +51,7 @@ def close_event(code: int, reason: str) -> bytes:
     return _event("close", {"code": code, "reason": reason})
 
 
-def put_off(retry_ms: int, code: int, reason: str) -> bytes:
+def retry_later_stream(retry_ms: int, code: int, reason: str) -> bytes:
     """Encode a complete stream that contains only a retry delay and a close event.
 
     An HTTP error cannot do this: `EventSource` never reconnects after a status other than 200.

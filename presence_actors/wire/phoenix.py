@@ -10,7 +10,7 @@ follows on the next tick, like every snapshot, and later diffs apply to it.
 The client stores no session id, so it is a guest (core/gateway/derived_sessions.py). It is
 introduced to the machine at its first join, because that join's meta helps to distinguish its tabs.
 
-docs/phoenix.md lists what is supported.
+docs/clients/phoenix.md lists what is supported.
 """
 
 from __future__ import annotations
@@ -192,7 +192,7 @@ class PhoenixDialog:
 
     # Messages from the machine.
 
-    def hear(self, message: ServerMessage) -> Turn:
+    def on_message(self, message: ServerMessage) -> Turn:
         """Translate a message from the machine for this client."""
         match message:
             case Ok(id=int(request)):
@@ -207,7 +207,7 @@ class PhoenixDialog:
                 # Phoenix has no equivalent of welcome, view, goaway and the like.
                 return Turn()
 
-    def hear_said(self, _broadcast: Said) -> Turn:
+    def on_broadcast(self, _broadcast: Said) -> Turn:
         """Ignore a broadcast, since this protocol does not deliver them."""
         return Turn()
 

@@ -24,7 +24,7 @@ __all__ = [
     "check_readable",
     "checked_meta",
     "fields_of",
-    "says_goodbye",
+    "is_orderly_close",
     "takes_small_frames_only",
 ]
 
@@ -119,14 +119,18 @@ def bearer_in(offered: list[str]) -> str | None:
     return None
 
 
-def says_goodbye(code: int, reason: str) -> bool:
+def is_orderly_close(code: int, reason: str) -> bool:
     """Return whether this close is a deliberate disconnect, which gets no grace period.
 
     `disconnect()` closes without a code. 1000 is deliberate too, except after a heartbeat timeout.
     1001 means that a page unloaded without its client disconnecting; Phoenix's own client calls
     `disconnect()` on unload.
 
-    >>> says_goodbye(1005, ""), says_goodbye(1000, "heartbeat timeout"), says_goodbye(1001, "")
+    >>> (
+    ...     is_orderly_close(1005, ""),
+    ...     is_orderly_close(1000, "heartbeat timeout"),
+    ...     is_orderly_close(1001, ""),
+    ... )
     (True, False, False)
     """
     return code in _CLOSE_NONE or (code == _CLOSE_NORMAL and reason not in _HEARTBEAT_TIMEOUTS)

@@ -39,9 +39,9 @@ __all__ = [
     "ERROR",
     "JOIN",
     "TEXT_BYTES_MAX",
+    "BroadcastPayload",
     "Frame",
     "Ref",
-    "Spoken",
     "Version",
     "broadcast_frame",
     "close_frame",
@@ -98,7 +98,7 @@ class Version(enum.IntEnum):
     V2 = 2
 
 
-class Spoken(msgspec.Struct, frozen=True):
+class BroadcastPayload(msgspec.Struct, frozen=True):
     """The event and payload of a broadcast. The payload is JSON, or raw bytes if `binary`."""
 
     event: str
@@ -251,7 +251,7 @@ def _decode_binary(version: Version, data: bytes) -> Frame:
             raise FrameRefused(
                 ErrorCode.BAD_FRAME, "the encoding of a broadcast must be 0 (bytes) or 1 (JSON)"
             )
-        payload = Spoken(event, data[start:], encoding == _RAW, *rest)
+        payload = BroadcastPayload(event, data[start:], encoding == _RAW, *rest)
         event = BROADCAST
     return _frame(join_ref or None, ref or None, topic, event, payload)
 

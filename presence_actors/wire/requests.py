@@ -16,9 +16,9 @@ from presence_actors.core.commands import Publish, http_session_id
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
-    CARRIED_LEASE_MS_MAX,
-    CARRIED_LEASE_MS_MIN,
     CLIENT_FRAME_BYTES_MAX,
+    HTTP_LEASE_MS_MAX,
+    HTTP_LEASE_MS_MIN,
     ID_CHARACTERS_MAX,
     ROOMS_PER_SESSION_MAX,
     TEXT_CHARACTERS_MAX,
@@ -36,6 +36,7 @@ __all__ = [
     "IntentBody",
     "PresenceBody",
     "decode_body",
+    "duration_ms_of",
     "heartbeat_of",
     "intent_of",
     "is_ref",
@@ -43,7 +44,6 @@ __all__ = [
     "presence_of",
     "ref_of",
     "session_named",
-    "span_of",
 ]
 
 Body = TypeVar("Body", bound=msgspec.Struct)
@@ -137,11 +137,11 @@ def presence_of(body: PresenceBody, user: UserId, session: str, *, lease_ms: int
             raise FrameRefused(ErrorCode.BAD_FRAME, f"the room {found.topic} is named twice")
         rooms[str(found.topic)] = found.meta or {}
     if body.lease is not None:
-        lease_ms = span_of("lease", body.lease)
-        if not CARRIED_LEASE_MS_MIN <= lease_ms <= CARRIED_LEASE_MS_MAX:
+        lease_ms = duration_ms_of("lease", body.lease)
+        if not HTTP_LEASE_MS_MIN <= lease_ms <= HTTP_LEASE_MS_MAX:
             raise FrameRefused(
                 ErrorCode.BAD_FRAME,
-                f"lease is {lease_ms} ms; give {CARRIED_LEASE_MS_MIN} to {CARRIED_LEASE_MS_MAX} ms",
+                f"lease is {lease_ms} ms; give {HTTP_LEASE_MS_MIN} to {HTTP_LEASE_MS_MAX} ms",
             )
     session_id = http_session_id(str(checked.session))
     return Publish(user, session_id, checked.status, checked.device, rooms, lease_ms)
@@ -210,7 +210,7 @@ def ref_of(text: str) -> str:
     return text
 
 
-def span_of(name: str, text: str) -> int:
+def duration_ms_of(name: str, text: str) -> int:
     """Parse a duration in a request and return it in milliseconds.
 
     Raises:
@@ -223,7 +223,7 @@ def span_of(name: str, text: str) -> int:
 
 
 def _duration_ms(text: str) -> int:
-    span_ms = span_of("for", text)
+    span_ms = duration_ms_of("for", text)
     if text.strip().isdigit() and 0 < span_ms < _BARE_MS_MIN:
         raise FrameRefused(
             ErrorCode.BAD_FRAME, f"for = {text!r}: is in milliseconds; for seconds give {text}s"

@@ -43,8 +43,8 @@ from presence_actors.wire.phoenix_claims import Claims, checked_meta, fields_of
 from presence_actors.wire.phoenix_frames import (
     BROADCAST,
     JOIN,
+    BroadcastPayload,
     Frame,
-    Spoken,
     Version,
     decode_frame,
     encode_json,
@@ -53,7 +53,12 @@ from presence_actors.wire.phoenix_frames import (
 )
 from presence_actors.wire.phoenix_presence import Rooms
 from presence_actors.wire.refusals import FrameRefused
-from presence_actors.wire.supabase_broadcasts import PREFIX, Hall, channel_room, checked_broadcast
+from presence_actors.wire.supabase_broadcasts import (
+    PREFIX,
+    BroadcastCache,
+    channel_room,
+    checked_broadcast,
+)
 from presence_actors.wire.turns import Introduction, Turn
 
 __all__ = ["SupabaseDialog", "Verify", "is_key", "room_of"]
@@ -133,7 +138,7 @@ class SupabaseDialog:
         identity: Identity | None,
         params: Mapping[str, str],
         rooms: Rooms,
-        hall: Hall,
+        broadcasts: BroadcastCache,
         verify: Verify,
         small_frames: bool = False,
     ) -> None:
@@ -141,7 +146,7 @@ class SupabaseDialog:
         self._identity = identity
         self._token = params.get("apikey", "")
         self._claims = Claims.of(params)
-        self._broadcasts = hall
+        self._broadcasts = broadcasts
         self._verify = verify
         self._is_python = small_frames
         #: Identifies the client across connections. Set by the first join.
@@ -175,7 +180,7 @@ class SupabaseDialog:
         if frame.event == JOIN:
             return self._join(frame)
         channel = self._channel_of(frame.topic)
-        if channel is None and isinstance(frame.payload, Spoken):
+        if channel is None and isinstance(frame.payload, BroadcastPayload):
             channel = self._channels.joined_with(frame.join_ref)
             frame = frame if channel is None else _repair_broadcast(frame, frame.payload, channel)
         if frame.event == "phx_leave":
@@ -345,7 +350,7 @@ class SupabaseDialog:
 
     # Messages from the machine.
 
-    def hear(self, message: ServerMessage) -> Turn:
+    def on_message(self, message: ServerMessage) -> Turn:
         """Translate a message from the machine for this client."""
         match message:
             case Ok(id=int(request)):
@@ -360,7 +365,7 @@ class SupabaseDialog:
                 # This protocol has no equivalent of welcome, view, goaway and the like.
                 return Turn()
 
-    def hear_said(self, broadcast: Said) -> Turn:
+    def on_broadcast(self, broadcast: Said) -> Turn:
         """Translate a broadcast for this client, if it has joined the room."""
         channel = self._channels.get(broadcast.topic.partition("/")[2])
         if channel is None or channel.missing:
@@ -390,7 +395,7 @@ class SupabaseDialog:
         ]
 
 
-def _repair_broadcast(frame: Frame, broadcast: Spoken, channel: Channel) -> Frame:
+def _repair_broadcast(frame: Frame, broadcast: BroadcastPayload, channel: Channel) -> Frame:
     """Restore the topic and event of a broadcast written with one byte per character.
 
     realtime-js before 2.111 writes such frames, but counts an emoji as two bytes. The event then

@@ -21,7 +21,7 @@ from presence_actors.wire.phoenix_claims import check_readable, fields_of
 from presence_actors.wire.phoenix_frames import (
     BROADCAST,
     TEXT_BYTES_MAX,
-    Spoken,
+    BroadcastPayload,
     Version,
     broadcast_frame,
     encode_json,
@@ -32,11 +32,11 @@ from presence_actors.wire.refusals import FrameRefused, json_error_reason
 __all__ = [
     "POSTED_MAX",
     "PREFIX",
-    "Hall",
+    "BroadcastCache",
     "broadcast_of",
     "channel_room",
     "checked_broadcast",
-    "posted",
+    "decode_broadcasts",
 ]
 
 PREFIX: Final = "realtime:"
@@ -51,7 +51,7 @@ _UNSUPPORTED: Final = {
 }
 
 
-def checked_broadcast(payload: object, *, topic: str) -> Spoken:
+def checked_broadcast(payload: object, *, topic: str) -> BroadcastPayload:
     """Validate the broadcast in the payload of a text or binary frame.
 
     JSON is re-encoded, so that recipients get nothing that their parsers may fail on.
@@ -59,7 +59,7 @@ def checked_broadcast(payload: object, *, topic: str) -> Spoken:
     Raises:
         FrameRefused: The broadcast is invalid.
     """
-    if isinstance(payload, Spoken):
+    if isinstance(payload, BroadcastPayload):
         _check_options(_decoded(payload.metadata.encode() or b"{}", "the metadata"))
         broadcast = (
             payload
@@ -85,7 +85,7 @@ def checked_broadcast(payload: object, *, topic: str) -> Spoken:
     return broadcast
 
 
-def posted(body: bytes) -> list[Broadcast]:
+def decode_broadcasts(body: bytes) -> list[Broadcast]:
     """Decode the broadcasts in a request body: ``{"messages": [{topic, event, payload}]}``.
 
     Raises:
@@ -152,17 +152,17 @@ def _decoded(data: bytes, what: str) -> object:
         raise FrameRefused(ErrorCode.BAD_FRAME, reason) from error
 
 
-def _json(event: str, payload: object) -> Spoken:
+def _json(event: str, payload: object) -> BroadcastPayload:
     # The payload may be a scalar, so wrap it in a list and allow one more level.
     check_readable([payload], "a broadcast", depth_max=BROADCAST_DEPTH_MAX + 1)
     try:
         event.encode()
-        return Spoken(event, encode_json(payload), binary=False)
+        return BroadcastPayload(event, encode_json(payload), binary=False)
     except (UnicodeError, ValueError) as error:
         raise FrameRefused(ErrorCode.BAD_FRAME, "the broadcast is not UTF-8") from error
 
 
-class Hall:
+class BroadcastCache:
     """Caches the encodings of the latest broadcast for all connections of a gateway."""
 
     def __init__(self) -> None:

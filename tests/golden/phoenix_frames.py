@@ -79,10 +79,10 @@ def _conversation(version: Version) -> Iterator[tuple[str, bytes]]:
     yield "heartbeat", say(None, "7", "phoenix", "heartbeat", "{}").frames[0]
     yield "unmatched", say("2", "2", "user:bob", "phx_join", "{}").frames[0]
     say("3", "3", _LOBBY, "phx_join", '{"meta":{"mood":"curious"}}')
-    dialog.hear(Ok(id=1))
-    yield "joined", dialog.hear(Ok(id=2)).frames[0]
-    yield "state", dialog.hear(Snap(topic=_LOBBY, state=[ALICE])).frames[0]
-    yield "join", dialog.hear(Diff(topic=_LOBBY, joins=[BOB])).frames[0]
+    dialog.on_message(Ok(id=1))
+    yield "joined", dialog.on_message(Ok(id=2)).frames[0]
+    yield "state", dialog.on_message(Snap(topic=_LOBBY, state=[ALICE])).frames[0]
+    yield "join", dialog.on_message(Diff(topic=_LOBBY, joins=[BOB])).frames[0]
     calm = type(ALICE)(
         ref=ALICE.ref,
         key=ALICE.key,
@@ -91,11 +91,11 @@ def _conversation(version: Version) -> Iterator[tuple[str, bytes]]:
         since=ALICE.since,
         meta={"mood": "calm"},
     )
-    yield "update", dialog.hear(Diff(topic=_LOBBY, updates=[calm])).frames[0]
+    yield "update", dialog.on_message(Diff(topic=_LOBBY, updates=[calm])).frames[0]
     gone = Leave(ref=BOB.ref, key=BOB.key, reason="left")
-    yield "leave", dialog.hear(Diff(topic=_LOBBY, leaves=[gone])).frames[0]
+    yield "leave", dialog.on_message(Diff(topic=_LOBBY, leaves=[gone])).frames[0]
     left = say("3", "10", _LOBBY, "phx_leave", "{}")
     yield "left", left.frames[0]
     yield "close", left.frames[1]
     say("11", "11", _LOBBY, "phx_join", "{}")
-    yield "error", dialog.hear(Diff(topic=_LOBBY, joins=[BOB])).frames[0]
+    yield "error", dialog.on_message(Diff(topic=_LOBBY, joins=[BOB])).frames[0]

@@ -68,14 +68,14 @@ def _conversation(version: Version) -> Iterator[tuple[str, bytes]]:
         return one
 
     say(CLIENT_V2["join"])
-    one.dialog.hear(Ok(id=1))
-    yield "joined", one.dialog.hear(Ok(id=2)).frames[0]
+    one.dialog.on_message(Ok(id=1))
+    yield "joined", one.dialog.on_message(Ok(id=2)).frames[0]
     say(CLIENT_V2["track"])
-    yield "tracked", one.dialog.hear(Ok(id=3)).frames[0]
-    yield "broadcast", one.dialog.hear_said(said()).frames[0]
+    yield "tracked", one.dialog.on_message(Ok(id=3)).frames[0]
+    yield "broadcast", one.dialog.on_broadcast(said()).frames[0]
     if version is Version.V2:
         word = said("stroke", b"\x00\xff", binary=True)
-        yield SERVER_BINARY, one.dialog.hear_said(word).frames[0]
+        yield SERVER_BINARY, one.dialog.on_broadcast(word).frames[0]
     changes = [*CLIENT_V2["join"][:4], join_params(changes=[{"event": "*"}])]
     yield "no-changes", one.dialog.receive(encoded(version, changes).decode()).frames[0]
     forged = [*CLIENT_V2["access-token"][:4], {"access_token": "forged"}]

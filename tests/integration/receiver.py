@@ -51,7 +51,7 @@ class WebhookReceiver:
         assert self._runner is not None
         await self._runner.cleanup()
 
-    def taken(self) -> list[tuple[str, str]]:
+    def accepted(self) -> list[tuple[str, str]]:
         """Return (user, status) for each accepted request, deduplicated by id."""
         once = {name: data for name, status, data in self.requests if status < 300}
         return [(data["user"], data["status"]) for data in once.values()]
@@ -61,7 +61,7 @@ class WebhookReceiver:
         try:
             async with asyncio.timeout(within_s):
                 while True:
-                    if self.taken() == expected:
+                    if self.accepted() == expected:
                         return
                     await asyncio.sleep(0.02)
         except TimeoutError:

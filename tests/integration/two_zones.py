@@ -28,7 +28,7 @@ class TwoZones(NamedTuple):
     b: ClusterProcess
     states: Path
 
-    def lives(self, zone: str) -> dict[str, tuple[str, int]]:
+    def incarnations(self, zone: str) -> dict[str, tuple[str, int]]:
         """Return the incarnation and process id of each actor and each essential Ray process."""
         cluster: Cluster | ClusterProcess = self.a if zone == "a" else self.b
         found = {

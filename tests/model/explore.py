@@ -195,7 +195,7 @@ def _move_message(world: World, verb: str, numbers: list[int]) -> bool:
             return False
         message = world.wire.pop(numbers[0])
         to = message.receiver
-        receiver = world.replica(to) if world.rules.for_this_life else world.newest(to[0])
+        receiver = world.replica(to) if world.rules.for_this_incarnation else world.newest(to[0])
         if verb == "drop" or receiver is None or receiver.asleep:
             return verb == "drop"
         world.receive(receiver, message)

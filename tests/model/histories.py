@@ -133,7 +133,9 @@ HISTORIES: Final[dict[str, History]] = {
         "restart 1", "send 0 1", _ALL, "leave 0", *[_ALL] * 9, "deliver 0", _ALL, scope=_PAIR
     ),
     "vector_last": _history("restart 1", "part 0 1", "drop 0", scope=_PAIR),
-    "for_this_life": _history("restart 1", "part 0 1", "restart 1", "deliver 0", scope=_PAIR),
+    "for_this_incarnation": _history(
+        "restart 1", "part 0 1", "restart 1", "deliver 0", scope=_PAIR
+    ),
 }
 
 _APART: Final = "round 3>1,1>2,2>1,3>2,1>3,2>3"

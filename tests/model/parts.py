@@ -94,11 +94,11 @@ class Rules:
     #: Only the last part advances the vector.
     vector_last: bool = True
     #: A message for another incarnation of the receiver is dropped.
-    for_this_life: bool = True
+    for_this_incarnation: bool = True
     #: Not a rule, but the variant of `count_rows`. If True, such an origin's last activity is taken
     #: from the sender of its first row, and it is resynced only past the horizon, like any other.
     #: If False, the activity is taken from the stamps of its rows, and it is resynced at once.
-    by_teller: bool = True
+    by_sender: bool = True
 
 
 @dataclass(slots=True)
@@ -112,7 +112,7 @@ class Replica:
     vector: Vector = field(default_factory=dict)
     #: {origin: the tick of its last activity}.
     active: Vector = field(default_factory=dict)
-    #: The same for origins with live rows and no component; see `Rules.by_teller`.
+    #: The same for origins with live rows and no component; see `Rules.by_sender`.
     bare: Vector = field(default_factory=dict)
     #: {gateway: the tick of its last beat at this replica}.
     attached: dict[Incarnation, int] = field(default_factory=dict)

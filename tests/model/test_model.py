@@ -11,9 +11,9 @@ from tests.model.histories import HISTORIES, LACKING, RESTORED
 from tests.model.parts import Rules, Spans
 
 ALL_RULES = Rules()
-RULES = [rule.name for rule in fields(Rules) if rule.name != "by_teller"]
+RULES = [rule.name for rule in fields(Rules) if rule.name != "by_sender"]
 #: The variant of `count_rows` that the real code does not use.
-BY_STAMPS = replace(ALL_RULES, by_teller=False)
+BY_STAMPS = replace(ALL_RULES, by_sender=False)
 
 #: Small scopes, searched exhaustively.
 SCOPES = {
@@ -66,7 +66,7 @@ def test_no_history_of_a_small_world_ends_badly(name: str) -> None:
 
 
 def test_no_history_ends_badly_if_rows_without_a_component_count_from_their_stamps() -> None:
-    """Checks the other variant (`Rules.by_teller`) in the scope where the two differ."""
+    """Checks the other variant (`Rules.by_sender`) in the scope where the two differ."""
     found = explore(SCOPES["a part from an unknown incarnation"], BY_STAMPS)
     _show("by stamps", found)
     assert found.violations == []
@@ -130,7 +130,7 @@ def test_a_tombstone_dropped_within_the_horizon_leaves_a_ghost() -> None:
 
 
 @pytest.mark.parametrize("name", RESTORED)
-def test_an_end_in_the_place_of_a_holder_that_lives_is_no_end(name: str) -> None:
+def test_a_tombstone_written_for_a_live_holder_is_not_final(name: str) -> None:
     """The row returns when the old incarnation is reachable, and may be relayed for a horizon.
 
     A stricter check, that the home backs the row at the moment it arrives, fails these histories.
@@ -140,7 +140,7 @@ def test_an_end_in_the_place_of_a_holder_that_lives_is_no_end(name: str) -> None
 
 
 @pytest.mark.parametrize("ago", [0, 3, 4, None])
-def test_what_has_ended_is_not_back_unless_its_home_stood_behind_it(ago: int | None) -> None:
+def test_an_ended_row_reappears_only_if_its_home_backed_it(ago: int | None) -> None:
     """The home must have backed it after the tombstone, and within the horizon of 3 ticks."""
     world = LARGE.begin(ALL_RULES)
     replica = world.replicas[1]
@@ -157,7 +157,7 @@ def test_what_has_ended_is_not_back_unless_its_home_stood_behind_it(ago: int | N
     assert world.broken == back
 
 
-def test_a_session_at_an_old_life_may_be_missing_where_only_its_false_end_was_heard() -> None:
+def test_a_replica_with_only_a_false_tombstone_may_miss_a_session() -> None:
     """This is a known limit while two incarnations of a worker run. It ends with the old one."""
     world = LACKING.scope.begin(ALL_RULES)
     for step in LACKING.steps:

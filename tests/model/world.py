@@ -95,7 +95,7 @@ class World:
             return False
         active = replica.active.get(origin, LONG_AGO)
         if self.rules.count_rows and origin not in replica.vector:
-            if self.rules.by_teller:
+            if self.rules.by_sender:
                 bare = replica.bare.get(origin)
                 if bare is None or self.now - bare < self.spans.horizon:
                     return False
@@ -209,7 +209,7 @@ class World:
 
     def _note_bare(self, receiver: Replica, sent: Vector) -> None:
         """Track origins with rows but no component, dated by the sender of the first row."""
-        if not (self.rules.count_rows and self.rules.by_teller):
+        if not (self.rules.count_rows and self.rules.by_sender):
             return
         stamps: dict[Incarnation, int] = {}
         for row in receiver.rows.values():
@@ -252,8 +252,8 @@ class World:
 
     def _is_unknown(self, receiver: Replica, origin: Incarnation) -> bool:
         """Return whether the stored rows of an origin are untrusted for lack of a component."""
-        by_teller = self.rules.count_rows and self.rules.by_teller
-        return origin not in receiver.vector and not by_teller
+        by_sender = self.rules.count_rows and self.rules.by_sender
+        return origin not in receiver.vector and not by_sender
 
     def _received_keys(self, receiver: Replica, message: Message) -> set[int]:
         """Return the keys with a stored version that arrived earlier in this transfer."""

@@ -12,7 +12,7 @@ _TRANSFER: Final = "presence_actors/core/replica/transfer.py"
 _REPLICA: Final = "presence_actors/core/replica/machine.py"
 _LAWS: Final = "tests/unit/crdt/test_counterexamples.py"
 _SCENARIOS: Final = "tests/simulation/test_scenarios.py"
-_USERS: Final = "tests/simulation/test_scenarios_of_people.py"
+_USERS: Final = "tests/simulation/test_scenarios_of_users.py"
 _KNOWN: Final = "tests/simulation/test_known_bugs.py"
 _RESUME: Final = "tests/simulation/test_resume_anywhere.py"
 _MACHINE: Final = "tests/unit/core/replica/test_machine.py"
@@ -257,8 +257,8 @@ MUTANTS: Final = (
     Mutant(
         "resume from the replica's vector instead of the client's cursor",
         "presence_actors/core/gateway/subscriptions.py",
-        "seen, keys = waiting.cursor, view",
-        "seen, keys = waiting.cursor and self._link(view).progress.vectors[PRESENCE], view",
+        "theirs, keys = pending.cursor, view",
+        "theirs, keys = pending.cursor and self._upstream(view).progress.vectors[PRESENCE], view",
         _RESUME,
         "misses_nothing",
     ),
@@ -289,15 +289,15 @@ MUTANTS: Final = (
     Mutant(
         "resume from before the horizon",
         "presence_actors/core/gateway/subscriptions.py",
-        "if is_stale(seen, ours",
-        "if False and is_stale(seen, ours",
+        "if is_stale(theirs, ours",
+        "if False and is_stale(theirs, ours",
         _RESUME,
         "misses_nothing",
     ),
     Mutant(
         "keep entries that a snapshot omits",
         "presence_actors/core/session/presence_state.py",
-        "for ref in [ref for ref in picture.entries if ref not in whole]:",
+        "for ref in [ref for ref in room.entries if ref not in snapshot]:",
         "for ref in list[str]():",
         _RESUME,
         "misses_nothing",

@@ -52,7 +52,7 @@ const orders = {
     socket.connect()
   },
   join({ topic, params: joinParams, id }) {
-    // A function, so that a rejoin sends the last tracked meta, as docs/phoenix.md recommends.
+    // A function, so that a rejoin sends the last tracked meta (docs/clients/phoenix.md).
     tracked.set(topic, joinParams)
     const channel = socket.channel(topic, () => tracked.get(topic))
     const presence = new Presence(channel)

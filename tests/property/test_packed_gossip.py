@@ -78,7 +78,7 @@ def published(changes: Changes | MergedBatch) -> tuple[int, list[tuple[Row, str]
     news = merge_result_of(changes, INTEREST)
     return news.count, [
         (row, loser)
-        for row, loser in zip(news.rows, news.losers, strict=True)
+        for row, loser in zip(news.rows, news.previous_holders, strict=True)
         if row.key[0] == LOBBY or loser == G0 or (row.live and row.holder == G0)
     ]
 
@@ -147,7 +147,7 @@ def receive(body: bytes, receiver: ShardStore) -> None:
                 continue
             held, vectors = receiver.presence.canonical_bytes(), receiver.vectors
             changes = receiver.merge(
-                message.map, message.delta, at(0), told=message.seen, stretch=message.stretch
+                message.map, message.delta, at(0), sender_seen=message.seen, stretch=message.stretch
             )
             if changes is None:
                 assert receiver.presence.canonical_bytes() == held

@@ -29,7 +29,7 @@ from tests.unit.core.builders import (
     W2,
     at,
     entry,
-    life,
+    incarnation,
     map_of,
     name,
     stamp,
@@ -37,7 +37,7 @@ from tests.unit.core.builders import (
 from tests.unit.core.replica.replica_stage import Said, Stage, gossip
 
 #: The origins in the vectors, including two incarnations of w2.
-ORIGINS = (W0, W1, W2, life("a/w2", 2))
+ORIGINS = (W0, W1, W2, incarnation("a/w2", 2))
 
 
 @st.composite
@@ -59,7 +59,7 @@ def rounds(
     """Return two rounds of gossip from a replica with one entry to a peer with vectors ``told``."""
     rounds = Gossip(W0, SHARD, Knobs(), at(0))
     rounds.note_peers([name(W1)], at(0))
-    peer = rounds.heed(W1, at(0), ready=True)
+    peer = rounds.note_message(W1, at(0), ready=True)
     assert peer is not None
     for flow, seen in zip(peer.transfers, told, strict=True):
         if seen is not None:
@@ -98,7 +98,7 @@ def test_one_promise_carries_the_same_as_two_deltas(
     """Covers greetings and promises, with withheld origins, during and between transfers."""
     said = rounds(told=told, withheld=withheld, silent=silent, idle=idle)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(module, "_in_one", lambda deltas: deltas)
+        patch.setattr(module, "_combine_promises", lambda deltas: deltas)
         apart = rounds(told=told, withheld=withheld, silent=silent, idle=idle)
     together = [
         delta
@@ -124,8 +124,8 @@ def test_one_promise_has_the_same_effect_as_two_deltas(data: st.DataObject) -> N
     seen = data.draw(st.tuples(vectors(), vectors()))
     promise = GossipPromise(
         shard=SHARD,
-        sender=data.draw(st.sampled_from([W1, life("a/w1", 2), W2])),
-        receiver=data.draw(st.sampled_from([None, W0, life("a/w0", 2)])),
+        sender=data.draw(st.sampled_from([W1, incarnation("a/w1", 2), W2])),
+        receiver=data.draw(st.sampled_from([None, W0, incarnation("a/w0", 2)])),
         # A real peer's clock is at or above every stamp of W0 that it has seen. A forged vector is
         # trusted, and would put W0's clock behind its own component.
         clock=max(clock, *(vector[Origin(W0)] for vector in seen)),

@@ -39,7 +39,7 @@ def test_every_lag_ends_and_clients_get_only_frames_they_support(
         for whole in pacing.take_recovered(at):
             assert whole not in behind
             shown.pop(whole, None)
-        for due in pacing.take_due_states(at):
+        for due in pacing.take_due_snapshots(at):
             assert due == _STOCK
             assert due not in behind
             assert at >= shown[due] + LAG_STATE_MS
@@ -51,7 +51,7 @@ def test_every_lag_ends_and_clients_get_only_frames_they_support(
             assert client == _NATIVE
             pacing.forget(client)
         elif action == "read":
-            found = pacing.note_caught_up(client, at, knows_counts=client == _NATIVE)
+            found = pacing.note_caught_up(client, at, supports_counts=client == _NATIVE)
             since = behind.pop(client, None)
             if found is not None:
                 assert since is not None

@@ -57,7 +57,7 @@ def _take(at: Line, data: str | bytes) -> None:
         frames_of(turn)
         for message in turn.messages:
             if isinstance(message, Broadcast) and not message.binary:
-                heard = at.dialog.hear_said(said(message.event, message.payload))
+                heard = at.dialog.on_broadcast(said(message.event, message.payload))
                 frames_of(heard)
             at.grant(message)
 

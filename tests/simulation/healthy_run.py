@@ -12,7 +12,7 @@ from presence_actors.sim.plan import AppServer
 from presence_actors.sim.run import Run
 from presence_actors.sim.scene import Scene
 from presence_actors.sim.swarm import Options, draw_plan
-from presence_actors.sim.traffic_meter import Meter
+from presence_actors.sim.traffic_meter import TrafficMeter
 
 __all__ = ["CALM", "healthy_run", "pass_time", "reported", "room_member", "run_checker"]
 
@@ -25,7 +25,7 @@ def healthy_run(*, app: AppServer | None = None) -> Run:
     run = Run(msgspec.structs.replace(draw_plan(2, CALM), app=app))
     run.app.begin()
     run.workload.begin()
-    run.world.network.meter = Meter(frozenset(run.plan.core))
+    run.world.network.meter = TrafficMeter(frozenset(run.plan.core))
     for _ in range(40):
         run.world.run(_STEP_MS)
         run.scene.observe()

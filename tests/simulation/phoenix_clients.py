@@ -65,7 +65,7 @@ class GuestWorld(World):
                 for connection in connections:
                     guest = self.guests.get(connection)
                     if guest is not None:
-                        guest.converse(guest.dialog.hear(message))
+                        guest.converse(guest.dialog.on_message(message))
             case CloseClient(connection=connection) if connection in self.guests:
                 self.guests[connection].closed.append(effect.code)
                 self.guests[connection].lost(come_back=True)

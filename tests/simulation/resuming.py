@@ -262,7 +262,7 @@ class Trials:
             watcher.client.thaw()
 
     def _tamper(self, watcher: Watcher) -> None:
-        states = watcher.client.machine._presence._pictures
+        states = watcher.client.machine._presence._rooms
         kind = self.random.choice(["older", "oldest", *UNUSABLE])
         self.kinds[kind] += 1
         self._log(f"{watcher.client.name} returns with a cursor: {kind}")

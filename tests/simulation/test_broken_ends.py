@@ -51,7 +51,7 @@ def watched(run: Run, device: Device) -> StatusFrame:
     return watcher.client.machine.statuses[device.persona.user]
 
 
-def test_a_field_that_a_gateway_shows_otherwise_than_replicas_hold_it(
+def test_i4_reports_a_status_field_that_differs_from_the_replicas(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The status itself is correct, so only a comparison of all fields detects this."""
@@ -68,7 +68,7 @@ def test_a_field_that_a_gateway_shows_otherwise_than_replicas_hold_it(
     assert all(f"user='{device.persona.user}'" in what and " holds " in what for what in wrong)
 
 
-def test_a_time_at_which_nobody_saw_them(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_i8_reports_a_wrong_last_seen(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """Replicas record a time 20 s before the user left."""
     original = user_records.records_of_last_seen
 

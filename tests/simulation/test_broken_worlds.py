@@ -136,7 +136,7 @@ def test_i4_reports_an_intent_that_was_acknowledged_and_lost(
     assert all(f"{user} chose nothing at " in what and "'away'" in what for what in wrong)
 
 
-def test_i5_speaks_of_a_session_that_is_back_after_a_goodbye(run: Run) -> None:
+def test_i5_reports_a_session_that_is_back_after_a_goodbye(run: Run) -> None:
     """One replica stores the tombstone and then revives the session."""
     device = room_member(run)
     name, replica = next(
@@ -234,13 +234,13 @@ def test_i7_reports_leaves_of_present_users(run: Run, monkeypatch: pytest.Monkey
 
     Neither is a device's early arrival, or an earlier downtime.
     """
-    original = AttachedGateways.take_given_up
+    original = AttachedGateways.take_timed_out
 
     def hasty(attached: AttachedGateways, now: Now, **others: Any) -> list[NodeId]:
         return [*original(attached, now, **others), *(one.gateway for one in attached)]
 
     assert pass_time(run, 10_000) == []
-    monkeypatch.setattr(AttachedGateways, "take_given_up", hasty)
+    monkeypatch.setattr(AttachedGateways, "take_timed_out", hasty)
     messages = pass_time(run, 2_000)
     assert reported(messages, "I7", "(gateway_lost), but it has been up since ")
 
@@ -378,7 +378,7 @@ def test_a_violation_names_the_invariant_the_time_and_the_error(run: Run) -> Non
     assert run.history.lines[-1].endswith("* I6 at 1500 ms: one thing\n    another")
 
 
-def test_i4_lets_a_choice_yield_to_one_to_be_invisible_that_it_did_not_know(run: Run) -> None:
+def test_i4_allows_an_invisible_intent_to_win_over_a_concurrent_one(run: Run) -> None:
     """Of two intents on opposite sides of a partition, the invisible one wins even if older."""
     device = room_member(run)
     choose(run, device, "invisible")

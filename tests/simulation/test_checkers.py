@@ -24,7 +24,7 @@ from presence_actors.sim.plan import is_gateway, is_worker
 from presence_actors.sim.run import Run
 from presence_actors.sim.scene import Scene
 from presence_actors.sim.swarm import Options, draw_plan
-from presence_actors.sim.traffic_meter import Meter
+from presence_actors.sim.traffic_meter import TrafficMeter
 
 pytestmark = pytest.mark.simulation
 
@@ -36,7 +36,7 @@ def run() -> Run:
     """Return a healthy run after its warm-up."""
     run = Run(draw_plan(2, CALM))
     run.workload.begin()
-    run.world.network.meter = Meter(frozenset(run.plan.core))
+    run.world.network.meter = TrafficMeter(frozenset(run.plan.core))
     for _ in range(40):
         run.world.run(500)
         run.scene.observe()
@@ -62,7 +62,7 @@ def calm_since_the_beginning(run: Run) -> None:
 # Events.
 
 
-def test_i6_lets_an_older_change_pass_that_is_said_to_be_in_doubt(
+def test_i6_allows_an_older_change_marked_unreachable(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without the mark it is a violation, unless a zombie worker is running."""
@@ -183,12 +183,12 @@ def test_i17_reports_repairs_that_send_everything(monkeypatch: pytest.MonkeyPatc
     assert "were needed" in violation.what[0]
 
 
-def test_i17_counts_what_lapsed_as_needed(run: Run) -> None:
+def test_i17_counts_rows_of_lapsed_origins_as_needed(run: Run) -> None:
     """Beyond the horizon, all rows of an origin must be sent again."""
-    meter = Meter(frozenset(run.plan.core))
+    meter = TrafficMeter(frozenset(run.plan.core))
     sent: list[tuple[Instant, NodeName, NodeName, list[PeerMessage]]] = []
 
-    class Recorder(Meter):
+    class Recorder(TrafficMeter):
         def note(
             self, now: Instant, sender: NodeName, to: NodeName, messages: list[PeerMessage]
         ) -> None:
@@ -213,14 +213,14 @@ def test_i17_counts_what_lapsed_as_needed(run: Run) -> None:
     assert meter.sent_bytes[group] == 2 * meter.needed_bytes[group] > 0
 
 
-def test_i17_counts_what_no_vector_tells_of_as_needed(run: Run) -> None:
+def test_i17_counts_uncovered_rows_as_needed(run: Run) -> None:
     """A gateway forwarded the row, so peers cannot know that the replica has it."""
     name, replica = next(iter(run.scene.replicas()))
     row = next(iter(replica.maps()[PRESENCE].live_rows()))
     forwarded = row._replace(origin=Origin("a/w9/01"), stamp=Stamp(row.stamp + 1))
     replica._store.merge_forwarded(PRESENCE, Rows.of([forwarded]), run.world.now_at(name))
     assert replica.maps()[PRESENCE].get(row.key) == forwarded
-    meter = Meter(frozenset(run.plan.core))
+    meter = TrafficMeter(frozenset(run.plan.core))
     meter.note_stored(run.scene.replicas())
     covered = meter.covered[(replica.node, int(replica.shard), PRESENCE)]
     assert covered
@@ -283,7 +283,7 @@ def test_i1_i2_i9_report_a_row_that_one_replica_has_lost(
     assert any("have equal vectors" in what for what in wrong)
 
 
-def test_i2_leaves_what_was_written_a_moment_ago_on_its_way(run: Run) -> None:
+def test_i2_ignores_writes_in_flight(run: Run) -> None:
     """An idle device can become away at any time, including the last moment of a run."""
     workers = list(filter(is_worker, run.plan.hosts))
     run.world.cut(workers, workers)
@@ -296,7 +296,7 @@ def test_i2_leaves_what_was_written_a_moment_ago_on_its_way(run: Run) -> None:
     assert any("differ" in what for what in end_checks.i2_the_core_agrees(run.scene))
 
 
-def test_i16_lets_those_wait_whose_gateway_is_cut_off_for_good(run: Run) -> None:
+def test_i16_exempts_devices_at_a_permanently_partitioned_gateway(run: Run) -> None:
     """The core must answer requests from all gateways except permanently partitioned ones."""
     device = room_member(run)
     gateway = run.scene.gateway_of(device)

@@ -165,7 +165,7 @@ def test_a_missing_webhook_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("sender_alive", [False, True])
 @pytest.mark.parametrize("later", [0, 1])
-def test_webhooks_that_nobody_can_know_of_are_taken_back_by_nobody(
+def test_a_webhook_with_a_lost_record_need_not_be_corrected(
     *, sender_alive: bool, later: int
 ) -> None:
     """For example, an isolated zombie sent a notification and died with the only record."""

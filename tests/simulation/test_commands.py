@@ -14,7 +14,7 @@ from presence_actors.core.effects import CommandResult, SessionEnded
 from presence_actors.core.events import ActRequested
 from presence_actors.core.ids import Namespace, RequestId, UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.limits import CARRIED_LEASE_MS_MIN
+from presence_actors.core.limits import HTTP_LEASE_MS_MIN
 from presence_actors.core.values import Meta
 from presence_actors.core.vocabulary import Bye, ErrorCode, Intent, UserStatus
 from presence_actors.sim.world import Client, World
@@ -37,7 +37,7 @@ from tests.simulation.steering import (
 
 ALICE = UserId("alice")
 DOOR = http_session_id("door")
-LEASE_MS = CARRIED_LEASE_MS_MIN
+LEASE_MS = HTTP_LEASE_MS_MIN
 
 
 _requests = count(1_000_000)
@@ -98,7 +98,7 @@ def test_a_kick_reaches_every_session_of_the_user_behind_whatever_gateway() -> N
     assert agree(world)
 
 
-def test_a_kick_waits_behind_a_cut_and_spares_whoever_came_later() -> None:
+def test_a_kick_crosses_a_healed_partition_and_spares_later_sessions() -> None:
     """The kick is acknowledged on its own side, and the remote holder applies it after the heal.
 
     ```
@@ -351,7 +351,7 @@ def test_a_device_says_goodbye_at_another_gateway_than_it_posted_to() -> None:
     assert agree(world)
 
 
-def test_a_device_that_posts_survives_its_gateway_unseen() -> None:
+def test_an_http_session_survives_its_gateway_without_an_event() -> None:
     """The device posts to another gateway within `grace_gateway_ms`."""
     world = small_world()
     watcher = watch(world, [1], users=["alice"])

@@ -7,7 +7,7 @@ import pytest
 from presence_actors.config import Knobs
 from presence_actors.core.effects import InterruptionHappened
 from presence_actors.core.events import DrainRequested
-from presence_actors.core.limits import RETURNS_PER_SECOND
+from presence_actors.core.limits import RECONNECTS_PER_SECOND
 from presence_actors.core.vocabulary import Set
 from tests.simulation.steering import ROOM, G, in_room, joins, leaves, small_world, watch
 
@@ -26,7 +26,7 @@ def test_clients_of_a_stopping_gateway_reconnect_in_their_slots_without_an_event
     watcher (nothing) ------------------>
     ```
     """
-    count = RETURNS_PER_SECOND * 3 // 4
+    count = RECONNECTS_PER_SECOND * 3 // 4
     world = small_world(seed=11, knobs=Knobs())
     clients = [world.client(f"user{number:03}", gateways=[0, 1]) for number in range(count)]
     for client in clients:
@@ -48,7 +48,7 @@ def test_clients_of_a_stopping_gateway_reconnect_in_their_slots_without_an_event
     ]
     assert len(waits) == count
     for index, wait_ms in enumerate(waits):
-        slot_ms = index * 1_000 // RETURNS_PER_SECOND
+        slot_ms = index * 1_000 // RECONNECTS_PER_SECOND
         assert slot_ms - 50 <= wait_ms <= slot_ms + _QUICK_MS + 50
     world.run(Knobs().grace_gateway_ms)
     assert len(in_room(watcher)) == count

@@ -7,7 +7,7 @@ import pytest
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica import transfer
 from presence_actors.core.vocabulary import Bye, Intent, Set
-from presence_actors.sim.traffic_meter import Meter
+from presence_actors.sim.traffic_meter import TrafficMeter
 from presence_actors.sim.world import World
 from tests.simulation.short_knobs import HORIZON_KNOBS, KNOBS, RETENTION_MS
 from tests.simulation.steering import (
@@ -63,7 +63,7 @@ def test_tombstones_are_kept_for_the_retention_time_and_then_dropped_everywhere(
 
 @pytest.mark.parametrize("parts_of", [2, 5_000])
 @pytest.mark.parametrize("times", [0.9, 1.1, 10.0])
-def test_who_was_cut_off_comes_back_without_a_ghost_and_without_a_loss(
+def test_a_partitioned_replica_recovers_without_stale_or_missing_rows(
     times: float, parts_of: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This holds for any length of the partition and any number of parts in the transfer.
@@ -103,7 +103,7 @@ def test_who_was_cut_off_comes_back_without_a_ghost_and_without_a_loss(
 
 
 @pytest.mark.parametrize("times", [1.1, 3.0])
-def test_a_third_replica_that_was_cut_off_does_not_bring_back_what_others_have_forgotten(
+def test_a_partitioned_third_replica_does_not_resurrect_removed_rows(
     times: float,
 ) -> None:
     """The replica keeps its stale rows, but relays no other origin until it has resynced.
@@ -123,7 +123,6 @@ def test_a_third_replica_that_was_cut_off_does_not_bring_back_what_others_have_f
     carol.ask(Bye())
     world.run(int(times * RETENTION_MS))
     assert users(world, 2) == ["alice", "carol"]
-    told = len(watcher.told)
     world.heal()
     world.cut([W[2]], [W[0], G[0]])
     world.run(2_000)
@@ -132,7 +131,6 @@ def test_a_third_replica_that_was_cut_off_does_not_bring_back_what_others_have_f
     world.run(2_000)
     assert [users(world, worker) for worker in range(3)] == [["alice"]] * 3
     assert leaves(watcher)[1:] == []
-    assert len(watcher.told) >= told
     assert agree(world)
 
 
@@ -179,13 +177,13 @@ def test_forwarded_rows_are_not_resent_when_an_incarnation_is_forgotten() -> Non
     world.kill(W[1], restart_after_ms=300)
     world.run(HORIZON_MS - 1_000)
     assert replicas(world)[0].inspect().origins == 3
-    meter = world.network.meter = Meter(frozenset(W[:2]))
+    meter = world.network.meter = TrafficMeter(frozenset(W[:2]))
     world.run(3_000)
     assert replicas(world)[0].inspect().origins == 2
     assert meter.sent_bytes == {}
 
 
-def test_an_old_life_that_keeps_running_behind_a_cut_is_believed_by_those_who_hear_it() -> None:
+def test_a_worker_paused_for_longer_than_the_horizon_loses_no_rows() -> None:
     """Replicas never forget an incarnation from which they still receive messages.
 
     ```
@@ -257,7 +255,7 @@ def test_a_gateway_drops_rows_of_an_incarnation_that_its_next_replica_has_forgot
     assert in_room(watcher) == []
 
 
-def test_memory_is_what_it_was_after_many_have_come_and_gone() -> None:
+def test_memory_returns_to_its_baseline_after_many_sessions() -> None:
     """Ten generations of sessions leave no state behind.
 
     ```

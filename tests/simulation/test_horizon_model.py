@@ -83,7 +83,7 @@ AWAY: list[int] = [
 
 @pytest.mark.parametrize("acked", [False, True])
 @pytest.mark.parametrize("away_ms", AWAY)
-def test_rows_of_somebody_who_was_never_heard_are_replaced_with_the_others(
+def test_rows_of_an_origin_never_heard_from_are_replaced_with_the_others(
     away_ms: int, acked: bool
 ) -> None:
     """Rule `count_rows`: w1 stores rows of the first part's origin, but no vector component.
@@ -109,9 +109,7 @@ def test_rows_of_somebody_who_was_never_heard_are_replaced_with_the_others(
 
 @pytest.mark.parametrize("acked", [False, True])
 @pytest.mark.parametrize("away_ms", AWAY)
-def test_what_came_in_a_transfer_that_broke_off_is_replaced_as_well(
-    away_ms: int, acked: bool
-) -> None:
+def test_rows_of_an_interrupted_transfer_are_replaced_too(away_ms: int, acked: bool) -> None:
     """Rule `by_transfer`: the next transfer spares only the rows of its own parts.
 
     ```
@@ -136,7 +134,7 @@ def test_what_came_in_a_transfer_that_broke_off_is_replaced_as_well(
     assert agree(world)
 
 
-def test_who_left_while_a_replica_was_lost_is_not_seen_again_when_it_is_back() -> None:
+def test_a_returning_replica_does_not_resurrect_a_user_that_left() -> None:
     """Rule `move_ends`: a row that the isolated replica stamped with a fast clock does not win.
 
     ```

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.simulation
 
 
 @pytest.mark.parametrize("back_ms", [4, KNOBS.gateway_tick_ms - 1, 5_000])
-def test_a_clock_that_is_set_back_does_not_leave_anybody_hidden(back_ms: int) -> None:
+def test_a_clock_that_is_set_back_leaves_no_user_invisible(back_ms: int) -> None:
     """The timer fires before the expiry time, so the gateway sets it again.
 
     ```
@@ -41,7 +41,7 @@ def test_a_clock_that_is_set_back_does_not_leave_anybody_hidden(back_ms: int) ->
 
 
 @pytest.mark.parametrize("ahead_ms", [-60_000, 60_000])
-def test_a_clock_that_was_wrong_when_a_choice_ended_leaves_nobody_hidden_nor_seen(
+def test_intent_expiry_is_evaluated_again_when_a_wrong_clock_is_corrected(
     ahead_ms: int,
 ) -> None:
     """The user is neither invisible for too long nor visible too early.

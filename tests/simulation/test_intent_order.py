@@ -29,7 +29,7 @@ from tests.simulation.steering import (
 pytestmark = pytest.mark.simulation
 
 
-def test_a_choice_that_reaches_a_replica_late_does_not_beat_those_made_since() -> None:
+def test_an_intent_that_reaches_a_replica_late_does_not_supersede_newer_ones() -> None:
     """The gateway has given up on that replica and written the intent through another one.
 
     ```
@@ -54,7 +54,7 @@ def test_a_choice_that_reaches_a_replica_late_does_not_beat_those_made_since() -
     assert {stored_intent(replica) for replica in replicas(world)} == {""}
 
 
-def test_a_choice_that_a_gateway_reads_late_does_not_beat_those_made_since() -> None:
+def test_an_intent_that_a_gateway_reads_late_does_not_supersede_newer_ones() -> None:
     """The gateway stalls, and its client moves to another gateway meanwhile.
 
     ```

@@ -29,14 +29,14 @@ _B_TO_D: Final = KeyRange(start="b", end="d")
 def _frames_to(world: World, reader: Client) -> list[str]:
     """Return a list that collects all further frames sent to the reader."""
     frames: list[str] = []
-    tell = world._tell
+    tell = world._deliver_frame
 
     def overheard(client: Client, attempt: int, frame: str, message: ServerMessage) -> None:
         if client is reader:
             frames.append(frame)
         tell(client, attempt, frame, message)
 
-    world._tell = overheard  # type: ignore[method-assign]
+    world._deliver_frame = overheard  # type: ignore[method-assign]
     return frames
 
 

@@ -41,7 +41,7 @@ from presence_actors.core.vocabulary import (
 from presence_actors.sim.nemesis import Nemesis
 from presence_actors.sim.network import Clog
 from presence_actors.sim.plan import Fault, FaultKind
-from presence_actors.sim.traffic_meter import Meter
+from presence_actors.sim.traffic_meter import TrafficMeter
 from presence_actors.sim.world import World
 from tests.simulation.short_knobs import ALL_OVER_MS, HORIZON_KNOBS, KNOBS, RETENTION_MS
 from tests.simulation.steering import (
@@ -70,7 +70,7 @@ PART: int = 6
 
 @pytest.mark.parametrize("left", [PART - 1, PART, PART + 1])
 @pytest.mark.parametrize("right", [PART - 1, PART, PART + 1])
-def test_two_full_replicas_that_meet_first_end_with_all_of_both(
+def test_two_replicas_exchange_all_rows_at_first_contact(
     left: int, right: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each replica's row count is just below, at, or just above the size of one part (P1).
@@ -100,7 +100,7 @@ def test_two_full_replicas_that_meet_first_end_with_all_of_both(
     assert agree(world)
 
 
-def test_each_coming_and_going_passes_a_triangle_with_one_cut_edge() -> None:
+def test_every_join_and_leave_crosses_a_triangle_with_one_broken_link() -> None:
     """Each change at one end of the broken link appears at the other, step by step (P2).
 
     ```
@@ -128,7 +128,7 @@ def test_each_coming_and_going_passes_a_triangle_with_one_cut_edge() -> None:
     assert agree(world)
 
 
-def test_who_was_at_servers_that_never_come_back_leaves_once() -> None:
+def test_a_user_of_dead_servers_leaves_once() -> None:
     """A gateway and its worker die together. Restarting the worker alone ends the entry (P8).
 
     ```
@@ -183,7 +183,7 @@ def test_an_expiry_on_one_side_loses_against_a_return_on_the_other() -> None:
 
 
 @pytest.mark.parametrize("goes", ["first", "after the row"])
-def test_rows_in_flight_through_a_third_while_their_zone_is_given_up_do_not_stay(goes: str) -> None:
+def test_rows_in_flight_from_a_retired_zone_do_not_stay(goes: str) -> None:
     """The last row of a retired replica arrives late through a third one, and must end too (P4).
 
     ```
@@ -255,7 +255,7 @@ _DOUBLED: Final = (Attach, Beat, Segment, GossipDelta, GossipPromise, GossipAck,
 @pytest.mark.parametrize(
     "kind", [*_DOUBLED, None], ids=lambda kind: getattr(kind, "__name__", "all")
 )
-def test_each_message_twice_does_what_it_does_once(kind: type[PeerMessage] | None) -> None:
+def test_duplicated_messages_have_no_further_effect(kind: type[PeerMessage] | None) -> None:
     """An immediate or late duplicate ends no entry twice and crashes no process (P6).
 
     ```
@@ -266,7 +266,7 @@ def test_each_message_twice_does_what_it_does_once(kind: type[PeerMessage] | Non
     world = small_world()
     place(world, {0: 0, 1: 1})
 
-    class Twice(Meter):
+    class Twice(TrafficMeter):
         def note(
             self, now: Instant, sender: NodeName, to: NodeName, messages: list[PeerMessage]
         ) -> None:
@@ -300,7 +300,7 @@ def test_each_message_twice_does_what_it_does_once(kind: type[PeerMessage] | Non
 
 
 @pytest.mark.parametrize("forgotten", [False, True], ids=["kept", "forgotten"])
-def test_a_removal_that_comes_late_does_not_hit_what_was_made_anew(*, forgotten: bool) -> None:
+def test_a_late_tombstone_does_not_remove_a_newer_entry(*, forgotten: bool) -> None:
     """A copy of the tombstone arrives after a rejoin, with the original kept or dropped (P9).
 
     ```
@@ -313,7 +313,7 @@ def test_a_removal_that_comes_late_does_not_hit_what_was_made_anew(*, forgotten:
     alice = arrive(world, "alice", [0])
     held: list[PeerMessage] = []
 
-    class Copies(Meter):
+    class Copies(TrafficMeter):
         def note(
             self, now: Instant, sender: NodeName, to: NodeName, messages: list[PeerMessage]
         ) -> None:
@@ -336,7 +336,7 @@ def test_a_removal_that_comes_late_does_not_hit_what_was_made_anew(*, forgotten:
     assert agree(world)
 
 
-def test_two_lives_that_write_at_once_never_write_under_one_name() -> None:
+def test_concurrent_incarnations_never_share_an_origin_and_stamp() -> None:
     """An old incarnation keeps running beside the new one, and both write (P9).
 
     ```

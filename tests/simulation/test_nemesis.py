@@ -13,7 +13,7 @@ from presence_actors.sim.bad_frames import malicious_frames
 from presence_actors.sim.nemesis import Injected, Nemesis
 from presence_actors.sim.plan import Fault, FaultKind
 from presence_actors.sim.topologies import cut_pairs
-from presence_actors.sim.traffic_meter import Meter
+from presence_actors.sim.traffic_meter import TrafficMeter
 from presence_actors.sim.world import World
 from presence_actors.wire.native import decode_client
 from presence_actors.wire.refusals import FrameRefused
@@ -79,7 +79,7 @@ def test_a_staged_partition_starts_complete_and_heals_fully() -> None:
     assert nemesis.injected[0].took_effect
 
 
-def test_what_was_cut_and_healed_in_steps_agrees_and_nobody_went() -> None:
+def test_a_staged_heal_converges_without_leaves() -> None:
     """While only some links are healed, replicas receive different changes."""
     world = small_world(workers=3, gateways=3)
     watchers = [watch(world, [index], name=f"watcher{index}") for index in range(3)]
@@ -95,7 +95,7 @@ def test_what_was_cut_and_healed_in_steps_agrees_and_nobody_went() -> None:
     assert agree(world)
 
 
-def test_a_client_that_sends_garbage_harms_nobody_else() -> None:
+def test_a_client_that_sends_garbage_harms_no_other_client() -> None:
     """The client sends malformed frames, forbidden requests and cursors from the future.
 
     ```
@@ -143,7 +143,7 @@ def test_some_malicious_frames_are_well_formed_and_some_are_not() -> None:
     assert min(good, bad, cursors) > 0
 
 
-def test_a_rolling_restart_takes_gateways_in_and_nobody_is_seen_to_go() -> None:
+def test_a_rolling_restart_of_workers_and_gateways_causes_no_leaves() -> None:
     """Each process is up again before the next goes down."""
     world = small_world(workers=3, gateways=2)
     watcher = watch(world, [0, 1], users=["alice"])
@@ -161,7 +161,7 @@ def test_a_rolling_restart_takes_gateways_in_and_nobody_is_seen_to_go() -> None:
     assert agree(world)
 
 
-def test_a_stamp_from_the_future_is_not_kept_for_who_stands_still_until_it_is_true() -> None:
+def test_a_poisoned_delta_is_not_queued_for_a_paused_worker() -> None:
     """After the pause the stamp would be valid, and the forged vector would be accepted."""
     world = small_world()
     ahead_ms = world.config.knobs.drift_ms_max + 300
@@ -178,13 +178,13 @@ def test_a_stamp_from_the_future_is_not_kept_for_who_stands_still_until_it_is_tr
     assert not live_rows(world, 1, "room:a")
 
 
-def test_a_stamp_from_the_future_is_the_only_lie_of_its_delta() -> None:
+def test_a_poisoned_delta_is_accurate_apart_from_its_stamp() -> None:
     """An empty `seen` vector would make the receiver resend all rows."""
     world = small_world()
     for number in range(10):
         arrive(world, f"user{number}", [0])
     world.run(1_000)
-    meter = world.network.meter = Meter(frozenset(W))
+    meter = world.network.meter = TrafficMeter(frozenset(W))
     injected = inject(
         world, Fault(kind=FaultKind.POISON, at_ms=200, span_ms=1, pairs=[(W[0], W[1])], amount=-1)
     )
@@ -193,7 +193,7 @@ def test_a_stamp_from_the_future_is_the_only_lie_of_its_delta() -> None:
     assert not meter.sent_bytes
 
 
-def test_of_one_worker_one_old_life_runs_on_at_most() -> None:
+def test_a_worker_has_at_most_one_zombie() -> None:
     """Otherwise the older zombie would never end, and peers would resend to it forever."""
     world = small_world(workers=3, gateways=1)
     first = world.processes[W[0]]

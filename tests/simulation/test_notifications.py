@@ -14,7 +14,7 @@ from presence_actors.core.effects import Notify, WorkerEffect
 from presence_actors.core.events import GatewayEvent, NoticeAnswered, WorkerEvent
 from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import Instant
-from presence_actors.core.limits import NOTICE_ANSWER_MS_MAX, NOTICE_RETRY_MS_MAX
+from presence_actors.core.limits import NOTIFICATION_ANSWER_MS_MAX, NOTIFICATION_RETRY_MS_MAX
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.vocabulary import Bye, Intent
 from presence_actors.sim.process import Process
@@ -44,7 +44,7 @@ class Receiver:
         return [(notify.user, notify.status) for notify in once.values()]
 
     def statuses(self) -> dict[str, str]:
-        """Return each user's status, computed by the recipe in docs/app-servers.md."""
+        """Return each user's status, computed by the recipe in docs/http-api.md."""
         return {user: status for user, (_, status) in self._followed()[0].items()}
 
     def pushes(self) -> list[tuple[str, str]]:
@@ -170,7 +170,7 @@ def test_a_brief_visit_causes_no_notification() -> None:
     assert world.receiver.accepted == []
 
 
-def test_the_next_replica_speaks_when_the_speaker_dies() -> None:
+def test_the_next_replica_takes_over_when_the_sender_dies() -> None:
     """The successor sends the outstanding notifications and repeats none of the delivered ones.
 
     ```
@@ -191,7 +191,7 @@ def test_the_next_replica_speaks_when_the_speaker_dies() -> None:
     assert [name for name, _ in world.receiver.accepted] == [W[0], W[1], W[1]]
 
 
-def test_what_the_dead_speaker_may_have_said_is_put_right() -> None:
+def test_an_unconfirmed_notification_of_a_dead_sender_is_corrected() -> None:
     """The sender reports alice online and dies before it can record the delivery. She leaves.
 
     ```
@@ -230,7 +230,7 @@ def test_a_stalled_sender_and_its_successor_use_one_id_for_one_change() -> None:
     assert world.run_until(lambda: len(world.receiver.accepted) > 1, 20_000)
     world.resume(W[0])
     world.receiver.is_mute = False
-    world.run(NOTICE_ANSWER_MS_MAX + 2_000)
+    world.run(NOTIFICATION_ANSWER_MS_MAX + 2_000)
     assert {name for name, _ in world.receiver.accepted} == {W[0], W[1]}
     assert len({notify.id for _, notify in world.receiver.accepted}) == 1
     assert world.receiver.pushes() == [("alice", "online")]
@@ -315,7 +315,7 @@ def test_all_zones_send_the_same_notification_under_the_same_id() -> None:
     assert world.receiver.distinct() == [("bob", "online")]
 
 
-def test_what_an_app_server_missed_it_is_told_in_the_end() -> None:
+def test_an_app_server_catches_up_after_an_outage() -> None:
     """The app server receives the current statuses, not every change that it missed."""
     world = WebhookWorld()
     world.receiver.is_up = False
@@ -368,6 +368,6 @@ def test_a_former_sender_records_notifications_that_may_have_been_delivered() ->
     def is_corrected() -> bool:
         return world.receiver.statuses() == {"alice": "offline"}
 
-    assert world.run_until(is_corrected, NOTICE_ANSWER_MS_MAX + NOTICE_RETRY_MS_MAX)
+    assert world.run_until(is_corrected, NOTIFICATION_ANSWER_MS_MAX + NOTIFICATION_RETRY_MS_MAX)
     world.run(1_000)
     assert agree(world)

@@ -34,7 +34,7 @@ def short(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, "TOPICS_PER_SEGMENT_MAX", 2)
 
 
-def test_a_crowd_outlives_its_worker_and_nobody_looks_gone() -> None:
+def test_a_crowd_outlives_its_worker_without_false_leaves() -> None:
     """A gateway with many users loses the worker that it is attached to.
 
     ```

@@ -195,18 +195,18 @@ def test_resubscribing_between_the_parts_of_a_snapshot_keeps_the_connection(
         arrive(world, name, [1])
     watcher = world.client("watcher", gateways=[0, 1])
     world.run(300)
-    original = World._tell
+    original = World._deliver_frame
 
     def between(
         world: World, client: Client, attempt: int, frame: str, message: ServerMessage
     ) -> None:
         original(world, client, attempt, frame, message)
         if client is watcher and isinstance(message, Snap):
-            monkeypatch.setattr(World, "_tell", original)
+            monkeypatch.setattr(World, "_deliver_frame", original)
             watcher.ask(Unsub(topics=[ROOM]))
             watcher.ask(Sub(topics=[ROOM]))
 
-    monkeypatch.setattr(World, "_tell", between)
+    monkeypatch.setattr(World, "_deliver_frame", between)
     watcher.ask(Sub(topics=[ROOM]))
     world.run(3_000)
     assert not any(isinstance(event, InterruptionHappened) for _, event in watcher.told)

@@ -78,7 +78,7 @@ def test_a_cursor_from_an_unknown_zone_is_answered_by_a_snapshot() -> None:
     world.run(400)
     assert in_room(reader) == ["bob"]
     world.tear(reader, noticed_after_ms=0)
-    state = reader.machine._presence._pictures[ROOM]
+    state = reader.machine._presence._rooms[ROOM]
     assert state.cursor is not None
     state.cursor = resuming.renamed(state.cursor, zone="b")
     bob.ask(Intent(status="invisible"))
@@ -103,14 +103,14 @@ def test_a_resume_reveals_nothing_about_an_invisible_user() -> None:
     eve.ask(Set(topic=ROOM, meta={"n": 1}))
     world.run(400)
     frames: list[str] = []
-    tell = world._tell
+    tell = world._deliver_frame
 
     def overheard(client: Client, attempt: int, frame: str, message: ServerMessage) -> None:
         if client is reader:
             frames.append(frame)
         tell(client, attempt, frame, message)
 
-    world._tell = overheard  # type: ignore[method-assign]
+    world._deliver_frame = overheard  # type: ignore[method-assign]
     for step in (Patch(topic=ROOM, meta={"n": 2}), Unset(topic=ROOM), Set(topic=ROOM, meta={})):
         world.drop(reader)
         eve.ask(step)

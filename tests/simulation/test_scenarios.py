@@ -131,7 +131,7 @@ def test_a_clock_far_behind_does_not_keep_its_gateways_waiting() -> None:
 
 
 @pytest.mark.parametrize("deaf", [0, 1])
-def test_a_link_that_carries_one_way_only_makes_nobody_offline(deaf: int) -> None:
+def test_a_one_way_link_turns_no_user_offline(deaf: int) -> None:
     """A side that receives nothing reports `unreachable`, and both sides agree after the heal.
 
     ```
@@ -159,7 +159,7 @@ def test_a_link_that_carries_one_way_only_makes_nobody_offline(deaf: int) -> Non
     assert agree(world)
 
 
-def test_news_come_by_a_third_replica_when_two_cannot_hear_each_other() -> None:
+def test_a_third_replica_relays_changes_between_two_partitioned_ones() -> None:
     """In a triangle with one broken link, joins and leaves reach every replica (P2).
 
     ```
@@ -180,7 +180,7 @@ def test_news_come_by_a_third_replica_when_two_cannot_hear_each_other() -> None:
     assert leaves(watcher) == [("alice", "left")]
 
 
-def test_silence_is_told_even_if_nobody_known_was_there() -> None:
+def test_the_silence_of_a_replica_without_known_users_is_reported() -> None:
     """A partitioned replica may have accepted new users, so the view is partial.
 
     ```
@@ -221,7 +221,7 @@ def test_any_loss_repetition_and_reordering_still_ends_in_agreement() -> None:
 # ------------------------------------------------------------------------- what a watcher can see
 
 
-def test_an_end_is_written_even_where_the_entry_is_not_known() -> None:
+def test_a_tombstone_is_written_even_at_a_replica_that_lacks_the_entry() -> None:
     """A worker dies before it gossips an entry. The later tombstone still reaches all watchers.
 
     ```
@@ -247,7 +247,7 @@ def test_an_end_is_written_even_where_the_entry_is_not_known() -> None:
     assert agree(world)
 
 
-def test_who_hops_across_a_cut_hears_the_end_of_what_was_seen_on_the_other_side() -> None:
+def test_a_watcher_that_crosses_a_partition_gets_the_leaves_of_the_other_side() -> None:
     """A cursor may be ahead of its new gateway. Entries from the old gateway must still end.
 
     ```
@@ -275,7 +275,7 @@ def test_who_hops_across_a_cut_hears_the_end_of_what_was_seen_on_the_other_side(
     assert agree(world)
 
 
-def test_a_view_that_was_starting_is_told_when_it_is_complete() -> None:
+def test_a_starting_view_is_reported_when_it_becomes_complete() -> None:
     """A subscriber at an isolated gateway receives `starting`, and `complete` after the heal.
 
     ```
@@ -366,7 +366,7 @@ def test_a_late_announcement_ends_nothing_that_was_written_elsewhere_since() -> 
 # ------------------------------------------------------------------------------------------ pauses
 
 
-def test_a_gateway_that_wakes_up_reads_before_it_judges() -> None:
+def test_a_gateway_that_wakes_up_reads_its_input_before_expiring_sessions() -> None:
     """The grace period ends during the gateway's stall, but the client has reconnected in time.
 
     ```
@@ -388,7 +388,7 @@ def test_a_gateway_that_wakes_up_reads_before_it_judges() -> None:
     assert leaves(watcher) == []
 
 
-def test_a_worker_that_wakes_up_reads_before_it_says_who_is_silent() -> None:
+def test_a_worker_that_wakes_up_reads_its_input_before_marking_peers_silent() -> None:
     """The other replica's messages are waiting unread, so no user becomes unreachable."""
     world = small_world()
     place(world, {0: 0, 1: 1})
@@ -424,7 +424,7 @@ def test_a_brief_stall_of_the_whole_host_causes_no_event(beats: int) -> None:
     assert [event for _, event in watcher.told[count:]] == []
 
 
-def test_a_new_life_whose_clock_is_behind_is_still_the_new_one() -> None:
+def test_a_new_life_with_a_slower_clock_still_replaces_the_old_one() -> None:
     """A worker restarts at once on a host with a slightly slower clock, and peers accept it.
 
     ```

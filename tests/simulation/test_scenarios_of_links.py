@@ -44,7 +44,7 @@ def start_fault(world: World, fault: Fault) -> Injected:
 
 
 @pytest.mark.parametrize("period", [200, 800, 2_000])
-def test_a_link_that_flaps_ends_nobody_and_tells_each_change_once(period: int) -> None:
+def test_a_flapping_link_ends_no_session_and_duplicates_no_change(period: int) -> None:
     """The link fails and recovers repeatedly, faster and slower than leases and timeouts.
 
     ```
@@ -84,7 +84,7 @@ SLOW = [
 
 
 @pytest.mark.parametrize(("kind", "amount"), SLOW)
-def test_what_is_slow_is_late_and_nothing_else(kind: FaultKind, amount: int) -> None:
+def test_slow_links_only_delay_changes(kind: FaultKind, amount: int) -> None:
     """A replica's links deliver everything late. No false leave occurs, and all changes arrive.
 
     ```
@@ -113,7 +113,7 @@ def test_what_is_slow_is_late_and_nothing_else(kind: FaultKind, amount: int) -> 
     assert agree(world)
 
 
-def test_a_storm_of_reconnects_is_no_event_for_anybody() -> None:
+def test_a_reconnect_storm_causes_no_event() -> None:
     """All clients lose their connections at once, and reconnect within the grace period.
 
     ```
@@ -137,7 +137,7 @@ def test_a_storm_of_reconnects_is_no_event_for_anybody() -> None:
     assert agree(world)
 
 
-def test_a_storm_at_the_very_moment_of_a_heal_is_no_event_either() -> None:
+def test_a_reconnect_storm_during_a_heal_causes_no_event() -> None:
     """All clients reconnect while the replicas are catching up with each other.
 
     ```
@@ -184,7 +184,7 @@ def test_all_leases_that_run_out_at_a_heal_end_once() -> None:
     assert agree(world)
 
 
-def test_one_user_whom_very_many_watch_costs_one_message_for_each_gateway() -> None:
+def test_a_user_with_many_watchers_costs_one_message_per_gateway() -> None:
     """A hot key: traffic between processes does not grow with the number of watchers.
 
     ```
@@ -212,7 +212,7 @@ def test_one_user_whom_very_many_watch_costs_one_message_for_each_gateway() -> N
     assert many[0] < few[0] * 1.1
 
 
-def test_a_room_of_many_through_a_cut_and_a_heal_is_told_net() -> None:
+def test_a_large_room_gets_only_the_net_change_after_a_heal() -> None:
     """Half of the room's users are on each side of a partition, and no leave occurs.
 
     ```
@@ -239,7 +239,7 @@ def test_a_room_of_many_through_a_cut_and_a_heal_is_told_net() -> None:
 
 
 @pytest.mark.parametrize("times", [0.9, 1.1, 10])
-def test_apart_for_so_many_horizons_and_then_one_again(times: float) -> None:
+def test_replicas_converge_after_a_partition_of_any_number_of_horizons(times: float) -> None:
     """Users that stayed are present, users that left are gone, and lapsed rows are sent again.
 
     ```

@@ -60,7 +60,7 @@ def _homes(run: Run, gateway: NodeName) -> set[NodeName]:
     return {name_of(one.node) for one in machine.inspect().attachments if one.node is not None}
 
 
-def test_a_replica_that_caught_up_and_died_between_two_looks_is_not_blamed() -> None:
+def test_a_replica_that_synced_and_died_within_one_step_counts_as_synced() -> None:
     """The replica was synced when it published between the two observations."""
     run = Run(draw_plan(2, Options(scenario="calm", people=4)))
     run.workload.begin()
@@ -140,7 +140,7 @@ def test_a_separation_counts_from_the_previous_observation() -> None:
     assert run.scene.periods.separated_since_ms[(gateway, home)] == looked_ms
 
 
-def test_who_is_parted_from_the_home_of_a_gateway_is_not_said_to_be_silent_at_once() -> None:
+def test_a_separation_counts_as_recent_until_it_can_be_detected() -> None:
     """Until the silence is detected, a reader may see an older version without a mark."""
     run = Run(draw_plan(2, Options(scenario="calm", people=4)))
     run.workload.begin()

@@ -34,7 +34,7 @@ def gateway_of(client: Client) -> str | None:
     return client.link and client.link[0]
 
 
-def test_clients_of_a_gateway_that_hangs_go_to_another_one_and_nobody_leaves(world):
+def test_clients_of_a_hung_gateway_move_to_another_one_without_a_leave(world):
     """Their views are partial until they have moved.
 
     ```
@@ -73,7 +73,7 @@ def test_a_gateway_that_is_busy_for_a_while_keeps_its_clients(world):
     assert [person.link for person in people] == before
 
 
-def test_a_client_without_a_network_says_since_when_and_finds_what_changed_when_it_is_back(world):
+def test_a_client_without_a_network_marks_its_view_stale_and_catches_up_later(world):
     alice, bob = arrive(world, "alice", [0, 1]), arrive(world, "bob", [1, 0])
     watcher = watch(world, [0], users=["alice"])
     world.run(60_000)

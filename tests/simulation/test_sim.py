@@ -42,7 +42,7 @@ REGRESSIONS = Path(__file__).with_name("regressions.txt")
 
 # `make sim` runs more seeds, including the regression seeds.
 @pytest.mark.parametrize("seed", range(2))
-def test_no_promise_is_broken_in_a_run(seed: int) -> None:
+def test_no_invariant_is_violated_in_a_run(seed: int) -> None:
     """No checker reports a violation under the drawn faults."""
     verdict = run_seed(seed, Options())
     assert verdict.violation is None, f"presence sim --seed {seed}: {verdict.violation}"
@@ -56,7 +56,7 @@ def test_replicas_agree_though_workers_come_late_and_change_machines() -> None:
     assert set(verdict.faults) == {"late-start", "move"}
 
 
-def test_every_checker_has_something_to_judge() -> None:
+def test_every_checker_has_cases_to_evaluate() -> None:
     """A checker without cases to evaluate cannot detect anything.
 
     For example, if `bye` were recorded as `Gone.ENDED`, I5 would never check a departed device.

@@ -85,7 +85,7 @@ def test_the_results_are_written_to_a_json_file(tmp_path: Path) -> None:
         (["--topology", "islands(5)", "--hosts", "4"], "5 groups, and there are 4 hosts"),
         (["--topology", "islands(5)", "--seeds", "4", "--jobs", "2"], "5 groups, and there are"),
         (["--topology", "islands(5)", "--seeds", "40"], "5 groups, and there are 4 hosts"),
-        (["--hosts", "1"], "--hosts 1: each zone wants a worker and a gateway"),
+        (["--hosts", "1"], "--hosts 1: each zone needs a worker and a gateway"),
         (["--for", "soon"], "--for"),
         (["--for", "60s"], "--for = '60s': must be at least 90s"),
         (["--faults", "one"], "--faults"),

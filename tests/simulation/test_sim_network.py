@@ -76,7 +76,7 @@ def test_a_throttle_makes_frames_wait_in_line(network: Network, frame: Frame) ->
     assert [later - arrivals[0] for later in arrivals] == [0, 1_000, 2_000]
 
 
-def test_what_is_in_line_comes_once_and_at_the_latest_when_the_link_is_wide(
+def test_a_throttled_frame_arrives_once_and_no_later_than_the_release(
     network: Network,
 ) -> None:
     """Otherwise old frames would arrive after newer ones for up to ten seconds."""
@@ -94,7 +94,9 @@ def test_what_is_in_line_comes_once_and_at_the_latest_when_the_link_is_wide(
     assert came == [1, 2, 3]
 
 
-def test_what_a_narrow_link_cannot_hold_is_lost(network: Network, frame: Frame) -> None:
+def test_a_throttled_link_drops_frames_when_its_queue_is_full(
+    network: Network, frame: Frame
+) -> None:
     """Otherwise the backlog could grow to minutes."""
     throttle = Throttle(bytes_per_s=frame.size)
     network.impair(throttle, [(A, B)])
@@ -132,7 +134,7 @@ def test_a_damaged_frame_is_refused_by_the_decoder(network: Network, frame: Fram
 
 
 @pytest.mark.parametrize("topology", [*TOPOLOGIES, "islands(3)"])
-def test_each_topology_cuts_something_and_nobody_from_themselves(topology: str) -> None:
+def test_each_topology_blocks_some_pairs_of_distinct_hosts(topology: str) -> None:
     """This holds for every draw. Only `islands` blocks all pairs."""
     for seed in range(20):
         pairs = cut_pairs(topology, ZONES, Random(seed))
@@ -143,7 +145,7 @@ def test_each_topology_cuts_something_and_nobody_from_themselves(topology: str) 
         assert (len(pairs) < all_pairs) == (topology != "islands")
 
 
-def test_a_bridge_leaves_a_way_over_one_host() -> None:
+def test_a_bridge_leaves_a_path_through_one_host() -> None:
     """The two halves share exactly one host."""
     pairs = cut_pairs("bridge", HOSTS, Random(1))
     touched = {name for pair in pairs for name in pair}

@@ -106,10 +106,10 @@ def test_a_slow_reader_gets_a_snapshot_then_counts_and_is_then_closed_and_resume
             world.run(100)
 
     _stall(world, slow)
-    heard = len(slow._asleep)
+    heard = len(slow._frozen_input)
     storm(0)
     # Only answers to heartbeats and the like are queued, and no diff.
-    assert len(slow._asleep) - heard <= 12
+    assert len(slow._frozen_input) - heard <= 12
     before = len(slow.told)
     _read(world, slow)
     world.run(100)

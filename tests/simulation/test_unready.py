@@ -29,7 +29,7 @@ from tests.simulation.steering import (
 pytestmark = pytest.mark.simulation
 
 
-def test_an_empty_replica_shows_nobody_who_may_be_invisible() -> None:
+def test_an_empty_replica_shows_no_user_that_may_be_invisible() -> None:
     """An unsynced replica cannot conclude from a missing intent that the user has none.
 
     ```
@@ -57,7 +57,7 @@ def test_an_empty_replica_shows_nobody_who_may_be_invisible() -> None:
     assert set(statuses(watcher, "bob")) <= {UserStatus.UNKNOWN, UserStatus.OFFLINE}
 
 
-def test_who_comes_back_while_the_choice_is_unknown_stays_seen() -> None:
+def test_a_session_that_resumes_while_its_intent_is_unknown_stays_visible() -> None:
     """Without the intent, the replica keeps the session's previous visibility.
 
     ```
@@ -86,7 +86,7 @@ def test_who_comes_back_while_the_choice_is_unknown_stays_seen() -> None:
     assert (joins(watcher), leaves(watcher)) == (["alice"], [])
 
 
-def test_an_empty_replica_makes_nobody_offline_before_it_has_said_that_it_is_empty() -> None:
+def test_an_empty_replica_turns_no_user_offline_before_it_reports_its_sync_state() -> None:
     """A gateway must not assume that its next replica is synced because the last one was.
 
     ```
@@ -131,7 +131,7 @@ def test_a_gateway_prefers_a_synced_worker_to_its_restarted_one() -> None:
     assert home(world, 0) == W[1]
 
 
-def test_a_worker_that_started_anew_knows_whom_it_has_never_met() -> None:
+def test_a_restarted_worker_reports_a_peer_that_it_has_never_reached_as_silent() -> None:
     """That peer may have accepted users that no other replica stores.
 
     Otherwise the room would look complete, and the users on the far side offline.

@@ -30,7 +30,7 @@ USERS = [f"user{number}" for number in range(8)]
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_nobody_is_heard_to_leave_who_comes_back_after_a_restart_of_everything(seed: int) -> None:
+def test_a_full_restart_causes_no_leave_for_users_that_reconnect(seed: int) -> None:
     """The first client to return finds an empty cluster, and must get no leaves for the others.
 
     ```
@@ -80,7 +80,7 @@ def test_nobody_is_heard_to_leave_who_comes_back_after_a_restart_of_everything(s
     assert {status for _, status in notices} == {UserStatus.ONLINE}
 
 
-def test_choices_outlive_a_restart_of_everything_with_the_clients_that_made_them() -> None:
+def test_clients_restore_their_intents_after_a_full_restart() -> None:
     """A client sends its intent in its hello, so an invisible user never appears.
 
     ```

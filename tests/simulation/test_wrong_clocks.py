@@ -22,7 +22,7 @@ from tests.simulation.steering import (
 pytestmark = pytest.mark.simulation
 
 
-def test_who_has_gone_on_at_another_worker_is_not_ended_by_one_whose_clock_is_behind() -> None:
+def test_a_worker_with_a_slow_clock_does_not_end_sessions_that_moved_to_another_worker() -> None:
     """The worker refuses its peer's rows, but still accepts the report that the gateway is alive.
 
     ```
@@ -50,7 +50,7 @@ def test_who_has_gone_on_at_another_worker_is_not_ended_by_one_whose_clock_is_be
     assert (joins(bob), leaves(bob)) == (["alice"], [])
 
 
-def test_who_moves_to_a_worker_whose_clock_is_far_ahead_has_left_until_it_is_right() -> None:
+def test_a_user_at_a_worker_with_a_fast_clock_is_gone_until_the_clock_is_corrected() -> None:
     """Peers refuse all rows from that worker, with the same effect as a partition.
 
     ```

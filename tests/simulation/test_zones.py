@@ -110,7 +110,9 @@ def test_a_gateway_that_left_its_bridge_stays_reachable_for_the_other_zone(
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_a_zone_that_restarts_whole_in_a_cut_knows_whom_it_misses(seed: int) -> None:
+def test_a_zone_that_restarts_during_a_partition_reports_the_other_zone_as_silent(
+    seed: int,
+) -> None:
     """The zone has no rows of the other zone and cannot reach it, so its views are partial.
 
     ```

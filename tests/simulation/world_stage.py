@@ -140,7 +140,7 @@ class WorldStage:
     async def end_drain(self, gateway: str) -> None:
         self.world._post(self.world.processes[self._name(gateway)], DrainCancelled())
 
-    async def life(self, name: str) -> str:
+    async def incarnation(self, name: str) -> str:
         process = self.world.processes[self._name(name)]
         return process.node if process.alive else ""
 

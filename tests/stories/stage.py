@@ -116,7 +116,7 @@ class Stage(Protocol):
         """Let a drained gateway accept clients again."""
         ...
 
-    async def life(self, name: str) -> str:
+    async def incarnation(self, name: str) -> str:
         """Return the current incarnation of a process."""
         ...
 

@@ -163,7 +163,7 @@ async def a_worker_is_killed(stage: Stage, *, hard: bool) -> None:
     await until_all(stage, people, "see all users", lambda p: set(p.who("lobby")) == names)
     await until_all(stage, people, "see all online", lambda p: all_online(p, names))
     before = {person.name: len(person.heard) for person in people}
-    old = await stage.life("w0")
+    old = await stage.incarnation("w0")
     await stage.kill("w0", hard=hard)
     await stage.elapse(stage.knobs.unreachable_after_ms + 1_500)
     await people[0].update("lobby", n=1)
@@ -194,11 +194,11 @@ async def a_restarted_worker_says_unknown(stage: Stage) -> None:
     await alice.join("lobby")
     await stage.until("alice is there", lambda: "alice" in alice.who("lobby"), within_ms=SOON_MS)
     await stage.cut(["w0"], ["w1"])
-    old = await stage.life("w0")
+    old = await stage.incarnation("w0")
     await stage.kill("w0", hard=True)
 
     async def has_restarted() -> bool:
-        return await stage.life("w0") not in ("", old)
+        return await stage.incarnation("w0") not in ("", old)
 
     await until_true(stage, "w0 has restarted", has_restarted)
     await stage.elapse(stage.knobs.startup_grace_ms + 1_000)
@@ -227,11 +227,11 @@ async def a_gateway_is_killed(stage: Stage) -> None:
     some = set(sorted(names)[:50])
     await stage.until("all online", lambda: all_online(watcher, some), within_ms=SOON_MS)
     before = len(watcher.heard)
-    old = await stage.life("g0")
+    old = await stage.incarnation("g0")
     await stage.kill("g0", hard=True)
 
     async def are_back() -> bool:
-        has_restarted = await stage.life("g0") not in ("", old)
+        has_restarted = await stage.incarnation("g0") not in ("", old)
         there = await stage.sessions_at("g0") if has_restarted else 0
         return there + await stage.sessions_at("g1") >= len([watcher, *crowd])
 

@@ -75,7 +75,7 @@ def is_lobby_whole(person: Person) -> bool:
 
 async def is_back(stage: Stage, worker: str, old: str) -> bool:
     """Return whether a new incarnation of the worker is synced."""
-    return await stage.life(worker) not in ("", old) and await stage.is_ready(worker)
+    return await stage.incarnation(worker) not in ("", old) and await stage.is_ready(worker)
 
 
 async def at_home(stage: Stage) -> None:

@@ -63,5 +63,5 @@ def test_the_minimum_horizon_matches_that_of_the_crdt() -> None:
     short = Knobs(horizon_ms=least - 1)
     with pytest.raises(ConfigError, match=rf"horizon_ms.*{least - 1}.*= {least}"):
         short.check()
-    with pytest.raises(CrdtError, match=f"{least - 1} ms are less"):
+    with pytest.raises(CrdtError, match=f"{least - 1} ms is less"):
         _ = short.horizon

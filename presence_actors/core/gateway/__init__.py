@@ -6,7 +6,7 @@ Start with `machine`, which dispatches each event to these parts:
 * Requests from clients: `client_requests`, `subscription_requests`, `broadcasts`.
 * Requests over HTTP: `queries`, `commands`.
 * Sessions: `session_registry`, `session_table`, `session_states`, `sessions`, `derived_sessions`.
-* Intents: `intents`, `invisible_users`, `cluster_clock`.
+* Intents: `intents`, `intent_expiry`, `invisible_users`, `cluster_clock`.
 * Publishing: `subscriptions`, `topic_view`, `topic_subscribers`, `publish_schedule`,
   `subscriber_frames`, `snapshots`, `slow_consumers`.
 * Resuming from a cursor: `resumed_subscribers`, `resumed_topics`, `stream_cursors`.

@@ -20,8 +20,8 @@ from presence_actors.core.gateway.sessions import Session, mint_session, welcome
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, name_of
 from presence_actors.core.limits import (
     GUEST_LEASE_MS_MIN,
+    RECONNECTS_PER_SECOND,
     RESUME_MAX,
-    RETURNS_PER_SECOND,
 )
 from presence_actors.core.values import EntryStatus
 from presence_actors.core.vocabulary import (
@@ -135,7 +135,7 @@ class Admission:
             self._welcome(connection_id, session)
 
     def _welcome(self, connection_id: ConnectionId, session: Session) -> None:
-        ends_at = self._connections.tokens.end_of(connection_id)
+        ends_at = self._connections.tokens.expiry_of(connection_id)
         welcome = welcome_of(
             session,
             self._knobs,
@@ -163,7 +163,7 @@ class Admission:
             within_ms = min(knobs.reconnect_jitter_ms, knobs.grace_connection_ms * 2 // 3)
             if others:
                 # The other gateways can admit a few clients at once.
-                within_ms = min(within_ms, len(connections) * 1_000 // RETURNS_PER_SECOND)
+                within_ms = min(within_ms, len(connections) * 1_000 // RECONNECTS_PER_SECOND)
         jitter_ms = min(within_ms, RECONNECT_STEP_MS)
         for retry_in_ms, group in reconnect_groups(connections, within_ms=within_ms):
             goaway = Goaway(

@@ -29,7 +29,7 @@ from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import (
     BROADCAST_BYTES_PER_SECOND_MAX,
     BROADCASTS_PER_SECOND_MAX,
-    PASSED_ON_BYTES_PER_SECOND_MAX,
+    RELAYED_BYTES_PER_SECOND_MAX,
     SUBSCRIPTIONS_PER_CONNECTION_MAX,
 )
 from presence_actors.core.messages import Broadcasts, PeerMessage, Said
@@ -73,7 +73,7 @@ class Broadcaster:
         self._slow_consumers = slow_consumers
         self._knobs = knobs
         self._quotas: dict[ConnectionId, _Quota] = {}
-        self._outbound_quota = TokenBucket(PASSED_ON_BYTES_PER_SECOND_MAX)
+        self._outbound_quota = TokenBucket(RELAYED_BYTES_PER_SECOND_MAX)
         self._batches: dict[ShardId, list[Said]] = {}
         self._due: Instant | None = None
         #: Unanswered `listen` requests, each with its id and deadline.

@@ -20,8 +20,8 @@ from presence_actors.core.ids import ConnectionId, NodeId, Topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
     META_BYTES_MAX,
+    REQUESTS_COOLDOWN_MS,
     REQUESTS_PER_SECOND_MAX,
-    REQUESTS_REST_MS,
     ROOMS_PER_SESSION_MAX,
 )
 from presence_actors.core.shared.meta import merge_patch, meta_size
@@ -155,7 +155,7 @@ class ClientRequests:
             topic = self._room(connection_id, session, message.topic, message.id)
             if topic is None:
                 return
-            if not self._registry.has_space(session, topic, self._context.now):
+            if not self._registry.make_space(session, topic, self._context.now):
                 error = f"a session may be in {ROOMS_PER_SESSION_MAX} rooms; leave one first"
                 self._context.refuse(connection_id, message.id, ErrorCode.TOO_MANY, error)
                 return
@@ -239,6 +239,6 @@ class ClientRequests:
             code=ErrorCode.RATE_LIMITED,
             message=error,
             id=request,
-            retry_after_ms=REQUESTS_REST_MS,
+            retry_after_ms=REQUESTS_COOLDOWN_MS,
         )
         self._context.send(connection_id, err)

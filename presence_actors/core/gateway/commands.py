@@ -146,7 +146,9 @@ class Commands:
 
     def _is_ready(self, waiting: _Waiting) -> bool:
         views = [self._subscriptions.get(topic) for topic in waiting.topics]
-        return all(view is not None and self._subscriptions.is_synced(view) for view in views)
+        return all(
+            view is not None and self._subscriptions.is_authoritative(view) for view in views
+        )
 
     def _required_topics(self, event: ActRequested) -> list[Topic]:
         """Return the topics that must be loaded before the command runs."""
@@ -255,7 +257,7 @@ class Commands:
     ) -> Session | None:
         """Start or resume an HTTP session. Return None if it is refused."""
         view = self._subscriptions.get(topic)
-        if view is None or not self._subscriptions.is_synced(view):
+        if view is None or not self._subscriptions.is_authoritative(view):
             error = "this gateway has not loaded the user's sessions yet; try again"
             self._refuse(event, ErrorCode.UNAVAILABLE, error)
             return None

@@ -10,8 +10,8 @@ from presence_actors.core.ids import (
 )
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import (
+    REQUESTS_COOLDOWN_MS,
     REQUESTS_PER_SECOND_MAX,
-    REQUESTS_REST_MS,
 )
 from presence_actors.core.shared.token_bucket import TokenBucket
 from presence_actors.core.vocabulary import Identity, Intent, KeyRange, Set, Sub, Unsub
@@ -68,7 +68,7 @@ class Connection:
     def allow_request(self, now: Instant) -> bool:
         """Count a request, and return whether it is within the rate limit."""
         if self._requests is None:
-            self._requests = TokenBucket(REQUESTS_PER_SECOND_MAX, rest_ms=REQUESTS_REST_MS)
+            self._requests = TokenBucket(REQUESTS_PER_SECOND_MAX, rest_ms=REQUESTS_COOLDOWN_MS)
         return self._requests.take(1, now)
 
     def is_restatement(self, message: object, now: Now, *, drift_ms_max: int) -> bool:

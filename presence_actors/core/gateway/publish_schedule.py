@@ -6,7 +6,7 @@ busy one costs each subscriber a bounded number of frames.
 
 Other changes, such as leaves, always wait for a cooldown, because a change that undoes them may be
 in flight: the user's next device, or a message from a gateway that was presumed dead. After many
-joins or leaves at once, a room's cooldown is `CROWD_REST_MS`.
+joins or leaves at once, a room's cooldown is `BURST_DELAY_MS`.
 
 A gateway that runs a tick late is busy, and batches for longer: topics cost less in one tick than
 one by one.
@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Instant
-from presence_actors.core.limits import CROWD_ENTRIES, CROWD_REST_MS
+from presence_actors.core.limits import BURST_DELAY_MS, BURST_ENTRIES
 from presence_actors.core.shared.lease import LeaseTable
 
 __all__ = ["PublishSchedule"]
@@ -41,7 +41,7 @@ class PublishSchedule:
 
     def add(self, topic: Topic, now: Instant, *, soon: bool = False) -> None:
         """Schedule a changed topic. Pass `soon` if the change is unlikely to be undone."""
-        until = self._cooldowns.end_of(topic)
+        until = self._cooldowns.expiry_of(topic)
         if not soon and (until is None or until <= now):
             until = Instant(now + self._cooldown_ms)
             self._cooldowns.renew(topic, until)
@@ -62,8 +62,8 @@ class PublishSchedule:
 
     def note_published(self, topic: Topic, entries: int, now: Instant) -> None:
         """Start the long cooldown if many joins and leaves were just published."""
-        if entries >= CROWD_ENTRIES:
-            self._cooldowns.renew(topic, Instant(now + CROWD_REST_MS))
+        if entries >= BURST_ENTRIES:
+            self._cooldowns.renew(topic, Instant(now + BURST_DELAY_MS))
 
     def take(self, now: Instant) -> list[Topic]:
         """Return the topics that are due, in the order in which they changed."""
@@ -76,7 +76,7 @@ class PublishSchedule:
         cooldown_end = Instant(now + self._cooldown_ms)
         taken = []
         for topic in due:
-            until = self._cooldowns.end_of(topic)
+            until = self._cooldowns.expiry_of(topic)
             if until is None:
                 taken.append(topic)
                 self._cooldowns.renew(topic, cooldown_end)

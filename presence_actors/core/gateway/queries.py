@@ -19,7 +19,7 @@ from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import RequestId, Topic, user_topic
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.refs import check_of
+from presence_actors.core.refs import checksum_of
 from presence_actors.core.shared.cursors import mark_of, read_cursor, read_mark, write_cursor
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.vocabulary import Err, ErrorCode, Quality, StatusFrame, UserStatus
@@ -175,7 +175,7 @@ class Queries:
         invisible, ours = view.invisible_leaves(), self._subscriptions.published_vector(view)
         mark = mark_of(frame, *invisible)
         # An unsynced view gets an empty cursor. Otherwise the client would never get the rest.
-        is_synced = self._subscriptions.is_synced(view)
+        is_synced = self._subscriptions.is_authoritative(view)
         theirs = read_cursor(event.cursor).get(upstream.shard)
         resumed = self._subscriptions.resumption(view, theirs, now, checked=False)
         answer = TopicAnswer(
@@ -196,7 +196,7 @@ class Queries:
                 entries=diff.updates,
                 leaves=diff.leaves,
                 resumed=True,
-                check=check_of(entry.ref for entry in view.published.entries.values()),
+                check=checksum_of(entry.ref for entry in view.published.entries.values()),
                 cursor=write_cursor(
                     {upstream.shard: ours.merge(advanced)} if is_synced else {}, mark=mark
                 ),

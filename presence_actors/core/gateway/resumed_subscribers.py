@@ -15,9 +15,9 @@ from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.refs import entry_ref
 from presence_actors.core.shared.cursors import (
-    after_news,
+    after_changes,
+    complete_until,
     superseded_since,
-    whole_until,
     without_dead,
 )
 from presence_actors.core.vocabulary import (
@@ -138,7 +138,7 @@ class ResumedSubscribers:
             return None
         fresh = (row for row in self._latest.values() if not theirs.covers(row.origin, row.stamp))
         oldest = min((superseded_since(row, self._outlasts_ms) for row in fresh), default=_LAST)
-        advanced = after_news(theirs, ours, oldest)
+        advanced = after_changes(theirs, ours, oldest)
         if advanced != theirs:
             for connection in connections:
                 until, _, covered = self._ahead[connection]
@@ -160,21 +160,21 @@ class ResumedSubscribers:
             return None
         recipients, leaves = list(self._ahead), self._unknown_leaves
         self._unknown_leaves = []
-        self._settle(ours, (), whole_until(ours))
+        self._settle(ours, (), complete_until(ours))
         if given_up:
-            self._settle(ours, given_up, min(whole_until(ours.without(given_up)), before))
+            self._settle(ours, given_up, min(complete_until(ours.without(given_up)), before))
         if not (recipients and leaves):
             return None
         self._ended.update(dict.fromkeys(leave.ref for leave in leaves if self._ahead))
         return recipients, Diff(topic=self._name, leaves=leaves)
 
     def _settle(
-        self, ours: VersionVector, given_up: Collection[Origin], complete_until: WallMs
+        self, ours: VersionVector, given_up: Collection[Origin], complete_at: WallMs
     ) -> None:
         """Settle each subscriber by its own cursor, so that a bogus cursor delays no others."""
         covers: dict[VersionVector, bool] = {}
         for connection, (until, _, theirs) in list(self._ahead.items()):
-            if until > complete_until:
+            if until > complete_at:
                 continue
             covered = covers.get(theirs)
             if covered is None:

@@ -126,7 +126,7 @@ class SessionRegistry:
         view.pins += 1
         self._note_hello(session, hello, now)
         self.set_entry(session, session.topic, session.since, {}, now)
-        if self._subscriptions.is_synced(view):
+        if self._subscriptions.is_authoritative(view):
             self.note_intent(view, now)
         else:
             self._table.schedule(
@@ -265,7 +265,7 @@ class SessionRegistry:
         self.connect(moved, connection)
         return moved
 
-    def has_space(self, session: Session, topic: Topic, now: Now) -> bool:
+    def make_space(self, session: Session, topic: Topic, now: Now) -> bool:
         """Return whether the session may join a room. At the limit, end unconfirmed rooms first."""
         if topic not in session.entries and len(session.entries) > ROOMS_PER_SESSION_MAX:
             self._end_unconfirmed(session, now)
@@ -374,7 +374,7 @@ class SessionRegistry:
     def _announce(self, session: Session, now: Now) -> None:
         self._table.cancel(session, Deadline.ANNOUNCE)
         view = self._subscriptions.get(session.topic)
-        is_sure = view is not None and self._subscriptions.is_synced(view)
+        is_sure = view is not None and self._subscriptions.is_authoritative(view)
         session.announcement = Announcement.SURE if is_sure else Announcement.UNSURE
         session.intent = self._intents.status(session.topic, session.user, now)
         if session.family is not None:
@@ -443,7 +443,7 @@ class SessionRegistry:
 
     def note_intent(self, view: TopicView, now: Now) -> None:
         """Apply a user's intent after the durable records have loaded or changed."""
-        if self._subscriptions.is_synced(view):
+        if self._subscriptions.is_authoritative(view):
             for session in self._table.of_user(view.topic):
                 restated, session.restated = session.restated, None
                 if restated is not None:

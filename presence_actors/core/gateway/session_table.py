@@ -15,7 +15,7 @@ from presence_actors.core.gateway.sessions import Session, SessionKey
 from presence_actors.core.ids import NodeId, Topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import DUE_AT_ONCE
-from presence_actors.core.shared.lease import LeaseTable, first_end
+from presence_actors.core.shared.lease import LeaseTable, earliest_deadline
 from presence_actors.errors import InvariantBroken
 
 __all__ = ["SessionTable"]
@@ -90,11 +90,11 @@ class SessionTable:
 
     def due_at(self, session: Session, deadline: Deadline) -> Instant | None:
         """Return when a deadline is due, or None if it is not set."""
-        return self._deadlines[deadline].end_of(session.key)
+        return self._deadlines[deadline].expiry_of(session.key)
 
     def deadline(self) -> Instant | None:
         """Return an instant at or before the next deadline of any session."""
-        return first_end(*self._deadlines.values())
+        return earliest_deadline(*self._deadlines.values())
 
     def take_due(self, now: Instant) -> Iterator[tuple[Session, Deadline]]:
         """Yield the due deadlines, up to `DUE_AT_ONCE` of each kind."""

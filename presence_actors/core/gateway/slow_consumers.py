@@ -85,10 +85,10 @@ class SlowConsumers:
         return True
 
     def note_caught_up(
-        self, connection: ConnectionId, now: Instant, *, knows_counts: bool = True
+        self, connection: ConnectionId, now: Instant, *, supports_counts: bool = True
     ) -> tuple[LagStep, int] | None:
         """Unpause a client. Return its new step and the length of the lag in ms, or None."""
-        end = self._paused.end_of(connection)
+        end = self._paused.expiry_of(connection)
         if end is None:
             return None
         self._paused.release(connection)
@@ -103,7 +103,7 @@ class SlowConsumers:
                 self._next_snapshots.renew(connection, now)
             return None
         step = LagStep.SNAPSHOT
-        if again and knows_counts:
+        if again and supports_counts:
             step = LagStep.COUNTS
             self._counting[connection] = None
         elif again:
@@ -133,7 +133,7 @@ class SlowConsumers:
             self.taken["closed"] += len(lost)
         return lost
 
-    def take_due_states(self, now: Instant) -> list[ConnectionId]:
+    def take_due_snapshots(self, now: Instant) -> list[ConnectionId]:
         """Return the sparse clients that are due for snapshots and have no backlog."""
         due: list[ConnectionId] = []
         for connection in self._next_snapshots.take_expired(now):

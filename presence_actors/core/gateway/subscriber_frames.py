@@ -19,7 +19,7 @@ from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import PRESENCE
-from presence_actors.core.refs import check_of
+from presence_actors.core.refs import checksum_of
 from presence_actors.core.vocabulary import Diff, Entry, KeyRange, Quality, ViewFrame
 
 __all__ = [
@@ -156,7 +156,7 @@ def checksum_frames(view: TopicView) -> Iterator[Deliver]:
     for group, keys in view.subscribers.by_range(view.resumed.take_settled()):
         published = view.published.entries.values()
         refs = (entry.ref for entry in published if keys is None or entry.key in keys)
-        yield Deliver(group, Diff(topic=view.name, check=check_of(refs)))
+        yield Deliver(group, Diff(topic=view.name, check=checksum_of(refs)))
 
 
 def is_warned(view: TopicView, connection: ConnectionId) -> bool:

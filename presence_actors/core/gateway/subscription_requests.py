@@ -96,7 +96,7 @@ class SubscriptionRequests:
         if connection is None:
             return
         found = self._slow_consumers.note_caught_up(
-            connection_id, self._context.now.instant, knows_counts=connection.supports_counts
+            connection_id, self._context.now.instant, supports_counts=connection.supports_counts
         )
         if found is not None:
             self._take_step(connection_id, *found)
@@ -108,7 +108,7 @@ class SubscriptionRequests:
             self._connections.close(connection_id, CloseCode.TOO_SLOW, "too slow to read")
         for connection_id in self._slow_consumers.take_recovered(now.instant):
             self._take_step(connection_id, LagStep.WHOLE, 0)
-        for connection_id in self._slow_consumers.take_due_states(now.instant):
+        for connection_id in self._slow_consumers.take_due_snapshots(now.instant):
             for topic in self._connections.by_id[connection_id].topics:
                 self._subscriptions.refresh_paused(topic, connection_id, now)
 

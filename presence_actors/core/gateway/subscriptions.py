@@ -13,7 +13,8 @@ import msgspec
 from crdt import Row, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver
-from presence_actors.core.gateway.invisible_users import IntentExpiry, InvisibleUsers
+from presence_actors.core.gateway.intent_expiry import IntentExpiry
+from presence_actors.core.gateway.invisible_users import InvisibleUsers
 from presence_actors.core.gateway.publish_schedule import PublishSchedule
 from presence_actors.core.gateway.resumed_topics import ResumedTopics
 from presence_actors.core.gateway.subscriber_frames import (
@@ -43,7 +44,7 @@ from presence_actors.core.shared.cursors import (
     write_cursor,
 )
 from presence_actors.core.shared.end_requests import is_end_request
-from presence_actors.core.shared.lease import LeaseTable, first_end
+from presence_actors.core.shared.lease import LeaseTable, earliest_deadline
 from presence_actors.core.shared.user_status import fold_user
 from presence_actors.core.vocabulary import Diff, KeyRange, Quality, StatusFrame, ViewFrame
 
@@ -96,7 +97,10 @@ class Subscriptions:
             if view.shard in topics:
                 # A replica that was unsynced or behind may not have sent all rows.
                 is_partial = self._upstream(view).progress.is_partial(view.topic)
-                view.loaded, view.reach_changed = self.is_synced(view) and not is_partial, True
+                view.loaded, view.reach_changed = (
+                    self.is_authoritative(view) and not is_partial,
+                    True,
+                )
                 topics[view.shard][not view.loaded].append(view.topic)
         return topics
 
@@ -104,7 +108,7 @@ class Subscriptions:
         """Return whether the view is loaded and has no unpublished changes."""
         return view.loaded and not self._awaits_tick(view)
 
-    def is_synced(self, view: TopicView) -> bool:
+    def is_authoritative(self, view: TopicView) -> bool:
         """Return whether the view is loaded and its replica synced, so no row means no entry."""
         return view.loaded and self._upstream(view).reach.ready
 
@@ -331,7 +335,7 @@ class Subscriptions:
 
     def deadline(self) -> Instant | None:
         """Return the time of the next tick or other deadline."""
-        ends = first_end(self._unwanted, self._intent_expiry, self._loading, self._counting)
+        ends = earliest_deadline(self._unwanted, self._intent_expiry, self._loading, self._counting)
         others = (self._schedule.at, self._resumed.due, self._invisible.deadline(), ends)
         times = [at for at in others if at is not None]
         return min(times, default=None)
@@ -440,7 +444,9 @@ class Subscriptions:
         if is_starting:
             if fresh:
                 yield Deliver(list(fresh), frame)
-            fresh = keep_pending(view.subscribers.pending, fresh, is_synced=self.is_synced(view))
+            fresh = keep_pending(
+                view.subscribers.pending, fresh, is_synced=self.is_authoritative(view)
+            )
         if view.defer_excess_ranges(fresh):
             self._touch(view, now)
         if not fresh:

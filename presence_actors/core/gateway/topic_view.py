@@ -23,7 +23,7 @@ from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.refs import entry_of, leave_of
 from presence_actors.core.shared.cursors import (
-    after_news,
+    after_changes,
     superseded_since,
     without_dead,
 )
@@ -246,7 +246,7 @@ class TopicView:
         """Return the diff for a client that resumes from `theirs`, and its vector afterwards.
 
         Return None if the client needs a snapshot. `ours` is this gateway's vector of the shard.
-        See `after_news` for the returned vector.
+        See `after_changes` for the returned vector.
         """
         if not self.loaded or not theirs.dominates(without_dead(self._dropped, ours)):
             return None
@@ -270,7 +270,7 @@ class TopicView:
         if is_long and ours.dominates(without_dead(theirs, ours)):
             return None  # A snapshot is safe only if the client has no entries that we lack.
         diff = Diff(topic=self.name, updates=updates, leaves=leaves, resumed=True)
-        return diff, after_news(theirs, ours, oldest)
+        return diff, after_changes(theirs, ours, oldest)
 
     def mark_users(self, users: Collection[str]) -> bool:
         """Mark the entries of these users as changed, and return whether there are any."""

@@ -36,7 +36,7 @@ from presence_actors.core.messages import (
     Reach,
     Segment,
 )
-from presence_actors.core.shared.cursors import outlived
+from presence_actors.core.shared.cursors import replaced_origins
 from presence_actors.core.shared.outbox import Outbox
 from presence_actors.core.shared.reliable_stream import ReceiveStream, SendStream
 
@@ -181,7 +181,7 @@ class Upstream:
         if self.worker is None:
             return []
         zone = zone_of(self.worker)
-        return outlived(self.progress.vectors[PRESENCE], before) + [
+        return replaced_origins(self.progress.vectors[PRESENCE], before) + [
             Origin(origin)
             for origin, since in self.reach.origins.items()
             if since <= before and zone_of(origin) == zone
@@ -394,7 +394,7 @@ class Upstream:
 
     @property
     def _may_send(self) -> bool:
-        return self._outgoing.has_turn if self._has_more else not self._outgoing.is_full
+        return self._outgoing.may_send_part if self._has_more else not self._outgoing.is_full
 
     def deadline(self) -> Instant | None:
         """Return when the next message is due."""
@@ -496,7 +496,7 @@ class Upstream:
         """Return the next rows: live changes, then unannounced entries, then tombstones."""
         if self._unannounced is None:
             return self._rows.take(ROWS_PER_SEGMENT_MAX)
-        rows = self._rows.take_lives(ROWS_PER_SEGMENT_MAX)
+        rows = self._rows.take_live(ROWS_PER_SEGMENT_MAX)
         for row in islice(self._unannounced, ROWS_PER_SEGMENT_MAX - len(rows)):
             self._rows.discard(row.key)
             rows.append(row)

@@ -202,7 +202,7 @@ class AttachedGateway:
 
     @property
     def _may_send(self) -> bool:
-        return self.outgoing.has_turn if self._has_more else not self.outgoing.is_full
+        return self.outgoing.may_send_part if self._has_more else not self.outgoing.is_full
 
     def deadline(self) -> Instant | None:
         """Return when the next flush or retransmission is due."""
@@ -438,7 +438,7 @@ class AttachedGateways:
             for gateway, attachment in sorted(self._attachments.items())
         ]
 
-    def take_given_up(self, now: Now, *, has_moved: Callable[[NodeId], bool]) -> list[NodeId]:
+    def take_timed_out(self, now: Now, *, has_moved: Callable[[NodeId], bool]) -> list[NodeId]:
         """Expire leases, then detach and return the gateways that have been silent for too long.
 
         The timeout starts when the lease expires. It is `grace_gateway_ms` if a newer incarnation

@@ -130,7 +130,7 @@ class Gossip:
         self.next_round = self._next_promise
         return idle
 
-    def heed(
+    def note_message(
         self,
         node: NodeId,
         now: Now,
@@ -180,7 +180,7 @@ class Gossip:
             peer.is_eager = True
             self.want_round(now)
 
-    def is_bridge(self, now: Now) -> bool:
+    def is_zone_leader(self, now: Now) -> bool:
         """Return whether we act for our zone, as the smallest name among its connected replicas."""
         return not any(
             name < name_of(self._node) and self._is_connected(peer, now)
@@ -323,11 +323,11 @@ class Gossip:
                     bridges=bridges,
                 )
                 deltas.append(message)
-            messages.extend((name, message) for message in _in_one(deltas))
+            messages.extend((name, message) for message in _combine_promises(deltas))
         return messages
 
 
-def _in_one(deltas: list[GossipDelta]) -> Sequence[GossipDelta | GossipPromise]:
+def _combine_promises(deltas: list[GossipDelta]) -> Sequence[GossipDelta | GossipPromise]:
     """Combine the two deltas for a peer into one message if both are promises."""
     if len(deltas) < len((PRESENCE, DURABLE)):
         return deltas

@@ -234,7 +234,7 @@ class ReplicaMachine:
 
     def believed(self, which: int, now: Now) -> VersionVector:
         """Return the version vector of a map as reported to peers."""
-        return self._store.believed(which, now)
+        return self._store.trusted(which, now)
 
     def reports_to(self, zone: ZoneId, now: Now) -> tuple[list[GatewayReport], tuple[ZoneId, ...]]:
         """Return the gateway reports for peers in `zone`, and the zones that we bridge to."""
@@ -248,7 +248,7 @@ class ReplicaMachine:
     def _on_cluster(self, event: ClusterChanged) -> None:
         mine = name_of(self._node)
         zones = (event.workers, *event.zones.values())
-        started = {worker.name for workers in zones for worker in workers if worker.has_come}
+        started = {worker.name for workers in zones for worker in workers if worker.has_started}
         names = [
             name
             for workers in zones
@@ -280,7 +280,7 @@ class ReplicaMachine:
     # Gossip.
 
     def _on_gossip(self, message: GossipDelta | GossipPromise) -> None:
-        peer = self._gossip.heed(
+        peer = self._gossip.note_message(
             message.sender,
             self._now,
             ready=message.ready,
@@ -306,7 +306,7 @@ class ReplicaMachine:
             message.map,
             message.delta,
             self._now,
-            told=message.seen,
+            sender_seen=message.seen,
             stretch=message.stretch,
             resync=transfer.resync if message.receiver is not None else None,
         )
@@ -325,7 +325,7 @@ class ReplicaMachine:
                 map=message.map,
                 transfer=message.transfer,
                 accepted=accepted,
-                seen=self._store.believed(message.map, self._now),
+                seen=self._store.trusted(message.map, self._now),
             )
             self._send(name_of(message.sender), answer)
         if message.ready and accepted and message.receiver is not None:
@@ -644,7 +644,7 @@ class ReplicaMachine:
             self._notifications.note(which, all_rows(changes), self._now)
         due = self._flush_due()
         orphans: list[tuple[Row, AttachedGateway]] = []
-        for row, previous_holder in zip(result.rows, result.losers, strict=True):
+        for row, previous_holder in zip(result.rows, result.previous_holders, strict=True):
             for_all = which == DURABLE and row.holder == FOR_ALL
             for watcher in self._attached if for_all else self._attached.watchers_of(row.key[0]):
                 watcher.gather(which, row, due)
@@ -691,7 +691,7 @@ class ReplicaMachine:
                 now,
                 reach=self._reach,
                 is_synced=self.is_ready,
-                is_sender=self._gossip.is_bridge(now),
+                is_sender=self._gossip.is_zone_leader(now),
             )
             if self._store.is_clock_usable(now):
                 self._write(DURABLE, self._notifications.take_records())
@@ -756,7 +756,7 @@ class ReplicaMachine:
         may_stamp = self._store.is_clock_usable(self._now)
         if may_stamp:
             has_moved = self._orphans.has_moved
-            for gateway in self._attached.take_given_up(self._now, has_moved=has_moved):
+            for gateway in self._attached.take_timed_out(self._now, has_moved=has_moved):
                 self._end(self._orphans.of_gateway(gateway), _GATEWAY_LOST)
             self._end_deferred()
             self._end_orphans()
@@ -794,7 +794,7 @@ class ReplicaMachine:
             ready_for_ms = self._now.instant - self._ready_at
             old = self._orphans.of_old_incarnations(self._now, ready_for_ms=ready_for_ms)
             self._end(old, _GATEWAY_LOST)
-        if self._retired and self._gossip.is_bridge(self._now):
+        if self._retired and self._gossip.is_zone_leader(self._now):
             self._end(self._orphans.of_zones(self._retired, self._now), _RETIRED)
 
     # Helpers.

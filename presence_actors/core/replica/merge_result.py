@@ -55,7 +55,7 @@ class MergeResult:
     count: int
     rows: Rows
     #: For each row, the holder of the live version that it replaced, or "" if there was none.
-    losers: list[str]
+    previous_holders: list[str]
     #: Live rows that were dropped without a tombstone.
     gone: list[Row]
 
@@ -84,7 +84,9 @@ def merge_result_of(changes: Changes | MergedBatch, interest: Interest | None) -
     return MergeResult(
         count=len(merged),
         rows=changes.map.rows_at(merged.rows.take(chosen)),
-        losers=[replaced.holders[place] if place >= 0 else "" for place in holder_of.tolist()],
+        previous_holders=[
+            replaced.holders[place] if place >= 0 else "" for place in holder_of.tolist()
+        ],
         gone=gone,
     )
 

@@ -16,7 +16,8 @@ time.
 * During a partition two replicas may both send. If they used one number for two statuses, the
   record becomes `DISPUTED`, and the current status is sent under the next number.
 * A failed notification is retried with backoff, always with the current status. After
-  `NOTICE_SPAN_MS_MAX` it is dead: it counts as delivered, and is kept for operators to inspect.
+  `NOTIFICATION_SPAN_MS_MAX` it is dead: it counts as delivered, and is kept for operators to
+  inspect.
 * Nothing is sent while a user's status is uncertain (unreachable, or the replica is not synced).
 """
 
@@ -38,12 +39,12 @@ from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import NodeId, ShardId, Topic, UserId
 from presence_actors.core.instants import Instant, Now, WallClock, WallMs
 from presence_actors.core.limits import (
-    DEAD_NOTICES_MAX,
-    NOTICE_ANSWER_MS_MAX,
-    NOTICE_RETRY_MS_MAX,
-    NOTICE_RETRY_MS_MIN,
-    NOTICE_SPAN_MS_MAX,
-    NOTICES_FLYING_MAX,
+    DEAD_NOTIFICATIONS_MAX,
+    NOTIFICATION_ANSWER_MS_MAX,
+    NOTIFICATION_RETRY_MS_MAX,
+    NOTIFICATION_RETRY_MS_MIN,
+    NOTIFICATION_SPAN_MS_MAX,
+    NOTIFICATIONS_IN_FLIGHT_MAX,
 )
 from presence_actors.core.messages import DURABLE, Reach
 from presence_actors.core.replica.store import ShardStore
@@ -53,19 +54,19 @@ from presence_actors.core.values import INTENT_KEY, decode_intent
 from presence_actors.core.views import DeadNotice, NoticesView
 from presence_actors.core.vocabulary import UserStatus
 
-__all__ = ["DISPUTED", "TOLD_KEY", "Notifications", "NotifiedValue", "decode_notified"]
+__all__ = ["DISPUTED", "NOTIFIED_KEY", "Notifications", "NotifiedValue", "decode_notified"]
 
 #: A user's topic and name.
 _UserKey = tuple[str, str]
 
 #: The `session` part of the key of a notification record.
-TOLD_KEY = "told"
+NOTIFIED_KEY = "told"
 _NOTHING = VersionVector()
 _MS_PER_SECOND = 1_000
 #: A status that keeps changing is sent after this many debounce intervals.
 _DEBOUNCES_MAX = 10
 #: Enough to reach the longest backoff.
-_DOUBLINGS_MAX = NOTICE_RETRY_MS_MAX.bit_length()
+_DOUBLINGS_MAX = NOTIFICATION_RETRY_MS_MAX.bit_length()
 _CERTAIN = (UserStatus.ONLINE, UserStatus.AWAY, UserStatus.DND, UserStatus.OFFLINE)
 
 
@@ -130,7 +131,7 @@ class Notifications:
         self._paused_until = Instant(0)
         self._is_receiver_gone = False
         self._unwritten: dict[_UserKey, Row] = {}
-        self._dead: deque[DeadNotice] = deque(maxlen=DEAD_NOTICES_MAX)
+        self._dead: deque[DeadNotice] = deque(maxlen=DEAD_NOTIFICATIONS_MAX)
         self._sent = self._failed = self._dead_total = 0
 
     def inspect(self) -> NoticesView:
@@ -151,7 +152,7 @@ class Notifications:
             key = _user_of(row)
             if key is None:
                 continue
-            if which == DURABLE and row.key[2] == TOLD_KEY:
+            if which == DURABLE and row.key[2] == NOTIFIED_KEY:
                 self._note_record(key, row, now)
                 continue
             if which == DURABLE and row.key[2] == INTENT_KEY:
@@ -172,7 +173,7 @@ class Notifications:
         """Record a receiver's answer, which may also pause or stop all notifications."""
         self._is_receiver_gone |= answer.is_gone
         if answer.retry_after_ms:
-            span_ms = min(answer.retry_after_ms, NOTICE_SPAN_MS_MAX)
+            span_ms = min(answer.retry_after_ms, NOTIFICATION_SPAN_MS_MAX)
             self._paused_until = max(self._paused_until, Instant(now.instant + span_ms))
         key = next((k for k, f in self._deliveries.items() if f.notify.id == answer.id), None)
         if key is None:
@@ -231,7 +232,7 @@ class Notifications:
         status_of = partial(self._status_of, reach=reach, now=now, is_synced=is_synced)
         for key in self._retries.take_expired(now.instant):
             out += self._run_retry(key, status_of, now, is_sender=is_sender)
-        room = NOTICES_FLYING_MAX - len(self._deliveries)
+        room = NOTIFICATIONS_IN_FLIGHT_MAX - len(self._deliveries)
         may_send = is_sender and now.instant >= self._paused_until
         waiting = list(islice(self._backlog, room)) if may_send else []
         for key in dict.fromkeys([*self._checks.take_expired(now.instant), *waiting]):
@@ -245,7 +246,7 @@ class Notifications:
                 self._differs_since.pop(key, None)
             elif (left_ms := self._debounce_left_ms(key, now)) > 0:
                 self._checks.renew(key, Instant(now.instant + left_ms))
-            elif not may_send or len(self._deliveries) >= NOTICES_FLYING_MAX:
+            elif not may_send or len(self._deliveries) >= NOTIFICATIONS_IN_FLIGHT_MAX:
                 self._backlog[key] = None
             else:
                 del self._differs_since[key]
@@ -324,7 +325,7 @@ class Notifications:
         return frame.status if is_synced and frame.status in _CERTAIN else None
 
     def _last_notified(self, key: _UserKey) -> tuple[NotifiedValue, int]:
-        row = self._store.durable.get((*key, TOLD_KEY))
+        row = self._store.durable.get((*key, NOTIFIED_KEY))
         if row is None:
             return NotifiedValue(UserStatus.OFFLINE), 0
         return decode_notified(row), epoch_resume(row.epoch)
@@ -335,7 +336,7 @@ class Notifications:
             stamp_wall(row.stamp)
             for source in self._store.maps
             for row in source.topic_rows(key[0], beyond=_NOTHING)
-            if row.key[2] != TOLD_KEY
+            if row.key[2] != NOTIFIED_KEY
         ]
         return WallMs(max(newest, default=0))
 
@@ -365,12 +366,12 @@ class Notifications:
     def _send(self, key: _UserKey, delivery: _Delivery, now: Now) -> Notify:
         delivery.attempts += 1
         delivery.is_waiting = False
-        self._retries.renew(key, Instant(now.instant + NOTICE_ANSWER_MS_MAX))
+        self._retries.renew(key, Instant(now.instant + NOTIFICATION_ANSWER_MS_MAX))
         return delivery.notify
 
     def _fail(self, key: _UserKey, delivery: _Delivery, reason: str, now: Now) -> None:
         self._failed += 1
-        if now.instant - delivery.began < NOTICE_SPAN_MS_MAX and not self._is_receiver_gone:
+        if now.instant - delivery.began < NOTIFICATION_SPAN_MS_MAX and not self._is_receiver_gone:
             self._back_off(key, delivery, now)
             return
         self._dead_total += 1
@@ -396,7 +397,7 @@ class Notifications:
         """Schedule a retry with exponential backoff and jitter."""
         delivery.is_waiting = True
         doublings = min(delivery.attempts - 1, _DOUBLINGS_MAX)
-        wait_ms = min(NOTICE_RETRY_MS_MIN << doublings, NOTICE_RETRY_MS_MAX)
+        wait_ms = min(NOTIFICATION_RETRY_MS_MIN << doublings, NOTIFICATION_RETRY_MS_MAX)
         # The jitter derives from the id, so that runs are deterministic.
         wait_ms += wait_ms * int(delivery.notify.id[:2], 16) // 1_024
         self._retries.renew(key, Instant(max(now.instant, self._paused_until) + wait_ms))
@@ -411,7 +412,7 @@ class Notifications:
 
     def _record(self, key: _UserKey, number: int, notified: NotifiedValue) -> None:
         row = Row(
-            key=(*key, TOLD_KEY),
+            key=(*key, NOTIFIED_KEY),
             stamp=Stamp(0),
             origin=Origin(""),
             epoch=pack_epoch(number, notified.state),

@@ -33,7 +33,7 @@ from crdt import (
     VersionVector,
 )
 from crdt.hlc import STAMP_MAX, stamp_wall
-from crdt.horizon import HeardOrigins, Horizon
+from crdt.horizon import Horizon, OriginLiveness
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import DROPPED_ROWS_MAX
@@ -65,7 +65,7 @@ class ShardStore:
             LWWMap(drift_ms_max=drift_ms_max, hasher=hasher),
             LWWMap(drift_ms_max=drift_ms_max, hasher=hasher),
         )
-        self._liveness = HeardOrigins(horizon)
+        self._liveness = OriginLiveness(horizon)
         #: {origin: count of its live presence rows}.
         self._live_by_origin: Counter[str] = Counter()
         #: {bare origin: when it was last active, according to the sender of its first rows}.
@@ -155,7 +155,7 @@ class ShardStore:
         self._bare = bare
         self._undated.intersection_update(bare)
 
-    def believed(self, which: int, now: Now) -> VersionVector:
+    def trusted(self, which: int, now: Now) -> VersionVector:
         """Return the vector to report to peers, which omits origins beyond the horizon."""
         vector = self.maps[which].vector
         beyond = self.beyond(which, now)
@@ -201,7 +201,7 @@ class ShardStore:
             self.tombstones_kept_since(now), limit=DROPPED_ROWS_MAX
         )
         withheld = self.withheld(PRESENCE, now)
-        vector, gone = self.believed(PRESENCE, now), Rows.empty()
+        vector, gone = self.trusted(PRESENCE, now), Rows.empty()
         for origin, old in withheld.items():
             if not (has_other_incarnation(origin, vector) or zone_of(origin) in retired):
                 continue
@@ -380,7 +380,7 @@ class ShardStore:
         delta: PackedDelta,
         now: Now,
         *,
-        told: VersionVector = _EMPTY_VECTOR,
+        sender_seen: VersionVector = _EMPTY_VECTOR,
         stretch: tuple[int, int] = (0, 0),
         resync: OriginResync | None = None,
     ) -> Changes | MergedBatch | None:
@@ -404,7 +404,9 @@ class ShardStore:
         if beyond:
             if any(origin in delta.base for origin in beyond):
                 return None  # The base has an origin that we have stopped trusting.
-            full_resync = [one for one in beyond if one in told and told[one] >= vector[one]]
+            full_resync = [
+                one for one in beyond if one in sender_seen and sender_seen[one] >= vector[one]
+            ]
         horizon_ms = self._horizon.horizon_ms
         forgotten = self._forgotten(which, delta, now)
         if resync is not None and (
@@ -423,7 +425,7 @@ class ShardStore:
                 origin for origin in full_resync if origin in new and new[origin] >= vector[origin]
             ]
             kept = None if resync is None else resync.kept(stretch[0], whole)
-            plan = ResyncPlan(VersionVector({o: told[o] for o in full_resync}), whole, kept)
+            plan = ResyncPlan(VersionVector({o: sender_seen[o] for o in full_resync}), whole, kept)
             lost = _NO_PLACES
             changes: Changes | MergedBatch
             if len(delta.rows) > PLAIN_ROWS_MAX:
@@ -435,7 +437,7 @@ class ShardStore:
                 if full_resync and len(changes.lost):
                     lost = delta.rows.places_of(self.maps[which].columns.hasher, changes.lost.keys)
             if len(delta.rows):
-                self._note_bare(which, told, now)
+                self._note_bare(which, sender_seen, now)
             if resync is not None:
                 resync.note(*stretch, full_resync, delta.rows, lost, now.instant)
         except (BaseNotSeen, KeysUnknown):

@@ -31,7 +31,7 @@ from presence_actors.core.events import (
 )
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, name_of, zone_of
 from presence_actors.core.instants import Instant, Now
-from presence_actors.core.limits import PASSED_ON_BYTES_PER_SECOND_MAX
+from presence_actors.core.limits import RELAYED_BYTES_PER_SECOND_MAX
 from presence_actors.core.messages import (
     Attach,
     Beat,
@@ -155,7 +155,7 @@ class WorkerMachine:
             return True
         bucket = self._broadcast_limits.get(to)
         if bucket is None:
-            bucket = self._broadcast_limits[to] = TokenBucket(PASSED_ON_BYTES_PER_SECOND_MAX)
+            bucket = self._broadcast_limits[to] = TokenBucket(RELAYED_BYTES_PER_SECOND_MAX)
         return bucket.take(size_of(message.said), self._now.instant)
 
     def _forward_reports(self, reports: list[ZoneReport], source: NodeId, batch: _Batch) -> None:

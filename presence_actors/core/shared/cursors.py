@@ -33,16 +33,16 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import KeyRange
 
 __all__ = [
-    "after_news",
+    "after_changes",
+    "complete_until",
     "has_other_incarnation",
     "is_stale",
     "mark_of",
     "mark_of_range",
-    "outlived",
     "read_cursor",
     "read_mark",
+    "replaced_origins",
     "superseded_since",
-    "whole_until",
     "with_forgotten",
     "without_dead",
     "write_cursor",
@@ -163,7 +163,7 @@ def without_dead(vector: VersionVector, ours: VersionVector) -> VersionVector:
     return vector.without(dead) if dead else vector
 
 
-def outlived(vector: VersionVector, before: WallMs) -> list[Origin]:
+def replaced_origins(vector: VersionVector, before: WallMs) -> list[Origin]:
     """Return the origins silent since `before` that have a newer incarnation in the vector."""
     return [
         origin
@@ -188,14 +188,14 @@ def with_forgotten(cursor: VersionVector, ours: VersionVector, before: WallMs) -
     return cursor.merge(VersionVector(forgotten)) if forgotten else cursor
 
 
-def after_news(seen: VersionVector, ours: VersionVector, oldest: Stamp) -> VersionVector:
+def after_changes(seen: VersionVector, ours: VersionVector, oldest: Stamp) -> VersionVector:
     """Return a subscriber's vector after it receives our changes, stamped `oldest` or later.
 
     The subscriber may have had a newer version of a row from another gateway, and our change
     overwrites that. So of the stamps that we lack, only those before `oldest` still count as seen.
 
     >>> seen, ours = VersionVector({"a/w0/1": 9, "a/w1/1": 3}), VersionVector({"a/w1/1": 7})
-    >>> after_news(seen, ours, 5)
+    >>> after_changes(seen, ours, 5)
     VersionVector({'a/w0/1': 4, 'a/w1/1': 3})
     """
     beyond = seen.beyond(ours)
@@ -214,7 +214,7 @@ def superseded_since(row: Row, outlasts_ms: int) -> Stamp:
     return row.stamp if row.live else Stamp(max(1, row.stamp - pack_stamp(outlasts_ms, 0)))
 
 
-def whole_until(vector: VersionVector) -> WallMs:
+def complete_until(vector: VersionVector) -> WallMs:
     """Return the time up to which a vector covers the newest incarnation of each worker."""
     newest = {name_of(origin): stamp for origin, stamp in vector.items()}
     return WallMs(min((stamp_wall(stamp) for stamp in newest.values()), default=0))

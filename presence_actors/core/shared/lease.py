@@ -15,7 +15,7 @@ from typing import Generic, Protocol, TypeVar
 
 from presence_actors.core.instants import Instant
 
-__all__ = ["LeaseTable", "first_end"]
+__all__ = ["LeaseTable", "earliest_deadline"]
 
 K = TypeVar("K", bound=int | str | tuple[str, ...])
 
@@ -48,7 +48,7 @@ class LeaseTable(Generic[K]):
         """Return the keys that have a lease."""
         return list(self._ends)
 
-    def end_of(self, key: K) -> Instant | None:
+    def expiry_of(self, key: K) -> Instant | None:
         """Return when the lease of `key` expires, or None if it has none."""
         return self._ends.get(key)
 
@@ -117,7 +117,7 @@ class _HasDeadline(Protocol):
     def deadline(self) -> Instant | None: ...
 
 
-def first_end(*tables: _HasDeadline) -> Instant | None:
+def earliest_deadline(*tables: _HasDeadline) -> Instant | None:
     """Return the earliest deadline of these tables, or None if they have none."""
     earliest: Instant | None = None
     for table in tables:

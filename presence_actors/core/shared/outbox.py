@@ -51,7 +51,7 @@ class Outbox:
         self._live.pop(key, None)
         self._tombstones.pop(key, None)
 
-    def take_lives(self, limit: int) -> list[Row]:
+    def take_live(self, limit: int) -> list[Row]:
         """Remove and return up to `limit` live rows."""
         return _take(self._live, limit)
 

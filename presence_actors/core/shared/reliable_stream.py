@@ -40,7 +40,7 @@ class SendStream(Generic[Body]):
         return len(self._unacknowledged) >= SEGMENTS_UNACKNOWLEDGED_MAX
 
     @property
-    def has_turn(self) -> bool:
+    def may_send_part(self) -> bool:
         """Whether the next part of a large update may be sent. Parts have a smaller window."""
         return len(self._unacknowledged) < PARTS_UNACKNOWLEDGED_MAX
 

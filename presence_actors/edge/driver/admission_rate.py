@@ -49,7 +49,7 @@ class AdmissionRate:
         if self._tokens >= 1:
             self._tokens -= 1
             return 0
-        return self.give(now_ms)
+        return self.assign_retry(now_ms)
 
     def reserve(self, now_ms: float, *, wait_ms_max: int) -> int | None:
         """Return how many ms a client must wait for admission; None if over `wait_ms_max`.
@@ -85,7 +85,7 @@ class AdmissionRate:
             self._tokens = min(self._burst, self._tokens + gained)
         self._filled_at = until_ms
 
-    def give(self, now_ms: float) -> int:
+    def assign_retry(self, now_ms: float) -> int:
         """Assign a retry slot to a client refused for any reason, and return the delay in ms."""
         self._last_slot = max(self._last_slot, now_ms) + _MS_PER_S / self._per_s
         if self._last_slot > now_ms + self._wait_ms_max:

@@ -8,7 +8,7 @@ from presence_actors.core.messages import Said
 from presence_actors.core.vocabulary import ClientMessage, ServerMessage
 from presence_actors.wire.turns import Turn
 
-__all__ = ["Adapter", "Conn", "Dialog", "WholeConn"]
+__all__ = ["Adapter", "Conn", "Dialog", "FlushOnlyConn"]
 
 
 class Conn(Protocol):
@@ -62,7 +62,7 @@ class Conn(Protocol):
         ...
 
 
-class WholeConn:
+class FlushOnlyConn:
     """Base class for connections without direct sends: all data goes through `flush`."""
 
     __slots__ = ()
@@ -109,11 +109,11 @@ class Dialog(Protocol):
         """Handle a text or binary frame from the client. Raise `FrameRefused` if it is invalid."""
         ...
 
-    def hear(self, message: ServerMessage) -> Turn:
+    def on_message(self, message: ServerMessage) -> Turn:
         """Handle a message from the machine."""
         ...
 
-    def hear_said(self, said: Said) -> Turn:
+    def on_broadcast(self, said: Said) -> Turn:
         """Handle a broadcast in a room."""
         ...
 

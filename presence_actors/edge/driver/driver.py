@@ -554,13 +554,13 @@ class GatewayDriver:
             if client.conn.unsent_bytes > self.limits.lag_bytes_max:
                 self.counts["broadcasts_missed"] += 1
             else:
-                self._apply_turn(client, client.dialog.hear_said(effect.said))
+                self._apply_turn(client, client.dialog.on_broadcast(effect.said))
 
     def _write(self, client: Client, message: ServerMessage) -> None:
         if client.closing:
             return
         if client.dialog is not None:
-            self._apply_turn(client, client.dialog.hear(message))
+            self._apply_turn(client, client.dialog.on_message(message))
         else:
             adapter = client.shared
             self._buffer(client, adapter.encode(message), binary=adapter.binary)

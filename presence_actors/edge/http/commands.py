@@ -17,7 +17,7 @@ from presence_actors.core.commands import Choose, Command, Kick, Publish, Withdr
 from presence_actors.core.effects import CommandResult
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.limits import CARRIED_LEASE_MS_MIN, CLIENT_FRAME_BYTES_MAX
+from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX, HTTP_LEASE_MS_MIN
 from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import ErrorCode, Identity, Intent
 from presence_actors.edge.driver.driver import GatewayDriver
@@ -110,7 +110,7 @@ class CommandsApi:
         self._authorizer = authorizer
         self._beat_ms = beat_ms
         #: The lease of an HTTP session that does not request one.
-        self._lease_ms = max(_BEATS_MISSED * beat_ms, CARRIED_LEASE_MS_MIN)
+        self._lease_ms = max(_BEATS_MISSED * beat_ms, HTTP_LEASE_MS_MIN)
         self._clock: Clock = clock if clock is not None else SystemClock()
         self._rate_limiter = RateLimiter(per_second=_BEATS_PER_SECOND, burst=_BEATS_BURST)
 

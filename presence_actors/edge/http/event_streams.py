@@ -12,7 +12,7 @@ from aiohttp import HttpVersion11, web
 
 from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
 from presence_actors.core.vocabulary import CloseCode, ErrorCode, Identity, Sub
-from presence_actors.edge.driver.connection import WholeConn
+from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.authorization import TOKEN
 from presence_actors.edge.http.parameters import cursor_of, named_in, only
@@ -21,8 +21,8 @@ from presence_actors.wire.event_stream import (
     BEAT,
     EventAdapter,
     close_event,
-    put_off,
     retry_event,
+    retry_later_stream,
 )
 from presence_actors.wire.identifiers import split_watched
 from presence_actors.wire.refusals import FrameRefused
@@ -43,7 +43,7 @@ _HEADERS: Final = {
 }
 
 
-class EventConn(WholeConn):
+class EventConn(FlushOnlyConn):
     """One client's stream; see `Conn`."""
 
     def __init__(self, transport: asyncio.Transport, *, chunked: bool) -> None:
@@ -128,8 +128,10 @@ class EventStreams:
         if _MEDIA_TYPE not in request.headers.get("Accept", ""):
             raise Unavailable(what=reason, where="", retry_after_ms=_BUSY_RETRY_MS)
         now_ms = asyncio.get_running_loop().time() * 1_000
-        retry_ms = _BUSY_RETRY_MS + self._driver.admission_rate.give(now_ms)
-        return web.Response(body=put_off(retry_ms, CloseCode.BUSY, reason), headers=_HEADERS)
+        retry_ms = _BUSY_RETRY_MS + self._driver.admission_rate.assign_retry(now_ms)
+        return web.Response(
+            body=retry_later_stream(retry_ms, CloseCode.BUSY, reason), headers=_HEADERS
+        )
 
     async def _keep_alive(self, conn: EventConn) -> None:
         """Send heartbeats until the gateway ends the stream. A disconnect cancels this."""

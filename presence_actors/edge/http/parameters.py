@@ -19,7 +19,7 @@ from presence_actors.edge.driver.pending_requests import QueryOptions
 from presence_actors.wire.identifiers import identifier
 from presence_actors.wire.native_messages import CURSOR_CHARACTERS_MAX
 from presence_actors.wire.refusals import FrameRefused
-from presence_actors.wire.requests import is_ref, span_of
+from presence_actors.wire.requests import duration_ms_of, is_ref
 
 __all__ = [
     "body_in_time",
@@ -168,7 +168,7 @@ def only(
 
 
 def _duration(name: str, text: str, *, max_ms: int | None = None) -> int:
-    span_ms = span_of(name, text)
+    span_ms = duration_ms_of(name, text)
     if max_ms is not None and span_ms > max_ms:
         raise FrameRefused(
             ErrorCode.BAD_FRAME, f"{name} is {span_ms} ms; at most {max_ms} ms are allowed"

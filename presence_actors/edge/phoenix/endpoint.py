@@ -25,7 +25,7 @@ from presence_actors.wire.phoenix import PhoenixDialog
 from presence_actors.wire.phoenix_claims import (
     PROTOCOL,
     bearer_in,
-    says_goodbye,
+    is_orderly_close,
     takes_small_frames_only,
 )
 from presence_actors.wire.phoenix_frames import Version, version_of
@@ -132,7 +132,7 @@ class PhoenixEndpoint:
             opened=lambda conn: self._driver.opened_dialog(
                 conn, dialog=dialog, identity=identity, address=address
             ),
-            is_orderly_close=says_goodbye,
+            is_orderly_close=is_orderly_close,
             wait_ms=self._driver.reserve,
             frame_bytes_max=STOCK_FRAME_BYTES_MAX,
         )

@@ -31,7 +31,7 @@ from aiohttp import web
 from presence_actors.core.events import ClientSent
 from presence_actors.core.ids import ConnectionId, Namespace, UserId
 from presence_actors.core.vocabulary import ErrorCode, Identity, Ping
-from presence_actors.edge.driver.connection import WholeConn
+from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.parameters import body_in_time
@@ -59,7 +59,7 @@ _SERVER_ERROR: Final = 500
 _Client = tuple[Namespace, UserId, str]
 
 
-class _Session(WholeConn):
+class _Session(FlushOnlyConn):
     """One client's connection; see `Conn`."""
 
     def __init__(self, client: _Client) -> None:

@@ -19,11 +19,11 @@ from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.parameters import body_in_time, segment
 from presence_actors.edge.http.rate_limit import RateLimiter
 from presence_actors.edge.http.responses import encode, failure
-from presence_actors.wire.phoenix_frames import Spoken, Version
+from presence_actors.wire.phoenix_frames import BroadcastPayload, Version
 from presence_actors.wire.phoenix_presence import Rooms
 from presence_actors.wire.refusals import FrameRefused
 from presence_actors.wire.supabase import SupabaseDialog, is_key
-from presence_actors.wire.supabase_broadcasts import Hall, broadcast_of, posted
+from presence_actors.wire.supabase_broadcasts import BroadcastCache, broadcast_of, decode_broadcasts
 
 __all__ = ["SupabaseApi", "SupabaseDialect"]
 
@@ -42,7 +42,7 @@ class SupabaseDialect:
 
     def __init__(self, rooms: Rooms, verifier: TokenVerifier) -> None:
         self._rooms = rooms
-        self._hall = Hall()
+        self._hall = BroadcastCache()
         self._verifier = verifier
 
     def is_key(self, token: str) -> bool:
@@ -67,7 +67,7 @@ class SupabaseDialect:
             identity=identity,
             params=params,
             rooms=self._rooms,
-            hall=self._hall,
+            broadcasts=self._hall,
             verify=self._verify,
             small_frames=small_frames,
         )
@@ -106,7 +106,7 @@ class SupabaseApi:
         ]
 
     async def _post_many(self, request: web.Request) -> web.StreamResponse:
-        return await self._handle_post(request, posted)
+        return await self._handle_post(request, decode_broadcasts)
 
     async def _post_one(self, request: web.Request) -> web.StreamResponse:
         topic, event = request.match_info["topic"], request.match_info["event"]
@@ -115,7 +115,9 @@ class SupabaseApi:
         options = {name.partition("[")[0]: value for name, value in request.query.items()}
 
         def parse(body: bytes) -> list[Broadcast]:
-            return [broadcast_of(topic, Spoken(event, body, binary, encode(options).decode()))]
+            return [
+                broadcast_of(topic, BroadcastPayload(event, body, binary, encode(options).decode()))
+            ]
 
         return await self._handle_post(request, parse)
 

@@ -15,7 +15,7 @@ from typing import Final
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from presence_actors.edge.driver.connection import WholeConn
+from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.sockets.frames import (
     BINARY,
@@ -34,7 +34,7 @@ __all__ = ["AiohttpConn", "serve_socket"]
 _DISCARD_MS: Final = 500
 
 
-class AiohttpConn(WholeConn):
+class AiohttpConn(FlushOnlyConn):
     """One client's WebSocket; see `Conn`. aiohttp writes control frames to the same transport."""
 
     def __init__(

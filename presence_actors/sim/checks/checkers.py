@@ -1,7 +1,8 @@
 """Lists all checkers by invariant, and runs them until the first violation.
 
 A checker is a function that yields one message per violation. Some run at every step, others once
-the healed core has had time to converge. docs/testing.md explains why the remaining invariants are
+the healed core has had time to converge. docs/internals/simulator.md explains why the remaining
+invariants are
 not checked here.
 """
 

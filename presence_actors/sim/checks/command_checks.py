@@ -9,7 +9,7 @@ from typing import Final
 from crdt import Row, epoch_resume
 from presence_actors.core.effects import LeaveHappened, Notify, SessionEnded
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.replica.notifications import DISPUTED, TOLD_KEY, decode_notified
+from presence_actors.core.replica.notifications import DISPUTED, NOTIFIED_KEY, decode_notified
 from presence_actors.core.values import IntentStatus
 from presence_actors.core.vocabulary import CloseCode, Intent
 from presence_actors.sim.checks.end_checks import is_outside_core
@@ -237,7 +237,7 @@ def _is_forgotten(scene: Scene, user: str) -> bool:
     sender, notify = scene.app.latest_webhooks[user]
     if any(process.node == sender and process.alive for process in scene.world.processes.values()):
         return False
-    key = (f"{notify.namespace}/user:{user}", user, TOLD_KEY)
+    key = (f"{notify.namespace}/user:{user}", user, NOTIFIED_KEY)
     rows = [replica.maps()[DURABLE].get(key) for _, replica in scene.replicas()]
     return not any(row is not None and _covers(row, notify) for row in rows)
 

@@ -16,7 +16,7 @@ from presence_actors.core.messages import PRESENCE
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.sim.plan import Behaviour, is_gateway
 from presence_actors.sim.scene import Scene
-from presence_actors.sim.traffic_meter import Meter
+from presence_actors.sim.traffic_meter import TrafficMeter
 
 __all__ = ["SETTLED_MS", "SLACK_BYTES"]
 
@@ -85,7 +85,7 @@ def _wanted_at(scene: Scene, gateway: NodeName) -> set[str]:
     return wanted
 
 
-def i17_repair_traffic_is_bounded(meter: Meter) -> Iterator[str]:
+def i17_repair_traffic_is_bounded(meter: TrafficMeter) -> Iterator[str]:
     """Check that after the heal the core sends at most three times the bytes that were needed."""
     for (shard, which), sent in sorted(meter.sent_bytes.items()):
         needed = meter.needed_bytes.get((shard, which), 0)
@@ -94,7 +94,7 @@ def i17_repair_traffic_is_bounded(meter: Meter) -> Iterator[str]:
             yield f"shard {shard}: {sent} bytes of {kind} were sent, but {needed} were needed"
 
 
-def i21_the_cluster_settles(scene: Scene, meter: Meter) -> Iterator[str]:
+def i21_the_cluster_settles(scene: Scene, meter: TrafficMeter) -> Iterator[str]:
     """Check that attachments, refusals and reconnects do not continue after faults end.
 
     A single refusal is valid: a replica that drops a dead incarnation refuses the next delta that

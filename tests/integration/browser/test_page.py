@@ -202,9 +202,7 @@ async def _sees_the_heal(visit: Visit) -> None:
     assert [event for event in news if event[0] == "status"] == [["status", "bert: online → dnd"]]
 
 
-def test_the_page_shows_a_cut_for_what_it_is(
-    zones: TwoZones, browser_program: str, tmp_path: Path
-) -> None:
+def test_the_page_shows_a_partition(zones: TwoZones, browser_program: str, tmp_path: Path) -> None:
     """A partition causes no joins or leaves: only `unreachable`, a banner, then the net change.
 
     zone a   page, alice, anna  ---- x x ----  heal: no banner, and the net change

@@ -117,7 +117,7 @@ def test_a_cluster_that_cannot_start_leaves_nothing_behind(operator: Operator) -
         pytest.param(signal.SIGKILL, -9, "Waiting", marks=pytest.mark.soak),
     ],
 )
-def test_a_start_that_is_broken_off_leaves_nothing_behind(
+def test_an_interrupted_start_leaves_nothing_behind(
     operator: Operator, ending: signal.Signals, status: int, moment: str
 ) -> None:
     """No manual cleanup is needed, whichever signal interrupts the start."""

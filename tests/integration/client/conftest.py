@@ -20,7 +20,7 @@ from aiohttp import WSMsgType, web
 from presence_actors.core.effects import TopicAnswer
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.session.requests import merge_patch
+from presence_actors.core.shared.meta import merge_patch
 from presence_actors.core.vocabulary import (
     Bye,
     ClientMessage,
@@ -307,7 +307,7 @@ class Gateway:
                 await waiter.wait()
         self._waiters.remove(waiter)
 
-    def heard_of(self, kind: type) -> list[ClientMessage]:
+    def received_of(self, kind: type) -> list[ClientMessage]:
         """Return the received messages of one type."""
         return [message for message in self.received if isinstance(message, kind)]
 

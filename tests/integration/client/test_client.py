@@ -224,7 +224,7 @@ def test_a_dropped_connection_is_restored_automatically(cluster: Cluster) -> Non
             assert not alice.connected
             await next_of(events, Connected)
             assert alice.session == session
-            assert [hello.resume for hello in gateways[0].heard_of(Hello)] == [0, 1]
+            assert [hello.resume for hello in gateways[0].received_of(Hello)] == [0, 1]
 
     run(scenario)
 
@@ -237,7 +237,7 @@ def test_a_request_outlives_the_connection_it_was_made_on(cluster: Cluster) -> N
             room = await alice.join("lobby", meta={"a": 1})
             gateways[0].is_silent = True
             asked = asyncio.create_task(room.update(b=2))
-            await gateways[0].until(lambda: len(gateways[0].heard_of(Patch)) == 1)
+            await gateways[0].until(lambda: len(gateways[0].received_of(Patch)) == 1)
             await gateways[0].close_all(1011, "broke")
             await asked
             assert gateways[1].received[1] == Set(
@@ -328,7 +328,7 @@ def test_leaving_a_room_unsubscribes_from_it(cluster: Cluster) -> None:
         async with cluster(1) as gateways, client_of(gateways) as alice:
             room = await alice.join("lobby")
             await room.leave()
-            assert len(gateways[0].heard_of(Unset)) == 1
+            assert len(gateways[0].received_of(Unset)) == 1
             assert gateways[0].connections[0].topics == set()
             assert [event async for event in room] == []
             with pytest.raises(UsageError, match="room:lobby is not joined"):

@@ -72,7 +72,7 @@ def test_a_failed_join_leaves_no_entry_in_the_room(cluster: Cluster) -> None:
                 await alice.join("lobby")
             # Requests are handled in order, so this response follows the `Unset`.
             await alice.set_status("away")
-            assert len(gateways[0].heard_of(Unset)) == 1
+            assert len(gateways[0].received_of(Unset)) == 1
             assert alice.machine.rooms == []
 
     run(scenario)

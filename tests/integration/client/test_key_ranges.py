@@ -42,7 +42,7 @@ def test_a_part_of_a_room_can_be_observed_and_then_another_one() -> None:
             # Joining the room keeps the range.
             assert await zoe.join("hall") is room
             assert list(room.who()) == ["bob", "zoe"]
-            with pytest.raises(UsageError, match="end is not behind start"):
+            with pytest.raises(UsageError, match="end must be greater than start"):
                 await zoe.observe("hall", keys=("b", "a"))
 
     async def bounded() -> None:

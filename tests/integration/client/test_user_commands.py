@@ -143,7 +143,7 @@ def test_set_sets_the_intent_of_a_user(cluster: Cluster) -> None:
                 PRESENCE_URL=gateways[0].url,
             )
             assert (ran.status, ran.out) == (0, "alice shows away for 30m\n")
-            (intent,) = gateways[0].heard_of(Intent)
+            (intent,) = gateways[0].received_of(Intent)
             assert (intent.status, intent.text) == ("away", "lunch")
             assert gateways[0].world.intents["alice"].until is not None
 

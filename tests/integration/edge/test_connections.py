@@ -269,7 +269,7 @@ def test_a_gateway_that_is_drained_refuses_before_the_upgrade(play: Play) -> Non
     play(story)
 
 
-def test_a_machine_that_breaks_takes_nobody_in(play: Play) -> None:
+def test_a_gateway_with_a_failed_machine_refuses_connections(play: Play) -> None:
     """The driver reports the failure once, and new connections get 503."""
 
     async def story() -> None:

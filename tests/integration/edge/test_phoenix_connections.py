@@ -281,7 +281,7 @@ def test_an_idle_client_without_a_channel_is_closed(play: Play) -> None:
         (None, b"", True),
     ],
 )
-def test_only_a_goodbye_needs_no_grace(
+def test_only_a_deliberate_close_is_orderly(
     code: int | None, reason: bytes, play: Play, *, orderly: bool
 ) -> None:
     """An orderly close skips the grace period. `disconnect()` closes without a code."""

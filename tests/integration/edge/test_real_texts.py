@@ -265,7 +265,7 @@ STATUS_READERS = (status_in_client, status_in_rest, status_in_event_stream)
 async def not_told_of(service, users):
     """Return the users that no webhook has reported by the timeout."""
     for _attempt in range(10 * STEP_SECONDS):
-        users = users - {user for user, _status in service.receiver.taken()}
+        users = users - {user for user, _status in service.receiver.accepted()}
         if not users:
             break
         await asyncio.sleep(0.1)

@@ -134,7 +134,7 @@ def test_a_later_sign_in_changes_the_user(play: Play) -> None:
         (expired_token("bob"), "the token has expired: join with a newer one"),
         (
             "sb_publishable_x",
-            "the apikey says nothing of a user: join with an access_token",
+            "the apikey does not identify a user: join with an access_token",
         ),
     ],
 )

@@ -270,7 +270,7 @@ def test_a_wrong_secret_never_opens_and_is_logged_once(
     assert sum("address=127.0.0.1" in line for line in caplog.messages) == 1
 
 
-def test_garbage_at_the_port_harms_nobody(play: Play) -> None:
+def test_garbage_at_the_port_does_not_affect_open_links(play: Play) -> None:
     """A connection that sends an HTTP request is refused and closed."""
 
     async def scenario() -> None:

@@ -149,7 +149,7 @@ def _only_changed(crowd: Crowd, keys: set[str]) -> None:
             assert all(crowd.never_missed(name, key) for key in keys), name
 
 
-def test_clients_of_every_kind_bear_a_cut_a_worker_and_a_gateway_that_die(
+def test_clients_of_every_kind_survive_a_partition_and_killed_processes(
     cluster: Cluster,
 ) -> None:
     """Handlers are called for the users' changes, and never for a cluster fault.

@@ -23,7 +23,7 @@ def _run(*command: str) -> None:
 
 
 def test_application_code_matches_the_type_declarations(js_package: None) -> None:
-    """The type declarations match the usage in the package's README."""
+    """The type declarations match the usage in docs/clients/javascript.md."""
     _run("node", "node_modules/typescript/bin/tsc", "--project", "test")
 
 

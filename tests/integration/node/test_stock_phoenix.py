@@ -200,7 +200,7 @@ def test_a_client_without_a_socket_polls(package: str) -> None:
         refused = await paul.push(LOBBY, "shout", {})
         assert refused["event"] == "error"
 
-        # docs/phoenix.md advises this first, because `disconnect()` never reaches the gateway.
+        # docs/clients/phoenix.md advises this: `disconnect()` never reaches the gateway.
         assert (await paul.push(LOBBY, "untrack", {}))["event"] == "ok"
         paul.order("disconnect")
         loop = asyncio.get_running_loop()

@@ -132,7 +132,7 @@ async def _assert_only_net_changes(sides: Sides) -> None:
         assert UserStatus.OFFLINE not in statuses
 
 
-def test_two_zones_cut_apart_for_half_a_minute(zones: TwoZones) -> None:
+def test_two_zones_partitioned_for_half_a_minute(zones: TwoZones) -> None:
     """Both sides keep working, no user appears offline, and the heal delivers each change once.
 
     zone a   ann (native), olga (1.7), oskar (1.8)   ---- x  30 s  x ---- equal within 1 s
@@ -160,9 +160,9 @@ def test_two_zones_cut_apart_for_half_a_minute(zones: TwoZones) -> None:
             await asyncio.sleep(SETTLED_SECONDS)
             await _assert_only_net_changes(sides)
 
-    before = zones.lives("a"), zones.lives("b")
+    before = zones.incarnations("a"), zones.incarnations("b")
     asyncio.run(scenario())
-    assert (zones.lives("a"), zones.lives("b")) == before
+    assert (zones.incarnations("a"), zones.incarnations("b")) == before
 
 
 def _sees_all(native: Native, topic: str) -> bool:

@@ -57,12 +57,12 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster
 @pytest.fixture
 def cluster(shared_cluster: Cluster) -> Iterator[Cluster]:
     """Yield the shared cluster once it is healthy, and remove all faults afterwards."""
-    wait_until_whole(shared_cluster)
+    wait_until_healthy(shared_cluster)
     yield shared_cluster
     shared_cluster.heal()
 
 
-def wait_until_whole(cluster: Cluster) -> None:
+def wait_until_healthy(cluster: Cluster) -> None:
     """Wait until every actor responds, is ready, and has all its links open."""
 
     def is_whole() -> bool:

@@ -177,7 +177,7 @@ class RayStage:
     async def end_drain(self, gateway: str) -> None:
         await asyncio.to_thread(drain.end_drain, self._cluster, gateway)
 
-    async def life(self, name: str) -> str:
+    async def incarnation(self, name: str) -> str:
         inspection = await self._inspect(name)
         view = None if inspection is None else inspection.view
         return view.node if isinstance(view, WorkerView | GatewayView) else ""

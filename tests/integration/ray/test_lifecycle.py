@@ -11,7 +11,7 @@ from presence_actors.actors.directory import Directory
 from presence_actors.core.ids import NodeId, NodeName, is_newer
 from presence_actors.errors import Unavailable
 from tests.integration.polling import until
-from tests.integration.ray.conftest import wait_until_whole
+from tests.integration.ray.conftest import wait_until_healthy
 
 pytestmark = pytest.mark.ray
 
@@ -47,7 +47,7 @@ def test_a_killed_worker_restarts_and_all_actors_link_to_the_new_incarnation(
     )
     assert after.version > before.version
     assert node_at(after, "a/w1") == node_at(before, "a/w1")
-    wait_until_whole(cluster)
+    wait_until_healthy(cluster)
     linked = {
         link.node
         for inspection in cluster.inspect().values()
@@ -58,7 +58,7 @@ def test_a_killed_worker_restarts_and_all_actors_link_to_the_new_incarnation(
     assert old not in linked
 
 
-def test_a_worker_that_was_ended_for_good_is_created_anew(cluster: Cluster) -> None:
+def test_a_worker_killed_without_restart_is_recreated(cluster: Cluster) -> None:
     """The supervisor re-creates an actor that Ray does not restart."""
     old = node_at(cluster.directory(), "a/w1")
     ray.kill(compose.find_actor("worker-1", "a"), no_restart=True)
@@ -67,7 +67,7 @@ def test_a_worker_that_was_ended_for_good_is_created_anew(cluster: Cluster) -> N
         within_s=COMES_BACK_S,
         what="a new incarnation of a/w1",
     )
-    wait_until_whole(cluster)
+    wait_until_healthy(cluster)
 
 
 @pytest.mark.parametrize("hard", [False, True], ids=["through Ray", "by signal 9"])
@@ -87,7 +87,7 @@ def test_a_killed_gateway_comes_back_on_the_same_port(cluster: Cluster, hard: bo
         assert answer.status == 200
 
 
-def test_a_killed_supervisor_comes_back_and_knows_what_it_had_told(cluster: Cluster) -> None:
+def test_a_killed_supervisor_restarts_and_recovers_its_directory(cluster: Cluster) -> None:
     """It recovers the incarnations from the actors, and the faults from their directory."""
     cluster.cut("w0", "w1")
     before = cluster.directory()

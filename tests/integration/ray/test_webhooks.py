@@ -14,7 +14,7 @@ from presence_actors.config import ClusterConfig
 from presence_actors.core.views import WorkerView
 from presence_actors.errors import ConfigError
 from tests.integration.free_ports import first_of_free_ports
-from tests.integration.ray.conftest import SHORT_KNOBS, wait_until_whole
+from tests.integration.ray.conftest import SHORT_KNOBS, wait_until_healthy
 from tests.integration.receiver import WebhookReceiver
 
 pytestmark = pytest.mark.ray
@@ -52,7 +52,7 @@ def test_webhooks_continue_after_a_worker_dies(tmp_path: Path) -> None:
                 await asyncio.to_thread(cluster.kill_worker, 0, hard=True)
                 await alice.set_intent("dnd")
                 await receiver.until([("alice", "online"), ("alice", "dnd")], within_s=30)
-                await asyncio.to_thread(wait_until_whole, cluster)
+                await asyncio.to_thread(wait_until_healthy, cluster)
                 await alice.close()
                 expected = [("alice", "online"), ("alice", "dnd"), ("alice", "offline")]
                 await receiver.until(expected, within_s=30)

@@ -33,7 +33,7 @@ def test_a_worker_that_has_moved_is_found_by_the_other_zone(name: str, zones: Tw
     async def scenario() -> None:
         others = {"b": (zones.b, zones.states / "b")}
         async with RayStage(zones.a, _TOKEN_KEY, namespace=name, others=others) as stage:
-            old = await stage.life(name)
+            old = await stage.incarnation(name)
             await stage.kill(name, hard=True)
             await until_true(stage, "it is back", partial(is_back, stage, name, old))
             await until_true(stage, "contact", stage.in_contact)
@@ -41,7 +41,7 @@ def test_a_worker_that_has_moved_is_found_by_the_other_zone(name: str, zones: Tw
     asyncio.run(scenario())
 
 
-def test_workers_that_all_restart_in_a_cut_know_whom_they_miss(zones: TwoZones) -> None:
+def test_workers_that_all_restart_in_a_partition_keep_their_remote_peers(zones: TwoZones) -> None:
     """The supervisor's directory lists the zone that they cannot reach."""
 
     async def knows_both() -> bool:
@@ -52,7 +52,7 @@ def test_workers_that_all_restart_in_a_cut_know_whom_they_miss(zones: TwoZones) 
         async with RayStage(zones.a, _TOKEN_KEY, namespace="restart", others=others) as stage:
             await until_true(stage, "the directory names b", knows_both)
             await stage.cut(["w0", "w1"], ["b/w0", "b/w1"])
-            before = {name: await stage.life(name) for name in ("w0", "w1")}
+            before = {name: await stage.incarnation(name) for name in ("w0", "w1")}
             for name in before:
                 await stage.kill(name, hard=True)
             for name, old in before.items():
@@ -84,8 +84,8 @@ def test_the_story_of_two_zones_holds(name: str, zones: TwoZones) -> None:
 
     zones.a.wait_ready()
     zones.b.wait_ready()
-    before = zones.lives("a"), zones.lives("b")
+    before = zones.incarnations("a"), zones.incarnations("b")
     asyncio.run(scenario())
-    assert zones.lives("a") == before[0]
+    assert zones.incarnations("a") == before[0]
     if name != "a_zone_killed_for_good":
-        assert zones.lives("b") == before[1]
+        assert zones.incarnations("b") == before[1]

@@ -94,7 +94,7 @@ def test_a_late_worker_is_not_waited_for_and_no_shard_moves_when_it_comes_or_cha
         assert supervision.renew_directory(instant=instant, wall=WallMs(1_001))
         workers = cluster_changed(supervision.directory).workers
         placed.append([replicas_of(ShardId(shard), workers, replicas=2) for shard in range(16)])
-        assert [worker.has_come for worker in workers] == [True, True, round_ > 0]
+        assert [worker.has_started for worker in workers] == [True, True, round_ > 0]
         assert [worker.is_late for worker in workers] == [False, False, True]
     assert placed[0] == placed[1] == placed[2]
     assert any("a/w2" in names for names in placed[0])

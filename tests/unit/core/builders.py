@@ -48,10 +48,10 @@ __all__ = [
     "delta_of",
     "end",
     "entry",
+    "incarnation",
     "intent",
     "keys_of",
     "last_seen",
-    "life",
     "map_of",
     "name",
     "packed_of",
@@ -70,16 +70,16 @@ NOTHING: Final = VersionVector()
 HASHER: Final = KeyHasher(b"of the cluster")
 
 
-def life(name: str, number: int = 1) -> NodeId:
+def incarnation(name: str, number: int = 1) -> NodeId:
     """Return the id of a numbered incarnation of a process."""
     return NodeId(f"{name}/{number:028x}")
 
 
-W0: Final = life("a/w0")
-W1: Final = life("a/w1")
-W2: Final = life("a/w2")
-G0: Final = life("a/g0")
-G1: Final = life("a/g1")
+W0: Final = incarnation("a/w0")
+W1: Final = incarnation("a/w1")
+W2: Final = incarnation("a/w2")
+G0: Final = incarnation("a/g0")
+G1: Final = incarnation("a/g1")
 
 
 def name(node: NodeId) -> NodeName:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from presence_actors.core.refs import check_of, entry_ref
+from presence_actors.core.refs import checksum_of, entry_ref
 from tests.unit.core.builders import LOBBY
 
 
@@ -16,6 +16,6 @@ def test_a_ref_is_deterministic_and_hides_the_session_id() -> None:
 def test_rooms_with_the_same_entries_have_the_same_checksum() -> None:
     """The order of the entries does not matter."""
     refs = [entry_ref((LOBBY, name, "s1")) for name in ("alice", "bert", "carla")]
-    assert check_of(refs) == check_of(reversed(refs))
-    assert check_of(refs) != check_of(refs[1:])
-    assert check_of([]) == "0"
+    assert checksum_of(refs) == checksum_of(reversed(refs))
+    assert checksum_of(refs) != checksum_of(refs[1:])
+    assert checksum_of([]) == "0"

@@ -6,7 +6,7 @@ import pytest
 
 from crdt import REMOVED, CrdtError, Delta, Key, LWWMap, Origin, Row, Rows, Stamp, VersionVector
 from crdt.hlc import pack_stamp, stamp_wall
-from crdt.horizon import HeardOrigins, Horizon
+from crdt.horizon import Horizon, OriginLiveness
 
 H = Origin("home/w/1")
 KEY: Key = ("room:lobby", "alice", "s1")
@@ -39,7 +39,7 @@ class Replica:
 
     retention_ms: int = HORIZON.retention_ms
     map: LWWMap = field(default_factory=lambda: LWWMap(drift_ms_max=20))
-    liveness: HeardOrigins = field(default_factory=lambda: HeardOrigins(HORIZON))
+    liveness: OriginLiveness = field(default_factory=lambda: OriginLiveness(HORIZON))
 
     def take(self, delta: Delta, now: int, whole: tuple[Origin, ...] = ()) -> None:
         """Merge a delta, and record which origins advanced."""
@@ -87,7 +87,7 @@ def test_a_horizon_shorter_than_what_a_home_keeps_alive_is_refused() -> None:
 
 
 @pytest.mark.parametrize("kept_ms", [HORIZON.retention_ms, HORIZON.horizon_ms // 2])
-def test_a_tombstone_dropped_before_a_third_replica_speaks_for_its_home_leaves_a_ghost(
+def test_a_tombstone_dropped_while_its_row_can_still_be_relayed_leaves_a_ghost(
     kept_ms: int,
 ) -> None:
     """With less than the retention, a row that ended comes back and stays for ever.
@@ -249,12 +249,12 @@ def seen_at(wall_ms: int) -> VersionVector:
 
 def test_an_untracked_origin_is_silent() -> None:
     """This holds even at instant 0."""
-    assert HeardOrigins(HORIZON).is_silent(H, instant_ms=0, after_ms=1_000)
+    assert OriginLiveness(HORIZON).is_silent(H, instant_ms=0, after_ms=1_000)
 
 
 def test_an_origin_is_silent_when_its_component_has_not_advanced_for_so_long() -> None:
     """Silence starts exactly at the limit, and ends with the next advance."""
-    found = HeardOrigins(HORIZON)
+    found = OriginLiveness(HORIZON)
     found.note(NOTHING, seen_at(10), instant_ms=20, wall_ms=20)
     assert not found.is_silent(H, instant_ms=1_019, after_ms=1_000)
     assert found.is_silent(H, instant_ms=1_020, after_ms=1_000)
@@ -264,7 +264,7 @@ def test_an_origin_is_silent_when_its_component_has_not_advanced_for_so_long() -
 
 def test_an_unchanged_component_does_not_end_the_silence() -> None:
     """Receiving the same component again does not count as activity."""
-    found = HeardOrigins(HORIZON)
+    found = OriginLiveness(HORIZON)
     found.note(NOTHING, seen_at(10), instant_ms=20, wall_ms=20)
     found.note(seen_at(10), seen_at(10), instant_ms=2_000, wall_ms=2_000)
     assert found.is_silent(H, instant_ms=2_000, after_ms=1_000)
@@ -272,7 +272,7 @@ def test_an_unchanged_component_does_not_end_the_silence() -> None:
 
 def test_a_late_component_does_not_end_the_silence() -> None:
     """A bootstrapping replica does not mistake long-dead origins for active ones."""
-    found = HeardOrigins(HORIZON)
+    found = OriginLiveness(HORIZON)
     found.note(NOTHING, seen_at(10), instant_ms=5_000, wall_ms=5_000)
     assert found.is_silent(H, instant_ms=5_000, after_ms=1_000)
     assert not found.is_silent(H, instant_ms=5_000, after_ms=6_000)
@@ -280,14 +280,14 @@ def test_a_late_component_does_not_end_the_silence() -> None:
 
 def test_clock_drift_does_not_backdate_a_component() -> None:
     """A component within the drift bound counts as current."""
-    found = HeardOrigins(HORIZON)
+    found = OriginLiveness(HORIZON)
     found.note(NOTHING, seen_at(480), instant_ms=500, wall_ms=500)
     assert not found.is_silent(H, instant_ms=1_499, after_ms=1_000)
 
 
 def test_the_last_activity_never_moves_back() -> None:
     """The latest activity counts."""
-    found = HeardOrigins(HORIZON)
+    found = OriginLiveness(HORIZON)
     found.meet(H, instant_ms=9_000)
     found.note(NOTHING, seen_at(5_000), instant_ms=9_001, wall_ms=9_001)
     assert not found.is_silent(H, instant_ms=9_999, after_ms=1_000)
@@ -295,7 +295,7 @@ def test_the_last_activity_never_moves_back() -> None:
 
 def test_the_silence_of_a_new_origin_counts_from_the_first_meet() -> None:
     """A second `meet` changes nothing."""
-    found = HeardOrigins(HORIZON)
+    found = OriginLiveness(HORIZON)
     found.meet(H, instant_ms=100)
     found.meet(H, instant_ms=900)
     assert not found.is_silent(H, instant_ms=1_099, after_ms=1_000)
@@ -304,7 +304,7 @@ def test_the_silence_of_a_new_origin_counts_from_the_first_meet() -> None:
 
 def test_last_returns_the_latest_activity_of_several_origins() -> None:
     """`last` returns None if none of them was ever active."""
-    found = HeardOrigins(HORIZON)
+    found = OriginLiveness(HORIZON)
     other = Origin("b/w1.1")
     assert found.last([H, other]) is None
     found.meet(H, instant_ms=100)

@@ -135,7 +135,7 @@ def test_retry_after_is_seconds_or_a_date(text, wait_ms) -> None:
 
 
 def test_the_recipe_in_the_documents_takes_each_change_once_and_keeps_the_newest() -> None:
-    page = (ROOT / "docs" / "app-servers.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "http-api.md").read_text(encoding="utf-8")
     (recipe,) = re.findall(r"```python\n(from standardwebhooks.*?)```", page, re.DOTALL)
     names: dict[str, Any] = {"KEY": WHSEC}
     exec(recipe, names)  # noqa: S102

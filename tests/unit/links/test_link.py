@@ -127,7 +127,7 @@ def test_a_peer_of_another_cluster_is_refused_with_both_names() -> None:
     assert "'demo'" in reasons
 
 
-def test_a_peer_of_another_version_is_told_which_version_we_speak() -> None:
+def test_a_version_refusal_names_the_supported_version() -> None:
     """A hello of version 2, whatever else is in it, is refused with a refusal frame."""
     machine = listener()
     machine.start(START)

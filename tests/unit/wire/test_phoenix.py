@@ -155,7 +155,7 @@ def test_what_the_machine_refuses_is_refused_to_the_client() -> None:
     alice = line()
     turn = alice.say("3", "3", LOBBY, "phx_join", {})
     assert [type(message) for message in turn.messages] == [Set, Sub]
-    refused = alice.dialog.hear(Err(id=1, code=ErrorCode.RATE_LIMITED, message="slow down"))
+    refused = alice.dialog.on_message(Err(id=1, code=ErrorCode.RATE_LIMITED, message="slow down"))
     assert frames_of(refused) == [["3", "3", LOBBY, "phx_reply", error("slow down")]]
     assert refused.messages == [Unset(topic=LOBBY), Unsub(topics=[LOBBY])]
     assert alice.hear(Ok(id=2)) == []
@@ -321,7 +321,7 @@ def test_the_state_comes_with_the_join_ref_of_its_join() -> None:
 def test_a_diff_that_continues_no_state_ends_the_channel() -> None:
     """`phx_error` makes the client rejoin and get a state."""
     alice = line().joined()
-    turn = alice.dialog.hear(diff(joins=(entry("bob"),)))
+    turn = alice.dialog.on_message(diff(joins=(entry("bob"),)))
     assert frames_of(turn) == [["3", "3", LOBBY, "phx_error", {"reason": "out of step"}]]
     assert turn.messages == [Unset(topic=LOBBY), Unsub(topics=[LOBBY])]
     alice.joined(ref="4")
@@ -346,7 +346,7 @@ def test_messages_without_a_phoenix_equivalent_are_dropped() -> None:
         Err(id=99, code=ErrorCode.TOO_MANY, message="x"),
         Err(code=ErrorCode.TOKEN_EXPIRED, message="x"),
     ):
-        assert alice.dialog.hear(message) == Turn()
+        assert alice.dialog.on_message(message) == Turn()
 
 
 def test_a_room_is_forgotten_with_its_last_channel() -> None:
@@ -497,10 +497,10 @@ def test_a_kick_closes_every_channel_for_good() -> None:
     alice = line()
     for ref, room in (("1", LOBBY), ("2", "room:yard")):
         alice.say(ref, ref, room, "phx_join", {})
-    turn = alice.dialog.hear(Err(code=ErrorCode.KICKED, message="spam"))
+    turn = alice.dialog.on_message(Err(code=ErrorCode.KICKED, message="spam"))
     assert frames_of(turn) == [
         ["1", "1", LOBBY, "phx_close", {}],
         ["2", "2", "room:yard", "phx_close", {}],
     ]
     assert turn.messages == []
-    assert frames_of(alice.dialog.hear(snap(entry("bob")))) == []
+    assert frames_of(alice.dialog.on_message(snap(entry("bob")))) == []

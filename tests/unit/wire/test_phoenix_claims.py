@@ -13,7 +13,7 @@ from presence_actors.wire.phoenix_claims import (
     bearer_in,
     checked_meta,
     fields_of,
-    says_goodbye,
+    is_orderly_close,
 )
 from presence_actors.wire.refusals import FrameRefused
 
@@ -109,10 +109,10 @@ def test_only_a_deliberate_close_skips_the_grace_period(
     code: int, reason: str, *, is_goodbye: bool
 ) -> None:
     """A client may reconnect after a lost connection or a heartbeat timeout."""
-    assert says_goodbye(code, reason) is is_goodbye
+    assert is_orderly_close(code, reason) is is_goodbye
 
 
 @pytest.mark.parametrize("reason", ["heartbeat timeout", "hearbeat timeout"])
 def test_a_heartbeat_timeout_is_not_a_deliberate_close(reason: str) -> None:
     """The misspelt reason comes from realtime-js 2.10."""
-    assert not says_goodbye(1000, reason)
+    assert not is_orderly_close(1000, reason)

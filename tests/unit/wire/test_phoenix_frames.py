@@ -84,8 +84,8 @@ def test_each_golden_file_is_checked() -> None:
 
 
 def test_the_document_shows_golden_frames() -> None:
-    """The version 2 examples in docs/phoenix.md are tested."""
-    document = (GOLDEN.parents[1] / "docs" / "phoenix.md").read_text(encoding="utf-8")
+    """The version 2 examples in docs/clients/phoenix.md are tested."""
+    document = (GOLDEN.parents[1] / "docs" / "clients/phoenix.md").read_text(encoding="utf-8")
     blocks = re.findall(r"^```json\n(.*?)^```$", document, re.MULTILINE | re.DOTALL)
     shown = {line for block in blocks for line in block.splitlines()}
     golden = {

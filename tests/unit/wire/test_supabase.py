@@ -26,7 +26,7 @@ from presence_actors.wire.phoenix_channels import CHANNELS_MAX
 from presence_actors.wire.phoenix_frames import Version, decode_frame
 from presence_actors.wire.phoenix_presence import Rooms
 from presence_actors.wire.supabase import is_key
-from presence_actors.wire.supabase_broadcasts import Hall
+from presence_actors.wire.supabase_broadcasts import BroadcastCache
 from presence_actors.wire.turns import Introduction
 from tests.golden import supabase_frames as golden
 from tests.phoenix_wire import Line, diff, entry, frames_of, snap
@@ -176,7 +176,7 @@ def test_a_refused_join_leaves_nothing_behind() -> None:
     one.say("1", "1", LOBBY, "phx_join", join_params())
     one.hear(Ok(id=1))
     refused = Err(id=2, code=ErrorCode.TOO_MANY, message="too many")
-    turn = one.dialog.hear(refused)
+    turn = one.dialog.on_message(refused)
     assert frames_of(turn) == [["1", "1", LOBBY, "phx_reply", error("too many")]]
     assert turn.messages == [Unsub(topics=[ROOM]), Unlisten(topic=ROOM)]
     (answer,) = one.answers("1", "2", LOBBY, "presence", TRACK)
@@ -279,30 +279,30 @@ def test_the_config_enables_broadcast_acks_and_echoes() -> None:
 
 def test_a_broadcast_is_delivered_in_the_framing_of_each_version() -> None:
     """Version 2 has the channel's `join_ref`, and version 1 has a null ref."""
-    broadcasts = Hall()
+    broadcasts = BroadcastCache()
     new, old = joined(line(broadcasts=broadcasts)), line(Version.V1, broadcasts=broadcasts)
     old.say({"topic": LOBBY, "event": "phx_join", "payload": join_params(), "ref": "1"})
     old.hear(Ok(id=1))
     old.hear(Ok(id=2))
     word = said()
-    assert frames_of(new.dialog.hear_said(word)) == [["1", None, LOBBY, "broadcast", SHOUT]]
-    assert frames_of(old.dialog.hear_said(word)) == [
+    assert frames_of(new.dialog.on_broadcast(word)) == [["1", None, LOBBY, "broadcast", SHOUT]]
+    assert frames_of(old.dialog.on_broadcast(word)) == [
         {"topic": LOBBY, "event": "broadcast", "payload": SHOUT, "ref": None}
     ]
 
 
 def test_bytes_go_as_a_binary_frame_to_version_2_alone() -> None:
     """Kind 4: three sizes, an encoding, the texts, the bytes."""
-    broadcasts = Hall()
+    broadcasts = BroadcastCache()
     new, old = joined(line(broadcasts=broadcasts)), line(Version.V1, broadcasts=broadcasts)
     old.say({"topic": LOBBY, "event": "phx_join", "payload": join_params(), "ref": "1"})
     for request in (1, 2):
         old.hear(Ok(id=request))
     word = said("stroke", b"\x00\xff", binary=True)
-    turn = new.dialog.hear_said(word)
+    turn = new.dialog.on_broadcast(word)
     assert turn.binary
     assert turn.frames == [b"\x04\x0e\x06\x00\x00realtime:lobbystroke\x00\xff"]
-    assert old.dialog.hear_said(word).frames == []
+    assert old.dialog.on_broadcast(word).frames == []
 
 
 def test_a_binary_push_is_a_broadcast_of_bytes_or_of_json() -> None:
@@ -336,9 +336,9 @@ def test_a_broadcast_is_known_by_its_channel_where_the_topic_is_garbled(name: st
 def test_only_a_joined_channel_receives_broadcasts() -> None:
     """A channel counts as joined only once its join is answered."""
     one = joined()
-    assert one.dialog.hear_said(said(room="den")).frames == []
+    assert one.dialog.on_broadcast(said(room="den")).frames == []
     one.say("5", "5", "realtime:den", "phx_join", join_params())
-    assert one.dialog.hear_said(said(room="den")).frames == []
+    assert one.dialog.on_broadcast(said(room="den")).frames == []
 
 
 # --- tokens -------------------------------------------------------------------------------------
@@ -505,8 +505,8 @@ def test_server_frames_match_the_golden_frames(version: Version) -> None:
 
 
 def test_the_document_shows_golden_frames() -> None:
-    """What docs/supabase.md shows is what goes over the wire."""
-    document = (GOLDEN.parents[1] / "docs" / "supabase.md").read_text(encoding="utf-8")
+    """What docs/clients/supabase.md shows is what goes over the wire."""
+    document = (GOLDEN.parents[1] / "docs" / "clients/supabase.md").read_text(encoding="utf-8")
     shown = {
         text
         for block in re.findall(r"```json\n(.*?)```", document, re.DOTALL)

@@ -9,14 +9,14 @@ import pytest
 
 from presence_actors.core.limits import BROADCAST_DEPTH_MAX
 from presence_actors.core.vocabulary import Broadcast
-from presence_actors.wire.phoenix_frames import TEXT_BYTES_MAX, Spoken, Version
+from presence_actors.wire.phoenix_frames import TEXT_BYTES_MAX, BroadcastPayload, Version
 from presence_actors.wire.refusals import FrameRefused
 from presence_actors.wire.supabase_broadcasts import (
     POSTED_MAX,
-    Hall,
+    BroadcastCache,
     broadcast_of,
     checked_broadcast,
-    posted,
+    decode_broadcasts,
 )
 from tests.supabase_wire import LOBBY, said
 
@@ -36,7 +36,7 @@ def test_any_json_value_may_be_broadcast(payload: Any) -> None:
     word = checked_broadcast(fields, topic=LOBBY)
     assert json.loads(word.payload) == payload
     data = json.dumps(payload, indent=1).encode()
-    assert checked_broadcast(Spoken("e", data, binary=False), topic=LOBBY) == word
+    assert checked_broadcast(BroadcastPayload("e", data, binary=False), topic=LOBBY) == word
 
 
 def test_without_a_payload_it_is_an_empty_object() -> None:
@@ -56,9 +56,9 @@ def test_without_a_payload_it_is_an_empty_object() -> None:
         {"event": "e", "payload": nested(BROADCAST_DEPTH_MAX + 1)},
         {"event": "e", "payload": 1 << 70},
         {"event": "e", "payload": [float("inf")]},
-        Spoken("e", b"{", binary=False),
-        Spoken("e", b'"\xff"', binary=False),
-        Spoken("e", b"[" * 100_000, binary=False),
+        BroadcastPayload("e", b"{", binary=False),
+        BroadcastPayload("e", b'"\xff"', binary=False),
+        BroadcastPayload("e", b"[" * 100_000, binary=False),
     ],
 )
 def test_what_another_parser_may_stumble_over_is_refused(payload: Any) -> None:
@@ -71,13 +71,13 @@ def test_bytes_need_a_room_whose_name_fits_into_their_frame() -> None:
     """A binary frame has one byte for the topic's length. A text frame has no such limit."""
     topic = "realtime:" + "ü" * 125
     with pytest.raises(FrameRefused, match="255 bytes"):
-        checked_broadcast(Spoken("e", b"\xff", binary=True), topic=topic)
+        checked_broadcast(BroadcastPayload("e", b"\xff", binary=True), topic=topic)
     assert checked_broadcast({"event": "e"}, topic=topic).event == "e"
 
 
 def test_a_broadcast_is_encoded_once() -> None:
     """There is one encoding per version and spelling of the topic."""
-    cache, word = Hall(), said()
+    cache, word = BroadcastCache(), said()
     first = cache.frame(word, version=Version.V2, topic=LOBBY)
     assert cache.frame(word, version=Version.V2, topic=LOBBY) is first
     assert cache.frame(word, version=Version.V1, topic=LOBBY) != first
@@ -87,7 +87,7 @@ def test_a_broadcast_is_encoded_once() -> None:
 
 def test_a_binary_broadcast_skips_a_listener_with_too_long_a_topic() -> None:
     """The frame has one byte for the topic's length. A longer topic must not crash the gateway."""
-    cache, word = Hall(), said(payload=b"\x00", binary=True)
+    cache, word = BroadcastCache(), said(payload=b"\x00", binary=True)
     longest = "realtime:" + "é" * ((TEXT_BYTES_MAX - 9) // 2)
     assert cache.frame(word, version=Version.V2, topic=longest) is not None
     assert cache.frame(word, version=Version.V2, topic=longest + "é") is None
@@ -101,7 +101,7 @@ def test_several_may_be_posted_at_once() -> None:
             {"topic": "realtime:den", "event": "f"},
         ]
     }
-    assert posted(json.dumps(body).encode()) == [
+    assert decode_broadcasts(json.dumps(body).encode()) == [
         Broadcast(topic="room:lobby", event="e", payload=b'{"n":1}'),
         Broadcast(topic="room:den", event="f", payload=b"{}"),
     ]
@@ -122,11 +122,11 @@ def test_several_may_be_posted_at_once() -> None:
 )
 def test_an_invalid_body_is_refused_as_a_whole(body: bytes) -> None:
     with pytest.raises(FrameRefused):
-        posted(body)
+        decode_broadcasts(body)
 
 
 def test_a_room_is_named_by_its_topic() -> None:
     """A binary payload is unchanged, and a name that looks like a user topic names a room."""
-    word = broadcast_of("lobby", Spoken("e", b"\xff", binary=True))
+    word = broadcast_of("lobby", BroadcastPayload("e", b"\xff", binary=True))
     assert word == Broadcast(topic="room:lobby", event="e", payload=b"\xff", binary=True)
     assert broadcast_of("user:bob", {"event": "e"}).topic == "room:user:bob"

@@ -49,7 +49,7 @@ from presence_actors.core.vocabulary import (
     Welcome,
 )
 from presence_actors.errors import InvariantBroken
-from tests.unit.core.builders import G0, LOBBY, NOTHING, SHARD, W0, WALL, entry, life
+from tests.unit.core.builders import G0, LOBBY, NOTHING, SHARD, W0, WALL, entry, incarnation
 from tests.unit.core.gateway.gateway_stage import KNOBS, Stage, closed, only, told
 
 OWN = "default/user:alice"
@@ -511,7 +511,7 @@ def test_a_segment_that_is_not_for_this_attachment_is_ignored() -> None:
     strange = [
         changed_in(shard=SHARD + 1),
         changed_in(shard=-1),
-        changed_in(receiver=life("a/g0", 7)),
+        changed_in(receiver=incarnation("a/g0", 7)),
         changed_in(number=good.number + 1),
     ]
     assert stage.hears(*strange) == []
@@ -524,8 +524,8 @@ def test_a_segment_that_is_not_for_this_attachment_is_ignored() -> None:
 def test_what_is_meant_for_a_worker_is_ignored() -> None:
     """A gateway has no replicas."""
     stage = Stage()
-    attach = Attach(SHARD, life("a/g1"), 1, Rows.empty(), [], (NOTHING, NOTHING))
-    assert stage.hears(attach, Beat(life("a/g1"), W0, {})) == []
+    attach = Attach(SHARD, incarnation("a/g1"), 1, Rows.empty(), [], (NOTHING, NOTHING))
+    assert stage.hears(attach, Beat(incarnation("a/g1"), W0, {})) == []
 
 
 def test_a_gateway_is_ready_when_its_replica_is_synced() -> None:

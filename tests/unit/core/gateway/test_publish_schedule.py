@@ -8,7 +8,7 @@ from crdt import Row
 from presence_actors.core.gateway.publish_schedule import PublishSchedule
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant
-from presence_actors.core.limits import CROWD_ENTRIES, CROWD_REST_MS
+from presence_actors.core.limits import BURST_DELAY_MS, BURST_ENTRIES
 from presence_actors.core.vocabulary import Diff, Snap, Sub
 from tests.unit.core.builders import G1, LOBBY, entry
 from tests.unit.core.gateway.gateway_stage import Stage, only
@@ -76,9 +76,9 @@ def test_a_late_gateway_batches_for_longer() -> None:
 def test_an_overdue_subscriber_does_not_wait_for_the_cooldown() -> None:
     """Otherwise it would get no frame that explains the delay."""
     schedule = new_schedule()
-    schedule.note_published(LOBBY, CROWD_ENTRIES, Instant(0))
+    schedule.note_published(LOBBY, BURST_ENTRIES, Instant(0))
     schedule.add(LOBBY, Instant(1))
-    assert (schedule.take(Instant(BATCH_MS + 1)), schedule.at) == ([], CROWD_REST_MS)
+    assert (schedule.take(Instant(BATCH_MS + 1)), schedule.at) == ([], BURST_DELAY_MS)
     schedule.hurry(LOBBY, Instant(50))
     assert schedule.take(Instant(50)) == [LOBBY]
 
@@ -112,12 +112,12 @@ def test_many_joins_start_a_long_cooldown() -> None:
     """If 300 users join within a moment, every tick would send a frame to hundreds of them."""
     stage = Stage()
     carol = watcher(stage, "lobby")
-    come(stage, *crowd(CROWD_ENTRIES))
-    assert joined(only(stage.ticks(), carol)) == CROWD_ENTRIES
+    come(stage, *crowd(BURST_ENTRIES))
+    assert joined(only(stage.ticks(), carol)) == BURST_ENTRIES
     come(stage, *crowd(1, first=100))
-    assert stage.passes(CROWD_REST_MS // 2) == []
+    assert stage.passes(BURST_DELAY_MS // 2) == []
     come(stage, *crowd(1, first=101))
-    assert joined(only(stage.passes(CROWD_REST_MS // 2), carol)) == 2
+    assert joined(only(stage.passes(BURST_DELAY_MS // 2), carol)) == 2
     # The cooldown is short again once few users join.
     come(stage, *crowd(1, first=102))
     assert joined(only(stage.ticks(), carol)) == 1
@@ -127,21 +127,21 @@ def test_many_updates_start_no_long_cooldown() -> None:
     """A status change is not delayed because many others happen with it."""
     stage = Stage()
     carol = watcher(stage, "lobby")
-    come(stage, *crowd(CROWD_ENTRIES))
+    come(stage, *crowd(BURST_ENTRIES))
     stage.ticks()
-    stage.passes(CROWD_REST_MS)
+    stage.passes(BURST_DELAY_MS)
     for mood in (1, 2):
-        come(stage, *crowd(CROWD_ENTRIES, mood=mood))
+        come(stage, *crowd(BURST_ENTRIES, mood=mood))
         told = only(stage.ticks(), carol)
         assert isinstance(told, Diff)
-        assert len(told.updates) == CROWD_ENTRIES
+        assert len(told.updates) == BURST_ENTRIES
 
 
 def test_other_rooms_do_not_wait_for_a_busy_one() -> None:
     """Each room has its own cooldown."""
     stage = Stage()
     carol = watcher(stage, "lobby", "office")
-    come(stage, *crowd(CROWD_ENTRIES))
+    come(stage, *crowd(BURST_ENTRIES))
     stage.ticks()
     come(stage, *crowd(1, first=100))
     come(stage, entry("bob", topic=OFFICE, holder=G1))
@@ -154,8 +154,8 @@ def test_a_new_subscriber_of_a_busy_room_is_served_on_its_next_tick() -> None:
     """All subscribers of a room continue from the same state."""
     stage = Stage()
     watcher(stage, "lobby")
-    come(stage, *crowd(CROWD_ENTRIES))
+    come(stage, *crowd(BURST_ENTRIES))
     stage.ticks()
     dave = stage.enters("dave")
     stage.says(dave, Sub(topics=["room:lobby"]))
-    assert isinstance(only(stage.passes(CROWD_REST_MS), dave), Snap)
+    assert isinstance(only(stage.passes(BURST_DELAY_MS), dave), Snap)

@@ -25,7 +25,7 @@ from presence_actors.core.vocabulary import (
     UserStatus,
     ViewFrame,
 )
-from tests.unit.core.builders import LOBBY, SHARD, WALL, life
+from tests.unit.core.builders import LOBBY, SHARD, WALL, incarnation
 from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE, KNOBS, Stage
 
 
@@ -342,7 +342,7 @@ def test_an_offline_status_has_as_of_while_a_worker_is_silent() -> None:
     """Queries get the time and can limit its age. Subscribers get no frame."""
     stage = Stage()
     (before,) = answers(asks(stage, "bob") + stage.ticks())
-    reach = Reach(ready=True, origins={life("a/w1"): WallMs(WALL)}, holders={}, zones={})
+    reach = Reach(ready=True, origins={incarnation("a/w1"): WallMs(WALL)}, holders={}, zones={})
     assert stage.hears(stage.replica.says(reach=reach)) + stage.ticks() == []
     (after,) = answers(asks(stage, "bob", request=2))
     assert [answer.users for answer in (before, after)] == [

@@ -56,7 +56,7 @@ def alice(resume: int = 0) -> Session:
         (90, True),
     ],
 )
-def test_what_began_a_while_ago_is_only_said_again(since: int | None, *, again: bool) -> None:
+def test_a_set_with_a_distant_since_is_a_restatement(since: int | None, *, again: bool) -> None:
     """Our clock may have been set since the `hello`, and another gateway's may be ahead."""
     connection = Connection(Identity(Namespace("default"), user("alice")), lease_ms=None)
     message = Set(topic="room:lobby", since=None if since is None else WallMs(since))

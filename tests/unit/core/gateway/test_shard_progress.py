@@ -113,7 +113,7 @@ def test_a_dead_incarnation_that_the_replica_lacks_is_forgotten_after_a_time() -
     assert progress.take_forgotten(WRITTEN) == []
 
 
-def test_nobody_is_shown_a_partial_room_before_the_next_replica_has_told_it() -> None:
+def test_a_partial_room_has_no_snapshot_until_the_next_replica_has_sent_it() -> None:
     """The snapshot could be older than the subscriber's state."""
     stage, watchers = Stage(), list[ConnectionId]()
     for loads in (True, False):  # The second replica lacks the writes of the first.

@@ -96,7 +96,7 @@ def sparse() -> SlowConsumers:
     consumers = SlowConsumers()
     for at in (0, LAG_BRIEF_MS):
         consumers.note_lag(SLOW, Instant(at))
-        found = consumers.note_caught_up(SLOW, Instant(at + LAG_BRIEF_MS), knows_counts=False)
+        found = consumers.note_caught_up(SLOW, Instant(at + LAG_BRIEF_MS), supports_counts=False)
         assert found == (LagStep.SPARSE if at else LagStep.SNAPSHOT, LAG_BRIEF_MS)
     return consumers
 
@@ -107,8 +107,8 @@ def test_a_client_without_counts_gets_periodic_snapshots() -> None:
     assert consumers.is_sparse(SLOW)
     assert not consumers.is_counting(SLOW)
     assert consumers.deadline() == THEN + LAG_STATE_MS
-    assert consumers.take_due_states(Instant(THEN - 1 + LAG_STATE_MS)) == []
-    assert consumers.take_due_states(Instant(THEN + LAG_STATE_MS)) == [SLOW]
+    assert consumers.take_due_snapshots(Instant(THEN - 1 + LAG_STATE_MS)) == []
+    assert consumers.take_due_snapshots(Instant(THEN + LAG_STATE_MS)) == [SLOW]
     assert consumers.deadline() == THEN + 2 * LAG_STATE_MS
     assert consumers.taken == {"held": 2, "snapshot": 1, "sparse": 1}
 
@@ -117,10 +117,10 @@ def test_the_next_state_waits_until_the_last_one_is_read() -> None:
     """A lag on a snapshot neither closes the connection nor takes a new step."""
     consumers = sparse()
     assert consumers.note_lag(SLOW, Instant(THEN + 10))
-    assert consumers.take_due_states(Instant(THEN + LAG_STATE_MS)) == []
+    assert consumers.take_due_snapshots(Instant(THEN + LAG_STATE_MS)) == []
     later = Instant(THEN + 10 + 2 * LAG_STATE_MS)
-    assert consumers.note_caught_up(SLOW, later, knows_counts=False) is None
-    assert consumers.take_due_states(later) == [SLOW]
+    assert consumers.note_caught_up(SLOW, later, supports_counts=False) is None
+    assert consumers.take_due_snapshots(later) == [SLOW]
     assert consumers.taken == {"held": 3, "snapshot": 1, "sparse": 1}
 
 
@@ -139,8 +139,8 @@ def test_a_client_that_keeps_up_with_snapshots_recovers() -> None:
     consumers = sparse()
     consumers.note_lag(SLOW, Instant(THEN - 1 + LAG_MEMORY_MS))
     assert consumers.take_recovered(Instant(THEN + LAG_MEMORY_MS)) == []
-    consumers.note_caught_up(SLOW, Instant(THEN + 10 + LAG_MEMORY_MS), knows_counts=False)
-    consumers.take_due_states(Instant(THEN + 10 + LAG_MEMORY_MS))
+    consumers.note_caught_up(SLOW, Instant(THEN + 10 + LAG_MEMORY_MS), supports_counts=False)
+    consumers.take_due_snapshots(Instant(THEN + 10 + LAG_MEMORY_MS))
     assert consumers.take_recovered(Instant(THEN + 9 + 2 * LAG_MEMORY_MS)) == []
     assert consumers.take_recovered(Instant(THEN + 10 + 2 * LAG_MEMORY_MS)) == [SLOW]
     assert not consumers.is_sparse(SLOW)

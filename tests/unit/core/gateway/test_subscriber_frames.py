@@ -93,7 +93,7 @@ def test_a_checksum_covers_only_the_range() -> None:
     assert list(checksum_frames(view)) == []
 
 
-def test_who_was_told_that_a_view_is_not_complete_is_warned_until_it_hears_that_it_is() -> None:
+def test_a_subscriber_stays_warned_until_it_is_sent_a_complete_view() -> None:
     """This also holds while it resubscribes on the same connection."""
     view, carol = TopicView(Topic("default/room:hall"), ShardId(0)), ConnectionId(1)
     view.published.view = ViewFrame(scope="room:hall", quality=Quality.PARTIAL)

@@ -40,8 +40,8 @@ from tests.unit.core.builders import (
     at,
     end,
     entry,
+    incarnation,
     intent,
-    life,
     name,
     stamp,
 )
@@ -390,7 +390,7 @@ def test_two_silent_incarnations_of_a_worker_are_listed_once() -> None:
     """Clients see the names of workers, not their incarnations."""
     stage = Stage()
     carol = watcher(stage)
-    silent = {W1: SILENT, life("a/w1", 2): SILENT}
+    silent = {W1: SILENT, incarnation("a/w1", 2): SILENT}
     stage.hears(stage.replica.says(reach=Reach(ready=True, origins=silent, holders={}, zones={})))
     assert only(stage.ticks(), carol) == view(Quality.PARTIAL, silent=[name(W1)], as_of=SILENT)
 

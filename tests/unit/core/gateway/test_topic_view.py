@@ -13,7 +13,7 @@ from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import ENTRIES_PER_PART_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.refs import check_of, entry_ref
+from presence_actors.core.refs import checksum_of, entry_ref
 from presence_actors.core.values import EntryStatus, pack_status
 from presence_actors.core.vocabulary import Diff, Entry, Leave, Quality
 from tests.unit.core.builders import (
@@ -246,7 +246,7 @@ def test_a_settled_subscriber_gets_one_checksum() -> None:
     found.resumed.take_unknown_leaves(VersionVector({alice.origin: stamp(1)}))
     both = int(entry_ref(alice.key), 16) ^ int(entry_ref(bob.key), 16)
     assert found.resumed.take_settled() == [CLIENT]
-    assert check_of(entry.ref for entry in found.published.entries.values()) == f"{both:x}"
+    assert checksum_of(entry.ref for entry in found.published.entries.values()) == f"{both:x}"
     assert found.resumed.take_settled() == []
     assert not found.resumed.is_ahead
 
@@ -319,7 +319,7 @@ def test_sending_a_leave_moves_the_vector_back_by_outlasts_ms() -> None:
     assert (left.covers(there, stamp(39)), left.covers(there, stamp(40))) == (True, False)
 
 
-def test_who_is_told_an_end_still_waits_for_what_it_knows() -> None:
+def test_a_subscriber_is_ahead_until_its_original_cursor_is_covered() -> None:
     """Covering the vector that was moved back is not enough."""
     found, old, new = view(), Origin("a/w9/01"), Origin("a/w9/02")
     counts, covered = VersionVector({old: stamp(40)}), VersionVector({old: stamp(70)})
@@ -389,7 +389,7 @@ def test_a_subscriber_stops_waiting_for_a_replica_that_is_given_up() -> None:
     assert not found.resumed.is_ahead
 
 
-def test_a_cursor_that_nobody_can_have_keeps_no_check_from_others() -> None:
+def test_a_bogus_cursor_does_not_delay_the_checksums_of_others() -> None:
     """Otherwise they could keep the entry of a user who has become invisible."""
     found, origin, liar = view(), entry().origin, ConnectionId(CLIENT + 1)
     found.resumed.add(liar, VersionVector({origin: Stamp(STAMP_MAX)}), WallMs(WALL))
@@ -491,7 +491,7 @@ def test_a_full_resync_keeps_received_rows_and_rows_that_the_replica_lacks() -> 
     assert set(found.rows[PRESENCE]) == {stays.key, new.key}
 
 
-def test_who_was_told_an_end_hears_of_what_beats_it_by_its_epoch() -> None:
+def test_a_row_that_supersedes_a_sent_leave_by_epoch_is_sent_again() -> None:
     """This holds although the cursor covers the row and its stamp is older than the tombstone."""
     back = entry(resume=2, origin=W1, written=5)
     found = view(end(entry(resume=1), written=9))

@@ -27,11 +27,11 @@ from tests.unit.core.builders import (
 from tests.unit.core.gateway.gateway_stage import NOT_READY
 from tests.unit.core.gateway.upstream_stage import (
     RESEND,
-    attached_link,
-    attaching_link,
+    attached_upstream,
+    attaching_upstream,
     bodies,
     changed,
-    lost_link,
+    lost_upstream,
     moved,
     operations,
     received,
@@ -50,7 +50,7 @@ EMPTY = Rows.empty()
 
 def test_only_the_newest_version_of_each_row_goes_out_when_its_time_has_come() -> None:
     """Rows are ordered by their last change, and the first change sets the time."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     upstream.write(ALICE, Instant(5))
     upstream.write(BOB, Instant(9))
     upstream.write(ALICE._replace(status=3), Instant(9))
@@ -63,7 +63,7 @@ def test_only_the_newest_version_of_each_row_goes_out_when_its_time_has_come() -
 
 
 def test_the_last_watch_or_unwatch_within_a_flush_wins() -> None:
-    upstream = attached_link()
+    upstream = attached_upstream()
     upstream.watch(LOBBY, Instant(5))
     upstream.unwatch(LOBBY, Instant(5))
     upstream.unwatch(OTHER, Instant(5))
@@ -73,7 +73,7 @@ def test_the_last_watch_or_unwatch_within_a_flush_wins() -> None:
 
 def test_vectors_are_requested_once() -> None:
     """The request is sent even if nothing else is queued."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     upstream.request_vectors(Instant(5))
     assert bodies(sent(upstream, 5)) == [Operations(EMPTY, EMPTY, [], [], wants_vectors=True)]
     assert sent(upstream, 9) == []
@@ -81,7 +81,7 @@ def test_vectors_are_requested_once() -> None:
 
 def test_an_end_request_is_answered_when_a_replica_has_it() -> None:
     """It does not replace a row with the same key."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     upstream.write(ALICE, Instant(5))
     upstream.request_end(unstamped(end(entry("alice"), written=2)), RequestId(7), Instant(5))
     (body,) = bodies(sent(upstream, 5))
@@ -93,7 +93,7 @@ def test_an_end_request_is_answered_when_a_replica_has_it() -> None:
 
 def test_an_unacknowledged_end_request_goes_to_the_next_replica() -> None:
     """Its answer waits for that replica."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     upstream.request_end(unstamped(end(entry("alice"), written=2)), RequestId(7), Instant(5))
     assert len(bodies(sent(upstream, 5))) == 1
     upstream.detach(at(10))
@@ -106,7 +106,7 @@ def test_an_unacknowledged_end_request_goes_to_the_next_replica() -> None:
 
 def test_what_is_only_in_the_announcement_is_confirmed_by_a_segment_behind_it() -> None:
     """Otherwise the answer would wait for an unrelated write."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     upstream.write(ALICE, Instant(5))
     upstream.confirm(RequestId(7), Instant(5))
     assert len(bodies(sent(upstream, 5))) == 1
@@ -123,11 +123,11 @@ def test_what_is_only_in_the_announcement_is_confirmed_by_a_segment_behind_it() 
 
 def test_nothing_goes_out_while_no_replica_is_attached() -> None:
     """Writes are queued, and only the announcement can be due."""
-    upstream = lost_link()
+    upstream = lost_upstream()
     upstream.write(ALICE, Instant(5))
     assert upstream.deadline() is None
     assert sent(upstream, 100) == []
-    waiting = attaching_link()
+    waiting = attaching_upstream()
     waiting.write(ALICE, Instant(5))
     assert waiting.deadline() == RESEND
     assert sent(waiting, 100) == []
@@ -135,7 +135,7 @@ def test_nothing_goes_out_while_no_replica_is_attached() -> None:
 
 def test_a_full_window_queues_rows_until_the_replica_has_caught_up() -> None:
     """Then the newest version of each row goes in one segment."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     for number in range(SEGMENTS_UNACKNOWLEDGED_MAX):
         upstream.write(ALICE._replace(value=b"%d" % number), Instant(number))
         assert len(sent(upstream, number)) == 1
@@ -153,7 +153,7 @@ def test_a_full_window_queues_rows_until_the_replica_has_caught_up() -> None:
 
 def test_what_is_not_acknowledged_is_sent_again_under_its_number() -> None:
     """All such segments are resent, oldest first."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     upstream.write(ALICE, Instant(5))
     first = sent(upstream, 5)
     upstream.write(BOB, Instant(6))
@@ -167,7 +167,7 @@ def test_what_is_not_acknowledged_is_sent_again_under_its_number() -> None:
 
 def test_changes_are_accepted_in_order_and_once() -> None:
     """A gap waits for the resend, and a duplicate is ignored."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     first, second = changed(entry("alice"), upto=1), changed(entry("bob"), upto=2)
     assert received(upstream, sequence=2, body=second) == (None, [])
     assert upstream.progress.vectors[0].get(Origin(W0)) == 0
@@ -183,7 +183,7 @@ def test_changes_are_accepted_in_order_and_once() -> None:
 
 def test_a_segment_is_acknowledged_even_if_nothing_is_queued() -> None:
     """The acknowledgement is sent once, with our last sequence number."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     received(upstream, sequence=1, body=changed())
     upstream.want_acknowledgement(Instant(5))
     assert sent(upstream, 5) == [Segment(SHARD, G0, W0, 1, 0, 1, None)]
@@ -194,7 +194,7 @@ def test_a_segment_is_acknowledged_even_if_nothing_is_queued() -> None:
 
 def test_an_acknowledgement_is_piggybacked_on_operations() -> None:
     """Traffic in both directions thus needs no extra frames."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     received(upstream, sequence=1, body=changed())
     upstream.want_acknowledgement(Instant(5))
     upstream.write(ALICE, Instant(5))
@@ -203,7 +203,7 @@ def test_an_acknowledgement_is_piggybacked_on_operations() -> None:
 
 def test_a_full_window_does_not_keep_an_acknowledgement_back() -> None:
     """It is sent alone, and the queued rows stay due."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     for number in range(SEGMENTS_UNACKNOWLEDGED_MAX):
         upstream.write(ALICE._replace(value=b"%d" % number), Instant(number))
         sent(upstream, number)
@@ -220,7 +220,7 @@ def test_a_full_window_does_not_keep_an_acknowledgement_back() -> None:
 
 def test_a_request_is_done_when_the_replica_has_its_record() -> None:
     """It is done once, on the acknowledgement rather than on sending."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     upstream.write_durable(INTENT, Instant(5))
     upstream.confirm(RequestId(1), Instant(5))
     upstream.write_durable(NEWER_INTENT, Instant(5))
@@ -238,7 +238,7 @@ def test_a_request_is_done_when_the_replica_has_its_record() -> None:
 
 def test_the_newest_record_that_no_replica_has_confirmed_can_be_asked_for() -> None:
     """The record may be queued or in flight."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     assert upstream.unacknowledged(INTENT.key) is None
     upstream.write_durable(INTENT, Instant(5))
     assert upstream.unacknowledged(INTENT.key) == INTENT
@@ -258,7 +258,7 @@ def test_the_newest_record_that_no_replica_has_confirmed_can_be_asked_for() -> N
 
 def test_an_announcement_has_all_entries_and_the_unacknowledged_tombstones() -> None:
     """A queued live row is replaced by the announced entry."""
-    upstream = lost_link()
+    upstream = lost_upstream()
     upstream.write(ALICE, Instant(5))
     gone = end(BOB, written=0)._replace(stamp=BOB.stamp)
     upstream.write(gone, Instant(5))
@@ -275,7 +275,7 @@ def test_an_announcement_has_all_entries_and_the_unacknowledged_tombstones() -> 
 
 def test_an_announcement_has_the_rows_that_superseded_our_entries() -> None:
     """It omits the keys that the gateway holds again or has written since."""
-    upstream = lost_link()
+    upstream = lost_upstream()
     elsewhere = ALICE._replace(stamp=Stamp(99), origin=Origin(W1), epoch=77, holder="a/g9/1")
     upstream.note_superseded(elsewhere)
     upstream.note_superseded(elsewhere._replace(key=BOB.key))
@@ -292,7 +292,7 @@ def test_an_announcement_has_the_rows_that_superseded_our_entries() -> None:
 
 def test_of_entries_given_up_a_bounded_number_is_remembered() -> None:
     """The newest ones are kept."""
-    upstream = lost_link()
+    upstream = lost_upstream()
     for number in range(4_100):
         upstream.note_superseded(ALICE._replace(key=(*ALICE.key[:2], f"s{number}")))
     upstream.choose(name(W0), W0)
@@ -302,7 +302,7 @@ def test_of_entries_given_up_a_bounded_number_is_remembered() -> None:
 
 def test_an_announcement_is_repeated_unchanged_until_it_is_answered() -> None:
     """Later changes follow it, because the replica may have accepted the first copy."""
-    upstream = attaching_link(ALICE)
+    upstream = attaching_upstream(ALICE)
     upstream.write(BOB, Instant(5))
     repeated = upstream.take_repeated_attach(Instant(RESEND), repeat_at=Instant(2 * RESEND))
     assert repeated is not None
@@ -315,7 +315,7 @@ def test_an_announcement_is_repeated_unchanged_until_it_is_answered() -> None:
 
 def test_each_attempt_has_a_greater_number_and_fresh_streams() -> None:
     """No message of an older attempt can be mistaken for a current one."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     upstream.write(ALICE, Instant(5))
     sent(upstream, 5)
     received(upstream, sequence=1, body=changed(upto=3))
@@ -332,7 +332,7 @@ def test_each_attempt_has_a_greater_number_and_fresh_streams() -> None:
 
 def test_unacknowledged_writes_are_requeued_when_the_replica_is_lost() -> None:
     """The newest versions are kept. Tombstones go in the next announcement, records after it."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     gone = end(ALICE, written=0)._replace(stamp=ALICE.stamp)
     upstream.write(ALICE, Instant(1))
     upstream.write_durable(INTENT, Instant(1))
@@ -359,7 +359,7 @@ def test_unacknowledged_writes_are_requeued_when_the_replica_is_lost() -> None:
 
 def test_an_acknowledged_tombstone_is_not_announced_again() -> None:
     """A replica stored it, and the complete announcement implies it."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     upstream.write(end(ALICE, written=0), Instant(1))
     sent(upstream, 1)
     received(upstream, ack=1)
@@ -370,7 +370,7 @@ def test_an_acknowledged_tombstone_is_not_announced_again() -> None:
 
 def test_the_tombstones_of_an_unanswered_announcement_go_into_the_next_one() -> None:
     """They may not have arrived. Its live rows are announced anyway, or have ended since."""
-    upstream = lost_link()
+    upstream = lost_upstream()
     gone = end(ALICE, written=0)._replace(stamp=ALICE.stamp)
     upstream.write(gone, Instant(1))
     upstream.choose(name(W0), W0)
@@ -382,7 +382,7 @@ def test_the_tombstones_of_an_unanswered_announcement_go_into_the_next_one() -> 
 
 def test_an_upstream_is_lost_since_its_first_failure() -> None:
     """A failed attempt does not reset the time."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     upstream.detach(at(10))
     upstream.choose(name(W1), W1)
     upstream.detach(at(900))
@@ -391,7 +391,7 @@ def test_an_upstream_is_lost_since_its_first_failure() -> None:
 
 def test_an_upstream_is_lost_until_its_replica_has_sent_its_reach() -> None:
     """The previous replica's report does not apply to this one."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     upstream.detach(at(10))
     upstream.choose(name(W1), W1)
     upstream.note_attached(at(20))
@@ -402,7 +402,7 @@ def test_an_upstream_is_lost_until_its_replica_has_sent_its_reach() -> None:
 
 def test_silent_lists_zones_replicas_and_all_candidates_while_cut_off() -> None:
     """The replicas of a silent zone are not listed separately."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     far, near = NodeId("b/w0/1"), NodeId("a/w9/1")
     silent = WallMs(7)
     origins = {far: silent, near: silent}
@@ -413,7 +413,7 @@ def test_silent_lists_zones_replicas_and_all_candidates_while_cut_off() -> None:
 
 
 def test_a_row_is_unreachable_since_the_last_contact_with_its_origin_holder_or_replica() -> None:
-    upstream = attached_link()
+    upstream = attached_upstream()
     row = entry("alice")
     assert upstream.unreachable_since(row) is None
     upstream.note_reach(
@@ -430,7 +430,7 @@ def test_a_row_is_unreachable_since_the_last_contact_with_its_origin_holder_or_r
 
 def test_many_rows_go_in_several_segments_and_are_confirmed_by_the_last() -> None:
     """The replica can do other work in between. A request waits until all rows are stored."""
-    upstream = attached_link()
+    upstream = attached_upstream()
     rows = [unstamped(entry(f"user-{number}")) for number in range(ROWS_PER_SEGMENT_MAX + 1)]
     for row in rows:
         upstream.write(row, Instant(5))

@@ -23,7 +23,19 @@ from presence_actors.core.messages import (
 )
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.views import AttachmentView, ZoneView
-from tests.unit.core.builders import G0, G1, LOBBY, SHARD, W0, W1, WALL, at, entry, life, name
+from tests.unit.core.builders import (
+    G0,
+    G1,
+    LOBBY,
+    SHARD,
+    W0,
+    W1,
+    WALL,
+    at,
+    entry,
+    incarnation,
+    name,
+)
 from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE, KNOBS, NOT_READY, Stage
 
 BEAT = KNOBS.gateway_beat_ms
@@ -173,7 +185,7 @@ def test_each_gateway_begins_at_another_worker_and_waits_a_little_for_it(
 
 def test_a_gateway_that_the_cluster_does_not_list_begins_at_the_first() -> None:
     """It may have been started a moment ago."""
-    trial = Trial(life("a/g9"))
+    trial = Trial(incarnation("a/g9"))
     assert trial.upstream.candidates == ["a/w0", "a/w1"]
 
 
@@ -245,7 +257,7 @@ def test_any_message_from_a_worker_counts_as_contact() -> None:
     trial.upstreams.note_message(W0, at(trial.at))
     trial.runs(SILENCE)
     assert trial.chosen() == W0
-    for other in (life("a/w0", 9), life("a/w7")):
+    for other in (incarnation("a/w0", 9), incarnation("a/w7")):
         trial.upstreams.note_message(other, at(2 * SILENCE - 1))
     trial.looks_twice(2 * SILENCE)
     assert trial.chosen() is None
@@ -278,10 +290,10 @@ def test_an_unsynced_replica_is_left_for_a_synced_one() -> None:
 
 
 @pytest.mark.parametrize("denies", [False, True])
-def test_a_worker_that_answers_as_a_newer_life_is_attached_to_anew(*, denies: bool) -> None:
+def test_a_restarted_worker_is_attached_to_again(*, denies: bool) -> None:
     """It has lost the attachment, even if it first sends `Detached` for an earlier one."""
     trial = standing()
-    newer = life("a/w0", 2)
+    newer = incarnation("a/w0", 2)
     if denies:
         trial.upstreams.note_detached(Detached(SHARD, newer, G0, 0), at(1))
     trial.acks(newer, ready=(newer,))
@@ -294,7 +306,7 @@ def test_an_older_incarnation_is_ignored_unless_the_newer_one_is_silent() -> Non
     """A worker that restarts on a host with a slow clock gets an id that looks older."""
     trial = Trial()
     trial.runs(0)
-    newer, older = life("a/w0", 2), life("a/w0", 1)
+    newer, older = incarnation("a/w0", 2), incarnation("a/w0", 1)
     trial.acks(newer, W1, ready=(newer,))
     trial.runs(0)
     trial.acks(older)
@@ -308,7 +320,7 @@ def test_an_older_incarnation_is_ignored_unless_the_newer_one_is_silent() -> Non
 def test_a_worker_outside_the_cluster_is_ignored() -> None:
     """Its answer may have been in flight when it was removed."""
     trial = Trial()
-    trial.acks(life("a/w7"))
+    trial.acks(incarnation("a/w7"))
     trial.runs(0)
     assert trial.chosen() is None
 

@@ -15,11 +15,11 @@ from tests.unit.core.gateway.gateway_stage import NOT_READY
 
 __all__ = [
     "RESEND",
-    "attached_link",
-    "attaching_link",
+    "attached_upstream",
+    "attaching_upstream",
     "bodies",
     "changed",
-    "lost_link",
+    "lost_upstream",
     "moved",
     "operations",
     "received",
@@ -30,22 +30,22 @@ __all__ = [
 RESEND: Final = 500
 
 
-def lost_link() -> Upstream:
+def lost_upstream() -> Upstream:
     """Return a new upstream without a replica."""
     return Upstream(SHARD, at(0))
 
 
-def attaching_link(*entries: Row) -> Upstream:
+def attaching_upstream(*entries: Row) -> Upstream:
     """Return an upstream that has sent its announcement to W0 and waits for the answer."""
-    upstream = lost_link()
+    upstream = lost_upstream()
     upstream.choose(name(W0), W0)
     upstream.attach(G0, entries, [], [], Instant(RESEND))
     return upstream
 
 
-def attached_link() -> Upstream:
+def attached_upstream() -> Upstream:
     """Return an upstream that is attached to W0 since instant 0, with nothing queued."""
-    upstream = attaching_link()
+    upstream = attaching_upstream()
     upstream.note_attached(at(0))
     upstream.note_reach(NOT_READY)
     assert sent(upstream, 0) == []

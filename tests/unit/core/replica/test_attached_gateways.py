@@ -27,8 +27,8 @@ from tests.unit.core.builders import (
     at,
     end,
     entry,
+    incarnation,
     intent,
-    life,
     map_of,
     stamp,
 )
@@ -332,7 +332,7 @@ def test_reports_give_the_start_of_silence_for_each_gateway() -> None:
     attached = AttachedGateways(KNOBS)
     attached.add(G1, 1, at(LEASE_MS))
     attached.add(G0, 1, at(0))
-    attached.take_given_up(at(LEASE_MS), has_moved=_gone)
+    attached.take_timed_out(at(LEASE_MS), has_moved=_gone)
     assert attached.reports() == [GatewayReport(G0, at(0).wall), GatewayReport(G1, None)]
 
 
@@ -348,12 +348,12 @@ def test_the_timeout_restarts_for_a_silent_gateway_that_beats_elsewhere() -> Non
     span, elsewhere = KNOBS.unreachable_ms_max, {G0}
     lives = elsewhere.__contains__
     for now in (LEASE_MS, LEASE_MS + span, LEASE_MS + 2 * span - 1):
-        assert attached.take_given_up(at(now), has_moved=lives) == []
+        assert attached.take_timed_out(at(now), has_moved=lives) == []
     elsewhere.clear()
-    assert attached.take_given_up(at(LEASE_MS + 2 * span - 1), has_moved=lives) == []
+    assert attached.take_timed_out(at(LEASE_MS + 2 * span - 1), has_moved=lives) == []
     elsewhere.add(G0)
-    attached.note_incarnation(life("a/g0", 2), at(0))
-    assert attached.take_given_up(at(LEASE_MS + 2 * span), has_moved=lives) == [G0]
+    attached.note_incarnation(incarnation("a/g0", 2), at(0))
+    assert attached.take_timed_out(at(LEASE_MS + 2 * span), has_moved=lives) == [G0]
 
 
 def test_a_silent_gateway_is_detached_after_the_unreachable_timeout() -> None:
@@ -362,7 +362,7 @@ def test_a_silent_gateway_is_detached_after_the_unreachable_timeout() -> None:
     attached.add(G0, 1, at(0))
     until = LEASE_MS + KNOBS.unreachable_ms_max
     given_up = [
-        attached.take_given_up(at(now), has_moved=_gone)
+        attached.take_timed_out(at(now), has_moved=_gone)
         for now in (LEASE_MS, until - 1, until, until + 1)
     ]
     assert given_up == [[], [], [G0], []]
@@ -373,11 +373,11 @@ def test_a_gateway_with_a_newer_incarnation_is_detached_after_its_grace_period()
     attached = AttachedGateways(KNOBS)
     attached.add(G0, 1, at(0))
     attached.note_incarnation(G0, at(0))
-    attached.note_incarnation(life("a/g0", 2), at(0))
+    attached.note_incarnation(incarnation("a/g0", 2), at(0))
     until = LEASE_MS + KNOBS.grace_gateway_ms
     assert attached.is_dead(G0, at(0))
     assert [
-        attached.take_given_up(at(now), has_moved=_gone) for now in (LEASE_MS, until - 1, until)
+        attached.take_timed_out(at(now), has_moved=_gone) for now in (LEASE_MS, until - 1, until)
     ] == [
         [],
         [],
@@ -389,10 +389,10 @@ def test_a_beating_gateway_stays_attached_despite_a_newer_incarnation() -> None:
     """Its clock may be behind, so its beats outweigh the order of incarnations."""
     attached = AttachedGateways(KNOBS)
     beating = attached.add(G0, 1, at(0))
-    attached.note_incarnation(life("a/g0", 2), at(0))
+    attached.note_incarnation(incarnation("a/g0", 2), at(0))
     for now in range(0, 200_000, LEASE_MS - 1):
         beating.renew(at(now))
-        assert attached.take_given_up(at(now), has_moved=_gone) == []
+        assert attached.take_timed_out(at(now), has_moved=_gone) == []
 
 
 def test_an_intent_for_all_gateways_is_sent_once_with_a_requested_topic() -> None:

@@ -36,7 +36,9 @@ def between_zones(own: str, *heard: str) -> Gossip:
 def hear(gossip: Gossip, peer: str, ms: int, *bridges: str, greets: bool = False) -> None:
     """Deliver gossip from a peer that is a bridge to these zones."""
     zones = tuple(ZoneId(zone) for zone in bridges)
-    heeded = gossip.heed(NodeId(f"{peer}/01"), at(ms), ready=True, greets=greets, bridges=zones)
+    heeded = gossip.note_message(
+        NodeId(f"{peer}/01"), at(ms), ready=True, greets=greets, bridges=zones
+    )
     assert heeded is not None
 
 
@@ -113,8 +115,8 @@ def test_a_delta_refused_by_another_zone_is_rebuilt_immediately() -> None:
 
 def test_the_live_replica_with_the_smallest_name_acts_for_its_zone() -> None:
     """This decides, for example, which replica sends webhooks."""
-    assert between_zones("a/w0", "a/w1", "a/w2").is_bridge(at(0))
-    assert not between_zones("a/w1", "a/w0", "a/w2").is_bridge(at(0))
+    assert between_zones("a/w0", "a/w1", "a/w2").is_zone_leader(at(0))
+    assert not between_zones("a/w1", "a/w0", "a/w2").is_zone_leader(at(0))
 
 
 def test_the_smallest_name_that_receives_from_a_zone_is_its_bridge() -> None:
@@ -173,9 +175,9 @@ def test_an_acknowledgement_does_not_request_gossip() -> None:
 def test_the_next_replica_takes_over_while_the_bridge_is_silent() -> None:
     gossip = between_zones("a/w1", "a/w0", "a/w2")
     silent = KNOBS.peer_silence_ms
-    assert gossip.is_bridge(at(silent))
+    assert gossip.is_zone_leader(at(silent))
     hear(gossip, "a/w0", silent + 1)
-    assert not gossip.is_bridge(at(silent + 1))
+    assert not gossip.is_zone_leader(at(silent + 1))
 
 
 def test_a_bridge_gossips_with_the_first_connected_peer_of_each_zone() -> None:
@@ -193,5 +195,5 @@ def test_peers_of_other_zones_do_not_decide_whether_all_have_started_together() 
     gossip = between_zones("a/w0")
     assert not gossip.all_restarted()
     for peer in ("a/w1", "a/w2"):
-        assert gossip.heed(NodeId(f"{peer}/01"), at(0), ready=False) is not None
+        assert gossip.note_message(NodeId(f"{peer}/01"), at(0), ready=False) is not None
     assert gossip.all_restarted()

@@ -6,7 +6,7 @@ from presence_actors.core.ids import NodeId, NodeName, ZoneId
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import GatewayReport
 from presence_actors.core.replica.gateway_liveness import GatewayIncarnations, GatewayReports
-from tests.unit.core.builders import G0, G1, W0, W1, W2, life, name
+from tests.unit.core.builders import G0, G1, W0, W1, W2, incarnation, name
 
 
 def silent(gateway: NodeId, since: int) -> GatewayReport:
@@ -79,7 +79,7 @@ def test_the_report_of_a_former_replica_is_discarded() -> None:
 def test_an_older_incarnation_of_a_gateway_is_dead() -> None:
     """The newest incarnation and other gateways are not."""
     lives = GatewayIncarnations()
-    old, new = life("a/g0", 1), life("a/g0", 2)
+    old, new = incarnation("a/g0", 1), incarnation("a/g0", 2)
     for gateway, now, died in ((old, 3, None), (new, 5, 5), (old, 7, 5), (new, 9, 5)):
         lives.note(gateway, Instant(now))
         assert lives.died(old) == died
@@ -89,7 +89,7 @@ def test_an_older_incarnation_of_a_gateway_is_dead() -> None:
 
 def test_no_gateway_is_silent_until_every_live_replica_has_reported() -> None:
     """The gateway may beat at a replica that is reachable only through others."""
-    reports, far = GatewayReports(), life("b/g0")
+    reports, far = GatewayReports(), incarnation("b/g0")
     reports.note(name(W0), [silent(G0, 10), GatewayReport(G1, None)])
     reports.note(NodeName("b/w0"), [silent(far, 30)])
     reports.expect([name(W0)], unbridged=[])
@@ -105,7 +105,7 @@ def test_no_gateway_is_silent_until_every_live_replica_has_reported() -> None:
 
 def test_only_the_report_of_the_bridge_counts_for_gateways_of_another_zone() -> None:
     """A direct report from that zone may be outdated. Relayed reports are not forwarded."""
-    reports, far, other = GatewayReports(), life("b/g0"), life("b/g1")
+    reports, far, other = GatewayReports(), incarnation("b/g0"), incarnation("b/g1")
     reports.note(NodeName("b/w0"), [GatewayReport(far, None), silent(other, 5)])
     reports.note(name(W1), [silent(far, 30), GatewayReport(other, None)])
     reports.expect([], unbridged=[])

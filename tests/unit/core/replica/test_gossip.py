@@ -26,7 +26,7 @@ from tests.unit.core.builders import (
     W2,
     at,
     entry,
-    life,
+    incarnation,
     map_of,
     name,
     stamp,
@@ -45,12 +45,12 @@ def test_a_new_incarnation_of_a_peer_starts_with_fresh_transfers() -> None:
     peer.transfers[PRESENCE].note_seen(VersionVector({Origin(W1): Stamp(9)}), PEER)
     peer.note(W1, Instant(6), ready=True)
     assert peer.transfers[PRESENCE].acked is not None
-    peer.note(life("a/w1", 2), Instant(7), ready=False)
+    peer.note(incarnation("a/w1", 2), Instant(7), ready=False)
     assert peer.transfers[PRESENCE].acked is None
     assert (peer.ready, peer.last_message_at) == (False, 7)
 
 
-def test_a_late_answer_to_what_was_told_before_another_life_spoke_counts_nothing() -> None:
+def test_a_late_answer_from_before_a_change_of_incarnation_is_ignored() -> None:
     """Messages of a worker's old and new incarnations can alternate on slow links.
 
     Otherwise the answer would count for the second delta, and the peer could lack its rows forever.
@@ -59,7 +59,7 @@ def test_a_late_answer_to_what_was_told_before_another_life_spoke_counts_nothing
 
     def tell() -> tuple[int, int]:
         """Build a delta for the new incarnation, and return its number and row count."""
-        peer.note(life("a/w1", 2), Instant(5), ready=True)
+        peer.note(incarnation("a/w1", 2), Instant(5), ready=True)
         peer.transfers[PRESENCE].note_seen(VersionVector({PEER: Stamp(9)}), PEER)
         told = peer.transfers[PRESENCE].next_delta(
             source,
@@ -119,7 +119,7 @@ class Replica:
 
     def hear(self, node: NodeId, now: int) -> Peer:
         """Deliver gossip from a peer with empty vectors."""
-        peer = self.gossip.heed(node, at(now), ready=True)
+        peer = self.gossip.note_message(node, at(now), ready=True)
         assert peer is not None
         for transfer in peer.transfers:
             transfer.note_seen(NOTHING, PEER)
@@ -193,7 +193,7 @@ def test_a_map_with_rows_to_send_gets_its_own_message() -> None:
 def test_a_greeting_and_a_promise_are_sent_separately() -> None:
     """The peer has reported its vector for only one map."""
     replica = Replica()
-    peer = replica.gossip.heed(W1, at(0), ready=True)
+    peer = replica.gossip.note_message(W1, at(0), ready=True)
     assert peer is not None
     peer.transfers[PRESENCE].note_seen(replica.maps[PRESENCE].vector, PEER)
     said = [one for to, one in replica.round(0, idle=True) if to == "a/w1"]
@@ -218,13 +218,13 @@ def test_a_connected_peer_gets_missing_rows_immediately() -> None:
     assert message.seen == replica.maps[PRESENCE].vector
 
 
-def test_who_was_silent_gets_at_once_only_what_it_still_lacks() -> None:
+def test_a_returning_peer_gets_rows_only_after_it_reports_its_vector() -> None:
     """Other replicas may have sent it the rows in the meantime. Each map is reported separately."""
     replica = Replica()
     peer = replica.hear(W1, 0)
     silent = KNOBS.peer_silence_ms
     assert [to for to, _ in replica.round(silent, idle=True)] == ["a/w1", "a/w2"]
-    assert replica.gossip.heed(W1, at(silent + 1), ready=True) is peer
+    assert replica.gossip.note_message(W1, at(silent + 1), ready=True) is peer
     peer.transfers[DURABLE].note_seen(NOTHING, PEER)
     assert replica.round(silent + 1) == []
     peer.transfers[PRESENCE].note_seen(NOTHING, PEER)
@@ -233,20 +233,20 @@ def test_who_was_silent_gets_at_once_only_what_it_still_lacks() -> None:
     assert (message.map, len(message.delta.rows)) == (PRESENCE, 5)
 
 
-def test_an_old_life_of_a_peer_and_a_stranger_are_not_heeded() -> None:
+def test_gossip_from_an_old_incarnation_or_an_unknown_node_is_ignored() -> None:
     """A late message must not reset the state of the current incarnation."""
     replica = Replica()
-    replica.hear(life("a/w1", 2), 0)
-    assert replica.gossip.heed(W1, at(1), ready=True) is None
-    assert replica.gossip.heed(life("a/w9"), at(1), ready=True) is None
+    replica.hear(incarnation("a/w1", 2), 0)
+    assert replica.gossip.note_message(W1, at(1), ready=True) is None
+    assert replica.gossip.note_message(incarnation("a/w9"), at(1), ready=True) is None
 
 
 def test_an_incarnation_that_sorts_before_a_silent_one_replaces_it() -> None:
     """The clock of its host is behind."""
     replica = Replica()
-    replica.hear(life("a/w1", 2), 0)
+    replica.hear(incarnation("a/w1", 2), 0)
     later = at(KNOBS.peer_silence_ms)
-    peer = replica.gossip.heed(W1, later, ready=False)
+    peer = replica.gossip.note_message(W1, later, ready=False)
     assert peer is not None
     assert peer.node == W1
 
@@ -265,7 +265,12 @@ def ack(sender: NodeId, receiver: NodeId, *, accepted: bool = True) -> GossipAck
 
 
 @pytest.mark.parametrize(
-    "message", [ack(life("a/w1", 9), W0), ack(W1, life("a/w0", 9)), ack(life("a/w9"), W0)]
+    "message",
+    [
+        ack(incarnation("a/w1", 9), W0),
+        ack(W1, incarnation("a/w0", 9)),
+        ack(incarnation("a/w9"), W0),
+    ],
 )
 def test_answers_from_or_to_other_incarnations_are_ignored(message: GossipAck) -> None:
     replica = Replica()
@@ -288,7 +293,7 @@ def test_rounds_come_soon_after_a_change_and_slowly_without() -> None:
     assert gossip.next_round == KNOBS.gossip_idle_ms
 
 
-def test_who_is_no_replica_any_more_is_forgotten_and_who_stays_is_kept() -> None:
+def test_removed_peers_are_forgotten_and_the_others_keep_their_state() -> None:
     replica = Replica()
     peer = replica.hear(W1, 0)
     replica.gossip.note_peers([name(W1)], at(1))
@@ -299,10 +304,10 @@ def test_all_restarted_requires_every_peer_to_report_that_it_is_unsynced() -> No
     """It is also true without peers."""
     replica = Replica()
     assert not replica.gossip.all_restarted()
-    replica.gossip.heed(W1, at(0), ready=False)
-    replica.gossip.heed(W2, at(0), ready=False)
+    replica.gossip.note_message(W1, at(0), ready=False)
+    replica.gossip.note_message(W2, at(0), ready=False)
     anew = [replica.gossip.all_restarted()]
-    replica.gossip.heed(W2, at(0), ready=True)
+    replica.gossip.note_message(W2, at(0), ready=True)
     anew.append(replica.gossip.all_restarted())
     replica.gossip.note_peers([], at(0))
     anew.append(replica.gossip.all_restarted())
@@ -313,10 +318,10 @@ def test_a_peer_that_does_not_receive_from_us_cannot_be_our_bridge() -> None:
     """Its greeting shows that the link from us may be down, even if the other direction works."""
     gossip = Gossip(W1, SHARD, KNOBS, at(0))
     gossip.note_peers([name(W0)], at(0))
-    speaks = [gossip.is_bridge(at(0))]
+    speaks = [gossip.is_zone_leader(at(0))]
     for greets in (False, True):
-        gossip.heed(W0, at(0), ready=True, greets=greets)
-        speaks.append(gossip.is_bridge(at(0)))
+        gossip.note_message(W0, at(0), ready=True, greets=greets)
+        speaks.append(gossip.is_zone_leader(at(0)))
     assert speaks == [True, False, True]
 
 

@@ -43,9 +43,9 @@ from tests.unit.core.builders import (
     WALL,
     end,
     entry,
+    incarnation,
     intent,
     last_seen,
-    life,
     stamp,
 )
 from tests.unit.core.replica.replica_stage import (
@@ -61,7 +61,7 @@ from tests.unit.core.replica.replica_stage import (
 
 ALICE = user_topic("default", "alice")
 HOME = entry(topic=ALICE)
-G0_LATER = life("a/g0", 2)
+G0_LATER = incarnation("a/g0", 2)
 
 
 def attached(gateway: NodeId = G0, number: int = 1) -> tuple[str, PeerMessage]:
@@ -214,7 +214,7 @@ def test_changes_reach_a_gateway_while_it_watches_their_topic() -> None:
         (Beat(G0, W0, {}), []),
         (Beat(G0, W0, {SHARD: 1}), []),
         (Beat(G0, W0, {SHARD: 3}), [detached(number=3)]),
-        (Beat(G0, life("a/w0", 9), {SHARD: 2}), [detached(number=2)]),
+        (Beat(G0, incarnation("a/w0", 9), {SHARD: 2}), [detached(number=2)]),
         (Beat(G1, W0, {SHARD: 2}), [detached(G1, number=2)]),
     ],
     ids=["ours", "another shard", "late", "unknown number", "another life", "not attached"],
@@ -244,7 +244,7 @@ def test_an_outdated_row_is_refused_and_answered_with_the_superseding_row() -> N
     assert stage.entry(HOME) == told.superseding.row(0)
 
 
-def test_a_row_of_the_same_epoch_does_not_bring_back_what_has_ended() -> None:
+def test_a_row_of_the_same_epoch_does_not_revive_an_ended_entry() -> None:
     """Only a greater epoch refutes a tombstone. The gateway is sent the tombstone."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
@@ -268,7 +268,7 @@ def test_an_outdated_tombstone_is_ignored_without_an_answer() -> None:
     assert stage.flushes() == []
 
 
-def test_a_second_end_of_an_entry_leaves_the_first() -> None:
+def test_a_second_tombstone_keeps_the_reason_of_the_first() -> None:
     """Subscribers see one reason."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
@@ -277,7 +277,7 @@ def test_a_second_end_of_an_entry_leaves_the_first() -> None:
     assert reason_of(stage) == "timeout"
 
 
-def test_an_end_is_written_once_more_if_the_client_had_come_back_in_between() -> None:
+def test_a_tombstone_is_rewritten_if_the_client_resumed_in_between() -> None:
     """Other replicas may have seen the resume, and would otherwise show the entry forever."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
@@ -289,7 +289,7 @@ def test_an_end_is_written_once_more_if_the_client_had_come_back_in_between() ->
     assert stored.epoch == again.epoch
 
 
-def test_an_end_is_written_once_more_if_the_device_had_joined_the_room_again() -> None:
+def test_a_tombstone_is_rewritten_if_the_device_rejoined_the_room() -> None:
     """The rejoin may have reached only the gateway's previous worker, which then died."""
     stage = Stage()
     stage.hears(G0, attach(HOME))

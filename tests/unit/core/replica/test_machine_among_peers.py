@@ -39,17 +39,17 @@ from tests.unit.core.builders import (
     delta_of,
     end,
     entry,
+    incarnation,
     intent,
     keys_of,
-    life,
     stamp,
 )
 from tests.unit.core.replica.replica_stage import KNOBS, Said, Stage, attach, gossip, operations
 
 ALICE = user_topic("default", "alice")
 HOME = entry(topic=ALICE)
-W0_LATER = life("a/w0", 2)
-G0_LATER = life("a/g0", 2)
+W0_LATER = incarnation("a/w0", 2)
+G0_LATER = incarnation("a/g0", 2)
 
 
 def deltas(said: Said, which: int = PRESENCE) -> list[GossipDelta]:
@@ -107,7 +107,7 @@ def test_a_delta_for_another_incarnation_or_from_an_unknown_node_is_ignored() ->
     stage = Stage(peers=[W1])
     stranger = gossip(entry(origin=W2), sender=W2)
     assert stage.hears(W2, stranger) == []
-    for_another = gossip(entry(origin=W1), receiver=life("a/w0", 9))
+    for_another = gossip(entry(origin=W1), receiver=incarnation("a/w0", 9))
     assert acks(stage.hears(W1, for_another)) == []
     assert len(stage.machine.maps()[PRESENCE]) == 0
 
@@ -125,13 +125,13 @@ def test_a_write_reaches_the_peers_within_the_gossip_interval_and_once() -> None
     assert {len(one.delta.rows) for one in deltas(stage.passes(2_000))} == {0}
 
 
-def test_what_a_peer_tells_is_not_told_back_but_to_the_others() -> None:
+def test_a_change_is_relayed_to_other_peers_but_not_back_to_its_sender() -> None:
     """The next delta covers the skipped range of our log, because a gap can force a restart."""
     stage = Stage(peers=[W1, W2])
     stage.hears(W1, gossip(transfer=0))
     stage.hears(W2, gossip(sender=W2, transfer=0))
     ends = {to: one.stretch[1] for to, one in stage.passes(250) if isinstance(one, GossipDelta)}
-    theirs = entry("bob", origin=W1, holder=life("a/g7"))
+    theirs = entry("bob", origin=W1, holder=incarnation("a/g7"))
     seen = stage.machine.maps()[PRESENCE].vector.with_component(theirs.origin, theirs.stamp)
     stage.hears(W1, gossip(theirs, seen=seen))
     assert [to for to, _ in stage.passes(stage.at + KNOBS.gossip_interval_ms)] == [name_of(W2)]
@@ -145,7 +145,7 @@ def test_a_change_from_a_peer_reaches_the_watching_gateways() -> None:
     stage = Stage(peers=[W1])
     stage.hears(G0, attach(topics=[LOBBY, ALICE]))
     stage.flushes()
-    theirs = entry(origin=W1, holder=life("a/g7"))
+    theirs = entry(origin=W1, holder=incarnation("a/g7"))
     stage.hears(W1, gossip(theirs), gossip(intent(origin=W1), which=DURABLE))
     (told,) = stage.flushes()
     assert (list(told.rows), list(told.durable)) == ([theirs], [intent(origin=W1)])
@@ -160,7 +160,7 @@ def without_keys(message: GossipDelta) -> GossipDelta:
 def test_an_unknown_entry_without_its_full_key_is_refused() -> None:
     """The sender then restarts with full keys. This is not reported as an error."""
     stage = Stage(peers=[W1])
-    theirs = entry(origin=W1, holder=life("a/g7"))
+    theirs = entry(origin=W1, holder=incarnation("a/g7"))
     (answer,) = acks(stage.hears(W1, without_keys(gossip(theirs))))
     assert (answer.accepted, W1 in answer.seen) == (False, False)
     assert stage.machine.maps()[PRESENCE].rows_total == 0
@@ -182,10 +182,13 @@ def test_a_gateway_receives_only_its_topics_from_a_large_batch() -> None:
         entry(f"user{number}", topic=f"default/room:{number}", origin=W1, written=2 + number)
         for number in range(100)
     ]
-    strangers = [row._replace(holder=life("a/g7")) for row in crowd]
-    bob = entry("bob", origin=W1, written=200, holder=life("a/g7"))
+    strangers = [row._replace(holder=incarnation("a/g7")) for row in crowd]
+    bob = entry("bob", origin=W1, written=200, holder=incarnation("a/g7"))
     resumed = HOME._replace(
-        stamp=stamp(201), origin=Origin(W1), holder=life("a/g7"), epoch=HOME.epoch + (1 << 32)
+        stamp=stamp(201),
+        origin=Origin(W1),
+        holder=incarnation("a/g7"),
+        epoch=HOME.epoch + (1 << 32),
     )
     stage.hears(W1, gossip(*strangers, bob, resumed))
     (told,) = stage.flushes()
@@ -220,7 +223,7 @@ def test_hashes_under_another_secret_are_refused_and_reported_once() -> None:
     assert "give every zone of the cluster the same secret" in report.reason
     assert stage.machine.inspect().deltas_refused == 3
     assert stage.machine.maps()[PRESENCE].rows_total == 0
-    stage.hears(W1, gossip(entry(origin=W1, holder=life("a/g7"))))
+    stage.hears(W1, gossip(entry(origin=W1, holder=incarnation("a/g7"))))
     stage.hears(W1, bad)
     assert len(stage.reports) == 2
 
@@ -344,7 +347,7 @@ def test_an_orphan_stays_while_its_gateway_beats_at_any_replica() -> None:
 
 def test_an_old_incarnation_with_a_fast_clock_is_recognised_by_its_silence() -> None:
     """Its incarnation compares greater than ours."""
-    stage = left_behind(origin=life("a/w0", 9))
+    stage = left_behind(origin=incarnation("a/w0", 9))
     hear_of(stage, KNOBS.unreachable_ms_max + KNOBS.gossip_idle_ms, silent_since=0)
     assert stage.ended(HOME)
 
@@ -384,7 +387,7 @@ def test_gateways_are_notified_of_a_silent_gateway_after_lease_and_grace_period(
     """A short silence has no effect."""
     stage = Stage(node=W0_LATER, peers=[W1])
     stage.hears(G0, attach(gateway=G0))
-    other = life("a/g1")
+    other = incarnation("a/g1")
     stage.hears(other, attach(gateway=other))
     until = KNOBS.gateway_lease_ms + KNOBS.grace_gateway_ms
     early = reaches(stage, until - 1)
@@ -397,7 +400,7 @@ def test_gateways_are_notified_of_a_silent_gateway_after_lease_and_grace_period(
 def test_the_report_of_an_absent_peer_keeps_no_gateway_alive(*, leaves: bool) -> None:
     """Its last report has the gateway beating, and would never be corrected."""
     stage = Stage(peers=[W1])
-    other = life("a/g1")
+    other = incarnation("a/g1")
     stage.hears(G0, attach())
     stage.hears(other, attach(gateway=other))
     stage.hears(W1, gossip(transfer=0, holders=[GatewayReport(other, None)]))
@@ -412,7 +415,7 @@ def test_the_report_of_an_absent_peer_keeps_no_gateway_alive(*, leaves: bool) ->
 
 def clock_ahead(written: int) -> GossipDelta:
     """Return a peer's delta with an entry stamped at this instant."""
-    return gossip(entry(session="s9", origin=W1, written=written, holder=life("a/g7")))
+    return gossip(entry(session="s9", origin=W1, written=written, holder=incarnation("a/g7")))
 
 
 def test_a_replica_with_its_clock_far_behind_accepts_no_attachment() -> None:

@@ -22,13 +22,13 @@ from tests.unit.core.builders import (
     delta_of,
     end,
     entry,
-    life,
+    incarnation,
     map_of,
 )
 
 HALL = "default/room:hall"
 #: A gateway attached to another replica.
-ELSEWHERE = life("a/g7")
+ELSEWHERE = incarnation("a/g7")
 
 
 def in_hall(user: str, **fields: object) -> Row:
@@ -52,7 +52,7 @@ def interest(*topics: str, gateways: tuple[str, ...] = ()) -> Interest:
 
 def extracted(result: MergeResult) -> list[tuple[Row, str]]:
     """Return each row with the holder of the live row that it replaced."""
-    return list(zip(result.rows, result.losers, strict=True))
+    return list(zip(result.rows, result.previous_holders, strict=True))
 
 
 def test_a_batch_is_filtered_by_interest() -> None:

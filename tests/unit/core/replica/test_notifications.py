@@ -11,10 +11,10 @@ from crdt import Row
 from presence_actors.core.effects import Notify, Send
 from presence_actors.core.events import DeadlineReached, NoticeAnswered, ReplicaEvent
 from presence_actors.core.limits import (
-    DEAD_NOTICES_MAX,
-    NOTICE_ANSWER_MS_MAX,
-    NOTICE_RETRY_MS_MAX,
-    NOTICE_SPAN_MS_MAX,
+    DEAD_NOTIFICATIONS_MAX,
+    NOTIFICATION_ANSWER_MS_MAX,
+    NOTIFICATION_RETRY_MS_MAX,
+    NOTIFICATION_SPAN_MS_MAX,
 )
 from presence_actors.core.messages import Beat
 from presence_actors.core.replica import ReplicaMachine
@@ -80,7 +80,7 @@ def test_a_lasting_status_is_notified_once_after_the_debounce() -> None:
     assert stage.waits(60_000) == []
 
 
-def test_who_flickers_is_not_told_of() -> None:
+def test_a_change_undone_within_the_debounce_is_not_notified() -> None:
     stage = Notifier()
     stage.writes(ALICE)
     stage.writes(unstamped(end(ALICE, written=2)))
@@ -157,7 +157,7 @@ def test_an_answer_that_never_comes_counts_as_a_failure() -> None:
     stage = Notifier()
     stage.writes(ALICE)
     (first,) = stage.waits(DEBOUNCE + 100)
-    (again,) = stage.waits(NOTICE_ANSWER_MS_MAX + 2_000)
+    (again,) = stage.waits(NOTIFICATION_ANSWER_MS_MAX + 2_000)
     assert again.id == first.id
     stage.answers(again)
     stage.answers(again, taken=False)
@@ -169,7 +169,7 @@ def test_a_late_acceptance_cancels_the_retry() -> None:
     stage = Notifier()
     stage.writes(ALICE)
     (first,) = stage.waits(DEBOUNCE + 100)
-    assert stage.waits(NOTICE_ANSWER_MS_MAX + 100) == []
+    assert stage.waits(NOTIFICATION_ANSWER_MS_MAX + 100) == []
     stage.answers(first)
     assert stage.waits(60_000) == []
 
@@ -183,14 +183,14 @@ def test_a_notification_that_keeps_failing_is_kept_as_dead() -> None:
     while stage.machine.inspect().notices.dead_total == 0:
         attempts += 1
         stage.answers(notification, taken=False, reason="503")
-        stage.at += 2 * NOTICE_RETRY_MS_MAX
+        stage.at += 2 * NOTIFICATION_RETRY_MS_MAX
         stage.happens(DeadlineReached())
-    assert stage.at - first_at >= NOTICE_SPAN_MS_MAX
+    assert stage.at - first_at >= NOTIFICATION_SPAN_MS_MAX
     view = stage.machine.inspect().notices
     assert (view.dead_total, view.failed, view.sent) == (1, attempts, 0)
     (dead,) = view.dead
     assert (dead.user, dead.status, dead.reason) == ("alice", "online", "503")
-    assert len(view.dead) <= DEAD_NOTICES_MAX
+    assert len(view.dead) <= DEAD_NOTIFICATIONS_MAX
 
 
 def test_retry_after_pauses_all_notifications() -> None:
@@ -209,7 +209,7 @@ def test_a_receiver_that_is_gone_gets_no_more_notifications() -> None:
     (notification,) = stage.waits(DEBOUNCE + 100)
     stage.happens(NoticeAnswered(SHARD, notification.id, taken=False, reason="410", is_gone=True))
     stage.writes(unstamped(end(ALICE, written=2)))
-    assert stage.waits(10 * NOTICE_ANSWER_MS_MAX) == []
+    assert stage.waits(10 * NOTIFICATION_ANSWER_MS_MAX) == []
     assert [dead.reason for dead in stage.machine.inspect().notices.dead] == ["410"]
 
 

@@ -11,10 +11,10 @@ from presence_actors.core.replica.attached_gateways import AttachedGateways
 from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.replica.store import ShardStore
-from tests.unit.core.builders import G0, G1, HASHER, W0, W1, WALL, at, entry, life, packed_of
+from tests.unit.core.builders import G0, G1, HASHER, W0, W1, WALL, at, entry, incarnation, packed_of
 
 KNOBS = Knobs()
-LATER, FAR = life("a/w0", 2), life("b/w0")
+LATER, FAR = incarnation("a/w0", 2), incarnation("b/w0")
 OURS, OLD, THEIRS, ABROAD = (
     entry(user, origin=origin, holder=G0, written=number)
     for number, (user, origin) in enumerate(
@@ -56,7 +56,7 @@ def test_an_orphan_of_a_dead_gateway_ends_after_the_grace_period() -> None:
     scene = Scene()
     assert scene.old(KNOBS.unreachable_ms_max - 1) == []
     assert scene.old(KNOBS.unreachable_ms_max) == [OLD]
-    scene.attached.note_incarnation(NodeId(life("a/g0", 2)), at(10 - KNOBS.grace_gateway_ms))
+    scene.attached.note_incarnation(NodeId(incarnation("a/g0", 2)), at(10 - KNOBS.grace_gateway_ms))
     assert scene.old(KNOBS.grace_gateway_ms - 1) == []
     assert scene.old(KNOBS.grace_gateway_ms) == [OLD]
 
@@ -64,14 +64,14 @@ def test_an_orphan_of_a_dead_gateway_ends_after_the_grace_period() -> None:
 def test_clients_of_a_gateway_that_has_just_died_have_their_grace() -> None:
     """An old incarnation of the worker may have served the gateway until then, unseen by us."""
     scene = Scene()
-    scene.attached.note_incarnation(NodeId(life("a/g0", 2)), at(11 - KNOBS.grace_gateway_ms))
+    scene.attached.note_incarnation(NodeId(incarnation("a/g0", 2)), at(11 - KNOBS.grace_gateway_ms))
     assert scene.old(KNOBS.unreachable_ms_max - 1) == []
 
 
-def test_what_a_later_life_left_counts_from_its_own_end() -> None:
+def test_timeouts_for_a_later_incarnation_start_at_its_last_activity() -> None:
     """An old incarnation that keeps running has long been ready, so readiness is no measure."""
     scene = Scene()
-    later = entry("erin", origin=life("a/w0", 3), holder=G0, written=9)
+    later = entry("erin", origin=incarnation("a/w0", 3), holder=G0, written=9)
     scene.store.merge(PRESENCE, packed_of(later), at(10))
 
     def ended(now: int) -> list[Row]:
@@ -79,15 +79,15 @@ def test_what_a_later_life_left_counts_from_its_own_end() -> None:
 
     most_ms = KNOBS.unreachable_ms_max
     assert [ended(now) for now in (10, 9 + most_ms, 10 + most_ms)] == [[OLD], [OLD], [OLD, later]]
-    scene.attached.note_incarnation(NodeId(life("a/g0", 2)), at(0))
+    scene.attached.note_incarnation(NodeId(incarnation("a/g0", 2)), at(0))
     grace_ms = KNOBS.grace_gateway_ms
     assert [ended(now) for now in (9 + grace_ms, 10 + grace_ms)] == [[OLD], [OLD, later]]
 
 
-def test_a_later_life_of_which_a_gateway_has_told_is_not_over_since_it_was_never_heard() -> None:
+def test_a_later_incarnation_seen_only_in_forwarded_rows_is_not_ended_early() -> None:
     """Its gateway has attached to the old incarnation, which still runs, and forwards the rows."""
     scene = Scene()
-    later = entry("erin", origin=life("a/w0", 3), holder=G0, written=9)
+    later = entry("erin", origin=incarnation("a/w0", 3), holder=G0, written=9)
     scene.store.merge_forwarded(PRESENCE, Rows.of([later]), at(10))
 
     def ended(now: int) -> list[Row]:

@@ -16,9 +16,9 @@ from tests.unit.core.builders import G0, G1, W0, W1, at, end, entry, name, unsta
 from tests.unit.core.gateway import gateway_stage
 from tests.unit.core.gateway.upstream_stage import (
     RESEND,
-    attached_link,
+    attached_upstream,
     changed,
-    lost_link,
+    lost_upstream,
     moved,
     received,
     sent,
@@ -49,7 +49,7 @@ def parts(link: Upstream, instant: int) -> list[Operations]:
 
 def test_a_large_announcement_continues_in_segments() -> None:
     """Rows are built lazily, and the last segment marks the announcement as complete."""
-    link = lost_link()
+    link = lost_upstream()
     link.choose(name(W0), W0)
     held = iter(crowd(2 * ROWS_PER_SEGMENT_MAX + 1))
     attach = link.attach(G0, held, [], [], Instant(RESEND))
@@ -63,7 +63,7 @@ def test_a_large_announcement_continues_in_segments() -> None:
 
 def test_changes_precede_the_rest_of_an_announcement_and_tombstones_follow_it() -> None:
     """A user that switched devices on this gateway never appears offline."""
-    link = lost_link()
+    link = lost_upstream()
     people = crowd(2 * ROWS_PER_SEGMENT_MAX)
     left = end(unstamped(entry("alice")), written=0)
     link.write(left, Instant(0))
@@ -79,7 +79,7 @@ def test_changes_precede_the_rest_of_an_announcement_and_tombstones_follow_it() 
 
 def test_parts_wait_for_the_replica_and_acknowledgements_do_not() -> None:
     """The replica can do other work between two parts."""
-    link = attached_link()
+    link = attached_upstream()
     for row in crowd(4 * ROWS_PER_SEGMENT_MAX):
         link.write(row, Instant(5))
     for _ in range(PARTS_UNACKNOWLEDGED_MAX):
@@ -96,7 +96,7 @@ def test_parts_wait_for_the_replica_and_acknowledgements_do_not() -> None:
 
 def test_an_interrupted_announcement_starts_again_at_the_next_replica() -> None:
     """That replica may have none of the entries. Buffered tombstones are kept."""
-    link = lost_link()
+    link = lost_upstream()
     left = end(unstamped(entry("alice")), written=0)
     link.write(left, Instant(0))
     people = crowd(ROWS_PER_SEGMENT_MAX + 1)

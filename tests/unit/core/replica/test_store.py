@@ -35,8 +35,8 @@ from tests.unit.core.builders import (
     at,
     end,
     entry,
+    incarnation,
     intent,
-    life,
     packed_of,
     stamp,
     unstamped,
@@ -186,13 +186,13 @@ def test_silent_origins_have_their_last_activity_and_exclude_ours() -> None:
     assert mine.silent_origins([W2], at(6_099), after_ms=3_000) == {W1: WALL + 100, W2: 0}
 
 
-def test_an_old_life_of_a_peer_is_not_waited_for_once_a_new_one_is_heard_through_others() -> None:
+def test_an_old_incarnation_of_a_peer_is_ignored_once_a_new_one_is_active() -> None:
     """Only bridges gossip between zones, so other replicas see a new incarnation only indirectly.
 
     Otherwise rooms would stay `partial` forever.
     """
     mine = store()
-    old, new = life("a/w2"), life("a/w2", 9)
+    old, new = incarnation("a/w2"), incarnation("a/w2", 9)
     mine.silent_origins([old], at(0), after_ms=3_000)
     assert mine.silent_origins([old], at(4_000), after_ms=3_000) == {old: 0}
     mine.merge(PRESENCE, packed_of(entry(origin=new, written=4_000)), at(4_000))
@@ -202,7 +202,7 @@ def test_an_old_life_of_a_peer_is_not_waited_for_once_a_new_one_is_heard_through
 def test_the_origins_of_a_partitioned_zone_fall_silent_together() -> None:
     """A single dead origin becomes silent when another origin of its zone is next active."""
     mine = store()
-    first, second = life("b/w0"), life("b/w1")
+    first, second = incarnation("b/w0"), incarnation("b/w1")
     rows = [entry(origin=first, written=300), entry(origin=second, session="s2", written=100)]
     mine.merge(PRESENCE, packed_of(rows[1]), at(100))
     mine.merge(PRESENCE, packed_of(rows[0]), at(300))
@@ -276,8 +276,8 @@ def test_an_origin_beyond_the_horizon_is_not_reported_to_peers() -> None:
     mine = store()
     mine.write(PRESENCE, [unstamped(entry(session="s2"))], at(0))
     mine.merge(PRESENCE, packed_of(entry(origin=W1, written=100)), at(100))
-    assert mine.believed(PRESENCE, at(99 + HOUR)) == mine.presence.vector
-    assert list(mine.believed(PRESENCE, at(100 + HOUR)).to_wire()) == [W0]
+    assert mine.trusted(PRESENCE, at(99 + HOUR)) == mine.presence.vector
+    assert list(mine.trusted(PRESENCE, at(100 + HOUR)).to_wire()) == [W0]
     assert len(mine.presence) == 2
 
 
@@ -296,7 +296,7 @@ def test_the_rows_of_an_origin_beyond_the_horizon_are_replaced() -> None:
     mine = store()
     mine.merge(PRESENCE, packed_of(entry(origin=W1, written=100)), at(100))
     new = packed_of(entry("bob", origin=W1, written=101 + HOUR))
-    changes = mine.merge(PRESENCE, new, at(101 + HOUR), told=new.new)
+    changes = mine.merge(PRESENCE, new, at(101 + HOUR), sender_seen=new.new)
     assert isinstance(changes, Changes)
     assert [row.key[1] for row in changes.dropped] == ["alice"]
     assert [row.key[1] for row in mine.presence.live_rows()] == ["bob"]
@@ -310,23 +310,23 @@ def test_a_dead_incarnation_is_dropped_with_its_rows_and_not_reintroduced() -> N
     mine.merge(PRESENCE, old, at(100))
     late = at(200 + HOUR)
     assert len(mine.forget(late, peers=[], retired=[])[0]) == 0
-    newer = life(name_of(W1), 9)
+    newer = incarnation(name_of(W1), 9)
     mine.merge(PRESENCE, packed_of(entry("bob", origin=newer, written=200 + HOUR)), late)
     gone, more = mine.forget(late, peers=[], retired=[])
     assert ([row.key[1] for row in gone], more) == (["alice"], False)
     assert Origin(W1) not in mine.presence.vector
-    mine.merge(PRESENCE, old, late, told=old.new)
+    mine.merge(PRESENCE, old, late, sender_seen=old.new)
     assert Origin(W1) not in mine.presence.vector
     assert [row.key[1] for row in mine.presence.live_rows()] == ["bob"]
     mine.check()
 
 
-def test_an_end_that_a_dead_life_wrote_unheard_is_forgotten_by_its_own_stamp() -> None:
+def test_a_forwarded_tombstone_of_a_dead_incarnation_ages_by_its_own_stamp() -> None:
     """A replica that was away for less than the horizon may still lack it."""
     mine, late = store(), 50
     mine.merge(PRESENCE, packed_of(entry(origin=W1, written=0)), at(0))
     mine.merge_forwarded(PRESENCE, Rows.of([end(entry(origin=W1), written=late)]), at(late))
-    newer = packed_of(entry("bob", origin=life(name_of(W1), 9), written=900))
+    newer = packed_of(entry("bob", origin=incarnation(name_of(W1), 9), written=900))
     mine.merge(PRESENCE, newer, at(900))
     for after, rows in ((-1, 2), (0, 1)):
         mine.forget(at(late + after + HOUR), peers=[], retired=[])
@@ -338,7 +338,7 @@ def test_a_delta_based_on_a_forgotten_incarnation_is_accepted() -> None:
     mine = store()
     old = packed_of(entry(origin=W1, written=100))
     mine.merge(PRESENCE, old, at(100))
-    late, newer = at(200 + HOUR), life(name_of(W1), 9)
+    late, newer = at(200 + HOUR), incarnation(name_of(W1), 9)
     mine.merge(PRESENCE, packed_of(entry("bob", origin=newer, written=200 + HOUR)), late)
     mine.forget(late, peers=[], retired=[])
     carol = entry("carol", origin=newer, written=201 + HOUR)
@@ -385,7 +385,7 @@ OLD_ROW, NEW_ROW = entry("alice", origin=W1, written=0), entry("bob", origin=W1,
 def with_a_part() -> ShardStore:
     """Return a store with the first part from a peer that saw W1 active at 100."""
     mine = store()
-    mine.merge(PRESENCE, part_of(OLD_ROW), at(100), told=VersionVector({ORIGIN: stamp(100)}))
+    mine.merge(PRESENCE, part_of(OLD_ROW), at(100), sender_seen=VersionVector({ORIGIN: stamp(100)}))
     return mine
 
 
@@ -393,7 +393,7 @@ def test_a_bare_origin_is_dated_by_the_sender_of_its_first_rows() -> None:
     """Later parts do not refresh the first rows. With a component it is like any other origin."""
     mine = with_a_part()
     assert mine.bare_origins() == [ORIGIN]
-    mine.merge(PRESENCE, part_of(NEW_ROW), at(900), told=VersionVector({ORIGIN: stamp(900)}))
+    mine.merge(PRESENCE, part_of(NEW_ROW), at(900), sender_seen=VersionVector({ORIGIN: stamp(900)}))
     assert mine.beyond(PRESENCE, at(99 + HOUR)) == []
     assert mine.beyond(PRESENCE, at(100 + HOUR)) == [ORIGIN]
     mine.merge(PRESENCE, packed_of(NEW_ROW, new=VersionVector({ORIGIN: stamp(1_000)})), at(1_000))
@@ -419,11 +419,11 @@ def test_forwarded_rows_within_the_horizon_are_not_withheld() -> None:
     assert mine.withheld(DURABLE, late) == VersionVector()
 
 
-def test_of_a_dead_origin_that_gateways_showed_each_row_is_forgotten_by_its_own_stamp() -> None:
+def test_each_forwarded_row_of_a_dead_origin_ages_by_its_own_stamp() -> None:
     """A recent entry is not dropped because another entry is old."""
     mine = store()
     mine.merge_forwarded(PRESENCE, Rows.of([OLD_ROW, NEW_ROW]), at(50))
-    newer = packed_of(entry("carol", origin=life(name_of(W1), 9), written=60))
+    newer = packed_of(entry("carol", origin=incarnation(name_of(W1), 9), written=60))
     mine.merge(PRESENCE, newer, at(60))
     for late, left in ((-1, ["alice", "bob", "carol"]), (0, ["bob", "carol"]), (5, ["carol"])):
         mine.forget(at(late + HOUR), peers=[], retired=[])
@@ -436,7 +436,7 @@ def test_rows_without_a_component_are_replaced_after_the_horizon_and_not_before(
     for late, left in ((99 + HOUR, ["alice", "bob"]), (100 + HOUR, ["bob"])):
         mine = with_a_part()
         new = packed_of(NEW_ROW, new=VersionVector({ORIGIN: stamp(late)}))
-        changes = mine.merge(PRESENCE, new, at(late), told=new.new)
+        changes = mine.merge(PRESENCE, new, at(late), sender_seen=new.new)
         assert isinstance(changes, Changes)
         assert [row.key[1] for row in mine.presence.live_rows()] == left
         mine.check()
@@ -447,7 +447,9 @@ def test_the_first_part_of_a_full_resync_drops_nothing() -> None:
     mine = with_a_part()
     late = 100 + HOUR
     told = VersionVector({ORIGIN: stamp(late)})
-    changes = mine.merge(PRESENCE, part_of(NEW_ROW), at(late), told=told, resync=OriginResync())
+    changes = mine.merge(
+        PRESENCE, part_of(NEW_ROW), at(late), sender_seen=told, resync=OriginResync()
+    )
     assert isinstance(changes, Changes)
     assert len(changes.dropped) == 0
     assert [row.key[1] for row in mine.presence.live_rows()] == ["alice", "bob"]
@@ -482,7 +484,9 @@ def test_a_full_resync_works_with_small_and_large_parts(
         part = packed_of(*rows, new=told if is_last else NOTHING)
         for _ in range(2):
             stretch = (after, after + len(rows))
-            changes = mine.merge(PRESENCE, part, late, told=told, stretch=stretch, resync=resync)
+            changes = mine.merge(
+                PRESENCE, part, late, sender_seen=told, stretch=stretch, resync=resync
+            )
             assert isinstance(changes, MergedBatch if len(rows) > PLAIN_ROWS_MAX else Changes)
             result = merge_result_of(changes, Interest(np.empty(0, dtype=np.uint64), frozenset()))
             gone += [row.key[1] for row in result.gone]
@@ -496,7 +500,7 @@ def test_a_full_resync_works_with_small_and_large_parts(
 def test_a_dead_origin_without_a_component_is_forgotten_after_the_horizon() -> None:
     """Its worker and its gateway died before the remaining parts were sent."""
     mine = with_a_part()
-    newer = packed_of(entry("bob", origin=life(name_of(W1), 9), written=99 + HOUR))
+    newer = packed_of(entry("bob", origin=incarnation(name_of(W1), 9), written=99 + HOUR))
     mine.merge(PRESENCE, newer, at(99 + HOUR))
     assert len(mine.forget(at(99 + HOUR), peers=[], retired=[])[0]) == 0
     gone, _ = mine.forget(at(100 + HOUR), peers=[], retired=[])
@@ -505,10 +509,10 @@ def test_a_dead_origin_without_a_component_is_forgotten_after_the_horizon() -> N
     mine.check()
 
 
-def test_a_life_that_was_taken_for_dead_by_its_clock_is_told_anew_once_that_is_right() -> None:
+def test_an_incarnation_mistaken_for_dead_is_resent_once_its_clock_is_correct() -> None:
     """Its rows were skipped, and without a refusal no peer would send them again."""
     mine, resync, late = store(), OriginResync(), at(2 * HOUR)
-    newer = VersionVector({Origin(life(name_of(W1), 9)): stamp(2 * HOUR)})
+    newer = VersionVector({Origin(incarnation(name_of(W1), 9)): stamp(2 * HOUR)})
     mine.merge(PRESENCE, packed_of(new=newer), late)
 
     def hears(told_ms: int, *rows: Row, after: int) -> bool:

@@ -261,7 +261,7 @@ def test_what_a_peer_has_seen_never_shrinks(transfer: Transfer) -> None:
     assert transfer.acked == VersionVector({USERS[0].origin: stamp(3)})
 
 
-def test_a_word_that_a_later_one_has_overtaken_says_nothing_more(transfer: Transfer) -> None:
+def test_an_overtaken_report_is_ignored(transfer: Transfer) -> None:
     """Otherwise all rows of the origins missing from it would be sent again."""
     own, other = VersionVector({PEER: stamp(3)}), USERS[0].origin
     later = own.with_component(other, stamp(3))

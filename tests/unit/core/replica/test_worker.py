@@ -17,7 +17,7 @@ from presence_actors.core.events import (
     WorkerEvent,
 )
 from presence_actors.core.ids import NodeId, ShardId, Topic, ZoneId, name_of
-from presence_actors.core.limits import PASSED_ON_BYTES_PER_SECOND_MAX
+from presence_actors.core.limits import RELAYED_BYTES_PER_SECOND_MAX
 from presence_actors.core.messages import (
     Attach,
     Attached,
@@ -158,7 +158,7 @@ def test_only_the_initial_replicas_of_a_cluster_start_synced() -> None:
     assert len(view.replicas) == SHARDS
 
 
-def test_a_worker_that_comes_late_has_everything_to_learn_and_is_not_missed_before() -> None:
+def test_a_late_worker_starts_unsynced_and_is_no_peer_until_it_arrives() -> None:
     """It is the first incarnation, but other workers have already accepted sessions."""
     early, late = Worker(name_of(W0), "x"), Worker(name_of(W1), "")
     served = worker(replicas=2)
@@ -356,7 +356,7 @@ def test_broadcasts_are_rate_limited_per_link() -> None:
             for message in effect.messages
         )
 
-    most = PASSED_ON_BYTES_PER_SECOND_MAX // 65_536
+    most = RELAYED_BYTES_PER_SECOND_MAX // 65_536
     assert most * 0.9 < relayed(1) <= most
     assert relayed(1) == 0
     assert most * 0.9 < relayed(1_001) <= most

@@ -72,7 +72,7 @@ STATE = st.dictionaries(st.sampled_from("012345"), st.integers(0, 2), max_size=6
 
 
 @given(st.lists(st.tuples(STATE, st.sampled_from(["diff", "snap", "lapse", "resume"]))))
-def test_whatever_way_the_truth_comes_the_events_add_up_to_it(
+def test_events_add_up_to_the_state_for_any_sequence_of_frames(
     history: list[tuple[dict[str, int], str]],
 ) -> None:
     """Diffs, snapshots in parts, lost connections and resumed diffs, in any order.

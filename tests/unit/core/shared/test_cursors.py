@@ -13,13 +13,13 @@ from presence_actors.core.ids import NodeName, ShardId, mint_node_id
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import EVENT_ID_CHARACTERS_MAX
 from presence_actors.core.shared.cursors import (
-    after_news,
+    after_changes,
     is_stale,
     mark_of,
     mark_of_range,
-    outlived,
     read_cursor,
     read_mark,
+    replaced_origins,
     with_forgotten,
     without_dead,
     write_cursor,
@@ -48,12 +48,12 @@ def test_older_changes_lower_the_components_in_which_a_subscriber_is_ahead() -> 
     """A component never falls below ours, and stays unchanged if the changes are newer."""
     here, there = Origin("a/w0/01"), Origin("a/w1/01")
     seen = VersionVector({here: Stamp(9), there: Stamp(9)})
-    assert after_news(seen, seen, Stamp(1)) is seen
-    assert after_news(seen, VersionVector({here: Stamp(9)}), Stamp(10)) is seen
+    assert after_changes(seen, seen, Stamp(1)) is seen
+    assert after_changes(seen, VersionVector({here: Stamp(9)}), Stamp(10)) is seen
     ours = VersionVector({here: Stamp(12), there: Stamp(7)})
     for oldest, left in ((9, 8), (5, 7)):
         expected = VersionVector({here: Stamp(9), there: Stamp(left)})
-        assert after_news(seen, ours, Stamp(oldest)) == expected
+        assert after_changes(seen, ours, Stamp(oldest)) == expected
 
 
 def test_a_cursor_has_the_documented_layout() -> None:
@@ -199,17 +199,17 @@ def test_a_cursor_with_an_unknown_zone_is_stale() -> None:
         assert is_stale(cursor, ours, wall=WallMs(10_000), horizon_ms=1_000) is verdict
 
 
-def test_lives_are_outlived_once_they_say_nothing_beside_a_newer_one() -> None:
+def test_an_incarnation_is_replaced_once_it_is_silent_and_a_newer_one_exists() -> None:
     """An old incarnation may keep running for a while."""
     old, new, other = incarnation("a/w0", 100), incarnation("a/w0", 9_000), incarnation("a/w1", 100)
     vector = VersionVector(
         {old: pack_stamp(9_100, 0), new: pack_stamp(9_900, 0), other: pack_stamp(200, 0)}
     )
-    assert outlived(vector, WallMs(9_099)) == []
-    assert outlived(vector, WallMs(9_100)) == [old]
+    assert replaced_origins(vector, WallMs(9_099)) == []
+    assert replaced_origins(vector, WallMs(9_100)) == [old]
 
 
-def test_a_life_that_is_newer_than_all_we_know_is_not_forgotten_but_yet_to_be_heard_of() -> None:
+def test_an_incarnation_newer_than_all_of_ours_does_not_count_as_forgotten() -> None:
     """The old one may still be running, and only some nodes may have seen the new one."""
     ours = VersionVector({incarnation("a/w0", 100): pack_stamp(9_990, 0)})
     newer = ours.merge(VersionVector({incarnation("a/w0", 9_900): pack_stamp(9_980, 0)}))

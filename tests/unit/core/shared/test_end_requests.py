@@ -65,7 +65,7 @@ def test_an_entry_is_not_an_end_request() -> None:
     assert end_requests_in([entry]) == []
 
 
-def test_who_was_named_by_an_entry_that_has_just_ended_is_meant() -> None:
+def test_the_ref_of_an_entry_that_has_just_ended_still_matches() -> None:
     """The caller had not yet seen that alice left the room."""
     stage = Stage()
     alice = stage.enters()

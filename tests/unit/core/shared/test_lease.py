@@ -36,7 +36,7 @@ def test_a_renewed_lease_does_not_end_at_its_old_instant() -> None:
     """The old heap item is only a hint."""
     table = table_of(alice=100)
     table.renew("alice", Instant(200))
-    assert table.end_of("alice") == 200
+    assert table.expiry_of("alice") == 200
     assert table.take_expired(Instant(199)) == []
     assert table.take_expired(Instant(200)) == ["alice"]
 
@@ -70,7 +70,7 @@ def test_a_released_lease_never_ends() -> None:
     table = table_of(alice=100)
     table.release("alice")
     table.release("nobody")
-    assert table.end_of("alice") is None
+    assert table.expiry_of("alice") is None
     assert len(table) == 0
     assert table.take_expired(Instant(100)) == []
 

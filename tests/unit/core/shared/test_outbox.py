@@ -40,7 +40,7 @@ def test_live_rows_can_be_taken_alone() -> None:
     """Tombstones stay in the outbox."""
     left = end(ALICE, written=2)
     rows = gathered(left, BOB, CAROL)
-    assert (rows.take_lives(1), rows.take_lives(9), list(rows)) == ([BOB], [CAROL], [left])
+    assert (rows.take_live(1), rows.take_live(9), list(rows)) == ([BOB], [CAROL], [left])
 
 
 def test_an_undelivered_row_is_requeued_unless_a_newer_one_is_buffered() -> None:

@@ -39,9 +39,7 @@ def test_unacknowledged_bodies_are_resent_in_order() -> None:
 
 @pytest.mark.parametrize("period", [250, 490, 500, 510, 750, 1_000])
 @pytest.mark.parametrize("begins", range(0, 1_000, 50))
-def test_a_network_that_comes_and_goes_lets_something_through_soon(
-    period: int, begins: int
-) -> None:
+def test_a_resend_soon_gets_through_a_flapping_network(period: int, begins: int) -> None:
     """With even intervals, the network could be down at every retransmission."""
     stream = sent("a")
     tries = []
@@ -144,6 +142,6 @@ def test_the_receiver_gets_a_prefix_of_the_bodies_despite_losses(
 
 def test_parts_of_a_large_update_have_a_smaller_window() -> None:
     stream = sent(*"ab"[:PARTS_UNACKNOWLEDGED_MAX])
-    assert (stream.has_turn, stream.is_full) == (False, False)
+    assert (stream.may_send_part, stream.is_full) == (False, False)
     stream.acknowledge(1, repeat_at=Instant(700))
-    assert stream.has_turn
+    assert stream.may_send_part

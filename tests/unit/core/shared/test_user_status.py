@@ -172,7 +172,7 @@ def test_there_is_no_intent_without_a_record() -> None:
     assert intent_of([last_seen(when=1), removed], WallMs(WALL)) == nothing
 
 
-def test_what_a_replica_that_may_not_vouch_has_told_is_asked_for_again_at_the_next_one() -> None:
+def test_topics_loaded_from_an_unsynced_replica_are_not_resumed_at_the_next_one() -> None:
     """The unsynced replica may have been empty, so alice would briefly appear offline."""
     stage = Stage(ready=False)
     stage.says(stage.enters("bob"), Sub(users=["alice"]))

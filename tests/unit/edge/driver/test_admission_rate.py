@@ -29,14 +29,19 @@ def test_the_retry_delay_is_capped() -> None:
 def test_a_slot_can_be_assigned_for_another_refusal() -> None:
     """This takes no token, and the next retry is scheduled after it."""
     slots = AdmissionRate(per_s=10, burst=1, wait_ms_max=60_000)
-    assert [slots.give(0), slots.give(0), slots.take(0), slots.take(0)] == [100, 200, 0, 300]
+    assert [slots.assign_retry(0), slots.assign_retry(0), slots.take(0), slots.take(0)] == [
+        100,
+        200,
+        0,
+        300,
+    ]
 
 
 def test_past_slots_cause_no_delay() -> None:
     slots = AdmissionRate(per_s=10, burst=1, wait_ms_max=60_000)
     for _ in range(50):
         slots.take(0)
-    assert slots.give(100_000) == 100
+    assert slots.assign_retry(100_000) == 100
 
 
 def test_reservations_are_admitted_at_the_same_rate() -> None:

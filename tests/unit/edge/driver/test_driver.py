@@ -20,7 +20,7 @@ from presence_actors.core.messages import Said
 from presence_actors.core.vocabulary import Identity, Ok, Ping, ServerMessage, Snap
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.driver import write_queue
-from presence_actors.edge.driver.connection import WholeConn
+from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.wire.native import NativeAdapter
@@ -52,7 +52,7 @@ class Machine:
         return Ready()
 
 
-class PaperConn(WholeConn):
+class FakeConn(FlushOnlyConn):
     """A fake connection that logs its calls."""
 
     def __init__(self, log: list[str], name: str) -> None:
@@ -100,7 +100,7 @@ def driver_of(machine: Machine, log: list[str], **limits: int) -> GatewayDriver:
     )
 
 
-def greeted(driver: GatewayDriver, conn: PaperConn, adapter: NativeAdapter) -> ConnectionId:
+def greeted(driver: GatewayDriver, conn: FakeConn, adapter: NativeAdapter) -> ConnectionId:
     """Open a connection and send hello."""
     connection = driver.opened(conn, adapter=adapter, address="127.0.0.1")
     driver.received(connection, '{"type":"hello","token":"dev:alice"}')
@@ -127,7 +127,7 @@ def test_a_message_is_encoded_once_whatever_the_number_of_clients() -> None:
 
     def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
         adapter = CountingAdapter()
-        first, second = (greeted(driver, PaperConn(log, name), adapter) for name in "ab")
+        first, second = (greeted(driver, FakeConn(log, name), adapter) for name in "ab")
         machine.effects = [
             Deliver([first, second], Ok(id=1)),
             Deliver([second], Ok(id=2)),
@@ -149,7 +149,7 @@ def test_the_first_part_of_a_large_room_goes_before_the_next_is_encoded() -> Non
     """In a room of 100,000, a client gets entries before all 200 parts are encoded."""
 
     def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
-        alice = greeted(driver, PaperConn(log, "a"), NativeAdapter())
+        alice = greeted(driver, FakeConn(log, "a"), NativeAdapter())
         machine.effects = [
             Deliver([alice], Snap(topic="room:hall", state=[], part=0, last=False)),
             Deliver([alice], Snap(topic="room:hall", state=[], part=1, last=True)),
@@ -168,8 +168,8 @@ def test_each_protocol_has_its_own_encoding() -> None:
 
     def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
         one, other = CountingAdapter(), CountingAdapter()
-        connections = [greeted(driver, PaperConn(log, name), one) for name in "ab"]
-        connections.append(greeted(driver, PaperConn(log, "c"), other))
+        connections = [greeted(driver, FakeConn(log, name), one) for name in "ab"]
+        connections.append(greeted(driver, FakeConn(log, "c"), other))
         machine.effects = [Deliver(connections, Ok(id=1))]
         driver.drain("now")
         assert (one.encoded, other.encoded) == (1, 1)
@@ -184,7 +184,7 @@ def test_nothing_is_written_to_a_connection_that_is_being_closed() -> None:
     """Earlier frames are still sent."""
 
     def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
-        connection = greeted(driver, PaperConn(log, "a"), NativeAdapter())
+        connection = greeted(driver, FakeConn(log, "a"), NativeAdapter())
         machine.effects = [
             Deliver([connection], Ok(id=1)),
             CloseClient(connection, 1012, "drain"),
@@ -203,8 +203,8 @@ def test_heartbeats_of_one_iteration_are_one_event() -> None:
     async def story() -> None:
         machine, log = Machine(), list[str]()
         driver = driver_of(machine, log, arrivals_per_turn=3)
-        alice, bob = (greeted(driver, PaperConn(log, name), NativeAdapter()) for name in "ab")
-        stranger = driver.opened(PaperConn(log, "c"), adapter=NativeAdapter(), address="127.0.0.1")
+        alice, bob = (greeted(driver, FakeConn(log, name), NativeAdapter()) for name in "ab")
+        stranger = driver.opened(FakeConn(log, "c"), adapter=NativeAdapter(), address="127.0.0.1")
         machine.events.clear()
         for connection in (bob, stranger, alice):
             driver.received(connection, '{"type":"ping","quiet":true}')
@@ -226,7 +226,7 @@ def test_effects_for_a_connection_that_is_gone_are_dropped() -> None:
     """The connection may close before the machine learns of it."""
 
     def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
-        gone = greeted(driver, PaperConn(log, "a"), NativeAdapter())
+        gone = greeted(driver, FakeConn(log, "a"), NativeAdapter())
         driver.closed(gone)
         driver.closed(gone)
         machine.effects = [Deliver([gone], Ok(id=1)), CloseClient(gone, 4508, "idle")]
@@ -241,7 +241,7 @@ def test_slowness_depends_on_the_backlog_before_the_batch() -> None:
     """The check runs at the first frame, so a slow client gets no part of the batch."""
 
     def story(driver: GatewayDriver, machine: Machine, log: list[str]) -> list[str]:
-        slow, quick = PaperConn(log, "slow"), PaperConn(log, "quick")
+        slow, quick = FakeConn(log, "slow"), FakeConn(log, "quick")
         slow.unsent_bytes, quick.unsent_bytes = 101, 100
         connections = [greeted(driver, conn, NativeAdapter()) for conn in (slow, quick)]
         for connection in connections:
@@ -267,11 +267,11 @@ class PaperDialog:
         """Return an introduction."""
         return Turn(introduction=Introduction(family="f", device="web", topic="room:r", meta={}))
 
-    def hear(self, message: ServerMessage) -> Turn:
+    def on_message(self, message: ServerMessage) -> Turn:
         """Return one frame per message."""
         return Turn(frames=[NativeAdapter().encode(message)])
 
-    def hear_said(self, _said: Said) -> Turn:
+    def on_broadcast(self, _said: Said) -> Turn:
         """Ignore the broadcast."""
         return Turn()
 
@@ -285,7 +285,7 @@ def test_a_stock_client_that_is_behind_is_paced_and_not_closed() -> None:
     async def run() -> None:
         machine, log = Machine(), list[str]()
         driver = driver_of(machine, log, lag_bytes_max=10, unsent_bytes_max=100)
-        conn = PaperConn(log, "a")
+        conn = FakeConn(log, "a")
         identity = Identity(Namespace("default"), UserId("gus"))
         connection = driver.opened_dialog(
             conn, dialog=PaperDialog(), identity=identity, address="127.0.0.1"
@@ -312,7 +312,7 @@ def test_silent_connections_of_one_address_have_a_limit() -> None:
     def story(driver: GatewayDriver, _machine: Machine, log: list[str]) -> list[str]:
         adapter = NativeAdapter()
         for address in ("192.0.2.1", "192.0.2.1", "", ""):
-            driver.opened(PaperConn(log, "a"), adapter=adapter, address=address)
+            driver.opened(FakeConn(log, "a"), adapter=adapter, address=address)
         assert driver.refusal("192.0.2.1") is not None
         assert driver.refusal("192.0.2.2") is None
         assert driver.refusal("") is None
@@ -329,11 +329,11 @@ def test_a_large_fan_out_is_written_in_slices(monkeypatch: pytest.MonkeyPatch) -
         machine, log = Machine(), list[str]()
         driver = driver_of(machine, log, arrivals_per_turn=2_000)
         adapter = NativeAdapter()
-        connections = [greeted(driver, PaperConn([], "a"), adapter) for _ in range(5)]
+        connections = [greeted(driver, FakeConn([], "a"), adapter) for _ in range(5)]
         flushed: list[int] = []
         monkeypatch.setattr(write_queue, "monotonic", lambda: len(flushed) * 10e-6)
         for index in range(1_500):
-            conn = PaperConn([], "b")
+            conn = FakeConn([], "b")
             conn.flush = lambda index=index: flushed.append(index)  # type: ignore[method-assign,misc]
             connections.append(greeted(driver, conn, adapter))
         machine.effects = [Deliver(connections, Ok(id=1))]

@@ -8,7 +8,7 @@ from presence_actors.edge.driver.client import Client
 from presence_actors.edge.driver.fair_queue import FairQueue
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.driver.unauthenticated import UnauthenticatedClients
-from tests.unit.edge.driver.test_driver import PaperConn
+from tests.unit.edge.driver.test_driver import FakeConn
 
 
 class Hall:
@@ -24,7 +24,7 @@ class Hall:
 
     def enters(self, number: int, address: str = "192.0.2.1") -> Client:
         """Add a client with a timeout of zero."""
-        client = Client(ConnectionId(number), PaperConn([], "a"), address=address)
+        client = Client(ConnectionId(number), FakeConn([], "a"), address=address)
         self.clients.note(client)
         self.clients.expect(client, 0, lambda late: self.missed.append(late.id))
         return client

@@ -50,7 +50,7 @@ def _intents(world: World, worker: int) -> list[str]:
     ]
 
 
-def test_of_two_choices_on_both_sides_of_a_cut_the_private_one_wins() -> None:
+def test_of_two_intents_across_a_partition_the_private_one_wins() -> None:
     """`invisible` increments the epoch, so a later `dnd` based on the old epoch loses.
 
     ```
@@ -91,7 +91,7 @@ def test_an_intent_expires_in_rooms_too() -> None:
     assert statuses(watcher, "alice")[-1] == UserStatus.ONLINE
 
 
-def test_the_invisible_are_seen_nowhere_whatever_breaks() -> None:
+def test_an_invisible_user_stays_invisible_through_faults() -> None:
     """Neither a change of gateway, a second device nor a worker's death reveals the user.
 
     ```
@@ -187,7 +187,7 @@ def test_last_seen_is_the_later_of_two_leaves_across_a_partition() -> None:
     assert late - 60 <= status.last_seen <= late
 
 
-def test_the_time_of_an_invisible_end_stays_hidden() -> None:
+def test_leaving_while_invisible_does_not_update_last_seen() -> None:
     """`last_seen` stays at the last visible moment, even after the intent has expired."""
     world = small_world()
     alice = arrive(world, "alice", [0])
@@ -207,7 +207,7 @@ def test_the_time_of_an_invisible_end_stays_hidden() -> None:
 # --------------------------------------------------------------------------------- leave reasons
 
 
-def test_the_reason_of_an_end_survives_two_attempts_to_tell_it() -> None:
+def test_a_leave_reason_survives_an_unanswered_announcement() -> None:
     """The next announcement repeats the tombstone, including its reason.
 
     ```
@@ -385,7 +385,7 @@ def test_closing_one_device_never_turns_a_user_off() -> None:
     assert leaves(watcher)[-1] == ("alice", "timeout")
 
 
-def test_after_all_workers_died_together_nobody_was_ever_offline() -> None:
+def test_no_user_appears_offline_when_all_workers_die_together() -> None:
     """Statuses are unknown until the gateways have announced; then all entries are back.
 
     ```
@@ -429,7 +429,7 @@ def test_reasons_reach_watchers() -> None:
     assert sorted(leaves(watcher)) == [("alice", "left"), ("bob", "timeout"), ("carol", "left")]
 
 
-def test_what_only_a_watcher_saw_ends_when_its_worker_and_its_holder_died() -> None:
+def test_an_entry_stored_only_at_a_watching_gateway_ends_after_its_holder_dies() -> None:
     """The watcher's gateway has the only copy, and forwards it to its next replica.
 
     ```
