@@ -74,9 +74,9 @@ class Connection:
     def is_restatement(self, message: object, now: Now, *, drift_ms_max: int) -> bool:
         """Return whether a `set` only restates an existing entry, as after a reconnect.
 
-        The `since` of a new entry is close to our wall clock: either as it reads now, or as
-        projected from the `hello`, in case the clock was set since. A `since` in the future comes
-        from another gateway's clock, and also marks a restatement.
+        The `since` of a new entry is within `drift_ms_max` of our wall clock: either as it reads
+        now, or as projected from the `hello`, in case the clock was set in between. A `since` that
+        is further ahead comes from another gateway's clock, and also marks a restatement.
         """
         if not isinstance(message, Set) or message.since is None or self.hello_at is None:
             return False

@@ -26,8 +26,9 @@ class IntentExpiry:
     def note(self, view: TopicView, now: Now) -> None:
         """Schedule the topic for the expiry of its current intent, if there is one.
 
-        Call this at once. Otherwise the intent may expire before the next tick, and the user would
-        stay invisible. Call it again when due, because the wall clock may have been set back.
+        Call this as soon as the intent arrives. Otherwise it may expire before the next tick, and
+        the user would stay invisible. Call it again when due, because the wall clock may have been
+        set back.
         """
         until = intent_expiry(view.rows[DURABLE].values(), now.wall)
         if until is not None:

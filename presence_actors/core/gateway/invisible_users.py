@@ -1,4 +1,4 @@
-"""Tracks invisible users, and the expiry of intents.
+"""Tracks which users are invisible.
 
 Replicas send the intents of invisible users to every attached gateway, whatever it watches. Only
 the holder ends an entry, and a dead or partitioned holder never receives the intent. Each gateway

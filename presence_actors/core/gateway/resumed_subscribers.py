@@ -171,7 +171,10 @@ class ResumedSubscribers:
     def _settle(
         self, ours: VersionVector, given_up: Collection[Origin], complete_at: WallMs
     ) -> None:
-        """Settle each subscriber by its own cursor, so that a bogus cursor delays no others."""
+        """Stop counting subscribers as ahead once `ours` covers their cursors.
+
+        Each cursor is checked separately, so that a bogus one delays no other subscriber.
+        """
         covers: dict[VersionVector, bool] = {}
         for connection, (until, _, theirs) in list(self._ahead.items()):
             if until > complete_at:

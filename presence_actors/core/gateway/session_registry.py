@@ -535,7 +535,7 @@ class SessionRegistry:
         return self._table.deadline()
 
     def run_due(self, now: Now) -> None:
-        """Handle up to `DUE_AT_ONCE` due deadlines. The rest stay due for the next call."""
+        """Handle up to `DUE_AT_ONCE` due deadlines of each kind. The rest stay due."""
         for session, deadline in self._table.take_due(now.instant):
             match deadline:
                 case Deadline.GRACE | Deadline.HTTP_LEASE:

@@ -109,7 +109,10 @@ class Subscriptions:
         return view.loaded and not self._awaits_tick(view)
 
     def is_authoritative(self, view: TopicView) -> bool:
-        """Return whether the view is loaded and its replica synced, so no row means no entry."""
+        """Return whether the view is loaded and its replica synced.
+
+        Unlike `Upstream.is_synced`, this ignores the restart grace period.
+        """
         return view.loaded and self._upstream(view).reach.ready
 
     def published_vector(self, view: TopicView) -> VersionVector:

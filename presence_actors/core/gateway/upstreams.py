@@ -167,7 +167,7 @@ class Upstreams:
         self._await_preferred_until = Instant(now.instant + self._knobs.peer_silence_ms)
 
     def _rank_workers(self, event: ClusterChanged) -> dict[NodeName, int]:
-        """Rank the workers, lowest first. Each gateway starts at a different worker."""
+        """Rank the workers; lower is better. Each gateway starts at a different worker."""
         names = sorted(worker.name for worker in event.workers)
         gateways = sorted(event.gateways)
         mine = name_of(self._node)
@@ -261,7 +261,7 @@ class Upstreams:
         ]
 
     def _check_silence(self, now: Now) -> tuple[set[NodeName], bool]:
-        """Return the workers silent at two checks in a row, and whether any is newly silent."""
+        """Return the workers in use that were silent twice in a row, and whether to recheck."""
         silent: set[NodeName] = set()
         recheck = False
         for name in {

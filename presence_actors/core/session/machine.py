@@ -150,8 +150,7 @@ class SessionMachine(PublicState):
         #: When to report stale views, unless a gateway confirms them first.
         self._report_stale_at: Instant | None = None
 
-    # --- machine interface
-    # --------------------------------------------------------------------------
+    # --- machine interface ------------------------------------------------------------------------
 
     def handle(self, event: SessionEvent, now: Now) -> list[SessionEffect]:
         """Handle one event and return its effects."""
@@ -214,8 +213,7 @@ class SessionMachine(PublicState):
             rtt_ms=self._clock.rtt_ms,
         )
 
-    # --- state for the application
-    # ------------------------------------------------------------------
+    # --- state for the application ----------------------------------------------------------------
 
     @property
     def phase(self) -> Phase:

@@ -21,7 +21,7 @@ _QUICK_MS_MAX: Final = 1_000
 #: slow in a reconnect storm, and giving up early would add to the load.
 _GREETING_MS_MAX: Final = 5_000
 _GREETING_MS_LIMIT: Final = 20_000
-#: Gateways learnt from a welcome. Beyond: ignored.
+#: The maximum number of learnt gateways. Further ones are ignored.
 _GATEWAYS_MAX: Final = 64
 
 

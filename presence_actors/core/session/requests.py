@@ -44,7 +44,7 @@ __all__ = ["REQUESTS_PENDING_MAX", "Request", "Requests", "in_parts"]
 
 Request = Set | Patch | Unset | Sub | Unsub | Intent
 
-#: Requests that wait for an answer. Beyond: `too_many`, at once.
+#: The maximum number of unanswered requests. Further ones fail at once with `too_many`.
 REQUESTS_PENDING_MAX: Final = 1_000
 
 #: Names in one repeated `sub`: with the longest names and cursor it stays below the frame limit.
@@ -315,8 +315,7 @@ class Requests:
         self._flights = {}
         return effects
 
-    # --- applying answers
-    # ---------------------------------------------------------------------------
+    # --- applying answers -------------------------------------------------------------------------
 
     def _settle(
         self, flight: _InFlight, answer: Ok | Err, presence: PresenceState
@@ -379,8 +378,7 @@ class Requests:
                     pass
         return meta
 
-    # --- restating
-    # ----------------------------------------------------------------------------------
+    # --- restating --------------------------------------------------------------------------------
 
     def _done_by_restating(self, flight: _InFlight, presence: PresenceState) -> Ok | Err | None:
         """Return the answer to a request that has become obsolete, or None to resend it."""
@@ -468,8 +466,7 @@ class Requests:
         for part in in_parts([user for user in presence.users if user in users]):
             self._enqueue(_InFlight(Sub(users=part), [], standing=True))
 
-    # --- helpers
-    # ------------------------------------------------------------------------------------
+    # --- helpers ----------------------------------------------------------------------------------
 
     def _refusal(self, message: Request, presence: PresenceState) -> Err | None:
         """Return the error for a request that can be refused locally, or None."""
