@@ -88,7 +88,8 @@ class Notify(msgspec.Struct, frozen=True, tag=True, kw_only=True):
     namespace: str
     user: UserId
     status: UserStatus
-    #: The status notified before. Equal to `status` if this repeats a possibly lost notification.
+    #: The status in the preceding notification, delivered or not; offline if there was none. It can
+    #: equal `status` after two replicas sent conflicting notifications.
     previous: UserStatus
     #: Orders the notifications about this user: a greater number is newer.
     number: int
@@ -134,7 +135,7 @@ class TopicAnswer(msgspec.Struct, frozen=True):
     topic: str
     quality: Quality
     silent: list[str]
-    #: The time of the oldest part: since when a node that may have newer data has been silent.
+    #: The earliest time since which a node that may have newer data has been silent.
     as_of: WallMs | None
     entries: list[Entry]
     unreachable: list[str]

@@ -160,7 +160,7 @@ class ClientDisconnected(msgspec.Struct, frozen=True, tag=True):
     """A client's connection is gone."""
 
     connection: ConnectionId
-    #: True if the client closed cleanly after `bye`. Otherwise the session gets a grace period.
+    #: True if the client left on purpose, as with `bye`. Otherwise the session gets a grace period.
     orderly: bool = False
 
 

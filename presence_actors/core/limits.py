@@ -103,7 +103,7 @@ SUBSCRIPTIONS_PER_CONNECTION_MAX: Final = 2_000
 #: Resume attempts of one session: half of an epoch's 64 bits. Beyond: `bad_frame`.
 RESUME_MAX: Final = (1 << 31) - 1
 #: Rate at which the clients of a stopping gateway reconnect to other gateways. It is exceeded only
-#: if their grace periods would otherwise expire.
+#: to finish within `reconnect_jitter_ms`, and well before their grace periods expire.
 RECONNECTS_PER_SECOND: Final = 400
 #: Minimum lease of a guest. A stock client sends a heartbeat every 25 or 30 s, and once a minute if
 #: the browser throttles the timers of a background page. On expiry: close 4508.

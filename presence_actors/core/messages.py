@@ -184,8 +184,8 @@ class Beat(msgspec.Struct, frozen=True, tag=True):
 class BeatAck(msgspec.Struct, frozen=True, tag=True):
     """The answer to a `Beat`: the worker's incarnation and its synced shards.
 
-    `lags` maps each other zone to the age in milliseconds of the last message from it, on the shard
-    that lags most. The age is None if a shard has never received a message from that zone.
+    `lags` maps each other zone to the age in milliseconds of the newest stamp from it, on the shard
+    that lags most. The age is None if a shard has never received a stamp from that zone.
     """
 
     worker: NodeId

@@ -32,7 +32,7 @@ class PeerLag(msgspec.Struct, frozen=True):
     name: NodeName
     node: NodeId | None
     ready: bool
-    #: The age of the last message from the peer; None if there was none.
+    #: The age of the peer's newest stamp, which may have been relayed; None if there is none.
     lag_ms: int | None
 
 
@@ -106,7 +106,7 @@ class ZoneView(msgspec.Struct, frozen=True):
     """Another zone, as reported to a gateway by the workers of its own zone."""
 
     zone: ZoneId
-    #: The age and arrival time of the last message from the zone; None if a shard received none.
+    #: The age and wall time of the newest stamp from the zone; None if a shard received none.
     lag_ms: int | None
     heard: WallMs | None
     #: Whether the zone has been silent so long that its users show as unreachable.
@@ -138,9 +138,9 @@ class GatewayView(msgspec.Struct, frozen=True):
 
 
 def zone_lags(own: ZoneId, shards: Iterable[Iterable[PeerLag]]) -> dict[ZoneId, int | None]:
-    """Return the age of the last message from each other zone, on the shard that lags most.
+    """Return the age of the newest stamp from each other zone, on the shard that lags most.
 
-    The age is None if a shard has never received a message from that zone.
+    The age is None if a shard has never received a stamp from that zone.
 
     Args:
         own: The local zone.

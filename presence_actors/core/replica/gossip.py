@@ -223,7 +223,7 @@ class Gossip:
     def _recipients(self, bridges: tuple[ZoneId, ...], now: Now) -> list[tuple[NodeName, Peer]]:
         """Return all local peers, and the first connected peer of each zone that we bridge to.
 
-        Remote peers with smaller names are included, so that the preferred bridges reconnect after
+        Peers that sort before that one are included, so that the preferred bridges reconnect after
         a partition. While a zone has no bridge, every replica probes it. Every replica also answers
         remote peers that probe our zone or bridge to it.
         """

@@ -10,7 +10,7 @@ The main rules (see the invariants in ARCHITECTURE.md):
   the gateway has long been silent, omits the entry from its announcement, or left it with an old
   incarnation of this worker. That tombstone has the row's epoch and no holder, so a live holder can
   refute it with a greater epoch.
-* A gateway's silence has no effect until `silent_at` + `grace_gateway_ms`. Then its entries end if
+* A silent gateway's entries are unaffected until `silent_at` + `grace_gateway_ms`. Then they end if
   a newer incarnation was seen. Otherwise they are unreachable until `unreachable_ms_max`.
 * A replica is not `ready` until it has synced. Until then a missing entry does not mean offline.
 """
@@ -789,7 +789,7 @@ class ReplicaMachine:
                 attachment.gather_reach(reach, due)
 
     def _end_orphans(self) -> None:
-        """End entries of this worker's old incarnations and, on the bridge, of retired zones."""
+        """End entries of this worker's old incarnations and, as zone leader, of retired zones."""
         if self._ready_at is not None:
             ready_for_ms = self._now.instant - self._ready_at
             old = self._orphans.of_old_incarnations(self._now, ready_for_ms=ready_for_ms)

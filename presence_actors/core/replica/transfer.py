@@ -66,8 +66,8 @@ class Transfer:
         self.number = number
         #: The peer has every row of our log up to this position.
         self._after = 0
-        #: The rows to skip during a rescan of the log, because the peer still has them. A restarted
-        #: rescan must resend every rescanned origin, or the peer drops the missing rows.
+        #: The rows to skip during a rescan of the log, because the peer still has them. If a second
+        #: rescan interrupts it, the origins of both are resent, or the peer would drop their rows.
         self._had = HAD_NONE
         #: The peer has the full key of every entry added to our log up to this position.
         self._keys_upto = 0

@@ -236,9 +236,9 @@ def is_stale(
     before the horizon.
 
     If the cursor has a dead incarnation that we have forgotten, a diff would omit the rows dropped
-    with it. With `checked`, the subscriber's state is verified once we have caught up, so this is
-    tolerated while we are behind the rest of the cursor. A snapshot would then undo newer changes
-    that the subscriber has seen.
+    with it. Such a cursor is stale, unless `checked` is set and we are behind the rest of it: a
+    snapshot would undo newer changes that the subscriber has seen. Set `checked` only if the
+    subscriber will get a checksum once we have caught up, which reveals the leftover rows.
     """
     limit = wall - horizon_ms
     if not cursor:

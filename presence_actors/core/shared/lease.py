@@ -60,7 +60,7 @@ class LeaseTable(Generic[K]):
             heapq.heappush(self._heap, (until, key))
 
     def prolong(self, keys: Iterable[K], until: Instant) -> None:
-        """Extend the existing leases of these keys. None of them may expire after `until`."""
+        """Extend these keys' existing leases to `until`, which must not shorten any of them."""
         self._ends.update(dict.fromkeys(filter(self._ends.__contains__, keys), until))
 
     def release(self, key: K) -> None:

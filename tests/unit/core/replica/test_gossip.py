@@ -314,7 +314,7 @@ def test_all_restarted_requires_every_peer_to_report_that_it_is_unsynced() -> No
     assert anew == [True, False, True]
 
 
-def test_a_peer_that_does_not_receive_from_us_cannot_be_our_bridge() -> None:
+def test_a_peer_that_does_not_receive_from_us_cannot_be_our_zone_leader() -> None:
     """Its greeting shows that the link from us may be down, even if the other direction works."""
     gossip = Gossip(W1, SHARD, KNOBS, at(0))
     gossip.note_peers([name(W0)], at(0))

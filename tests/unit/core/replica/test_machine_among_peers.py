@@ -239,7 +239,7 @@ def ready_after(*messages: GossipDelta) -> bool:
     return stage.machine.is_ready
 
 
-def test_a_newcomer_is_ready_when_it_has_both_maps_of_a_ready_peer() -> None:
+def test_a_new_replica_is_ready_when_it_has_both_maps_of_a_ready_peer() -> None:
     """One of them is not enough."""
     entries, records = gossip(entry(origin=W1)), gossip(which=DURABLE)
     assert not ready_after(entries)
