@@ -41,8 +41,8 @@ from presence_actors.errors import PresenceError
 AIM_P99_MS = 100.0
 ROOM_SIZE = 20
 ROUNDS = 3
-#: Per second. Two changes of one client within a tick are merged, and the first would count as
-#: lost.
+#: The limit per client and second. Two changes of one client within a tick are merged, and the
+#: first would count as lost.
 CHANGES_PER_CLIENT_MAX = 4
 CLIENTS_QUICK_MAX = 300
 SECONDS_QUICK_MAX = 5.0

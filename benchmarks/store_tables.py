@@ -1,4 +1,4 @@
-"""Prints the tables of README.md from the output of `benchmarks.bench_store --json`.
+"""Prints Markdown tables from the output of `benchmarks.bench_store --json`.
 
     python -m benchmarks.store_tables FILE [FILE ...]
 

@@ -5,9 +5,9 @@ since a position are therefore the tail of the log, whatever the size of the map
 local to one map and never decrease.
 
 The log has two columns: the position of each row, and the rows in position order. A row that moves
-leaves a *gap* in the second column: a stale item that does not match the row's position. When more
-than half of the items are gaps, the log is compacted. After the compacted part, a position follows
-from the index. Within it, a sample of positions is kept as *marks* for binary search.
+leaves a *gap* in the second column: a stale item that does not match the row's position. That
+column has room for two items per row, and is compacted when full. After the compacted part, a
+position follows from the index. Within it, sampled positions are kept as *marks* for binary search.
 """
 
 from __future__ import annotations
@@ -184,7 +184,10 @@ class ChangeLog:
             start = end
 
     def few_beyond(self, position: int, *, most: int) -> list[int] | None:
-        """Return the rows of `beyond` as a list, or None if this fast path does not apply."""
+        """Return the rows of `beyond` as a list, which is faster for a few rows.
+
+        Return None if there was a compaction, or more than ``most`` changes, since ``position``.
+        """
         if position < self._compacted_position or self._position - position > most:
             return None
         start = self._scan_start(position)

@@ -1,6 +1,6 @@
 """Applies the rules of `crdt.lww_map` to thousands of rows at a time.
 
-A call has a fixed cost of about 20 to 40 us, so batch the input of 5 to 20 ms. Here a row is an
+A call has a fixed cost of about 20 to 40 us, so collect input for 5 to 20 ms. Here a row is an
 int64 row number, valid until the row is dropped. `Handles` are safe to use even after that.
 """
 

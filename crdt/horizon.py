@@ -19,8 +19,8 @@ The retention must cover two cases. First, a row's *home* (the replica that its 
 to) may keep the row alive after it was ended elsewhere. The replaced holder gives up within the
 client lease, and until then the tombstone must exist to supersede the row. Second, replica A may
 send rows that are almost a horizon out of date to an empty replica B. The tombstones written since
-must still exist when B syncs with C. With a shorter retention, ended rows reappear permanently (see
-`tests/unit/crdt/test_horizon.py`).
+must still exist when B syncs with C. With a shorter retention, ended rows can reappear permanently
+(see `tests/unit/crdt/test_horizon.py`).
 """
 
 from __future__ import annotations

@@ -67,7 +67,7 @@ class KeyHasher:
 
     @classmethod
     def derived_from(cls, secret: bytes) -> Self:
-        """Return a hasher keyed by derivation from a secret of any length that has another use.
+        """Return a hasher with a secret derived from an existing ``secret`` of any length.
 
         Processes that share ``secret`` compute the same hashes, so no secret has to be sent. The
         derived secret and its fingerprint reveal nothing about ``secret``.

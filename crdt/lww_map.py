@@ -19,8 +19,8 @@ The rules of `apply`:
 6. A row above the vector moves to the end of the change log when it becomes covered. Otherwise a
    peer that reached an earlier vector of this map through other replicas would never be sent it.
 7. An origin that was silent for the horizon gets a full resync: up to the sender's component, the
-   sender's rows replace all stored ones. Otherwise a row that ended meanwhile would stay forever if
-   its tombstone was already dropped. See `crdt.horizon`.
+   sender's rows of that origin replace the stored ones. Otherwise a row that ended meanwhile would
+   stay forever if its tombstone was already dropped. See `crdt.horizon`.
 
 These rules keep an invariant. If the vector covers a write, then the map stores that write or a
 greater one for the same key, or has pruned it as an expired tombstone. So two maps with equal
@@ -31,7 +31,7 @@ epoch would win on replicas that have dropped the tombstone, and lose on the oth
 
 Rows are stored in columns (`crdt.entries`), behind two equivalent interfaces. `Rows` with full keys
 suits a few rows at a time. `PackedRows` with hashed keys needs no Python object per row, and suits
-thousands. The first interface sorts all results that have no natural order.
+thousands. The `Rows` interface sorts all results that have no natural order.
 """
 
 from __future__ import annotations
@@ -458,8 +458,7 @@ class LWWMap:
             elif rival.key != row.key:
                 raise KeyCollision(rival.key, row.key)
             elif rival.order < row.order:
-                # Reinsert, so that the winner keeps its own place in the order, as in a packed
-                # merge.
+                # Reinsert, so that the winner keeps its place in the batch, as in a packed merge.
                 del greatest[words]
                 greatest[words] = row
         if len(rows):

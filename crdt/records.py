@@ -53,7 +53,7 @@ def passes(count: int) -> Iterator[slice[int, int, None]]:
 
 
 def run_of(rows: NDArray[np.int64]) -> slice[int, int, None] | None:
-    """Return consecutive rows as a slice, or else None. A slice is three times faster to write.
+    """Return the rows as a slice if consecutive, else None. Slices are written 3 times as fast.
 
     >>> run_of(np.array([4, 5, 6])), run_of(np.array([4, 6, 5, 7]))
     (slice(4, 7, None), None)

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 #: The lease of a row that has none.
 NEVER: Final = (1 << 32) - 1
 _CAPACITY_MIN: Final = 24
-#: A table grows by half. Allocated but unused memory is free, while copying blocks the process.
+#: A table grows by half. Unused capacity costs nothing, while copying blocks the process.
 _GROWTH: Final = 1.5
 #: The number of words in a head, and the index of the stamp.
 HEAD_WORDS: Final = 4
@@ -66,7 +66,7 @@ class RowTable:
         topics: uint32[capacity], numbers of topics.
         generations: uint32[capacity].
         leases: uint32[capacity], in ticks; `NEVER` for none.
-        births: uint32[capacity]: the log position at which the entry was added >> 10, rounded up.
+        births: uint32[capacity]: the log position at insertion, divided by 1024 and rounded up.
         ids: The full keys, None where unknown. The column is None until a key is stored.
         values: The values, None where empty. The column is None until a value is stored.
 

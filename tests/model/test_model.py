@@ -56,7 +56,7 @@ def _show(what: str, found: Exploration) -> None:
 
 
 @pytest.mark.parametrize("name", SCOPES)
-def test_no_history_of_a_small_world_ends_badly(name: str) -> None:
+def test_no_history_of_a_small_scope_fails(name: str) -> None:
     """After every history, the replicas converge on the ground truth."""
     found = explore(SCOPES[name], ALL_RULES)
     _show(name, found)
@@ -65,7 +65,7 @@ def test_no_history_of_a_small_world_ends_badly(name: str) -> None:
     assert found.states > 300
 
 
-def test_no_history_ends_badly_if_rows_without_a_component_count_from_their_stamps() -> None:
+def test_no_history_fails_if_rows_without_a_component_count_from_their_stamps() -> None:
     """Checks the other variant (`Rules.by_sender`) in the scope where the two differ."""
     found = explore(SCOPES["a part from an unknown incarnation"], BY_STAMPS)
     _show("by stamps", found)
@@ -74,7 +74,7 @@ def test_no_history_ends_badly_if_rows_without_a_component_count_from_their_stam
 
 
 @pytest.mark.parametrize("drift", [0, 1])
-def test_no_history_at_random_ends_badly(drift: int) -> None:
+def test_no_random_history_fails(drift: int) -> None:
     """Covers stalls, twins, late and aborted transfers, crashes, one-way links and clock skew."""
     found = wander(replace(LARGE, drift=drift), ALL_RULES, seed=drift, histories=150)
     _show("at random", found)
@@ -91,7 +91,7 @@ def test_no_random_history_fails_in_a_soak_run(seed: int) -> None:
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_without_a_rule_a_history_ends_badly(rule: str) -> None:
+def test_without_a_rule_a_history_fails(rule: str) -> None:
     """The same history passes with the rule."""
     history = HISTORIES[rule]
     without = replace(ALL_RULES, **{rule: False})

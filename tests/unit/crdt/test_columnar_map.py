@@ -188,7 +188,7 @@ def test_a_lower_row_in_place_of_a_dropped_one_keeps_its_known_key() -> None:
     assert sorted(presences.all_rows()) == sorted(rows)
 
 
-def test_of_a_row_that_comes_twice_in_a_replacement_only_the_greatest_counts() -> None:
+def test_a_resync_merges_only_the_greatest_of_duplicate_rows() -> None:
     """Otherwise the lower row would drop the stored one, which the greater row only supersedes."""
     by_row, in_columns = new_map(), new_map()
     held = delta_of(*(row_of(key, 20) for key in KEYS), new=20)
@@ -382,7 +382,7 @@ def test_a_gateway_that_dies_ends_its_rows_in_one_batch() -> None:
     assert not len(columns.end_holder("unknown", origin=B, first_stamp=Stamp(90)))
 
 
-def test_a_tombstone_that_came_since_the_last_look_is_dropped_at_its_time() -> None:
+def test_a_tombstone_added_since_the_last_scan_is_dropped_on_time() -> None:
     """The cached result of a scan does not hide a tombstone that is added later."""
     columns = full_map(6).columns
     ended = np.zeros(1, dtype=np.uint8)

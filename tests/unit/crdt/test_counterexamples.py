@@ -242,7 +242,7 @@ def test_a_removal_beats_the_write_that_it_saw_whatever_the_clocks() -> None:
     assert winners_in_every_order([written, removed]) == {removed}
 
 
-def test_rule_1_a_tie_decided_by_local_numbers_would_differ_between_replicas() -> None:
+def test_a_tie_decided_by_local_numbers_would_differ_between_replicas() -> None:
     """Replicas number origins in order of first sight, while names are the same everywhere.
 
     ::
@@ -262,7 +262,7 @@ def test_rule_1_a_tie_decided_by_local_numbers_would_differ_between_replicas() -
     assert winners == {tie[1]}
 
 
-def test_rule_2_a_delta_beyond_what_was_seen_would_hide_the_lost_one() -> None:
+def test_a_delta_beyond_what_was_seen_would_hide_the_lost_one() -> None:
     """The packed merge also rejects a delta with an unseen base."""
     second = delta(vector(a=1), vector(a=2), write(A, 2, key=OTHER))
     presences = new_map()
@@ -272,7 +272,7 @@ def test_rule_2_a_delta_beyond_what_was_seen_would_hide_the_lost_one() -> None:
 
 
 @pytest.mark.parametrize("observes", [True, False])
-def test_rule_3_a_clock_that_no_message_pushes_writes_below_a_forgotten_tombstone(
+def test_a_clock_that_no_message_pushes_writes_below_a_forgotten_tombstone(
     *, observes: bool
 ) -> None:
     """Each message carries the sender's clock and advances the receiver's, even without rows.
@@ -301,7 +301,7 @@ def test_rule_3_a_clock_that_no_message_pushes_writes_below_a_forgotten_tombston
     assert (r0.get(KEY) == r1.get(KEY)) == observes
 
 
-def test_rule_4_a_late_message_would_bring_back_what_was_removed_and_forgotten() -> None:
+def test_a_late_message_would_bring_back_what_was_removed_and_forgotten() -> None:
     """Both merge paths skip the rows that the vector covers."""
     presences = new_map()
     late = delta(NOTHING, vector(a=1), write(A, 1))
@@ -313,9 +313,7 @@ def test_rule_4_a_late_message_would_bring_back_what_was_removed_and_forgotten()
     assert presences.get(KEY) is None
 
 
-def test_rule_5_a_vector_that_moved_with_a_first_part_would_claim_what_died_with_the_sender() -> (
-    None
-):
+def test_a_vector_that_moved_with_a_first_part_would_claim_what_died_with_the_sender() -> None:
     """Parts carry rows above the vector, and only the last part advances it.
 
     ::
@@ -372,7 +370,7 @@ def test_a_target_fixed_when_the_parts_began_would_claim_what_was_never_sent(
     assert list(right.all_rows()) == list(sender.all_rows())
 
 
-def test_rule_6_a_restart_under_the_old_name_would_write_what_all_skip() -> None:
+def test_a_restart_under_the_old_name_would_write_what_all_skip() -> None:
     """A restart with empty state needs a new origin, so that no vector covers its first stamps."""
     peer = new_map()
     peer.apply(delta(NOTHING, vector(a=5), write(A, 5)), wall_ms=WALL_MS)

@@ -66,7 +66,7 @@ def test_arrays_are_refused_before_they_are_allocated() -> None:
 
 
 @pytest.mark.parametrize("clock", [None, -1, True, 1.5, "7"])
-def test_a_clock_that_is_no_stamp_is_refused(clock: object) -> None:
+def test_a_clock_that_is_not_a_stamp_is_refused(clock: object) -> None:
     """A stamp is an unsigned 64-bit integer."""
     whole = Delta.nothing(Stamp(7)).to_wire() | {"clock": clock}
     with pytest.raises(DecodeError, match=r"delta\.clock"):

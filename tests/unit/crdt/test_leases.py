@@ -27,7 +27,7 @@ def test_a_lease_that_is_not_renewed_runs_out() -> None:
     assert run_out(table, 1100).tolist() == [1, 2]
 
 
-def test_a_handle_of_a_row_that_was_dropped_is_void_for_ever() -> None:
+def test_the_handle_of_a_dropped_row_stays_invalid() -> None:
     """It stays invalid when the row is reused, and other handles stay valid."""
     table = table_of(3)
     old = handles_of(table, np.array([1, 2, 3]))

@@ -265,7 +265,7 @@ def test_pruning_forgets_tombstones_alone() -> None:
     assert [row.key for row in presences.topic_rows("room:lobby", beyond=VersionVector())] == [BOB]
 
 
-def test_a_row_pruned_before_its_last_part_is_not_missed_when_that_comes() -> None:
+def test_a_row_can_be_pruned_before_the_last_part_arrives() -> None:
     """The vector can advance over a pending row that was dropped."""
     presences = map_of(row_of(ALICE, 5, status=REMOVED), row_of(BOB, 6))
     assert presences.prune([ALICE]) == 1
@@ -345,7 +345,7 @@ def test_a_map_with_a_drift_bound_below_zero_is_refused() -> None:
         LWWMap(drift_ms_max=-1)
 
 
-def test_a_map_contains_what_it_has_a_row_of() -> None:
+def test_a_map_contains_every_key_with_a_row() -> None:
     """A tombstone counts as a row. An unknown key does not."""
     presences = map_of(row_of(ALICE, 1), row_of(BOB, 2, status=REMOVED))
     assert [key in presences for key in (ALICE, BOB, HOME)] == [True, True, False]

@@ -34,7 +34,7 @@ def test_columns_keep_what_they_hold_when_they_grow() -> None:
     assert table.leases[900] == NEVER
 
 
-def test_objects_cost_nothing_until_the_first_of_them_comes() -> None:
+def test_object_columns_are_allocated_on_first_use() -> None:
     """Empty values do not allocate the column."""
     table = RowTable(capacity=100)
     rows = table.take(3)

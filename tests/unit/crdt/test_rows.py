@@ -120,7 +120,7 @@ def test_numbers_that_do_not_fit_are_refused(epoch: int, status: int) -> None:
 
 
 @pytest.mark.parametrize("wild", [np.array([-1]), np.array([256]), np.array([1.5]), [[1]]])
-def test_arrays_are_not_cast_to_what_they_do_not_hold(wild: object) -> None:
+def test_arrays_are_not_cast_with_loss(wild: object) -> None:
     """256 as a status would be 0, a tombstone."""
     rows = Rows.of([row_of("s")])
     fields = {name: getattr(rows, name) for name in Rows.__slots__}

@@ -5,7 +5,7 @@ import numpy as np
 from crdt.topic_index import TopicIndex
 
 
-def test_many_topics_come_and_go_and_leave_no_room_taken() -> None:
+def test_removed_topics_take_no_space() -> None:
     """Topic numbers are reused, so churn does not grow the table."""
     topics = TopicIndex(rows=2001)
     rows = np.arange(1, 2001)
