@@ -71,7 +71,7 @@ _BACKLOG: Final = 4_096
 _URL_BYTES_MAX: Final = 40 * 1_024
 #: Enough for the longest accepted token and its scheme.
 _HEADER_BYTES_MAX: Final = 16 * 1_024
-#: Limits the backlog that the kernel hides from the driver to twice this, instead of up to 3 MB.
+#: SO_SNDBUF. The kernel hides up to twice this much of a client's backlog, and by default 3 MB.
 _SEND_BUFFER_BYTES: Final = 64 * 1024
 _BUSY: Final = 503
 _FORBIDDEN: Final = 403

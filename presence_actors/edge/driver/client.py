@@ -68,7 +68,7 @@ class Client:
         self.heartbeat: str | bytes | None = None
         #: Whether the connection is closing. No further frame is read or written.
         self.closing = False
-        #: Set with `ClientLagging`, cleared with `ClientCaughtUp`.
+        #: Whether the client was reported to the machine as lagging, and has not caught up yet.
         self.lagging = False
         #: While there is a backlog: its smallest size since the last snapshot, in bytes.
         self.backlog_min: int | None = None

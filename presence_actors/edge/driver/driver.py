@@ -158,7 +158,7 @@ class GatewayDriver:
         return len(self._unauthenticated)
 
     def inspect(self) -> GatewayState:
-        """Return an inspection of the machine."""
+        """Return a summary of the machine's state."""
         return self._machine.inspect()
 
     @property
@@ -514,7 +514,7 @@ class GatewayDriver:
                 assert_never(effect)
 
     def _deliver(self, effect: Deliver) -> None:
-        """Deliver a message, encoded once per protocol. The loop is the hot path of a fan-out."""
+        """Deliver a message, encoded once per protocol. This is the hot path of a fan-out."""
         clients, encoded = self._clients, dict[Adapter, bytes]()
         if isinstance(effect.message, Snap):
             recipients = (clients.get(connection) for connection in effect.connections)

@@ -17,7 +17,7 @@ class EdgeLimits(msgspec.Struct, frozen=True, kw_only=True):
     #: Time for a Phoenix connection without a channel to send a frame, and for one without a token
     #: to send a token. Beyond: close 4508.
     idle_ms: int = GUEST_LEASE_MS_MIN
-    #: Delay before refusing a Phoenix client, which retries at once and forever.
+    #: Delay before refusing a Phoenix client, because it retries at once and forever.
     refusal_ms: int = 2_000
     #: Refusals that are delayed at the same time. Beyond: refused at once.
     refusals_max: int = 1_000
@@ -50,8 +50,8 @@ class EdgeLimits(msgspec.Struct, frozen=True, kw_only=True):
     queries_max: int = 1_000
     long_polls_max: int = 10_000
     query_ms: int = 2_000
-    #: How much a client's backlog may grow before it is paused and later gets a snapshot instead;
-    #: and the interval between checks of whether it has caught up.
+    #: How much a client's backlog may grow before its updates are paused, to be replaced by one
+    #: snapshot; and the interval between checks of whether it has caught up.
     lag_bytes_max: int = 32 * 1024
     lag_look_ms: int = 100
     #: How much the backlog may grow through replies, which are never paused. Beyond: close 4513.

@@ -37,7 +37,10 @@ class UnauthenticatedClients:
         return self._per_address.total()
 
     def refusal(self, address: str, limits: EdgeLimits) -> str | None:
-        """Return why a new connection is refused, or None. An empty address means unknown."""
+        """Return why a new connection is refused, or None.
+
+        An empty address means unknown, and is exempt from the limit per address.
+        """
         limit = limits.unauthenticated_per_address_max
         if address and self._per_address[address] >= limit:
             return "too many connections from this address have not sent hello yet"
@@ -51,7 +54,10 @@ class UnauthenticatedClients:
             self._per_address[client.address] += 1
 
     def expect(self, client: Client, within_ms: int, missed: Callable[[Client], None]) -> None:
-        """Call `missed` after `within_ms`. Queued frames arrived in time, and restart the wait."""
+        """Start a timeout that calls `missed` after `within_ms`, unless `settle` cancels it.
+
+        If frames are still queued when it expires, it restarts, because they arrived in time.
+        """
         if client.deadline is not None:
             client.deadline.cancel()
         client.deadline = asyncio.get_running_loop().call_later(

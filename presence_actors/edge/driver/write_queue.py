@@ -15,7 +15,7 @@ __all__ = ["WriteQueue"]
 
 _log = logging.getLogger(__name__)
 
-#: Connections per slice. Each takes about 5 us.
+#: Connections per slice. Flushing one connection takes about 5 us.
 _SLICE_SIZE: Final = 250
 #: The time budget per iteration of the event loop, so that heartbeats and peer links are served
 #: during a large fan-out. It is a time, not a count: a busy gateway has long iterations, and at a
@@ -41,7 +41,7 @@ class WriteQueue:
         self._ring: SendRing | None = None
 
     def add(self, client: Client) -> None:
-        """Queue a connection for the first frame buffered since its last flush."""
+        """Queue a connection. Call this for the first frame buffered since its last flush."""
         client.dirty = True
         self._dirty.append(client)
         if not self._flushing:

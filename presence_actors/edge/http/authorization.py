@@ -22,7 +22,7 @@ __all__ = ["EVENTS", "TOKEN", "Authorizer"]
 Handler = Callable[[web.Request, Identity], Awaitable[web.StreamResponse]]
 Guarded = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
-#: The user of a read without a token at an open gateway.
+#: The user id for reads without a token, which only an open gateway allows.
 _ANONYMOUS: Final = UserId("")
 
 #: The HTTP status for each error code. All other codes map to 400.

@@ -99,7 +99,7 @@ class EventStreams:
 
         Raises:
             FrameRefused: The request names no topics or users, too many, or invalid ones.
-            Unavailable: The gateway takes no connections, and `Accept` lacks the stream's type.
+            Unavailable: The gateway is refusing connections, and `Accept` lacks text/event-stream.
         """
         sub = _subscription_of(request)
         full = self._driver.refusal(request.remote or "")

@@ -48,7 +48,7 @@ function make(tag, classes = "", text = "") {
 }
 
 /** Return an element for user-provided text, isolated from the direction of its neighbours. */
-function said(tag, text, classes = "") {
+function userText(tag, text, classes = "") {
   const element = make(tag, `said ${classes}`.trim(), text)
   element.dir = "auto"
   return element
@@ -114,10 +114,10 @@ function people() {
   for (const person of found.values()) {
     const frame = friends.statuses.get(person.user)
     // Until the user's status arrives, derive it from the entries.
-    const told = frame && frame.status !== "unknown"
-    person.status = told ? frame.status : fold(person.entries, doubted)
+    const hasStatus = frame && frame.status !== "unknown"
+    person.status = hasStatus ? frame.status : fold(person.entries, doubted)
     person.frame = frame ?? {}
-    person.since = told && frame.since ? frame.since :
+    person.since = hasStatus && frame.since ? frame.since :
       Math.min(...person.entries.map((entry) => entry.since))
     person.shownDevices = frame?.devices?.length ? frame.devices : [...person.devices.keys()]
   }
@@ -146,7 +146,7 @@ function personRow(user) {
   const row = make("tr")
   const [who, shows, devices, where, since] = Array.from({ length: 5 }, () => make("td"))
   const name = make("span", "name")
-  name.append(said("b", user), said("i", ""))
+  name.append(userText("b", user), userText("i", ""))
   const person = make("span", "person")
   const picture = face(user, "")
   // Screen readers already get the name next to it.
@@ -204,7 +204,7 @@ function fillRow(row, person) {
   const names = [...person.rooms].map(roomName).sort()
   if (where.dataset.names !== names.join()) {
     where.dataset.names = names.join()
-    where.firstChild.replaceChildren(...names.map((name) => said("span", name, "chip")))
+    where.firstChild.replaceChildren(...names.map((name) => userText("span", name, "chip")))
   }
   setText(since, ago(person.since))
 }
@@ -216,7 +216,7 @@ function drawRooms() {
     const item = make("li")
     const inDoubt = new Set(view.unreachable ?? [])
     const head = make("p")
-    head.append(said("b", roomName(topic)), make("span", "count", String(entries.size)))
+    head.append(userText("b", roomName(topic)), make("span", "count", String(entries.size)))
     if (view.quality !== "complete") head.append(make("span", "doubt", view.quality))
     const faces = make("p", "faces")
     const sorted = [...entries.values()].sort((left, right) => left.key.localeCompare(right.key))
@@ -242,14 +242,14 @@ const capital = (words) => words[0].toUpperCase() + words.slice(1)
 
 let silentBefore = []
 /** Log one line when a partition starts and one when it ends, however many users it affects. */
-function tellOfSilence() {
+function logSilentParts() {
   const now = silentParts()
   const fresh = now.filter((part) => !silentBefore.includes(part))
   // A process also leaves the list when its whole zone goes silent. That is not a recovery.
   const back = silentBefore.filter((part) => !now.includes(part) && !now.includes(part.split("/")[0]))
   silentBefore = now
-  for (const part of fresh) tell("lost", [[partName(part)], " cannot be heard: its people are unreachable"])
-  for (const part of back) tell("back", [[partName(part)], " is heard again"])
+  for (const part of fresh) log("lost", [[partName(part)], " cannot be heard: its people are unreachable"])
+  for (const part of back) log("back", [[partName(part)], " is heard again"])
 }
 
 function drawBanner() {
@@ -284,11 +284,11 @@ function draw() {
 }
 
 /** Add a line to the log. A part wrapped in an array is user-provided text. */
-function tell(kind, parts) {
+function log(kind, parts) {
   const line = make("li")
   line.dataset.kind = kind
   const text = make("span")
-  text.append(...parts.map((part) => (Array.isArray(part) ? said("b", part[0]) : part)))
+  text.append(...parts.map((part) => (Array.isArray(part) ? userText("b", part[0]) : part)))
   line.append(make("time", "", clock(Date.now() + skew)), make("i"), text)
   const list = byId("events")
   list.prepend(line)
@@ -320,7 +320,7 @@ function showLinkEvent({ state, code, reason, retryMs, resumed }) {
   } else if (code !== CLOSED_BY_US) {
     showLink(state, `closed (${code})`)
     if (code === 4401) askForToken(reason)
-    else tell("leave", [`The gateway closed the connection: ${reason} (${code}).`])
+    else log("leave", [`The gateway closed the connection: ${reason} (${code}).`])
   }
 }
 
@@ -333,23 +333,23 @@ function listenTo(room) {
   })
   room.onView(() => {
     dirty = true
-    tellOfSilence()
+    logSilentParts()
   })
   room.onJoin(({ user, entry }) => {
     // Entries of the first snapshot are initial state, not joins.
-    if (known.has(room)) tell("join", [[user], " came into ", [name], " · ", said("span", entry.device)])
+    if (known.has(room)) log("join", [[user], " came into ", [name], " · ", userText("span", entry.device)])
   })
   room.onUpdate(({ user, entry, previous }) => {
     // The status event logs a change of intent, once for all rooms.
     if (entry.intent !== previous.intent) return
     const change = entry.status !== previous.status ?
       `${previous.status} → ${entry.status}` : changedMeta(previous.meta, entry.meta)
-    tell("update", [[user], " in ", said("span", name), ": ", said("span", change)])
+    log("update", [[user], " in ", userText("span", name), ": ", userText("span", change)])
   })
   room.onLeave(({ user, entry, reason }) => {
     const words = LEAVE_WORDS[reason] ?? "is gone from"
     const joined = words === "left" || words === "is gone from" ? ` ${words} ` : ` ${words}: `
-    tell("leave", [[user], joined, [name], " · ", said("span", entry.device)])
+    log("leave", [[user], joined, [name], " · ", userText("span", entry.device)])
   })
 }
 
@@ -361,7 +361,7 @@ function showStatusEvent({ user, status }) {
   // Log nothing if the status is the same as before it was unknown or unreachable.
   if (!known || known === status.status) return
   const why = status.reason ? `, ${LEAVE_WORDS[status.reason] ?? status.reason}` : ""
-  tell("status", [[user], `: ${known} → ${status.status}${why}`])
+  log("status", [[user], `: ${known} → ${status.status}${why}`])
 }
 
 function changedMeta(before = {}, after = {}) {
@@ -378,7 +378,7 @@ function watchPeople() {
   if (fresh.length) friends.add(fresh).catch(showRefusal)
 }
 
-const showRefusal = ({ code, message }) => tell("leave", [`${code}: ${message}`])
+const showRefusal = ({ code, message }) => log("leave", [`${code}: ${message}`])
 
 function askForToken(reason) {
   byId("token-form").hidden = false

@@ -42,7 +42,7 @@ class SupabaseDialect:
 
     def __init__(self, rooms: Rooms, verifier: TokenVerifier) -> None:
         self._rooms = rooms
-        self._hall = BroadcastCache()
+        self._broadcasts = BroadcastCache()
         self._verifier = verifier
 
     def is_key(self, token: str) -> bool:
@@ -67,7 +67,7 @@ class SupabaseDialect:
             identity=identity,
             params=params,
             rooms=self._rooms,
-            broadcasts=self._hall,
+            broadcasts=self._broadcasts,
             verify=self._verify,
             small_frames=small_frames,
         )

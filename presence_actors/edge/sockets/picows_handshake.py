@@ -83,7 +83,7 @@ class PicowsShim:
         return 0
 
     def close(self) -> None:
-        """Do nothing. The connection closes itself once the client could read the reason."""
+        """Do nothing. `PicowsConn` closes later, so that the client can read the close frame."""
 
     def isEnabledFor(self, level: int) -> bool:  # noqa: N802  # the name in `logging.Logger`
         """Enable errors only."""

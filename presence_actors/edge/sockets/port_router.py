@@ -77,8 +77,8 @@ class PortRouter:
 class _Unrouted(asyncio.BufferedProtocol):
     """The protocol of a connection until it is routed.
 
-    It is buffered, because a transport never releases a protocol once it has looked up that
-    protocol's `data_received`.
+    It is a `BufferedProtocol`, because a transport never releases a protocol once it has looked up
+    that protocol's `data_received`.
     """
 
     #: Shared by all instances, since data is copied out immediately.

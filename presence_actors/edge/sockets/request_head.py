@@ -24,9 +24,9 @@ __all__ = [
     "read_upgrade",
 ]
 
-#: The size of an upgrade's head. Beyond: it is not parsed here.
+#: The maximum size of an upgrade's head. Beyond: it is not parsed here.
 HEAD_BYTES_MAX: Final = 16 * 1024
-#: The size of any other request's head. Its URL may contain a thousand names.
+#: The maximum size of any other request's head. Its URL may contain a thousand names.
 _ANY_HEAD_BYTES_MAX: Final = 64 * 1024
 
 _EOL: Final = b"\r\n"

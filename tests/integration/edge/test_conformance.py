@@ -319,7 +319,7 @@ def test_a_client_that_closes_gets_its_answer(play: Play, payload: bytes) -> Non
             pytest.param(code.to_bytes(2, "big"), 1002, id=str(code))
             for code in (999, 1004, 1005, 1016, 1100, 2000, 2999)
         ),
-        pytest.param(b"\x03\xe8\xff", 1007, id="a reason that is no UTF-8"),
+        pytest.param(b"\x03\xe8\xff", 1007, id="a reason that is not UTF-8"),
     ],
 )
 def test_an_invalid_close_frame_gets_an_error_code(play: Play, payload: bytes, code: int) -> None:

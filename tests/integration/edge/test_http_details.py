@@ -128,7 +128,7 @@ def test_a_stock_client_of_a_foreign_page_waits_for_its_refusal(play: Play, path
 
 
 def test_a_page_of_an_allowed_origin_reads_over_http(play: Play) -> None:
-    """After a preflight it can also read errors and streams, but cannot send commands."""
+    """Covers preflights, errors and streams. The page cannot send commands."""
     page = {"Origin": PAGE}
     asks = {**page, "Access-Control-Request-Headers": "authorization,if-none-match"}
 

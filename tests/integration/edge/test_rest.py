@@ -112,15 +112,17 @@ def test_an_escaped_comma_is_part_of_a_name(play: Play) -> None:
         pytest.param("/v1/topics/a?limit=1&limit=2", 400, "bad_frame", id="a parameter twice"),
         pytest.param("/v1/topics/a?limit=0", 400, "bad_frame", id="no entries"),
         pytest.param("/v1/topics/a?limit=1001", 400, "bad_frame", id="too many entries"),
-        pytest.param("/v1/topics/a?limit=%C2%B2", 400, "bad_frame", id="a limit that is no number"),
+        pytest.param(
+            "/v1/topics/a?limit=%C2%B2", 400, "bad_frame", id="a limit that is not a number"
+        ),
         pytest.param("/v1/topics/a?wait=1s", 400, "bad_frame", id="a wait without a cursor"),
         pytest.param("/v1/topics/a?cursor=x&wait=soon", 400, "bad_frame", id="no duration"),
         pytest.param("/v1/topics/a?cursor=x&wait=56s", 400, "bad_frame", id="too long a wait"),
         pytest.param("/v1/topics/a?cursor=x&page=y", 400, "bad_frame", id="cursor and page"),
         pytest.param("/v1/topics/a?page=2", 400, "bad_frame", id="the number of a page"),
         pytest.param("/v1/topics/a?max_staleness=-1s", 400, "bad_frame", id="a negative age"),
-        pytest.param("/v1/users?ids=%ff", 400, "bad_request", id="a user that is no UTF-8"),
-        pytest.param("/v1/topics/%c3", 400, "bad_request", id="a room that is no UTF-8"),
+        pytest.param("/v1/users?ids=%ff", 400, "bad_request", id="a user that is not UTF-8"),
+        pytest.param("/v1/topics/%c3", 400, "bad_request", id="a room that is not UTF-8"),
         pytest.param("/v1/nothing", 404, "not_found", id="no such address"),
         pytest.param("/static/../server.py", 404, "not_found", id="a way out of the page"),
         pytest.param("/static/%2e%2e%2fserver.py", 404, "not_found", id="the same in disguise"),
@@ -229,7 +231,7 @@ def test_an_open_gateway_checks_a_token_that_is_there(play: Play) -> None:
 
 
 def test_a_query_that_times_out_gets_503_with_retry_after(play: Play) -> None:
-    """An unknown room must not be reported as empty."""
+    """The room must not be reported as empty while its state is unknown."""
 
     async def story() -> None:
         async with Gateway(limits=EdgeLimits(query_ms=30)) as gateway:
@@ -557,7 +559,7 @@ def test_a_server_listens_on_both_kinds_of_loopback(play: Play) -> None:
     play(story)
 
 
-def test_a_thousand_users_with_names_like_uuids_fit_into_an_address(play: Play) -> None:
+def test_a_thousand_users_with_names_like_uuids_fit_into_a_url(play: Play) -> None:
     """That is the most that one query may name."""
 
     async def story() -> None:

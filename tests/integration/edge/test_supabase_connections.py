@@ -50,7 +50,7 @@ async def joined(gateway: Gateway, token: str = ALICE, **params: Any) -> Any:
     return socket
 
 
-def test_a_client_joins_with_the_key_in_its_address(play: Play) -> None:
+def test_a_client_joins_with_the_key_in_its_url(play: Play) -> None:
     """The client is a guest, and its first message is `Listen`."""
 
     async def story() -> None:

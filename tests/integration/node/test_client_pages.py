@@ -30,7 +30,7 @@ _PAGES = ("docs/clients/javascript.md", "docs/clients/phoenix.md", "docs/clients
 _PRINTED = (r"\[[^]]*'dave'[^]]*\]", r"^\+ dave$", r"^  dave: \[\s+{[^}]*mood: 'curious'")
 
 
-def test_the_clients_of_the_readme_see_each_other(node: None, tmp_path: Path) -> None:
+def test_the_documented_clients_see_each_other(node: None, tmp_path: Path) -> None:
     for name, folder in _PACKAGES.items():
         link = tmp_path / "node_modules" / name
         link.parent.mkdir(parents=True, exist_ok=True)

@@ -87,7 +87,7 @@ async def _join_all(a: Party, b: Party) -> Sides:
         for client in stock.values():
             await client.until_listed(topic, **ALL_USERS)
         for native in (ann, ben):
-            await native.until("all-users", partial(_sees_all, native, topic))
+            await native.until("all users", partial(_sees_all, native, topic))
     for native in (ann, ben):
         await native.until("all online", partial(_all_online, native))
     lobbies: dict[str, object] = {

@@ -242,7 +242,7 @@ def test_unknown_scopes_grant_nothing(scope: str) -> None:
 
 
 def test_at_an_open_gateway_an_app_server_may_do_everything() -> None:
-    """Its prefix differs from that of users, so that a user gets no scopes by mistake."""
+    """Its prefix differs from that of users, so that no user gets scopes by mistake."""
     verifier = TokenVerifier(None)
     assert mint("shop", key=None, scopes=[Scope.KICK]) == "dev-server:shop"
     assert verifier.verify("dev-server:shop").scopes == tuple(Scope)

@@ -108,7 +108,7 @@ def greeted(driver: GatewayDriver, conn: FakeConn, adapter: NativeAdapter) -> Co
 
 
 def play(story: Callable[[GatewayDriver, Machine, list[str]], list[str]], **limits: int) -> None:
-    """Run a scenario in one iteration of the event loop. It returns the expected final log."""
+    """Run a scenario in one iteration of the event loop, and check the log against its result."""
 
     async def run() -> None:
         machine, log = Machine(), list[str]()
@@ -260,7 +260,7 @@ def test_slowness_depends_on_the_backlog_before_the_batch() -> None:
     play(story, unsent_bytes_max=100)
 
 
-class PaperDialog:
+class FakeDialog:
     """A fake dialog that introduces its client on the first frame."""
 
     def receive(self, _data: str | bytes) -> Turn:
@@ -288,7 +288,7 @@ def test_a_stock_client_that_is_behind_is_paced_and_not_closed() -> None:
         conn = FakeConn(log, "a")
         identity = Identity(Namespace("default"), UserId("gus"))
         connection = driver.opened_dialog(
-            conn, dialog=PaperDialog(), identity=identity, address="127.0.0.1"
+            conn, dialog=FakeDialog(), identity=identity, address="127.0.0.1"
         )
         driver.received(connection, "hello")
         machine.effects = [Deliver([connection], Ok(id=1))]

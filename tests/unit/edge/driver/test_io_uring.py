@@ -19,7 +19,7 @@ def ring() -> Iterator[SendRing]:
     """Provide a ring, or skip the test if io_uring is unavailable."""
     found = find_ring()
     if found is None:
-        pytest.skip("the kernel gives no io_uring here")
+        pytest.skip("io_uring is unavailable")
     with found:
         yield found
 

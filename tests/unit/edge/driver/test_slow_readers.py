@@ -45,7 +45,7 @@ def play(story: Callable[[Reader], None]) -> None:
     asyncio.run(run())
 
 
-def test_a_large_snapshot_that_is_read_slowly_is_no_lag() -> None:
+def test_a_large_snapshot_that_is_read_slowly_is_not_lag() -> None:
     """This holds while the client reads at least as fast as changes arrive."""
 
     def story(reader: Reader) -> None:

@@ -62,7 +62,7 @@ def test_the_queued_frames_of_a_client_are_handled_together() -> None:
 
 
 def test_a_silent_client_times_out_and_a_queued_one_does_not() -> None:
-    """The gateway causes the wait in the queue."""
+    """Time spent in the gateway's queue is not the client's fault."""
 
     def story(hall: Hall) -> None:
         silent, quick, waiting = (hall.enters(number) for number in (1, 2, 3))
