@@ -171,9 +171,10 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def stall_ms(self) -> int:
-        """How late a machine must run to count as stalled and stop trusting its peers' silence.
+        """The lateness at which a machine counts as stalled, and briefly suspends its timeouts.
 
-        A peer's last message may already have been one heartbeat old when the stall began.
+        It is one heartbeat less than `peer_silence_ms`, because a peer's last message may already
+        have been that old when the stall began.
         """
         return self.peer_silence_ms - self.gateway_beat_ms
 

@@ -70,7 +70,7 @@ class UsageError(PresenceError, ValueError):
 
 
 class Unavailable(PresenceError):
-    """No response arrived in time. The operation may have taken effect unless `definite`.
+    """The request could not be served in time. It may have taken effect unless `definite`.
 
     `where` is empty if `what` needs no location.
     """

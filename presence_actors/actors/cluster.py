@@ -466,7 +466,7 @@ class Cluster:
             raise already_running(self.config.zone)
 
     def _last_end(self) -> WallMs | None:
-        """Return the time at which clients lose this cluster, or None if it has no clients."""
+        """Return when clients lose this cluster: 0 if unknown, None if it has no clients."""
         ours = self._state.local_ray
         if ours is not None and not local_ray.is_running(ours):
             return self._folder.read_end()

@@ -1,4 +1,7 @@
-"""Creates Ray actors, with names, lifetimes, resources and placement. The only `ray.remote`."""
+"""Creates Ray actors, with names, lifetimes, resources and placement.
+
+No other module calls `ray.remote`.
+"""
 
 from typing import TYPE_CHECKING, Any, Final
 

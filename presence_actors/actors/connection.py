@@ -115,7 +115,7 @@ def uninterrupted() -> Iterator[None]:
 
 @contextlib.contextmanager
 def _without_handlers_of_ray() -> Iterator[None]:
-    """Stop `ray.init` from installing its SIGTERM handlers (Python and C++). Ray has no option."""
+    """Patch out the SIGTERM handlers of `ray.init` (Python and C++); no option disables them."""
     private: Any = ray._private  # noqa: SLF001
     utils, constants = private.utils, private.ray_constants
     before = utils.set_sigterm_handler, constants.RAY_DISABLE_FAILURE_SIGNAL_HANDLER

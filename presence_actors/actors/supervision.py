@@ -92,7 +92,7 @@ class Supervision:
         )
 
     def is_recovering(self, instant: Instant) -> bool:
-        """Return whether an actor's newer directory still has to be fetched, up to a timeout."""
+        """Return whether a newer directory awaits fetching; False after `STARTUP_WAIT_MS`."""
         return instant < self._started + STARTUP_WAIT_MS and bool(self.ahead())
 
     def inject(self, faults: list[Fault]) -> None:

@@ -75,7 +75,7 @@ def sim(  # noqa: PLR0913  # each is an option
     faults: Annotated[
         str | None, typer.Option(help="Keep only these faults of the plan, such as 0,3.")
     ] = None,
-    people: Annotated[int | None, typer.Option(min=1, help="Keep only this many users.")] = None,
+    people: Annotated[int | None, typer.Option(min=1, help="Keep only this many devices.")] = None,
     gateways: Annotated[
         int | None, typer.Option(min=1, max=9, help="Number of gateways per zone.")
     ] = None,
@@ -431,7 +431,7 @@ def _verdicts(work: list[tuple[int, Options]], jobs: int) -> Iterator[Iterator[V
 
 @contextmanager
 def _sigint_blocked() -> Iterator[None]:
-    """Block SIGINT for the duration of the block, and permanently in processes started in it.
+    """Defer SIGINT in this process, and block it permanently in children started meanwhile.
 
     A terminal sends Ctrl-C to the whole process group, and each child that is still starting would
     print a stack trace.

@@ -235,7 +235,7 @@ class Show:
                 self._note("that report was false", kind="lost")
 
     def _is_false_leave(self, event: Event) -> bool:
-        """Return whether the event reports as gone a device that is connected or reconnecting."""
+        """Return whether the event reports a connected or reconnecting device or user as gone."""
         match event:
             case Leave(entry=entry):
                 return self._crowd.owns_entry(entry.ref)

@@ -124,7 +124,7 @@ class Zones:
                 running.callback(other.stop)
 
     def kill_gateway(self) -> None:
-        """Kill a gateway's process. Ray restarts it."""
+        """Kill a gateway's process with SIGKILL. Ray restarts it."""
         self._first.kill_gateway(self.victim, hard=True)
 
     def cut(self) -> None:

@@ -74,7 +74,7 @@ def test_an_interrupted_demo_exits_cleanly(newcomer: Newcomer) -> None:
 def test_a_reader_of_the_readme_tries_its_examples_and_commands_beside_a_demo(
     newcomer: Newcomer,
 ) -> None:
-    """Each prints what the documents show. `node/test_readme.py` covers the JavaScript."""
+    """Each prints what the documents show. `node/test_client_pages.py` covers the JavaScript."""
     demo = newcomer.begin_with_people()
     readme = text_of(ROOT / "README.md")
     examples = re.findall(r"(?m)^# (examples/\w+\.py)$", readme)

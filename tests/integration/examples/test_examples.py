@@ -67,7 +67,7 @@ def test_each_example_is_run() -> None:
 
 
 @pytest.mark.parametrize("example", ALONE)
-def test_an_example_without_a_cluster_shows_what_it_says(example: str) -> None:
+def test_an_example_without_a_cluster_prints_the_expected_lines(example: str) -> None:
     """The example needs only the package, and its output is deterministic."""
     printed = run(example)
     assert missing(ALONE[example], printed) == []
@@ -87,7 +87,7 @@ def gateway_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.mark.ray
 @pytest.mark.parametrize("example", CLIENTS)
-def test_an_example_shows_what_it_says_on_a_cluster(example: str, gateway_url: str) -> None:
+def test_an_example_prints_the_expected_lines_on_a_cluster(example: str, gateway_url: str) -> None:
     """The example prints what its docstring describes, and exits."""
     assert missing(CLIENTS[example], run(example, gateway_url)) == []
 

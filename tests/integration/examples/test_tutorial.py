@@ -91,7 +91,7 @@ def _browser() -> aiohttp.ClientSession:
     return aiohttp.ClientSession(cookie_jar=aiohttp.CookieJar(unsafe=True))
 
 
-def test_the_backend_of_the_tutorial_logs_people_in_and_hears_of_them(tmp_path: Path) -> None:
+def test_the_tutorial_backend_logs_users_in_and_receives_webhooks(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with followed(tmp_path) as tutorial, _browser() as http:
             url = tutorial.url
