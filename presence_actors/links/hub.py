@@ -1,7 +1,8 @@
 """Manages all links of one process: listens, dials, and sends frames by node name.
 
 There is one open link per node name. A new link replaces the existing one, since only the new one
-is known to be alive at both ends. However, an older incarnation cannot replace a newer one.
+is known to be alive at both ends. However, an older incarnation cannot replace a newer one that is
+linked.
 """
 
 import asyncio

@@ -11,7 +11,7 @@ _MIB = 1024 * 1024
 class LinkLimits(msgspec.Struct, frozen=True, kw_only=True):
     """Limits of every link of one hub. Times in milliseconds, sizes in bytes."""
 
-    #: The payload of one frame. The sender refuses a longer one. If a peer announces a longer one,
+    #: The payload limit of one frame. The sender refuses a longer payload. If a peer announces one,
     #: the link closes before any of it is buffered.
     frame_bytes_max: int = 64 * _MIB
     #: The payload limit until the peer has authenticated.

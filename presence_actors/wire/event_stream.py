@@ -38,7 +38,7 @@ class EventAdapter:
 
 
 def mark_event(cursor: str) -> bytes:
-    r"""Encode the id from which a client resumes. Some readers skip events that have no data.
+    r"""Encode the id from which a client resumes, with data since some readers skip empty events.
 
     >>> mark_event("gQA")
     b'id: gQA\nevent: mark\ndata: {}\n\n'

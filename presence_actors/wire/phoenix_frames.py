@@ -188,7 +188,7 @@ def _decode_parsed(version: Version, parsed: object) -> Frame:
 
 
 def _decode_head(version: Version, data: str | bytes) -> Frame:
-    """Decode a frame but skip its payload, which is cheap."""
+    """Decode a frame without its payload. Skipping the payload costs almost nothing."""
     if isinstance(data, bytes):
         return _decode_binary(version, data)
     if version is Version.V1:
@@ -359,7 +359,7 @@ def _encode_frame(
 
 
 def _object(topic: str, event: str, payload: bytes, ref: Ref) -> bytes:
-    # The Python client's parser requires `ref`, even if it is null.
+    # The stock Python client's parser requires `ref`, even if it is null.
     return b"".join(
         (
             b'{"topic":',

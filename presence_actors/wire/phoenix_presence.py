@@ -1,9 +1,9 @@
 """Converts a room's snapshots and diffs to Phoenix's `presence_state` and `presence_diff`.
 
 A meta's `phx_ref` is a digest of the entry's ref and visible content. It is therefore the same at
-every gateway and after every reconnect, and reverting a change restores it. A diff has the new
-metas in `joins` and the old ones in `leaves`. No ref is in both: the stock client applies leaves
-last and would lose the meta.
+every gateway and after every reconnect. A change gives a new ref, and reverting it restores the old
+one. A diff has the new metas in `joins` and the old ones in `leaves`. No ref is in both: the stock
+client applies leaves last and would lose the meta.
 
 All of a gateway's subscribers to a room receive the same frames in the same order, so they share
 one view. The view starts with a snapshot and is dropped with the last subscriber.

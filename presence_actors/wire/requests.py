@@ -49,7 +49,7 @@ __all__ = [
 Body = TypeVar("Body", bound=msgspec.Struct)
 
 _REF_CHARACTERS: Final = 16
-#: A number without a unit is in milliseconds. An intent shorter than this was meant in seconds.
+#: A number without a unit is in milliseconds. Below this it is refused as meant in seconds.
 _BARE_MS_MIN: Final = 1_000
 #: The start of `msgspec`'s error for an unknown field.
 _UNKNOWN: Final = "Object contains unknown field"

@@ -125,7 +125,7 @@ class SupabaseDialog:
         rooms: Room state shared by all Supabase and Phoenix connections of this gateway.
         broadcasts: Encoded broadcasts shared by all connections of this gateway.
         verify: Verifies tokens that the client sends later.
-        small_frames: Whether this is the Python client, which rejects frames above 1 MiB.
+        small_frames: Whether this is Supabase's Python client, which rejects frames above 1 MiB.
 
     Raises:
         FrameRefused: A parameter is invalid.
@@ -199,7 +199,7 @@ class SupabaseDialog:
         self._channels.forget_all()
 
     def _heartbeat(self, frame: Frame) -> Turn:
-        # The Python client sends no ref but still expects a reply, also without a ref.
+        # Supabase's Python client sends no ref but still expects a reply, also without a ref.
         return self._channels.accept(frame)
 
     def _push(self, frame: Frame, channel: Channel) -> Turn:
@@ -228,7 +228,7 @@ class SupabaseDialog:
             return channels.refuse(frame, refused.message)
         if old is not None:
             if self._version is not Version.V1:
-                # A version 1 client could apply this close to the channel that it has just joined.
+                # Omitted in version 1, where a client could apply it to the channel just joined.
                 turn.frames.append(channels.encode_close(old))
             turn.messages += channels.close(old)
         self._adopt_identity(identity, turn)
@@ -250,7 +250,7 @@ class SupabaseDialog:
         turn = self._channels.accept(frame, channel)
         if not self._is_python or self._version is not Version.V1:
             # The Swift and Kotlin clients wait for `phx_close`. The Python client would apply it to
-            # a join_ref_of channel, because version 1 has no `join_ref` in this frame.
+            # a rejoined channel, because version 1 has no `join_ref` in this frame.
             turn.frames.append(self._channels.encode_close(channel))
         turn.messages = self._channels.close(channel, left=True)
         return turn

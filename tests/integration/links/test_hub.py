@@ -38,7 +38,7 @@ def test_frames_cross_both_ways_whole_and_in_order(play: Play) -> None:
     play(scenario)
 
 
-def test_what_is_sent_on_opening_comes_behind_the_proof(play: Play) -> None:
+def test_data_sent_on_opening_follows_the_proof(play: Play) -> None:
     """The `on_link` callback may send immediately."""
 
     async def scenario() -> None:
@@ -179,7 +179,7 @@ def test_a_new_incarnation_replaces_the_old_and_not_the_other_way(play: Play) ->
             assert (node, is_open) == ("a/w0/01", False)
             assert reason.startswith("replaced: ")
             assert await other.change() == ("a/w0/02", True, "open")
-            # The older incarnation is refused just before or just after its end opens.
+            # The older incarnation is refused just before or just after its link opens.
             while "superseded" not in (await old.change())[2]:
                 pass
             assert other.info("a/w0").node == "a/w0/02"

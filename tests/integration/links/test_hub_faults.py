@@ -11,7 +11,7 @@ from tests.integration.links.nodes import STEP_SECONDS, Node, Play, linked_pair
 pytestmark = pytest.mark.sockets
 
 
-def test_a_cut_is_noticed_by_silence_and_a_healed_link_carries_again(play: Play) -> None:
+def test_a_partition_is_detected_by_silence_and_a_healed_link_reopens(play: Play) -> None:
     """Both sides notice within 1.5 s; a second after the heal frames cross again.
 
     a  --link--X (cut)  silent 1 s: lost     X--heal--> link --frame-->
@@ -35,7 +35,7 @@ def test_a_cut_is_noticed_by_silence_and_a_healed_link_carries_again(play: Play)
     play(scenario)
 
 
-def test_while_a_cut_lasts_attempts_run_into_their_time_out(play: Play) -> None:
+def test_attempts_time_out_during_a_partition(play: Play) -> None:
     """Attempts neither fail immediately nor succeed."""
 
     async def scenario() -> None:

@@ -72,7 +72,7 @@ def test_a_seed_links_to_any_later_node_at_its_address(play: Play) -> None:
     play(scenario)
 
 
-def test_a_seed_rests_while_its_peer_has_dialled_us(play: Play) -> None:
+def test_a_seed_is_not_dialled_while_its_peer_is_linked(play: Play) -> None:
     """Otherwise another attempt would replace the link that the peer dialled."""
 
     async def scenario() -> None:
@@ -96,7 +96,7 @@ def test_a_seed_rests_while_its_peer_has_dialled_us(play: Play) -> None:
     play(scenario)
 
 
-def test_seeds_that_are_taken_back_are_no_longer_dialled_and_links_stay(play: Play) -> None:
+def test_removed_seeds_are_not_dialled_and_their_links_stay_open(play: Play) -> None:
     """By the time that seeds are removed, the zones have each other's node names."""
 
     async def scenario() -> None:
@@ -161,7 +161,7 @@ def test_two_hubs_that_both_take_faults_meet_by_an_address(play: Play) -> None:
 
 
 @pytest.mark.parametrize("cutting", ["dialer", "listener"])
-def test_a_cut_by_name_keeps_a_seed_out_until_it_is_healed(play: Play, cutting: str) -> None:
+def test_a_partition_by_name_blocks_a_seed_until_it_heals(play: Play, cutting: str) -> None:
     """This covers the first attempt, when the name is unknown, and attempts after a lost link."""
 
     async def scenario() -> None:

@@ -8,7 +8,7 @@ from presence_actors.errors import UsageError
 from presence_actors.links.faults import LinkFault, LinkFaults
 
 
-def test_a_one_way_cut_leaves_the_other_way_open() -> None:
+def test_a_one_way_partition_leaves_the_other_direction_open() -> None:
     """Only the given direction is partitioned, but new connections are blocked."""
     faults = LinkFaults()
     faults.cut("a/w1", "out")

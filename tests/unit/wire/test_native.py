@@ -237,7 +237,7 @@ def test_a_malformed_frame_is_refused_as_bad_frame(frame: str) -> None:
     ("until", "other"),
     [(0, "seconds"), (1_798_054_453, "seconds"), (1_798_054_453_000_000, "microseconds")],
 )
-def test_an_end_in_another_unit_is_refused_and_names_the_right_one(until: int, other: str) -> None:
+def test_an_expiry_in_another_unit_is_refused_with_the_right_one(until: int, other: str) -> None:
     """The intent would expire immediately or never."""
     assert refusal({"type": "intent", "status": "dnd", "until": until}).message == (
         f"until is {until}; give milliseconds since 1 January 1970, and not {other}"

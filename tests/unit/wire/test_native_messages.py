@@ -25,7 +25,7 @@ def test_a_refusal_names_the_request_that_it_refuses() -> None:
     assert (refused.value.id, refused.value.code) == ("a7", ErrorCode.BAD_FRAME)
 
 
-def test_a_field_may_come_once() -> None:
+def test_a_duplicate_field_is_refused() -> None:
     """Parsers disagree on which of two values counts."""
     assert unique_fields([("a", 1), ("b", 2)]) == {"a": 1, "b": 2}
     with pytest.raises(DuplicateField, match="'a'"):

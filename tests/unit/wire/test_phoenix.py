@@ -41,7 +41,7 @@ def error(reason: str) -> dict[str, object]:
 
 @pytest.mark.parametrize("ref", ["7", 7, None])
 def test_a_heartbeat_is_answered_with_its_own_ref(ref: object) -> None:
-    """Otherwise the client treats the connection as dead. The Python client sends null."""
+    """Otherwise the client treats the connection as dead. The stock Python one sends null."""
     assert line().answers(None, ref, "phoenix", "heartbeat", {}) == [
         [None, ref, "phoenix", "phx_reply", OK]
     ]
@@ -369,7 +369,7 @@ def test_a_room_is_forgotten_with_its_last_channel() -> None:
 
 
 def test_version_1_has_objects_without_join_ref() -> None:
-    """`ref` is always present, because the Python client's parser requires it."""
+    """`ref` is always present, because the stock Python client's parser requires it."""
     alice = line(Version.V1)
     join = {"topic": LOBBY, "event": "phx_join", "payload": {}, "ref": "1"}
     assert alice.answers(join) == [
@@ -477,7 +477,7 @@ def test_a_malformed_frame_is_refused(version: Version, frame: str | bytes) -> N
     assert refused.value.message
 
 
-def test_elements_behind_the_fifth_are_ignored() -> None:
+def test_elements_after_the_fifth_are_ignored() -> None:
     """A newer client may send more."""
     assert line().answers(None, "1", "phoenix", "heartbeat", {}, "more") != []
 

@@ -96,7 +96,7 @@ def test_the_order_of_a_meta_does_not_matter() -> None:
     )
 
 
-def test_devices_of_one_user_stand_under_one_key() -> None:
+def test_devices_of_one_user_share_one_key() -> None:
     """They are ordered by join time."""
     second = msgspec.structs.replace(entry("alice", "alice-2", n=2), since=WallMs(ALICE.since - 5))
     watcher = Watcher()

@@ -17,6 +17,6 @@ def test_a_refused_frame_certainly_did_nothing() -> None:
 
 
 def test_a_refusal_survives_pickling() -> None:
-    """Every `PresenceError` must."""
+    """Every `PresenceError` must be picklable."""
     copy = pickle.loads(pickle.dumps(FrameRefused(ErrorCode.BAD_FRAME, "no JSON", "a")))  # noqa: S301
     assert (copy.code, copy.message, copy.id) == (ErrorCode.BAD_FRAME, "no JSON", "a")

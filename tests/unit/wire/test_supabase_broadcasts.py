@@ -61,7 +61,7 @@ def test_without_a_payload_it_is_an_empty_object() -> None:
         BroadcastPayload("e", b"[" * 100_000, binary=False),
     ],
 )
-def test_what_another_parser_may_stumble_over_is_refused(payload: Any) -> None:
+def test_a_payload_that_other_parsers_may_fail_on_is_refused(payload: Any) -> None:
     """Otherwise it would reach the handlers of all listeners."""
     with pytest.raises(FrameRefused):
         checked_broadcast(payload, topic=LOBBY)
