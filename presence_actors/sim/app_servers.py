@@ -21,7 +21,7 @@ from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import NOTIFICATION_ANSWER_MS_MAX, NOTIFICATION_RETRY_MS_MIN
 from presence_actors.core.refs import entry_ref
 from presence_actors.core.vocabulary import Intent, UserStatus
-from presence_actors.sim.history import Call, Device, History, Outcome
+from presence_actors.sim.history import Call, CallOutcome, Device, History
 from presence_actors.sim.plan import AppServer, Plan, is_gateway
 from presence_actors.sim.world import World
 
@@ -102,9 +102,9 @@ class AppServers:
                 continue
             del self._open[request]
             call.answered_ms = now_ms
-            call.outcome = Outcome.OK if result.refusal is None else Outcome.FAILED
+            call.outcome = CallOutcome.OK if result.refusal is None else CallOutcome.FAILED
             device = self._posts.pop(request, None)
-            if device is not None and call.outcome is Outcome.OK:
+            if device is not None and call.outcome is CallOutcome.OK:
                 device.acknowledged_ms = max(device.acknowledged_ms, call.invoked_ms)
 
     # Commands.

@@ -20,12 +20,12 @@ from presence_actors.core.vocabulary import ClientMessage, Err, Intent
 from presence_actors.sim.plan import Persona
 from presence_actors.sim.world import Client
 
-__all__ = ["Call", "Device", "Gone", "History", "Kicked", "Op", "Outcome"]
+__all__ = ["Call", "CallOutcome", "Device", "Gone", "History", "Kicked", "Op"]
 
 _LINES_MAX: Final = 20_000
 
 
-class Outcome(enum.StrEnum):
+class CallOutcome(enum.StrEnum):
     """The result of an operation."""
 
     OK = "ok"
@@ -53,7 +53,7 @@ class Call:
     request: RequestId
     invoked_ms: int
     answered_ms: int | None = None
-    outcome: Outcome = Outcome.INFO
+    outcome: CallOutcome = CallOutcome.INFO
 
 
 @dataclass(slots=True, eq=False)
@@ -179,7 +179,7 @@ class Device:
                 continue
             op.answered_ms = now_ms
             op.took_ms = self.client.answered_ms.pop(op.request) - op.invoked_ms
-            op.outcome = Outcome.FAILED if isinstance(answer, Err) else Outcome.OK
+            op.outcome = CallOutcome.FAILED if isinstance(answer, Err) else CallOutcome.OK
         self._open = waiting
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from presence_actors.core.ids import NodeName
 from presence_actors.sim.network import Faults, Network
 
-__all__ = ["LinkFaults"]
+__all__ = ["NetworkControls"]
 
 
-class LinkFaults:
+class NetworkControls:
     """Provides the methods of `World` that control its network."""
 
     network: Network

@@ -104,7 +104,7 @@ class Run:
         if violation is None:
             self._end_faults()
             end_ms = self.world.elapsed_ms + self.plan.quiet_ms
-            # Let the core sync first. Otherwise it could be left with no state and no source.
+            # Let the core sync first. Otherwise the heal could remove its only source of state.
             while violation is None and not self.scene.has_ready_core():
                 if self.world.elapsed_ms >= end_ms:
                     break

@@ -399,7 +399,7 @@ class _FaultGenerator:
 
 
 def _losses(plan: Plan, random: Random) -> tuple[list[NodeName], list[NodeName]]:
-    """Draw the hosts that stay (dead, partitioned), sparing a gateway and a replica per shard."""
+    """Draw `Plan.dead` and `Plan.lost`, sparing one gateway and one replica of each shard."""
     if plan.zones[1:] or random.random() < 0.6:  # noqa: PLR2004
         return [], []
     workers = [name for name in plan.hosts if is_worker(name)]

@@ -68,7 +68,7 @@ from presence_actors.core.vocabulary import Identity, ServerMessage
 from presence_actors.errors import RemoteProtocolError
 from presence_actors.sim.client import Client
 from presence_actors.sim.clocks import INSTANT_START, WallClocks
-from presence_actors.sim.link_faults import LinkFaults
+from presence_actors.sim.link_faults import NetworkControls
 from presence_actors.sim.network import Frame, Network
 from presence_actors.sim.process import Process, Zombies, new_machine
 from presence_actors.sim.supervisors import Supervisors
@@ -85,7 +85,7 @@ _LATENCY_MS: Final = 1
 _LOST: Final = 1006
 
 
-class World(LinkFaults):
+class World(NetworkControls):
     """Simulates the processes, network and clients of one or more zones.
 
     Args:
@@ -523,8 +523,7 @@ class World(LinkFaults):
         frame = encode_server(message)
         decoded = decode_server(frame)
         if decoded is not None:
-            # One action serves all clients: their latency is equal, so nothing could run in
-            # between.
+            # One action serves all clients: with equal latency, nothing could run in between.
             self.at(
                 Instant(self.instant + _LATENCY_MS),
                 lambda: self._arrive(recipients, frame, decoded),

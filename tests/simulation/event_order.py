@@ -25,7 +25,7 @@ LATE_MS: Final = 2 * KNOBS.drift_ms_max + KNOBS.unreachable_after_ms + 1_500
 
 @dataclass(slots=True)
 class Departures:
-    """The times that justify a leave: when each entry last ended, or user changed visibility."""
+    """The times that justify a leave: the last end of each entry, and changes of visibility."""
 
     gone_at: dict[str, int] = field(default_factory=dict)
     hid_at: dict[str, int] = field(default_factory=dict)

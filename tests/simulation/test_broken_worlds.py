@@ -31,10 +31,9 @@ from presence_actors.core.values import EntryStatus
 from presence_actors.core.vocabulary import Bye, Intent, Patch, Sub
 from presence_actors.sim.checks import end_checks, event_checks
 from presence_actors.sim.checks.checkers import Violation
-from presence_actors.sim.history import Device, Gone, Outcome
+from presence_actors.sim.history import CallOutcome, Device, Gone
 from presence_actors.sim.plan import is_worker
-from presence_actors.sim.run import Outcome as Proved
-from presence_actors.sim.run import Run
+from presence_actors.sim.run import Outcome, Run
 from presence_actors.sim.swarm import draw_plan
 from tests.simulation.healthy_run import (
     CALM,
@@ -67,7 +66,7 @@ def choose(run: Run, device: Device, status: str) -> None:
     run.world.run(500)
     run.scene.observe()
     (op,) = device.intents[-1:]
-    assert op.outcome is Outcome.OK
+    assert op.outcome is CallOutcome.OK
 
 
 def row_of(replica: ReplicaMachine, device: Device) -> Row | None:
@@ -371,10 +370,10 @@ def test_i16_reports_an_operation_that_is_never_answered(run: Run) -> None:
 
 def test_a_violation_names_the_invariant_the_time_and_the_error(run: Run) -> None:
     """The violation is also the last line of the time line."""
-    messages = Violation(invariant="I6", at_ms=1_500, what=["one thing", "another"])
-    assert str(messages) == "I6 at 1500 ms: one thing\n    another"
-    verdict = run._verdict(messages)
-    assert verdict.outcome is Proved.INVALID
+    violation = Violation(invariant="I6", at_ms=1_500, what=["one thing", "another"])
+    assert str(violation) == "I6 at 1500 ms: one thing\n    another"
+    verdict = run._verdict(violation)
+    assert verdict.outcome is Outcome.INVALID
     assert run.history.lines[-1].endswith("* I6 at 1500 ms: one thing\n    another")
 
 

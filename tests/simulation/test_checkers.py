@@ -329,7 +329,7 @@ def test_i3_reports_two_writes_with_one_stamp(run: Run) -> None:
     )
 
 
-def test_i11_reports_a_stamp_from_too_far_ahead_and_of_a_step_back(run: Run) -> None:
+def test_i11_reports_a_stamp_from_too_far_ahead_and_a_step_back(run: Run) -> None:
     """A clock set back without the nemesis makes all accepted stamps look too far ahead."""
     state = ReplicaCheckState()
     assert list(replica_checks.i11_no_stamp_beyond_the_bound(run.scene, state)) == []

@@ -17,7 +17,7 @@ from presence_actors.core.vocabulary import Bye, CloseCode, UserStatus
 from presence_actors.sim.checks import command_checks
 from presence_actors.sim.checks.command_checks import CommandCheckState
 from presence_actors.sim.checks.event_checks import PRESENT_STATUSES
-from presence_actors.sim.history import Device, Gone, Outcome
+from presence_actors.sim.history import CallOutcome, Device, Gone
 from presence_actors.sim.plan import AppServer
 from presence_actors.sim.run import Run, run_seed
 from presence_actors.sim.swarm import Options
@@ -51,7 +51,7 @@ def kick(run: Run, device: Device) -> None:
     run.history.add_kick(user, call, None)
     run.world.run(1_500)
     run.scene.observe()
-    assert call.outcome is Outcome.OK
+    assert call.outcome is CallOutcome.OK
 
 
 def return_of(run: Run, device: Device) -> Device:

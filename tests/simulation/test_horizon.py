@@ -184,7 +184,7 @@ def test_forwarded_rows_are_not_resent_when_an_incarnation_is_forgotten() -> Non
 
 
 def test_a_worker_paused_for_longer_than_the_horizon_loses_no_rows() -> None:
-    """Replicas never forget an incarnation from which they still receive messages.
+    """Any rows of the worker that its peers have dropped are sent again when it resumes.
 
     ```
     w1     X-------- paused for more than the horizon ----- goes on

@@ -1,6 +1,7 @@
 """Replays counterexamples from the model of the horizon (`tests/model`) with real replicas.
 
-Each scenario is the history in `tests/model/histories.py` for one rule of decision 13.
+Each scenario is the history in `tests/model/histories.py` for one rule of
+docs/decisions/0013-full-resync-rules.md.
 """
 
 from __future__ import annotations
@@ -71,8 +72,8 @@ def leave(world: World, guests: list[Client]) -> None:
     world.run(500)
 
 
-#: With the third value, an origin lapses at the partitioned replica in the middle of the transfer
-#: after the heal, and the sender scans its log again.
+#: Partition lengths in ms. With the third, the partitioned replica drops an origin from its vector
+#: during the transfer after the heal, so the sender scans its log again.
 AWAY: list[int] = [
     2_000,
     HORIZON_KNOBS.horizon_ms + 500,

@@ -17,7 +17,7 @@ import msgspec
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.vocabulary import Intent
-from presence_actors.sim.history import Device, Op, Outcome
+from presence_actors.sim.history import CallOutcome, Device, Op
 from presence_actors.sim.plan import FaultKind, is_worker
 from presence_actors.sim.scene import Scene
 
@@ -45,7 +45,7 @@ class Tally(msgspec.Struct):
     def add(self, op: Op) -> None:
         """Count one operation."""
         self.asked += 1
-        if op.outcome is Outcome.OK and op.took_ms is not None:
+        if op.outcome is CallOutcome.OK and op.took_ms is not None:
             self.answered += 1
             self.times[op.took_ms] = self.times.get(op.took_ms, 0) + 1
 

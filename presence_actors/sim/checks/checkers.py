@@ -2,8 +2,7 @@
 
 A checker is a function that yields one message per violation. Some run at every step, others once
 the healed core has had time to converge. docs/internals/simulator.md explains why the remaining
-invariants are
-not checked here.
+invariants are not checked here.
 """
 
 from __future__ import annotations

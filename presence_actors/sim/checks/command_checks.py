@@ -22,7 +22,7 @@ from presence_actors.sim.checks.event_checks import (
 )
 from presence_actors.sim.checks.ground_truth import expected_status, settles_ms
 from presence_actors.sim.checks.justified_leaves import may_be_kicked
-from presence_actors.sim.history import Device, Gone, Outcome
+from presence_actors.sim.history import CallOutcome, Device, Gone
 from presence_actors.sim.plan import Behaviour, FaultKind, is_worker
 from presence_actors.sim.scene import Scene
 from presence_actors.sim.workload import ROOMS
@@ -68,7 +68,7 @@ def i5_kicks_take_effect_soon(scene: Scene) -> Iterator[str]:
         return
     for kick in scene.history.kicks:
         done_ms = kick.call.answered_ms
-        if kick.call.outcome is not Outcome.OK or done_ms is None:
+        if kick.call.outcome is not CallOutcome.OK or done_ms is None:
             continue
         if scene.now_ms - done_ms < least or scene.may_be_lost(kick.call):
             continue
@@ -94,7 +94,7 @@ def i5_kicked_sessions_are_ended(scene: Scene) -> Iterator[str]:
     if plan.dead or plan.lost or apart:
         return
     for kick in scene.history.kicks:
-        if kick.call.outcome is not Outcome.OK or scene.may_be_lost(kick.call):
+        if kick.call.outcome is not CallOutcome.OK or scene.may_be_lost(kick.call):
             continue
         for _, session in kick.sessions:
             key = (f"default/user:{kick.user}", kick.user, session)

@@ -26,7 +26,7 @@ SLACK_BYTES: Final = 512
 _TIMES_MAX: Final = 3
 #: The final part of the quiet phase, in which the cluster must be stable.
 SETTLED_MS: Final = 5_000
-#: A retry loop repeats this often within `SETTLED_MS`, as machines retry in a second or less.
+#: A retry loop repeats this many times in `SETTLED_MS`, as machines retry in a second or less.
 _LOOP_REPEATS: Final = 6
 #: Steps between the checks that scan all rows.
 _EACH_STEPS: Final = 20

@@ -46,8 +46,7 @@ _UNCERTAIN: Final = (UserStatus.UNREACHABLE, UserStatus.UNKNOWN)
 def differences(scene: Scene, *, spread_ms: int = 0) -> Iterator[str]:
     """Yield the differences between replicas of the core.
 
-    Recent writes are ignored as still in flight, because an idle device can become away at any
-    time.
+    Recent writes are ignored as still in flight: an idle device can become away at any time.
 
     Args:
         scene: The state of the run.
@@ -154,7 +153,7 @@ def i4_nothing_acknowledged_is_lost(scene: Scene) -> Iterator[str]:
 
 
 def _intent_errors(scene: Scene) -> Iterator[str]:
-    """Yield wrong intents, except where the acknowledging replica may have died too early."""
+    """Yield wrong intents, except where the replica may have died before gossiping them."""
     users = {device.persona.user: None for device in scene.history.devices}
     for user in users if not (scene.plan.dead or scene.plan.lost) else ():
         last = settled_intent(scene, user)
@@ -233,7 +232,7 @@ def i8_last_seen_matches_departure(scene: Scene) -> Iterator[str]:
             (device.down_since_ms or -1 for device in devices if _stayed(device)), default=-1
         )
         if scene.history.intents_of(user) or noted_ms < scene.periods.calm_since_ms:
-            continue  # Departures are not recorded while invisible, and late during faults.
+            continue  # Invisible users leave no record, and faults delay the record.
         if any(device.gone is Gone.ENDED or is_outside_core(scene, device) for device in devices):
             continue  # The time is unknown if kicked while asleep or permanently partitioned.
         for watcher, frame in watchers:

@@ -19,7 +19,6 @@ from presence_actors.core.effects import (
     StatusHappened,
     UpdateHappened,
     ViewHappened,
-    WelcomeHappened,
 )
 from presence_actors.core.ids import name_of, zone_of
 from presence_actors.core.messages import PRESENCE
@@ -27,7 +26,7 @@ from presence_actors.core.refs import entry_ref
 from presence_actors.core.values import IntentStatus, decode_entry
 from presence_actors.core.vocabulary import Entry, Intent, Set, Unset, UserStatus
 from presence_actors.sim.checks.justified_leaves import JustifiedLeaves
-from presence_actors.sim.history import Call, Device, Outcome
+from presence_actors.sim.history import Call, CallOutcome, Device
 from presence_actors.sim.scene import Scene
 
 __all__ = ["PRESENT_STATUSES", "SPREAD_MS", "EventCheckState", "settled_intent", "was_invisible"]
@@ -56,8 +55,6 @@ class EventCheckState:
     newest: dict[_Ref, int] = field(default_factory=dict)
     #: {(watcher, room): the last view event received}.
     views: dict[tuple[int, str], ViewHappened] = field(default_factory=dict)
-    #: {watcher: the time of its last welcome}.
-    welcomed_ms: dict[int, int] = field(default_factory=dict)
     #: {(topic, user, session): ref}.
     refs: dict[tuple[str, str, str], str] = field(default_factory=dict)
     #: The events of this step: (watcher, time, event).
@@ -65,8 +62,6 @@ class EventCheckState:
     #: {(watcher, user): the last status received}.
     statuses: dict[_Ref, UserStatus] = field(default_factory=dict)
     leaves: JustifiedLeaves = field(default_factory=JustifiedLeaves)
-    #: The total number of events read.
-    events_read: int = 0
 
     def ref_of(self, topic: str, user: str, session: str) -> str:
         """Return the ref of a session's entry in a room."""
@@ -87,7 +82,6 @@ def read_events(scene: Scene, state: EventCheckState) -> None:
         start = state.read.get(device.number, 0)
         state.events.extend((device, at_ms, event) for at_ms, event in received[start:])
         state.read[device.number] = len(received)
-    state.events_read += len(state.events)
     state.leaves.observe(scene)
 
 
@@ -106,8 +100,6 @@ def apply_events(scene: Scene, state: EventCheckState) -> None:
                 state.left_ms[(watcher.number, entry.ref)] = at_ms
             case StatusHappened(status=frame) if frame.status in PRESENT_STATUSES:
                 state.shown_ms[(watcher.number, frame.user)] = at_ms
-            case WelcomeHappened():
-                state.welcomed_ms[watcher.number] = at_ms
             case _:
                 pass
 
@@ -221,14 +213,14 @@ def device_of(
 
 
 def _may_leave(scene: Scene, device: Device, topic: str, since_ms: int) -> bool:
-    """Return whether the user's own requests explain a leave from a room since `since_ms`."""
+    """Return whether invisibility, a lost write or `Unset` since `since_ms` explains a leave."""
     if was_invisible(scene, device.persona.user, since_ms):
         return True
     ops = [
         op for op in device.ops if isinstance(op.message, Set | Unset) and op.message.topic == topic
     ]
-    # If an entry died with its only replica, it stays unannounced at the next replica until the
-    # user's intent is known there.
+    # If an entry died with its only replica, the next replica withholds it from the room until it
+    # is known whether the user is invisible.
     if ops and scene.may_have_died(ops[-1], since_ms=since_ms):
         return True
     # If the device has left the room, the leave may arrive at any time.
@@ -360,7 +352,7 @@ def _invisible_since_ms(scene: Scene, user: str) -> int | None:
     intents = scene.history.intents_of(user)
     if (
         not intents
-        or intents[-1].outcome is not Outcome.OK
+        or intents[-1].outcome is not CallOutcome.OK
         or not _is_invisible_without_expiry(intents[-1])
     ):
         return None
@@ -384,7 +376,7 @@ def _is_invisible_without_expiry(call: Call) -> bool:
 def settled_intent(scene: Scene, user: str) -> Call | None:
     """Return a user's last intent, if it was acknowledged and certainly wins."""
     intents = scene.history.intents_of(user)
-    if not intents or intents[-1].outcome is not Outcome.OK:
+    if not intents or intents[-1].outcome is not CallOutcome.OK:
         return None
     *before, last = intents
     return None if _rivals(scene, before, last) else last

@@ -122,7 +122,9 @@ def _status_of(scene: Scene, device: Device, until_ms: int) -> str | None:
         and activity[-1].invoked_ms <= scene.periods.calm_since_ms
         and _had_wrong_clock(scene)
     ):
-        return None  # Gateways distinguish activity from a restatement by its start time.
+        # A gateway compares a `set`'s `since` with its wall clock to recognise a restatement, which
+        # is not activity. With a wrong clock it may decide either way.
+        return None
     made = [device.began_ms, *(op.invoked_ms for op in activity)]
     # A paused gateway reads a request late, and measures idle time from then.
     read = [device.began_ms, *(op.answered_ms or scene.now_ms for op in activity)]

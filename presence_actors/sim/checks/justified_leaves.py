@@ -25,7 +25,7 @@ from presence_actors.sim.scene import Scene
 
 __all__ = ["JustifiedLeaves", "may_be_kicked", "reaches_all_workers"]
 
-#: The time allowed between a command's timestamp and its answer.
+#: A kick may still end a device that arrives this long after its answer, not counting clock drift.
 _COMMAND_MS: Final = 1_000
 #: After a calm period of this length, earlier faults cause no more events.
 _AFTEREFFECTS_MS: Final = 5_000
@@ -165,7 +165,7 @@ class JustifiedLeaves:
 
 
 def may_be_kicked(scene: Scene, device: Device) -> bool:
-    """Return whether a kick may apply to a device, which arrived before the kick completed.
+    """Return whether a device arrived early enough for some kick to apply to it.
 
     If any gateway has had a wrong clock, the order is unknown and either is accepted.
     """

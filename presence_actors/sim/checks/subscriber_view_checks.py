@@ -118,7 +118,7 @@ def i10_events_match_local_state(scene: Scene, state: EventCheckState) -> Iterat
 
 
 def _room_watchers(scene: Scene) -> list[Device]:
-    """Return the watchers of all rooms that have been up long enough; none on skipped steps."""
+    """Return the room watchers that have been up long enough; none on skipped steps."""
     since_ms = scene.now_ms - settles_ms(scene)
     return [
         device
