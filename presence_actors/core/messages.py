@@ -212,7 +212,7 @@ class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     cursors: tuple[VersionVector, VersionVector]
     #: Stamped rows of sessions that resumed elsewhere. These sessions are missing from `rows`, but
     #: have not ended.
-    superseded: Rows = NO_ROWS
+    beaten: Rows = NO_ROWS
     more: bool = False
 
 

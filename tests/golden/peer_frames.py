@@ -123,7 +123,7 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
             rows=Rows.of([UNSTAMPED]),
             topics=[LOBBY],
             cursors=(SEEN, VersionVector()),
-            superseded=Rows.of([ALICE]),
+            beaten=Rows.of([ALICE]),
         )
     ],
     "attach-part": [

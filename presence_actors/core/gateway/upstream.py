@@ -356,7 +356,7 @@ class Upstream:
             rows=Rows.of(rows.values()),
             topics=topics,
             cursors=self.progress.vectors,
-            superseded=Rows.of(row for key, row in self._superseded.items() if key not in rows),
+            beaten=Rows.of(row for key, row in self._superseded.items() if key not in rows),
             more=more,
         )
         return self._announcement

@@ -414,7 +414,7 @@ class ReplicaMachine:
         for row in message.rows:
             if row.live:
                 attachment.keys[row.key] = None
-        attachment.superseded = {row.key: row for row in message.superseded}
+        attachment.superseded = {row.key: row for row in message.beaten}
         self._write_entries(attachment, message.rows)
         if attachment.whole:
             self._end_unannounced(attachment)

@@ -281,13 +281,13 @@ def test_an_announcement_has_the_rows_that_superseded_our_entries() -> None:
     upstream.note_superseded(elsewhere._replace(key=BOB.key))
     upstream.choose(name(W0), W0)
     attach = upstream.attach(G0, [BOB], [], [], Instant(RESEND))
-    assert list(attach.superseded) == [elsewhere]
+    assert list(attach.beaten) == [elsewhere]
     # Remembered for the next replica, too, until the entry is ours again.
     upstream.choose(name(W1), W1)
-    assert list(upstream.attach(G0, [BOB], [], [], Instant(RESEND)).superseded) == [elsewhere]
+    assert list(upstream.attach(G0, [BOB], [], [], Instant(RESEND)).beaten) == [elsewhere]
     upstream.write(ALICE, Instant(5))
     upstream.choose(name(W0), W0)
-    assert not list(upstream.attach(G0, [BOB], [], [], Instant(RESEND)).superseded)
+    assert not list(upstream.attach(G0, [BOB], [], [], Instant(RESEND)).beaten)
 
 
 def test_of_entries_given_up_a_bounded_number_is_remembered() -> None:
@@ -296,7 +296,7 @@ def test_of_entries_given_up_a_bounded_number_is_remembered() -> None:
     for number in range(4_100):
         upstream.note_superseded(ALICE._replace(key=(*ALICE.key[:2], f"s{number}")))
     upstream.choose(name(W0), W0)
-    kept = list(upstream.attach(G0, [], [], [], Instant(RESEND)).superseded)
+    kept = list(upstream.attach(G0, [], [], [], Instant(RESEND)).beaten)
     assert [row.key[2] for row in (kept[0], kept[-1])] == ["s4", "s4099"]
 
 

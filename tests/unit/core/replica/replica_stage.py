@@ -162,7 +162,7 @@ def attach(
         Rows.of(map(unstamped, rows)),
         list(topics),
         (NOTHING, NOTHING),
-        superseded=Rows.of(superseded),
+        beaten=Rows.of(superseded),
         more=more,
     )
 
