@@ -168,6 +168,35 @@ def test_a_gateway_with_a_wrong_clock_dates_intents_by_the_clocks_of_the_workers
     assert {stored_intent(replica) for replica in replicas(world)} == {steps[-1][1]}
 
 
+@pytest.mark.parametrize("last", ["dnd", "invisible"])
+@pytest.mark.parametrize("later_ms", [100, 20_000])
+def test_turns_that_piled_up_at_a_partitioned_gateway_supersede_no_newer_intent(last, later_ms):
+    world = small_world()
+    laptop, phone = arrive(world, "alice", [0]), arrive(world, "alice", [1])
+    world.cut([G[0]], W[:2])
+    for status in ("dnd", "invisible", "invisible", ""):
+        laptop.ask(Intent(status=status))
+    world.run(later_ms)
+    assert isinstance(asks(world, phone, Intent(status=last)), Ok)
+    world.run(200)
+    world.heal()
+    world.run(3_000)
+    assert {stored_intent(replica) for replica in replicas(world)} == {last}
+
+
+def test_an_intent_over_http_is_dated_on_arrival():
+    world = small_world()
+    world.cut([G[1]], W[:2])
+    world.act(G[1], Choose(UserId("alice"), Intent(status="dnd")))
+    alice = world.client("alice", gateways=[1])
+    world.run(100)
+    alice.ask(Intent(status="invisible"))
+    world.run(200)
+    world.heal()
+    world.run(3_000)
+    assert {stored_intent(replica) for replica in replicas(world)} == {"invisible"}
+
+
 def stored_intent(replica: ReplicaMachine) -> str:
     """Return the status of alice's intent as a replica stores it."""
     row = replica.maps()[DURABLE].get(("default/user:alice", "alice", INTENT_KEY))

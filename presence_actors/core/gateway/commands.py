@@ -153,8 +153,10 @@ class Commands:
     def _required_topics(self, event: ActRequested) -> list[Topic]:
         """Return the topics that must be loaded before the command runs."""
         command = event.act
+        if isinstance(command, Choose):
+            return []  # An intent is dated when it runs, so it must not wait.
         own = user_topic(event.namespace, command.user)
-        if isinstance(command, Kick | Choose):
+        if isinstance(command, Kick):
             return [own]
         session = self._registry.get((event.namespace, command.user, command.session))
         if session is not None and session.state is not State.REPLACED:

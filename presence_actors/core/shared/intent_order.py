@@ -60,6 +60,6 @@ def ordered_after(new: Row, current: Row | None, *, drift_ms_max: int) -> Row | 
     if newer_by_ms > 0:
         turn = max(turn_of(new), turn_of(current) + is_invisible)
         return new._replace(epoch=intent_epoch(turn, made_at(new)))
-    if is_invisible and -newer_by_ms > tolerance_ms:
-        return None  # Older by any clock, and therefore not concurrent.
-    return new if new.epoch > current.epoch else None
+    # The lower epoch shows that `current` was made without knowing of this intent.
+    is_concurrent = -newer_by_ms <= tolerance_ms and new.epoch > current.epoch
+    return new if is_invisible and is_concurrent else None

@@ -49,7 +49,7 @@ def test_a_choose_command_is_answered_when_a_replica_has_the_intent() -> None:
     """An `ok` means that the intent survives this gateway."""
     stage = Stage()
     assert acted(asks(stage, Choose(ALICE, Intent(status="dnd")))) == []
-    assert acted(stage.ticks()) == [CommandResult(RequestId(1), WallMs(WALL + stage.at - 40))]
+    assert acted(stage.ticks()) == [CommandResult(RequestId(1), WallMs(WALL + stage.at - 50))]
     (row,) = stage.replica.chosen
     assert (row.key, decode_intent(row.value).status) == (
         ("default/user:alice", "alice", "intent"),

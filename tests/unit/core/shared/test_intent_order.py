@@ -17,7 +17,7 @@ CASES = {
     "newer and invisible": (row("dnd", 3, 5), row("invisible", 1, 6), 4),
     "follows an intent that is unknown here": (row("dnd", 0, 5), row("away", 2, 6), 2),
     "older": (row("dnd", 0, 6), row("away", 0, 5), None),
-    "older, but ends an invisible that is unknown here": (row("dnd", 0, 500), row("", 1, 5), 1),
+    "older, with a greater turn": (row("invisible", 1, 6), row("", 2, 5), None),
     "a duplicate": (row("invisible", 1, 5), row("invisible", 1, 5), None),
     "concurrent and invisible": (row("dnd", 0, 105), row("invisible", 1, 5), 1),
     "invisible, and older by any clock": (row("dnd", 0, 106), row("invisible", 1, 5), None),
