@@ -63,8 +63,8 @@ def problems_of(name: str, tree: ast.Module, length: int) -> Iterator[str]:
                 # In a silent partition Ray raises nothing for a minute or more.
                 if all(keyword.arg != "timeout" for keyword in keywords):
                     yield f"line {node.lineno} waits for Ray without a timeout"
-        if is_ray(node, "remote") and name != "presence_actors/actors/compose.py":
-            yield f"line {node.lineno} makes an actor; only compose.py may"
+        if is_ray(node, "remote") and name != "presence_actors/actors/actor_factory.py":
+            yield f"line {node.lineno} makes an actor; only actor_factory.py may"
     if (length > MODULE_LINES_MAX) != (name in LONG_MODULES):
         yield f"{length} lines of code: over {MODULE_LINES_MAX}, or needlessly in LONG_MODULES"
 

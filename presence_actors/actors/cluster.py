@@ -18,7 +18,7 @@ import msgspec
 import ray
 from ray.exceptions import RayError
 
-from presence_actors.actors import compose, connection, local_ray
+from presence_actors.actors import actor_factory, connection, local_ray
 from presence_actors.actors.directory import (
     SUPERVISOR,
     Description,
@@ -49,7 +49,8 @@ from presence_actors.actors.readiness import (
 )
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.actors.state_folder import ClusterState, StateFolder, command_for
-from presence_actors.actors.zone_join import Contact, find_secret
+from presence_actors.actors.zone_join import Contact
+from presence_actors.actors.zone_secret import find_secret
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.instants import WallMs
@@ -458,7 +459,7 @@ class Cluster:
         self._folder.write_client_key(None if key is None else key.value)
         self._folder.write(self._state)
         progress("the supervisor")
-        compose.create_supervisor(settings)
+        actor_factory.create_supervisor(settings)
 
     def _require_no_supervisor(self) -> None:
         """Refuse to start if the Ray already hosts this zone, started from another machine."""
@@ -500,7 +501,9 @@ class Cluster:
             with contextlib.suppress(RayError):
                 ray.get(supervisor.stop.remote(), timeout=_CALL_SECONDS)
             ray.kill(supervisor, no_restart=True)
-        for name in compose.actor_names(self.config.zone):  # The configuration may be unknown.
+        for name in actor_factory.actor_names(
+            self.config.zone
+        ):  # The configuration may be unknown.
             handle = self._find(name)
             if handle is not None:
                 ray.kill(handle, no_restart=True)
@@ -530,7 +533,7 @@ class Cluster:
 
     def _find(self, name: str) -> "ActorHandle[Any] | None":
         try:
-            return compose.find_actor(name, self.config.zone)
+            return actor_factory.find_actor(name, self.config.zone)
         except ValueError:
             return None
 

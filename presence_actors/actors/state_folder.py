@@ -207,3 +207,8 @@ class StateFolder:
         with self._translated_errors():
             self.path.mkdir(parents=True, exist_ok=True)
             self.path.chmod(0o700)
+
+
+def zones_of(states: Path) -> list[StateFolder]:
+    """Return the state folders of all zones on this machine."""
+    return [StateFolder(path) for path in sorted(states.glob("*")) if path.is_dir()]

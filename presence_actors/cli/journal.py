@@ -17,8 +17,8 @@ import msgspec
 import crdt
 from presence_actors.core.gateway import machine
 from presence_actors.errors import UsageError
+from presence_actors.sim.plan_generator import Options
 from presence_actors.sim.run import Verdict
-from presence_actors.sim.swarm import Options
 
 __all__ = ["Journal"]
 

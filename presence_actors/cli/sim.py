@@ -25,8 +25,8 @@ from presence_actors.runtime.gc_tuning import tune_collector
 if TYPE_CHECKING:
     from presence_actors.cli.journal import Journal
     from presence_actors.sim.checks.availability import Tallies
+    from presence_actors.sim.plan_generator import Options
     from presence_actors.sim.run import Verdict
-    from presence_actors.sim.swarm import Options
 
 _LINES_SHOWN: Final = 60
 _MS_PER_HOUR: Final = 3_600_000
@@ -96,7 +96,7 @@ def sim(  # noqa: PLR0913  # each is an option
 ) -> None:
     """Simulate clusters under faults, and check all invariants."""
     from presence_actors.cli.journal import Journal
-    from presence_actors.sim.swarm import Options, draw_plan
+    from presence_actors.sim.plan_generator import Options, draw_plan
 
     if swarm and scenario != "swarm":
         raise UsageError("--swarm with another --scenario", remedy="give one of them")
@@ -126,7 +126,7 @@ def sim(  # noqa: PLR0913  # each is an option
 
 
 def _span_ms(text: str) -> int:
-    from presence_actors.sim.swarm import SPAN_MS_MIN
+    from presence_actors.sim.plan_generator import SPAN_MS_MIN
 
     span_ms = parse_duration("--for", text)
     if span_ms < SPAN_MS_MIN:
@@ -330,8 +330,8 @@ def replay_command(seed: int, options: Options) -> str:
 
 
 def _print_trace(seed: int, options: Options) -> None:
+    from presence_actors.sim.plan_generator import draw_plan
     from presence_actors.sim.run import Run
-    from presence_actors.sim.swarm import draw_plan
 
     run = Run(draw_plan(seed, options))
     run.execute()
@@ -341,9 +341,9 @@ def _print_trace(seed: int, options: Options) -> None:
 
 
 def _print_failure(verdict: Verdict, options: Options, *, shrinks: bool) -> None:
+    from presence_actors.sim.plan_generator import draw_plan
     from presence_actors.sim.run import Run
     from presence_actors.sim.shrink import shrink
-    from presence_actors.sim.swarm import draw_plan
 
     if shrinks:
         options = shrink(verdict, options)

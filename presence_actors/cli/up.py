@@ -276,8 +276,12 @@ def _warn_if_retired(ours: "Cluster") -> None:
 
     The zones joined with this one are recognised by their shared link secret.
     """
-    from presence_actors.actors.state_folder import StateFolder, command_for, states_folder
-    from presence_actors.actors.zone_join import zones_of
+    from presence_actors.actors.state_folder import (
+        StateFolder,
+        command_for,
+        states_folder,
+        zones_of,
+    )
 
     zone = ours.config.zone
     secret = StateFolder(state_dir_of(zone)).read_link_secret()
@@ -299,7 +303,7 @@ def _warn_if_retired(ours: "Cluster") -> None:
 
 
 def _link_secret(path: Path) -> bytes:
-    from presence_actors.actors.zone_join import parse_secret
+    from presence_actors.actors.zone_secret import parse_secret
 
     return parse_secret(read_secret(path, "secret-file"), str(path))
 

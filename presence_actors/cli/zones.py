@@ -50,8 +50,7 @@ def cut(
 
 def heal() -> None:
     """Remove all faults from the zones on this machine that allow them (up --faults)."""
-    from presence_actors.actors.state_folder import states_folder
-    from presence_actors.actors.zone_join import zones_of
+    from presence_actors.actors.state_folder import states_folder, zones_of
 
     healed: list[str] = []
     failures: list[str] = []

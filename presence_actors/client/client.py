@@ -35,7 +35,6 @@ from presence_actors.client.room import Room, Watch
 from presence_actors.client.stream import EventStream
 from presence_actors.client.validation import checked, topic_of, user_of
 from presence_actors.config import Knobs
-from presence_actors.core.chance import Rng
 from presence_actors.core.effects import (
     CloseConnection,
     OpenConnection,
@@ -46,6 +45,7 @@ from presence_actors.core.effects import (
 )
 from presence_actors.core.events import AppAsked, DeadlineReached, SessionEvent
 from presence_actors.core.ids import RequestId
+from presence_actors.core.randomness import Rng
 from presence_actors.core.session import Phase, SessionMachine
 from presence_actors.core.session.requests import in_parts
 from presence_actors.core.views import SessionView

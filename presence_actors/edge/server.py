@@ -31,8 +31,10 @@ from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.authorization import Authorizer
 from presence_actors.edge.http.commands import CommandsApi
 from presence_actors.edge.http.cors import CorsPolicy
+from presence_actors.edge.http.monitoring import MonitoringApi
 from presence_actors.edge.http.pages import page_routes
-from presence_actors.edge.http.rest import RestApi, failure
+from presence_actors.edge.http.responses import failure
+from presence_actors.edge.http.rest import RestApi
 from presence_actors.edge.phoenix.endpoint import PhoenixDialect, PhoenixEndpoint
 from presence_actors.edge.phoenix.longpoll import LongPoll
 from presence_actors.edge.phoenix.supabase import SupabaseApi, SupabaseDialect
@@ -138,9 +140,8 @@ class EdgeServer:
         self._supabase_api = SupabaseApi(driver, origins)
         self._longpoll = LongPoll(driver, self._phoenix, origins)
         authorizer = Authorizer(driver.verifier, reads_need_scope=reads_need_scope)
-        self._rest = RestApi(
-            driver, authorizer, origins, gateway_name=gateway_name, beat_ms=beat_ms
-        )
+        self._rest = RestApi(driver, authorizer, origins, beat_ms=beat_ms)
+        self._monitoring = MonitoringApi(driver, authorizer, origins, gateway_name=gateway_name)
         self._commands = CommandsApi(driver, authorizer, beat_ms=beat_ms)
         self._upgrade_checks: dict[str, UpgradeCheck] = {
             "/ws": self._check_native,
@@ -181,7 +182,9 @@ class EdgeServer:
                 *page_routes(),
             ]
         )
-        application.add_routes([*self._rest.routes(), *self._commands.routes()])
+        application.add_routes(
+            [*self._monitoring.routes(), *self._rest.routes(), *self._commands.routes()]
+        )
         application.on_response_prepare.extend([_hide_server, self._cors.add_headers])
         self._runner = web.AppRunner(
             application,

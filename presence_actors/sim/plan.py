@@ -1,8 +1,8 @@
 """Describes a run as data: the cluster's shape, its users, and the schedule of faults.
 
-`swarm` draws a plan from a seed before the run starts. The plan and the world's seed determine the
-whole run. Each persona has its own random generator, so removing personas or faults leaves the rest
-of the run nearly unchanged. Shrinking depends on that.
+`plan_generator` draws a plan from a seed before the run starts. The plan and the world's seed
+determine the whole run. Each persona has its own random generator, so removing personas or faults
+leaves the rest of the run nearly unchanged. Shrinking depends on that.
 """
 
 from __future__ import annotations

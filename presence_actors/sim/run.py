@@ -24,8 +24,8 @@ from presence_actors.sim.history import History
 from presence_actors.sim.nemesis import Nemesis
 from presence_actors.sim.network import Cut
 from presence_actors.sim.plan import FaultKind, Plan, matrix_rows
+from presence_actors.sim.plan_generator import Options, draw_plan
 from presence_actors.sim.scene import STEP_MS, Scene
-from presence_actors.sim.swarm import Options, draw_plan
 from presence_actors.sim.traffic_meter import TrafficMeter
 from presence_actors.sim.workload import Workload
 from presence_actors.sim.world import World

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from presence_actors.errors import UsageError
+from presence_actors.sim.plan_generator import Options, draw_plan
 from presence_actors.sim.run import Verdict, run_seed
-from presence_actors.sim.swarm import Options, draw_plan
 
 __all__ = ["shrink"]
 

@@ -5,7 +5,7 @@
 `phoenix`       the protocol of stock Phoenix clients; keeps state per connection
 `supabase`      Supabase Realtime's variant of it; both build on `phoenix_*`
 `event_stream`  server-sent events
-`requests`      bodies of HTTP requests
+`http_bodies`   bodies of HTTP requests
 `peer`          the protocol between the cluster's own processes
 `identifiers`   validation of topic, user and session ids
 `refusals`      the error for an invalid client frame

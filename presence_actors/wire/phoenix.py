@@ -35,13 +35,13 @@ from presence_actors.core.vocabulary import (
     Unset,
     Unsub,
 )
+from presence_actors.wire.dialog_output import Introduction, Turn
 from presence_actors.wire.identifiers import ROOM, room_topic
 from presence_actors.wire.phoenix_channels import Channel, Channels, is_stale, join_ref_of
 from presence_actors.wire.phoenix_claims import Claims, checked_meta, fields_of
 from presence_actors.wire.phoenix_frames import JOIN, Frame, Version, decode_frame
 from presence_actors.wire.phoenix_presence import Rooms
 from presence_actors.wire.refusals import FrameRefused
-from presence_actors.wire.turns import Introduction, Turn
 
 __all__ = ["PhoenixDialog"]
 

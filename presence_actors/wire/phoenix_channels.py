@@ -25,6 +25,7 @@ from presence_actors.core.vocabulary import (
     Unset,
     Unsub,
 )
+from presence_actors.wire.dialog_output import Turn
 from presence_actors.wire.phoenix_frames import (
     JOIN,
     Frame,
@@ -36,7 +37,6 @@ from presence_actors.wire.phoenix_frames import (
     reply_frame,
 )
 from presence_actors.wire.phoenix_presence import STATE, Rooms
-from presence_actors.wire.turns import Turn
 
 __all__ = ["CHANNELS_MAX", "Channel", "Channels", "is_stale", "join_ref_of"]
 

@@ -38,6 +38,7 @@ from presence_actors.core.vocabulary import (
     Sub,
     Unset,
 )
+from presence_actors.wire.dialog_output import Introduction, Turn
 from presence_actors.wire.phoenix_channels import Channel, Channels, is_stale, join_ref_of
 from presence_actors.wire.phoenix_claims import Claims, checked_meta, fields_of
 from presence_actors.wire.phoenix_frames import (
@@ -59,7 +60,6 @@ from presence_actors.wire.supabase_broadcasts import (
     channel_room,
     checked_broadcast,
 )
-from presence_actors.wire.turns import Introduction, Turn
 
 __all__ = ["SupabaseDialog", "Verify", "is_key", "room_of"]
 

@@ -8,7 +8,7 @@ __all__ = ["MUTANTS", "Mutant"]
 
 _MAP: Final = "crdt/lww_map.py"
 _ATTACHED: Final = "presence_actors/core/replica/attached_gateways.py"
-_TRANSFER: Final = "presence_actors/core/replica/transfer.py"
+_TRANSFER: Final = "presence_actors/core/replica/repair.py"
 _REPLICA: Final = "presence_actors/core/replica/machine.py"
 _LAWS: Final = "tests/unit/crdt/test_counterexamples.py"
 _SCENARIOS: Final = "tests/simulation/test_scenarios.py"
@@ -179,7 +179,7 @@ MUTANTS: Final = (
         _TRANSFER,
         "limit=GOSSIP_ROWS_MAX, known=self._keys_upto",
         "limit=GOSSIP_ROWS_MAX",
-        "tests/unit/core/replica/test_transfer.py",
+        "tests/unit/core/replica/test_repair.py",
     ),
     Mutant(
         "accept a key that does not match its hash",

@@ -17,9 +17,9 @@ from presence_actors.core.messages import (
     GossipDelta,
     GossipPromise,
 )
-from presence_actors.core.replica import gossip as module
+from presence_actors.core.replica import gossip_rounds as module
 from presence_actors.core.replica.gateway_liveness import GatewayReports
-from presence_actors.core.replica.gossip import Gossip
+from presence_actors.core.replica.gossip_rounds import Gossip
 from tests.unit.core.builders import (
     G0,
     NOTHING,

@@ -9,9 +9,9 @@ import msgspec
 from presence_actors.sim.checks.event_checks import EventCheckState, apply_events, read_events
 from presence_actors.sim.history import Device
 from presence_actors.sim.plan import AppServer
+from presence_actors.sim.plan_generator import Options, draw_plan
 from presence_actors.sim.run import Run
 from presence_actors.sim.scene import Scene
-from presence_actors.sim.swarm import Options, draw_plan
 from presence_actors.sim.traffic_meter import TrafficMeter
 
 __all__ = ["CALM", "healthy_run", "pass_time", "reported", "room_member", "run_checker"]

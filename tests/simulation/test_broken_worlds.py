@@ -23,7 +23,7 @@ from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import PRESENCE, Reach
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.replica.attached_gateways import AttachedGateways
-from presence_actors.core.replica.gossip import Gossip
+from presence_actors.core.replica.gossip_rounds import Gossip
 from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.session import presence_state
 from presence_actors.core.shared import user_status
@@ -33,8 +33,8 @@ from presence_actors.sim.checks import end_checks, event_checks
 from presence_actors.sim.checks.checkers import Violation
 from presence_actors.sim.history import CallOutcome, Device, Gone
 from presence_actors.sim.plan import is_worker
+from presence_actors.sim.plan_generator import draw_plan
 from presence_actors.sim.run import Outcome, Run
-from presence_actors.sim.swarm import draw_plan
 from tests.simulation.healthy_run import (
     CALM,
     healthy_run,

@@ -21,9 +21,9 @@ from presence_actors.sim.checks.event_checks import EventCheckState
 from presence_actors.sim.checks.replica_checks import ReplicaCheckState
 from presence_actors.sim.history import Device
 from presence_actors.sim.plan import is_gateway, is_worker
+from presence_actors.sim.plan_generator import Options, draw_plan
 from presence_actors.sim.run import Run
 from presence_actors.sim.scene import Scene
-from presence_actors.sim.swarm import Options, draw_plan
 from presence_actors.sim.traffic_meter import TrafficMeter
 
 pytestmark = pytest.mark.simulation

@@ -19,8 +19,8 @@ from presence_actors.sim.checks.command_checks import CommandCheckState
 from presence_actors.sim.checks.event_checks import PRESENT_STATUSES
 from presence_actors.sim.history import CallOutcome, Device, Gone
 from presence_actors.sim.plan import AppServer
+from presence_actors.sim.plan_generator import Options
 from presence_actors.sim.run import Run, run_seed
-from presence_actors.sim.swarm import Options
 from presence_actors.sim.workload import ROOMS
 from tests.simulation.healthy_run import healthy_run, pass_time, reported, room_member
 

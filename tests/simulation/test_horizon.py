@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.replica import transfer
+from presence_actors.core.replica import repair
 from presence_actors.core.vocabulary import Bye, Intent, Set
 from presence_actors.sim.traffic_meter import TrafficMeter
 from presence_actors.sim.world import World
@@ -73,7 +73,7 @@ def test_a_partitioned_replica_recovers_without_stale_or_missing_rows(
     w1 g1  bob  X---------------- times x horizon ---------X  erik came, frida left
     ```
     """
-    monkeypatch.setattr(transfer, "GOSSIP_ROWS_MAX", parts_of)
+    monkeypatch.setattr(repair, "GOSSIP_ROWS_MAX", parts_of)
     world = small_world(knobs=HORIZON_KNOBS)
     place(world, {0: 0, 1: 1})
     for name in ("alice", "carol"):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 
 from presence_actors.core.messages import PRESENCE
-from presence_actors.core.replica import transfer
+from presence_actors.core.replica import repair
 from presence_actors.core.vocabulary import Bye, Set
 from presence_actors.sim.client import Client
 from presence_actors.sim.world import World
@@ -36,7 +36,7 @@ GUESTS = [f"guest{number}" for number in range(6)]
 @pytest.fixture(autouse=True)
 def _small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Split a transfer of even a few rows into parts."""
-    monkeypatch.setattr(transfer, "GOSSIP_ROWS_MAX", 2)
+    monkeypatch.setattr(repair, "GOSSIP_ROWS_MAX", 2)
 
 
 def users(world: World, worker: int) -> list[str]:

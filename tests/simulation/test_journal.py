@@ -9,8 +9,8 @@ import pytest
 from presence_actors.cli.journal import Journal
 from presence_actors.errors import UsageError
 from presence_actors.sim.checks.checkers import Violation
+from presence_actors.sim.plan_generator import Options
 from presence_actors.sim.run import Outcome, Verdict, run_seed
-from presence_actors.sim.swarm import Options
 
 pytestmark = pytest.mark.simulation
 

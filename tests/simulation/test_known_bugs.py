@@ -26,7 +26,7 @@ from presence_actors.core.messages import (
     PeerMessage,
     Segment,
 )
-from presence_actors.core.replica import transfer
+from presence_actors.core.replica import repair
 from presence_actors.core.vocabulary import (
     Bye,
     Intent,
@@ -80,7 +80,7 @@ def test_two_replicas_exchange_all_rows_at_first_contact(
     w1  --right users--                  --parts--> left + right
     ```
     """
-    monkeypatch.setattr(transfer, "GOSSIP_ROWS_MAX", PART)
+    monkeypatch.setattr(repair, "GOSSIP_ROWS_MAX", PART)
     config = ClusterConfig(workers=2, gateways=2, shards=1, replicas=2, knobs=KNOBS)
     world = World(config, seed=1)
     world.cut([W[0], G[0]], [W[1], G[1]])

@@ -6,8 +6,8 @@ import pytest
 
 from crdt import entries
 from presence_actors.core.replica import store
+from presence_actors.sim.plan_generator import Options
 from presence_actors.sim.run import run_seed
-from presence_actors.sim.swarm import Options
 
 pytestmark = pytest.mark.simulation
 

@@ -7,8 +7,8 @@ import pytest
 from presence_actors.core.gateway import upstream
 from presence_actors.core.replica import attached_gateways
 from presence_actors.core.vocabulary import Unset
+from presence_actors.sim.plan_generator import Options
 from presence_actors.sim.run import run_seed
-from presence_actors.sim.swarm import Options
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import (
     ROOM,

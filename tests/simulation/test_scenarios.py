@@ -9,7 +9,7 @@ import pytest
 
 from crdt import epoch_resume
 from presence_actors.core.messages import PRESENCE
-from presence_actors.core.replica import transfer
+from presence_actors.core.replica import repair
 from presence_actors.core.vocabulary import Bye, Quality, Set, UserStatus
 from presence_actors.sim.network import Faults
 from tests.simulation.short_knobs import ALL_OVER_MS, KNOBS
@@ -46,7 +46,7 @@ def test_a_delta_in_parts_claims_nothing_before_its_last_part(
     w1  equal vectors always mean equal rows ----------------> equal
     ```
     """
-    monkeypatch.setattr(transfer, "GOSSIP_ROWS_MAX", 3)
+    monkeypatch.setattr(repair, "GOSSIP_ROWS_MAX", 3)
     world = small_world(seed=3)
     place(world, {0: 0, 1: 1})
     world.cut([W[0], G[0]], [W[1], G[1]])

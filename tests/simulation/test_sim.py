@@ -26,10 +26,10 @@ from presence_actors.sim.checks import (
 )
 from presence_actors.sim.history import Gone
 from presence_actors.sim.plan import MATRIX, Behaviour, Fault, FaultKind, matrix_rows
+from presence_actors.sim.plan_generator import SCENARIOS, SPAN_MS_MIN, Options, draw_plan
 from presence_actors.sim.population import has_app_server
 from presence_actors.sim.run import Outcome, Run, run_seed
 from presence_actors.sim.shrink import shrink
-from presence_actors.sim.swarm import SCENARIOS, SPAN_MS_MIN, Options, draw_plan
 
 if TYPE_CHECKING:
     from presence_actors.core.gateway.sessions import Session

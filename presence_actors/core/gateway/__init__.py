@@ -5,10 +5,11 @@ Start with `machine`, which dispatches each event to these parts:
 * Connections: `admission`, `connections`, `connection_state`, `heartbeats`, `drain`.
 * Requests from clients: `client_requests`, `subscription_requests`, `broadcasts`.
 * Requests over HTTP: `queries`, `commands`.
-* Sessions: `session_registry`, `session_table`, `session_states`, `sessions`, `derived_sessions`.
+* Sessions: `sessions` (the data of one), `session_states` (its states), `session_table` (storage
+  and deadlines), `session_registry` (operations), `derived_sessions` (ids for guests).
 * Intents: `intents`, `intent_expiry`, `invisible_users`, `cluster_clock`.
 * Publishing: `subscriptions`, `topic_view`, `topic_subscribers`, `publish_schedule`,
-  `subscriber_frames`, `snapshots`, `slow_consumers`.
+  `subscriber_frames`, `snapshots`, `slow_reader_policy`.
 * Resuming from a cursor: `resumed_subscribers`, `resumed_topics`, `stream_cursors`.
 * Replicas: `upstreams`, `upstream`, `shard_progress`, `pending_acks`, `restart_grace`.
 * The time and the effects of the current event: `event_context`.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from presence_actors.config import Knobs
-from presence_actors.core.chance import Rng
 from presence_actors.core.effects import Deliver
 from presence_actors.core.events import (
     ClientConnected,
@@ -23,6 +22,7 @@ from presence_actors.core.limits import (
     RECONNECTS_PER_SECOND,
     RESUME_MAX,
 )
+from presence_actors.core.randomness import Rng
 from presence_actors.core.values import EntryStatus
 from presence_actors.core.vocabulary import (
     CloseCode,

@@ -21,7 +21,7 @@ from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver, GatewayEffect, PassOn
 from presence_actors.core.events import BroadcastPosted
 from presence_actors.core.gateway.connection_state import Connection
-from presence_actors.core.gateway.slow_consumers import SlowConsumers
+from presence_actors.core.gateway.slow_reader_policy import SlowReaderPolicy
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, ShardId, Topic
@@ -57,7 +57,7 @@ class Broadcaster:
     Args:
         upstreams: Carries broadcasts to other gateways.
         subscriptions: Stores the listeners, and watches their rooms at the replicas.
-        slow_consumers: Identifies paused clients, which receive no broadcasts.
+        slow_readers: Identifies paused clients, which receive no broadcasts.
         knobs: The batching delay, and how long a `listen` waits for its room.
     """
 
@@ -65,12 +65,12 @@ class Broadcaster:
         self,
         upstreams: Upstreams,
         subscriptions: Subscriptions,
-        slow_consumers: SlowConsumers,
+        slow_readers: SlowReaderPolicy,
         knobs: Knobs,
     ) -> None:
         self._upstreams = upstreams
         self._subscriptions = subscriptions
-        self._slow_consumers = slow_consumers
+        self._slow_readers = slow_readers
         self._knobs = knobs
         self._quotas: dict[ConnectionId, _Quota] = {}
         self._outbound_quota = TokenBucket(RELAYED_BYTES_PER_SECOND_MAX)
@@ -208,7 +208,7 @@ class Broadcaster:
             recipients = [
                 listener
                 for listener in (() if view is None else view.subscribers.listeners)
-                if listener != exclude and not self._slow_consumers.is_paused(listener)
+                if listener != exclude and not self._slow_readers.is_paused(listener)
             ]
             if recipients:
                 effects.append(PassOn(recipients, broadcast))

@@ -10,7 +10,7 @@ from presence_actors.core.gateway.heartbeats import Heartbeats
 from presence_actors.core.gateway.pending_acks import PendingAcks
 from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.sessions import Session
-from presence_actors.core.gateway.slow_consumers import SlowConsumers
+from presence_actors.core.gateway.slow_reader_policy import SlowReaderPolicy
 from presence_actors.core.gateway.stream_cursors import StreamCursors
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.ids import ConnectionId, Topic
@@ -41,7 +41,7 @@ class Connections:
         subscriptions: Subscriptions,
         broadcaster: Broadcaster,
         pending_acks: PendingAcks,
-        slow_consumers: SlowConsumers,
+        slow_readers: SlowReaderPolicy,
         stream_cursors: StreamCursors,
     ) -> None:
         self._context = context
@@ -50,7 +50,7 @@ class Connections:
         self._subscriptions = subscriptions
         self._broadcaster = broadcaster
         self._pending_acks = pending_acks
-        self._slow_consumers = slow_consumers
+        self._slow_readers = slow_readers
         self._stream_cursors = stream_cursors
         self.by_id: dict[ConnectionId, Connection] = {}
         #: When the token of each connection expires, if it does.
@@ -84,7 +84,7 @@ class Connections:
         self._heartbeats.leases.release(connection_id)
         self.tokens.release(connection_id)
         self._pending_acks.forget(connection_id)
-        self._slow_consumers.forget(connection_id)
+        self._slow_readers.forget(connection_id)
         self._stream_cursors.forget(connection_id)
         if connection is None:
             return

@@ -1,8 +1,11 @@
-"""Takes in the heartbeats of clients, and finds connections that have gone silent.
+"""Takes in the heartbeats of connected clients.
 
 A heartbeat renews one lease and goes no further: replicas never see it. Any other frame renews the
-lease, too. A heartbeat must only move a deadline further away, because `GatewayMachine.handle` does
-not look for new deadlines after one.
+lease, too. The driver delivers heartbeats that need no `pong` in batches, and the others singly.
+`Connections.close_expired` closes silent connections. Heartbeats over HTTP go to `commands`.
+
+How leases are stored and batched is free to change. A heartbeat must only move a deadline further
+away, because `GatewayMachine.handle` does not look for new deadlines after one.
 """
 
 from __future__ import annotations

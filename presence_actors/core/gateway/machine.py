@@ -19,7 +19,6 @@ Rules:
 from __future__ import annotations
 
 from presence_actors.config import Knobs
-from presence_actors.core.chance import Rng
 from presence_actors.core.effects import GatewayEffect, Send
 from presence_actors.core.events import (
     ActRequested,
@@ -52,7 +51,7 @@ from presence_actors.core.gateway.heartbeats import Heartbeats
 from presence_actors.core.gateway.pending_acks import PendingAcks
 from presence_actors.core.gateway.queries import Queries
 from presence_actors.core.gateway.session_registry import SessionRegistry
-from presence_actors.core.gateway.slow_consumers import SlowConsumers
+from presence_actors.core.gateway.slow_reader_policy import SlowReaderPolicy
 from presence_actors.core.gateway.stream_cursors import StreamCursors, cursor_of, mark_for
 from presence_actors.core.gateway.subscription_requests import SubscriptionRequests
 from presence_actors.core.gateway.subscriptions import Subscriptions
@@ -71,6 +70,7 @@ from presence_actors.core.messages import (
     PeerMessage,
     Segment,
 )
+from presence_actors.core.randomness import Rng
 from presence_actors.core.shared.stall_guard import StallGuard
 from presence_actors.core.views import GatewayView
 from presence_actors.core.vocabulary import (
@@ -119,9 +119,9 @@ class GatewayMachine:
             pending_acks=self._pending_acks,
             knobs=knobs,
         )
-        self._slow_consumers = SlowConsumers()
+        self._slow_readers = SlowReaderPolicy()
         self._stream_cursors = StreamCursors()
-        self._broadcaster = Broadcaster(upstreams, subscriptions, self._slow_consumers, knobs)
+        self._broadcaster = Broadcaster(upstreams, subscriptions, self._slow_readers, knobs)
         self._heartbeats = Heartbeats(context, lease_ms=knobs.client_lease_ms)
         self._build_client_side(rng)
 
@@ -133,7 +133,7 @@ class GatewayMachine:
             subscriptions=self._subscriptions,
             broadcaster=self._broadcaster,
             pending_acks=self._pending_acks,
-            slow_consumers=self._slow_consumers,
+            slow_readers=self._slow_readers,
             stream_cursors=self._stream_cursors,
         )
         self._admission = Admission(
@@ -150,7 +150,7 @@ class GatewayMachine:
             self._context,
             connections=self._connections,
             subscriptions=self._subscriptions,
-            slow_consumers=self._slow_consumers,
+            slow_readers=self._slow_readers,
             upstreams=self._upstreams,
         )
         self._requests = ClientRequests(
@@ -263,7 +263,7 @@ class GatewayMachine:
             self._queries,
             self._commands,
             self._admission.drain,
-            self._slow_consumers,
+            self._slow_readers,
             self._broadcaster,
         )
         for part in parts:
@@ -307,7 +307,7 @@ class GatewayMachine:
             frames_out=self._subscriptions.frames,
             deliveries_out=self._subscriptions.deliveries,
             draining=self._admission.drain.reason,
-            lags=dict(sorted(self._slow_consumers.taken.items())),
+            lags=dict(sorted(self._slow_readers.taken.items())),
             broadcasts=dict(sorted(self._broadcaster.counts.items())),
         )
 

@@ -8,7 +8,6 @@ from typing import Final, Never, TypeVar
 
 from crdt import Origin, Row, Stamp, epoch_resume
 from presence_actors.config import Knobs
-from presence_actors.core.chance import Rng
 from presence_actors.core.epochs import entry_epoch, refuting_epoch
 from presence_actors.core.gateway.session_states import Announcement, State
 from presence_actors.core.ids import (
@@ -24,6 +23,7 @@ from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import (
     ROOMS_PER_SESSION_MAX,
 )
+from presence_actors.core.randomness import Rng
 from presence_actors.core.values import (
     Device,
     EndValue,

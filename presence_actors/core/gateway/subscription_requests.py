@@ -1,4 +1,4 @@
-"""Handles `sub` and `unsub`, and resubscribes a slow consumer at each of its steps."""
+"""Handles `sub` and `unsub`, and resubscribes a slow reader at each of its steps."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from crdt import VersionVector
 from presence_actors.core.gateway.connection_state import Connection, Subscription
 from presence_actors.core.gateway.connections import Connections
 from presence_actors.core.gateway.event_context import EventContext
-from presence_actors.core.gateway.slow_consumers import LagStep, SlowConsumers
+from presence_actors.core.gateway.slow_reader_policy import LagStep, SlowReaderPolicy
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ConnectionId, Topic
@@ -26,7 +26,7 @@ __all__ = ["SubscriptionRequests"]
 
 
 class SubscriptionRequests:
-    """Subscribes each connection to what it asked for, as far as `SlowConsumers` allows."""
+    """Subscribes each connection to what it asked for, as far as `SlowReaderPolicy` allows."""
 
     def __init__(
         self,
@@ -34,13 +34,13 @@ class SubscriptionRequests:
         *,
         connections: Connections,
         subscriptions: Subscriptions,
-        slow_consumers: SlowConsumers,
+        slow_readers: SlowReaderPolicy,
         upstreams: Upstreams,
     ) -> None:
         self._context = context
         self._connections = connections
         self._subscriptions = subscriptions
-        self._slow_consumers = slow_consumers
+        self._slow_readers = slow_readers
         self._upstreams = upstreams
 
     def on_sub(self, connection_id: ConnectionId, connection: Connection, message: Sub) -> None:
@@ -64,7 +64,7 @@ class SubscriptionRequests:
                 message.cursor is None and topic not in connection.topics and not may_have_state
             )
             connection.topics[topic] = subscription
-            if self._slow_consumers.is_paused(connection_id):
+            if self._slow_readers.is_paused(connection_id):
                 self._subscriptions.pause(topic, connection_id, self._context.now)
                 continue
             cursor = cursors.get(self._upstreams.of(topic).shard)
@@ -82,7 +82,7 @@ class SubscriptionRequests:
         connection = self._connections.by_id.get(connection_id)
         if connection is None:
             return
-        if not self._slow_consumers.note_lag(connection_id, self._context.now.instant):
+        if not self._slow_readers.note_lag(connection_id, self._context.now.instant):
             self._connections.close(
                 connection_id, CloseCode.TOO_SLOW, "too slow to read even counts"
             )
@@ -95,20 +95,20 @@ class SubscriptionRequests:
         connection = self._connections.by_id.get(connection_id)
         if connection is None:
             return
-        found = self._slow_consumers.note_caught_up(
+        found = self._slow_readers.note_caught_up(
             connection_id, self._context.now.instant, supports_counts=connection.supports_counts
         )
         if found is not None:
             self._take_step(connection_id, *found)
 
     def run_due(self) -> None:
-        """Close, restore or refresh the slow consumers that are due."""
+        """Close, restore or refresh the slow readers that are due."""
         now = self._context.now
-        for connection_id in self._slow_consumers.take_lost(now.instant):
+        for connection_id in self._slow_readers.take_lost(now.instant):
             self._connections.close(connection_id, CloseCode.TOO_SLOW, "too slow to read")
-        for connection_id in self._slow_consumers.take_recovered(now.instant):
+        for connection_id in self._slow_readers.take_recovered(now.instant):
             self._take_step(connection_id, LagStep.WHOLE, 0)
-        for connection_id in self._slow_consumers.take_due_snapshots(now.instant):
+        for connection_id in self._slow_readers.take_due_snapshots(now.instant):
             for topic in self._connections.by_id[connection_id].topics:
                 self._subscriptions.refresh_paused(topic, connection_id, now)
 
@@ -127,15 +127,15 @@ class SubscriptionRequests:
         *,
         is_new: bool = False,
     ) -> None:
-        """Subscribe as requested, or with only counts or snapshots for a slow consumer."""
-        counts = subscription.counts or self._slow_consumers.is_counting(connection_id)
+        """Subscribe as requested, or with only counts or snapshots for a slow reader."""
+        counts = subscription.counts or self._slow_readers.is_counting(connection_id)
         self._subscriptions.subscribe(
             topic,
             connection_id,
             cursor,
             self._context.now,
             counts=counts,
-            once=self._slow_consumers.is_sparse(connection_id),
+            once=self._slow_readers.is_sparse(connection_id),
             keys=None if counts else subscription.keys,
             is_new=is_new,
         )

@@ -3,12 +3,12 @@
 Start with `machine`, which connects the other parts. `worker` runs the replicas of one process.
 
 * State: `store` has the two maps and the clock. `unsure_rows` and `user_records` prepare writes.
-* Peers: `gossip` decides when to send, and to which peers. `zones` tracks the other zones.
+* Peers: `gossip_rounds` decides when to send, and to which peers. `zones` tracks the other zones.
 * Gateways: `merge_result` selects the changed rows that they need; `attached_gateways` sends them.
 * Failures: `gateway_liveness` finds silent gateways, and `orphans` the entries left behind.
 * Webhooks: `notifications`.
 
-Two replicas repair a difference in `transfer`: `Transfer.next_delta` selects the rows that the
+Two replicas repair a difference in `repair`: `Transfer.next_delta` selects the rows that the
 peer's version vector does not cover, and the peer applies them in `ShardStore.merge`. After a
 partition longer than the horizon, all rows of an origin are replaced instead (`origin_resync`).
 

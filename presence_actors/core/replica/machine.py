@@ -63,12 +63,12 @@ from presence_actors.core.messages import (
 )
 from presence_actors.core.replica.attached_gateways import AttachedGateway, AttachedGateways
 from presence_actors.core.replica.gateway_liveness import GatewayReports
-from presence_actors.core.replica.gossip import Gossip, Peer
+from presence_actors.core.replica.gossip_rounds import Gossip, Peer
 from presence_actors.core.replica.merge_result import MergedBatch, all_rows, merge_result_of
 from presence_actors.core.replica.notifications import Notifications
 from presence_actors.core.replica.orphans import Orphans
+from presence_actors.core.replica.repair import Transfer
 from presence_actors.core.replica.store import ShardStore
-from presence_actors.core.replica.transfer import Transfer
 from presence_actors.core.replica.unsure_rows import resolve_unsure
 from presence_actors.core.replica.user_records import intent_records, records_of_last_seen
 from presence_actors.core.shared.end_requests import end_request_of

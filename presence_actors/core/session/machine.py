@@ -26,7 +26,6 @@ from __future__ import annotations
 from typing import Final
 
 from presence_actors.config import Knobs
-from presence_actors.core.chance import Rng
 from presence_actors.core.effects import (
     CloseConnection,
     InterruptionHappened,
@@ -49,6 +48,7 @@ from presence_actors.core.events import (
 )
 from presence_actors.core.ids import SessionId
 from presence_actors.core.instants import Instant, Now
+from presence_actors.core.randomness import Rng
 from presence_actors.core.session.handshake import Handshake
 from presence_actors.core.session.heartbeat import Heartbeat
 from presence_actors.core.session.presence_state import PresenceState

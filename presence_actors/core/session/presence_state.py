@@ -31,6 +31,7 @@ from presence_actors.core.effects import (
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
+from presence_actors.core.refs import checksum_of
 from presence_actors.core.vocabulary import (
     Count,
     Diff,
@@ -316,13 +317,10 @@ class PresenceState:
         room = self._rooms.get(diff.topic)
         if room is None or diff.check is None or not room.is_synced:
             return False
-        checksum = 0
         try:
-            for ref in room.entries:
-                checksum ^= int(ref, 16)
+            return checksum_of(room.entries) != diff.check
         except ValueError:
             return True
-        return f"{checksum:x}" != diff.check
 
     def take_status(self, frame: StatusFrame) -> list[Presence]:
         """Store a status, and return an event if it differs visibly from the last one."""

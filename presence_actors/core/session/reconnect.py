@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from presence_actors.config import Knobs
-from presence_actors.core.chance import Rng
+from presence_actors.core.randomness import Rng
 from presence_actors.core.vocabulary import Err, Goaway
 
 __all__ = ["ReconnectPolicy"]

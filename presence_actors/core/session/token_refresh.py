@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from presence_actors.core.chance import Rng
 from presence_actors.core.instants import Instant
+from presence_actors.core.randomness import Rng
 
 __all__ = ["TokenRefresh"]
 

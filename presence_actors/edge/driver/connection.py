@@ -6,7 +6,7 @@ from typing import Final, Protocol
 
 from presence_actors.core.messages import Said
 from presence_actors.core.vocabulary import ClientMessage, ServerMessage
-from presence_actors.wire.turns import Turn
+from presence_actors.wire.dialog_output import Turn
 
 __all__ = ["Adapter", "Conn", "Dialog", "FlushOnlyConn"]
 

@@ -66,15 +66,15 @@ from presence_actors.edge.driver.heartbeat_batch import HeartbeatBatch
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.driver.machine_interface import GatewayLike, GatewayState
 from presence_actors.edge.driver.pending_requests import PendingRequests, QueryOptions
-from presence_actors.edge.driver.slow_readers import SlowReaders
+from presence_actors.edge.driver.slow_reader_detection import SlowReaderDetector
 from presence_actors.edge.driver.unauthenticated import UnauthenticatedClients
 from presence_actors.edge.driver.write_queue import WriteQueue
 from presence_actors.runtime.clock import Clock
 from presence_actors.runtime.host import MachineHost
+from presence_actors.wire.dialog_output import Introduction, Turn
 from presence_actors.wire.event_stream import mark_event
 from presence_actors.wire.native import closing_code
 from presence_actors.wire.refusals import FrameRefused
-from presence_actors.wire.turns import Introduction, Turn
 
 __all__ = ["GatewayDriver"]
 
@@ -132,7 +132,7 @@ class GatewayDriver:
         )
         self._requests = PendingRequests()
         self._ids = itertools.count(1)
-        self._slow_readers = SlowReaders(self.host.post)
+        self._slow_readers = SlowReaderDetector(self.host.post)
         #: Whether new connections are refused. Set by `drain`, cleared by `end_drain`.
         self._drained = False
         #: Counters for /v1/stats and metrics.

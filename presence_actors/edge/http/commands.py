@@ -27,9 +27,7 @@ from presence_actors.edge.http.rate_limit import RateLimiter
 from presence_actors.edge.http.responses import answer, failure
 from presence_actors.errors import GatewayBusy
 from presence_actors.runtime.clock import Clock, SystemClock
-from presence_actors.wire.identifiers import identifier
-from presence_actors.wire.refusals import FrameRefused
-from presence_actors.wire.requests import (
+from presence_actors.wire.http_bodies import (
     HeartbeatBody,
     IntentBody,
     PresenceBody,
@@ -41,6 +39,8 @@ from presence_actors.wire.requests import (
     ref_of,
     session_named,
 )
+from presence_actors.wire.identifiers import identifier
+from presence_actors.wire.refusals import FrameRefused
 
 __all__ = ["Carried", "Chosen", "CommandsApi", "Ended", "Kicked"]
 

@@ -17,7 +17,7 @@ from presence_actors.core.limits import QUERY_ENTRIES_MAX
 from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import StatusFrame
 from presence_actors.edge.http.commands import Carried, Chosen, Ended, Kicked
-from presence_actors.wire.requests import HeartbeatBody, IntentBody, PresenceBody
+from presence_actors.wire.http_bodies import HeartbeatBody, IntentBody, PresenceBody
 
 __all__ = ["Operation", "document", "operations"]
 

@@ -16,10 +16,10 @@ from presence_actors.core.ids import UserId
 from presence_actors.core.limits import QUERY_ENTRIES_MAX, QUERY_TOPICS_MAX
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.driver.pending_requests import QueryOptions
+from presence_actors.wire.http_bodies import duration_ms_of, is_ref
 from presence_actors.wire.identifiers import identifier
 from presence_actors.wire.native_messages import CURSOR_CHARACTERS_MAX
 from presence_actors.wire.refusals import FrameRefused
-from presence_actors.wire.requests import duration_ms_of, is_ref
 
 __all__ = [
     "body_in_time",

@@ -1,4 +1,4 @@
-"""Serves queries, health checks and statistics as JSON over HTTP.
+"""Serves queries of rooms and users as JSON over HTTP.
 
 Errors are ``{"code": ..., "message": ...}`` with the same codes as on the WebSocket.
 """
@@ -20,12 +20,12 @@ from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.event_streams import EventStreams
 from presence_actors.edge.http.openapi import document
 from presence_actors.edge.http.parameters import query_options_of, segment, users_of
-from presence_actors.edge.http.responses import HEADERS, answer, encode, failure
+from presence_actors.edge.http.responses import HEADERS, answer, encode
 from presence_actors.errors import Unavailable
 from presence_actors.wire.identifiers import room_topic
 from presence_actors.wire.refusals import FrameRefused
 
-__all__ = ["RestApi", "answer", "failure"]
+__all__ = ["RestApi"]
 
 
 def _tag(body: object) -> str:
@@ -71,7 +71,6 @@ class RestApi:
         driver: Runs the queries.
         authorizer: Checks tokens and scopes.
         origins: The CORS policy.
-        gateway_name: The gateway's name in responses.
         beat_ms: The heartbeat interval of event streams.
     """
 
@@ -81,13 +80,11 @@ class RestApi:
         authorizer: Authorizer,
         origins: CorsPolicy,
         *,
-        gateway_name: str,
         beat_ms: int,
     ) -> None:
         self._driver = driver
         self._authorizer = authorizer
         self._origins = origins
-        self._name = gateway_name
         self._streams = EventStreams(driver, beat_ms=beat_ms)
 
     def routes(self) -> list[web.RouteDef]:
@@ -96,11 +93,8 @@ class RestApi:
             f"/v1/topics/{segment('topic')}": self._topic,
             "/v1/users": self._users,
             EVENTS: self._streams.serve,
-            "/v1/stats": self._stats,
         }
         return [
-            web.get("/healthz", self._healthz),
-            web.get("/readyz", self._readyz),
             web.get("/v1/openapi.json", self._openapi),
             *(
                 # No HEAD for streams: the response would have no body and never end.
@@ -109,20 +103,6 @@ class RestApi:
             ),
             *(web.options(path, self._origins.preflight) for path in readers),
         ]
-
-    async def _healthz(self, _request: web.Request) -> web.Response:
-        if self._driver.host.stopped:
-            return failure(503, ErrorCode.UNAVAILABLE, "the gateway has stopped")
-        return answer({"status": "ok", "gateway": self._name})
-
-    async def _readyz(self, request: web.Request) -> web.Response:
-        reason = self._driver.unready
-        body: dict[str, object] = {"ready": reason is None, "gateway": self._name, "reason": reason}
-        if self._authorizer.may_read(request):
-            body["machine"] = self._driver.inspect()
-        if reason is None:
-            return answer(body)
-        return answer(body, status=503, headers={"Retry-After": "1"})
 
     async def _openapi(self, _request: web.Request) -> web.Response:
         return answer(document())
@@ -156,17 +136,3 @@ class RestApi:
             return _too_stale("the users", "partial" if oldest else "starting", oldest)
         body = {"users": result.users, "cursor": result.cursor}
         return _conditional_response(request, body, _tag(result.users))
-
-    async def _stats(self, _request: web.Request, _identity: Identity) -> web.Response:
-        driver = self._driver
-        return answer(
-            {
-                "gateway": self._name,
-                "edge": {
-                    "connections": driver.connections,
-                    "unauthenticated": driver.unauthenticated,
-                    "counts": dict(sorted(driver.counts.items())),
-                },
-                "machine": driver.inspect(),
-            }
-        )

@@ -18,7 +18,7 @@ import psutil
 import pytest
 from ray import kill as kill_actor
 
-from presence_actors.actors import compose, connection, local_ray
+from presence_actors.actors import actor_factory, connection, local_ray
 from presence_actors.actors.directory import SUPERVISOR
 from presence_actors.actors.local_ray import LocalRay
 from presence_actors.actors.state_folder import ClusterState, StateFolder
@@ -183,14 +183,14 @@ def own_cluster(operator: Operator) -> Iterator[Path]:
 def end_supervisor(address: str, settings: dict[str, str]) -> None:
     """Kill the supervisor, the only source for the number of actors."""
     connection.open_to(address, zone="a", settings=settings)
-    kill_actor(compose.find_actor(SUPERVISOR, "a"), no_restart=True)
+    kill_actor(actor_factory.find_actor(SUPERVISOR, "a"), no_restart=True)
     connection.close()
 
 
 def actors_in(address: str, settings: dict[str, str]) -> list[str]:
     """Return the names of zone `a`'s actors on a Ray."""
     connection.open_to(address, zone="a", settings=settings)
-    names = compose.actor_names("a")
+    names = actor_factory.actor_names("a")
     connection.close()
     return names
 

@@ -7,7 +7,7 @@ from functools import cache
 
 import pytest
 
-from presence_actors.sim.swarm import SCENARIOS
+from presence_actors.sim.plan_generator import SCENARIOS
 from presence_actors.sim.topologies import TOPOLOGIES
 from tests.command_line import run_here
 from tests.project_files import ROOT, markdown_files, name_of, python_files, report, text_of

@@ -5,7 +5,7 @@ import urllib.request
 import pytest
 import ray
 
-from presence_actors.actors import compose
+from presence_actors.actors import actor_factory
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.directory import Directory
 from presence_actors.core.ids import NodeId, NodeName, is_newer
@@ -61,7 +61,7 @@ def test_a_killed_worker_restarts_and_all_actors_link_to_the_new_incarnation(
 def test_a_worker_killed_without_restart_is_recreated(cluster: Cluster) -> None:
     """The supervisor re-creates an actor that Ray does not restart."""
     old = node_at(cluster.directory(), "a/w1")
-    ray.kill(compose.find_actor("worker-1", "a"), no_restart=True)
+    ray.kill(actor_factory.find_actor("worker-1", "a"), no_restart=True)
     until(
         lambda: newer_incarnation(cluster, "a/w1", old),
         within_s=COMES_BACK_S,

@@ -5,8 +5,9 @@ from pathlib import Path
 import pytest
 
 from presence_actors.actors.directory import Description
-from presence_actors.actors.state_folder import ClusterState, StateFolder
-from presence_actors.actors.zone_join import Contact, find_secret, parse_secret, zones_of
+from presence_actors.actors.state_folder import ClusterState, StateFolder, zones_of
+from presence_actors.actors.zone_join import Contact
+from presence_actors.actors.zone_secret import find_secret, parse_secret
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.errors import ConfigError, UsageError

@@ -22,12 +22,12 @@ from presence_actors.core.vocabulary import (
     Unset,
     Unsub,
 )
+from presence_actors.wire.dialog_output import Introduction
 from presence_actors.wire.phoenix_channels import CHANNELS_MAX
 from presence_actors.wire.phoenix_frames import Version, decode_frame
 from presence_actors.wire.phoenix_presence import Rooms
 from presence_actors.wire.supabase import is_key
 from presence_actors.wire.supabase_broadcasts import BroadcastCache
-from presence_actors.wire.turns import Introduction
 from tests.golden import supabase_frames as golden
 from tests.phoenix_wire import Line, diff, entry, frames_of, snap
 from tests.phoenix_wire import line as phoenix_line

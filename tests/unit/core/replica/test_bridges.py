@@ -16,7 +16,7 @@ from presence_actors.core.messages import (
     GossipPromise,
 )
 from presence_actors.core.replica.gateway_liveness import GatewayReports
-from presence_actors.core.replica.gossip import Gossip
+from presence_actors.core.replica.gossip_rounds import Gossip
 from tests.unit.core.builders import G0, G1, NOTHING, SHARD, W1, W2, at, entry, map_of, stamp
 
 KNOBS = Knobs()

@@ -23,8 +23,8 @@ from presence_actors.edge.driver import write_queue
 from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.wire.dialog_output import Introduction, Turn
 from presence_actors.wire.native import NativeAdapter
-from presence_actors.wire.turns import Introduction, Turn
 
 
 class Ready:

@@ -14,8 +14,7 @@ from presence_actors.core.commands import Publish, http_session_id
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import ErrorCode, Intent
-from presence_actors.wire.refusals import FrameRefused
-from presence_actors.wire.requests import (
+from presence_actors.wire.http_bodies import (
     HeartbeatBody,
     IntentBody,
     PresenceBody,
@@ -27,6 +26,7 @@ from presence_actors.wire.requests import (
     ref_of,
     session_named,
 )
+from presence_actors.wire.refusals import FrameRefused
 
 ALICE = UserId("alice")
 NOW = WallMs(1_764_000_000_000)

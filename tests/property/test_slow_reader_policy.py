@@ -1,11 +1,11 @@
-"""The guarantees of `SlowConsumers` hold for any sequence of client behaviour."""
+"""The guarantees of `SlowReaderPolicy` hold for any sequence of client behaviour."""
 
 from __future__ import annotations
 
 from hypothesis import given
 from hypothesis import strategies as st
 
-from presence_actors.core.gateway.slow_consumers import LagStep, SlowConsumers
+from presence_actors.core.gateway.slow_reader_policy import LagStep, SlowReaderPolicy
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import LAG_MEMORY_MS, LAG_MS_MAX, LAG_STATE_MS
@@ -26,7 +26,7 @@ def test_every_lag_ends_and_clients_get_only_frames_they_support(
     actions: list[tuple[str, ConnectionId, int]],
 ) -> None:
     """Full states keep their minimum interval, and are never sent to a lagging client."""
-    pacing, now = SlowConsumers(), 0
+    pacing, now = SlowReaderPolicy(), 0
     behind: dict[ConnectionId, int] = {}
     shown: dict[ConnectionId, int] = {}
     for action, client, span in actions:

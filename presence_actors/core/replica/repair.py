@@ -4,13 +4,17 @@ A *transfer* is stop-and-wait: after a delta with rows, the next one waits for t
 the change log collects the newest version of each changed row.
 
 A large delta is sent in parts. All but the last leave the vector unchanged (new = base). The last
-part reaches the end of the log, so it may advance the vector. Giving a truncated delta a lower
-vector would be wrong: the vector could cover a superseded stamp that is never sent.
+part reaches the end of the log, so it may advance the vector. An earlier part may not advance it
+even partly. Otherwise the vector could cover an old version of a row while the row's newest
+version, the only one in the log, is still unsent.
 
 Rows identify entries by hash. The full key is included for entries added since the last transfer
 that the peer received completely. The last acknowledged part is no safe boundary, because an old
 entry that changed recently comes in a later part. A peer that has forgotten an entry refuses a row
 without its key, and then receives all keys again.
+
+The size of parts (`GOSSIP_ROWS_MAX`) and the resend interval affect speed only. The rules above
+are needed for convergence. The peer merges the rows in `ShardStore.merge`.
 """
 
 from __future__ import annotations
@@ -67,7 +71,8 @@ class Transfer:
         #: The peer has every row of our log up to this position.
         self._after = 0
         #: The rows to skip during a rescan of the log, because the peer still has them. If a second
-        #: rescan interrupts it, the origins of both are resent, or the peer would drop their rows.
+        #: rescan interrupts it, the origins of both are resent. Otherwise the peer would drop their
+        #: rows.
         self._had = HAD_NONE
         #: The peer has the full key of every entry added to our log up to this position.
         self._keys_upto = 0

@@ -1,21 +1,20 @@
 """Degrades the service in steps for clients that read too slowly, and reports each step to them.
 
-::
-
-    every diff -------behind--> paused until all is read ----> a snapshot, then diffs again
-                                   |                              |
-                                   | `LAG_MS_MAX`                 | again within `LAG_MEMORY_MS`
-                                   v                              v
-                                 closed, resumable <--behind-- counts --`LAG_MEMORY_MS`--> all
-
-A client's backlog is thus bounded under any load, and never delays other clients. The driver
-detects when a client falls behind.
-
-Stock clients do not support counts. They get periodic snapshots instead, and compute the diffs
-themselves. Falling behind on such a snapshot does not close the connection at once: the next
-snapshot waits until the previous one is read.
+1. A client that falls behind is paused. After reading its backlog it gets a snapshot, then diffs.
+2. If it falls behind again within `LAG_MEMORY_MS`, it gets only the number of users and devices in
+   each room (*counts*). After `LAG_MEMORY_MS` without a lag it gets diffs again.
+3. If it falls behind even on counts, or stays paused for `LAG_MS_MAX`, the gateway closes the
+   connection. The client can resume its session.
 
 A lag shorter than `LAG_BRIEF_MS` does not escalate, since every reader stalls occasionally.
+
+Phoenix and Supabase clients have no frame for counts. In step 2 they get periodic snapshots, and
+compute the diffs themselves. Falling behind on such a snapshot does not close the connection at
+once: the next snapshot waits until the previous one is read.
+
+`edge.driver.slow_reader_detection` reports lags, and `subscription_requests` carries the steps out.
+The `LAG_*` times may be tuned, with `LAG_MEMORY_MS` above `LAG_MS_MAX`. A backlog must stay bounded
+and delay no other client. Clients and dashboards rely on `LagStep` and the names of the counters.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.limits import LAG_BRIEF_MS, LAG_MEMORY_MS, LAG_MS_MAX, LAG_STATE_MS
 from presence_actors.core.shared.lease import LeaseTable
 
-__all__ = ["LagStep", "SlowConsumers"]
+__all__ = ["LagStep", "SlowReaderPolicy"]
 
 
 class LagStep(enum.StrEnum):
@@ -44,7 +43,7 @@ class LagStep(enum.StrEnum):
     WHOLE = "whole"
 
 
-class SlowConsumers:
+class SlowReaderPolicy:
     """Tracks the clients that are behind, were recently behind, or get a degraded service."""
 
     def __init__(self) -> None:

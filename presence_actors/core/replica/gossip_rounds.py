@@ -25,7 +25,7 @@ from presence_actors.core.messages import (
     GossipPromise,
 )
 from presence_actors.core.replica.gateway_liveness import GatewayReports
-from presence_actors.core.replica.transfer import Transfer, trusted_vector
+from presence_actors.core.replica.repair import Transfer, trusted_vector
 
 __all__ = ["Gossip", "Peer"]
 
@@ -55,7 +55,8 @@ class Peer:
         self.bridges: tuple[ZoneId, ...] = ()
         #: When the peer last gossiped, if it greeted us or is a bridge to our zone. Otherwise None.
         self.requested_at: Instant | None = None
-        #: Set by an acknowledgement after which the peer may lack more. Cleared by its next round.
+        #: Set when the peer acknowledges a delta and may still lack rows. Cleared by its next
+        #: round.
         self.is_eager = False
         self.transfers = (Transfer(), Transfer())
 

@@ -17,7 +17,7 @@ from presence_actors.core.messages import (
     PeerMessage,
 )
 from presence_actors.core.replica.gateway_liveness import GatewayReports
-from presence_actors.core.replica.gossip import Gossip, Peer
+from presence_actors.core.replica.gossip_rounds import Gossip, Peer
 from tests.unit.core.builders import (
     NOTHING,
     SHARD,

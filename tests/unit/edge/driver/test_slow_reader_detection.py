@@ -9,7 +9,7 @@ from presence_actors.core.events import ClientCaughtUp, ClientLagging
 from presence_actors.core.ids import ConnectionId
 from presence_actors.edge.driver.client import Client
 from presence_actors.edge.driver.limits import EdgeLimits
-from presence_actors.edge.driver.slow_readers import SlowReaders
+from presence_actors.edge.driver.slow_reader_detection import SlowReaderDetector
 from tests.unit.edge.driver.test_driver import FakeConn
 
 LIMITS = EdgeLimits(lag_bytes_max=100, unsent_bytes_max=1_000)
@@ -20,7 +20,7 @@ class Reader:
 
     def __init__(self) -> None:
         self.told: list[ClientLagging | ClientCaughtUp] = []
-        self.slow_readers = SlowReaders(self.told.append)
+        self.slow_readers = SlowReaderDetector(self.told.append)
         self.conn = FakeConn([], "a")
         self.client = Client(ConnectionId(1), self.conn, address="192.0.2.1")
         self.client.registered = True

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from presence_actors.core.gateway.slow_consumers import LagStep, SlowConsumers
+from presence_actors.core.gateway.slow_reader_policy import LagStep, SlowReaderPolicy
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import LAG_BRIEF_MS, LAG_MEMORY_MS, LAG_MS_MAX, LAG_STATE_MS
@@ -14,7 +14,7 @@ THEN = 2 * LAG_BRIEF_MS
 
 def test_the_first_lag_costs_a_snapshot_the_second_all_but_the_counts_and_the_third_all() -> None:
     """Each step is counted."""
-    consumers = SlowConsumers()
+    consumers = SlowReaderPolicy()
     assert consumers.note_lag(SLOW, Instant(0))
     assert consumers.is_paused(SLOW)
     assert consumers.note_caught_up(SLOW, Instant(1_700)) == (LagStep.SNAPSHOT, 1_700)
@@ -28,7 +28,7 @@ def test_the_first_lag_costs_a_snapshot_the_second_all_but_the_counts_and_the_th
 
 def test_a_lag_long_ago_is_forgotten() -> None:
     """Any client may lag once."""
-    consumers = SlowConsumers()
+    consumers = SlowReaderPolicy()
     consumers.note_lag(SLOW, Instant(0))
     consumers.note_caught_up(SLOW, Instant(LAG_BRIEF_MS))
     later = Instant(LAG_BRIEF_MS + LAG_MEMORY_MS)
@@ -40,7 +40,7 @@ def test_a_lag_long_ago_is_forgotten() -> None:
 
 def test_a_brief_lag_costs_a_snapshot_and_never_escalates() -> None:
     """It does not clear the record of an earlier long lag."""
-    consumers = SlowConsumers()
+    consumers = SlowReaderPolicy()
     for at in range(0, 10_000, 1_000):
         consumers.note_lag(SLOW, Instant(at))
         found = consumers.note_caught_up(SLOW, Instant(at + LAG_BRIEF_MS - 1))
@@ -56,7 +56,7 @@ def test_a_brief_lag_costs_a_snapshot_and_never_escalates() -> None:
 
 def test_a_client_that_keeps_up_with_counts_recovers() -> None:
     """It recovers once, after a minute."""
-    consumers = SlowConsumers()
+    consumers = SlowReaderPolicy()
     for at in (0, 1_000):
         consumers.note_lag(SLOW, Instant(at))
         consumers.note_caught_up(SLOW, Instant(at + LAG_BRIEF_MS))
@@ -69,7 +69,7 @@ def test_a_client_that_keeps_up_with_counts_recovers() -> None:
 
 def test_a_client_that_does_not_catch_up_in_time_is_closed() -> None:
     """Further reports of the lag do not extend the deadline."""
-    consumers = SlowConsumers()
+    consumers = SlowReaderPolicy()
     consumers.note_lag(SLOW, Instant(0))
     consumers.note_lag(SLOW, Instant(LAG_MS_MAX - 1))
     assert consumers.deadline() == LAG_MS_MAX
@@ -80,7 +80,7 @@ def test_a_client_that_does_not_catch_up_in_time_is_closed() -> None:
 
 def test_forget_clears_a_client_and_catching_up_without_a_lag_is_ignored() -> None:
     """No deadline is left behind."""
-    consumers = SlowConsumers()
+    consumers = SlowReaderPolicy()
     assert consumers.note_caught_up(SLOW, Instant(0)) is None
     for at in (0, 1_000):
         consumers.note_lag(SLOW, Instant(at))
@@ -91,9 +91,9 @@ def test_forget_clears_a_client_and_catching_up_without_a_lag_is_ignored() -> No
     assert consumers.deadline() is None
 
 
-def sparse() -> SlowConsumers:
+def sparse() -> SlowReaderPolicy:
     """Return a tracker with a stock client that lagged twice, the second time until `THEN`."""
-    consumers = SlowConsumers()
+    consumers = SlowReaderPolicy()
     for at in (0, LAG_BRIEF_MS):
         consumers.note_lag(SLOW, Instant(at))
         found = consumers.note_caught_up(SLOW, Instant(at + LAG_BRIEF_MS), supports_counts=False)

@@ -1,9 +1,9 @@
 """Detects clients that fall behind with reading, and when they have caught up.
 
 One batch of frames, such as a large room's snapshot, can be any size, and a client that is still
-reading it is not lagging. So lag is the growth of the backlog above its minimum since then. A
-client that keeps up with changes never reaches the limit, however large its snapshot was. A client
-that reads nothing reaches it after a fixed number of bytes, at any rate of change.
+reading it is not lagging. So lag is the growth of the backlog above its smallest size after that
+batch. A client that keeps up with changes never reaches the limit, however large its snapshot was.
+A client that reads nothing reaches it after a fixed number of bytes, at any rate of change.
 """
 
 from __future__ import annotations
@@ -16,11 +16,13 @@ from presence_actors.core.ids import ConnectionId
 from presence_actors.edge.driver.client import Client
 from presence_actors.edge.driver.limits import EdgeLimits
 
-__all__ = ["SlowReaders"]
+__all__ = ["SlowReaderDetector"]
 
 
-class SlowReaders:
-    """Monitors backlogs and reports lagging clients to the machine, which decides what to do.
+class SlowReaderDetector:
+    """Monitors backlogs and reports lagging clients to `core.gateway.slow_reader_policy`.
+
+    Only the hard limit, `unsent_bytes_max`, disconnects a client without asking the machine.
 
     Args:
         post: Posts an event to the machine.

@@ -6,8 +6,8 @@ import pytest
 
 from crdt import LWWMap, Origin, PackedDelta, VersionVector
 from presence_actors.core.instants import Instant
-from presence_actors.core.replica import transfer as module
-from presence_actors.core.replica.transfer import Transfer
+from presence_actors.core.replica import repair as module
+from presence_actors.core.replica.repair import Transfer
 from tests.unit.core.builders import (
     NOTHING,
     W1,
