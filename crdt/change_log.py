@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
-from crdt.records import run_of
+from crdt.aligned_records import run_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

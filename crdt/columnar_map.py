@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from crdt import leases
+from crdt.aligned_records import places_where
 from crdt.changes import Merged
 from crdt.entries import Entries
 from crdt.errors import BaseNotSeen, CrdtError, SecretDiffers, StampTooFar
@@ -27,7 +28,6 @@ from crdt.merging import (
     seen_of,
 )
 from crdt.packed_rows import PackedDelta, PackedRows
-from crdt.records import places_where
 from crdt.rows import REMOVED
 from crdt.version_vector import VersionVector
 

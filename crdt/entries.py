@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
+from crdt.aligned_records import passes, places_where, run_of, taken_at
 from crdt.change_log import ChangeLog
 from crdt.changes import Replaced
 from crdt.errors import CrdtError, DecodeError, KeyCollision
@@ -17,7 +18,6 @@ from crdt.hlc import Origin
 from crdt.key_index import KeyIndex
 from crdt.names import Names
 from crdt.packed_rows import PackedRows
-from crdt.records import passes, places_where, run_of, taken_at
 from crdt.row_table import (
     HEAD_WORDS,
     HOLDER_SHIFT,

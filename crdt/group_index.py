@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
-from crdt.ordering import order_of
-from crdt.records import passes, places_where
+from crdt.aligned_records import passes, places_where
+from crdt.sorting import order_of
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
-from crdt.records import passes, places_where, records_of
+from crdt.aligned_records import passes, places_where, records_of
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 
+from crdt.aligned_records import places_where
 from crdt.errors import CrdtError
-from crdt.records import places_where
 from crdt.row_table import NEVER, RowTable
 
 if TYPE_CHECKING:

@@ -42,6 +42,7 @@ from typing import TYPE_CHECKING, Final
 import msgpack
 import numpy as np
 
+from crdt.aligned_records import places_where
 from crdt.changes import NO_CHANGES, Changes
 from crdt.columnar_map import ColumnarMap
 from crdt.delta import Delta
@@ -50,7 +51,6 @@ from crdt.hlc import Origin, Stamp
 from crdt.key_hash import KeyHasher, Words
 from crdt.merging import require_origins, stamp_missing
 from crdt.packed_rows import PackedDelta, PackedRows
-from crdt.records import places_where
 from crdt.rows import REMOVED, Key, Row, Rows, require_unicode
 from crdt.unpacking import unpack
 from crdt.version_vector import VersionVector

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 
+from crdt.aligned_records import places_where, taken_at
 from crdt.entries import ORIGINS_MAX, Entries
 from crdt.errors import CrdtError, KeyCollision, KeysUnknown
 from crdt.hlc import Origin
-from crdt.ordering import repeats
-from crdt.records import places_where, taken_at
 from crdt.row_table import HOLDER_SHIFT, ORIGIN_SHIFT, absent
+from crdt.sorting import repeats
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 import numpy as np
 
+from crdt.aligned_records import places_where
 from crdt.columns import (
     decode_map,
     encode_map,
@@ -34,7 +35,6 @@ from crdt.columns import (
 from crdt.errors import DecodeError
 from crdt.hlc import STAMP_MAX, Origin, Stamp
 from crdt.key_hash import KeyHasher
-from crdt.records import places_where
 from crdt.rows import ROWS_MAX, Key, Rows
 from crdt.version_vector import VersionVector
 

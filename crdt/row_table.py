@@ -5,9 +5,9 @@ Row 0 is reserved. A failed lookup returns it, and it is older than every versio
 reused. Freeing a row increments its *generation*, so a handle (row, generation) never refers to a
 later entry in the same row.
 
-The fields that a merge compares form a record (`crdt.records`), the row's *head*: the two words of
-the key's hash, the stamp and the epoch. The other fields that a merge replaces share one word, the
-*mark*: holder number, origin number and status.
+The fields that a merge compares form a record (`crdt.aligned_records`), the row's *head*: the two
+words of the key's hash, the stamp and the epoch. The other fields that a merge replaces share one
+word, the *mark*: holder number, origin number and status.
 
 Origins and holders are few, so they are stored as numbers. Full keys and values are Python objects.
 Their columns are allocated on first use, so a map without them pays nothing.
@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
-from crdt.records import Field, places_where, records_of, run_of
+from crdt.aligned_records import Field, places_where, records_of, run_of
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray

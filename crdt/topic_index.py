@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
+from crdt.aligned_records import places_where
 from crdt.group_index import GroupIndex
 from crdt.key_index import KeyIndex
-from crdt.ordering import leaders
-from crdt.records import places_where
+from crdt.sorting import leaders
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray

@@ -23,7 +23,7 @@ from presence_actors.errors import ConfigError, UsageError
 from presence_actors.runtime.gc_tuning import tune_collector
 
 if TYPE_CHECKING:
-    from presence_actors.cli.journal import Journal
+    from presence_actors.cli.sim_journal import Journal
     from presence_actors.sim.checks.availability import Tallies
     from presence_actors.sim.plan_generator import Options
     from presence_actors.sim.run import Verdict
@@ -95,7 +95,7 @@ def sim(  # noqa: PLR0913  # each is an option
     ] = None,
 ) -> None:
     """Simulate clusters under faults, and check all invariants."""
-    from presence_actors.cli.journal import Journal
+    from presence_actors.cli.sim_journal import Journal
     from presence_actors.sim.plan_generator import Options, draw_plan
 
     if swarm and scenario != "swarm":

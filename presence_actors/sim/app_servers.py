@@ -13,13 +13,13 @@ from functools import partial
 from random import Random
 from typing import Final
 
+from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.commands import Choose, Command, Kick, Publish, Withdraw, http_session_id
 from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.ids import NodeId, RequestId, SessionId, UserId, name_of
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import NOTIFICATION_ANSWER_MS_MAX, NOTIFICATION_RETRY_MS_MIN
-from presence_actors.core.refs import entry_ref
 from presence_actors.core.vocabulary import Intent, UserStatus
 from presence_actors.sim.history import Call, CallOutcome, Device, History
 from presence_actors.sim.plan import AppServer, Plan, is_gateway

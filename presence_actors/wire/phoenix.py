@@ -7,7 +7,7 @@ A channel is a room: join maps to `Set` and `Sub`, track to `Set`, untrack to `U
 `Unset` and `Unsub`. A join is answered once the machine has granted both requests. `presence_state`
 follows on the next tick, like every snapshot, and later diffs apply to it.
 
-The client stores no session id, so it is a guest (core/gateway/derived_sessions.py). It is
+The client stores no session id, so it is a guest (core/gateway/guest_slots.py). It is
 introduced to the machine at its first join, because that join's meta helps to distinguish its tabs.
 
 docs/clients/phoenix.md lists what is supported.

@@ -12,7 +12,7 @@ the room only once it tracks. The topic `realtime:lobby` is the room `room:lobby
 protocols.
 
 A client's presence key is the user of its token. The `key` in its config only identifies the device
-on a reconnect (core/gateway/derived_sessions.py).
+on a reconnect (core/gateway/guest_slots.py).
 """
 
 from __future__ import annotations

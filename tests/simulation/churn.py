@@ -19,11 +19,11 @@ from typing import Final
 
 from crdt import Stamp, pack_stamp
 from presence_actors.config import ClusterConfig
+from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.effects import LeaveHappened, StatusHappened
 from presence_actors.core.ids import NodeName, ShardId
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.refs import entry_ref
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.session import Phase
 from presence_actors.core.session.presence_state import REASON_UNKNOWN

@@ -26,6 +26,7 @@ from typing import Final
 
 from crdt import Origin, Row, Stamp, VersionVector
 from presence_actors.config import ClusterConfig
+from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.effects import (
     JoinHappened,
     LeaveHappened,
@@ -36,7 +37,6 @@ from presence_actors.core.effects import (
 from presence_actors.core.ids import NodeName, ShardId, Topic, name_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.refs import entry_ref
 from presence_actors.core.session import Phase
 from presence_actors.core.shared.cursors import read_cursor, write_cursor
 from presence_actors.core.shared.placement import shard_of

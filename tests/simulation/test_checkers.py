@@ -8,11 +8,11 @@ import pytest
 from crdt import LWWMap, Origin, Rows, Stamp, VersionVector
 from crdt.columnar_map import ColumnarMap
 from crdt.merging import Had
+from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.effects import UpdateHappened, ViewHappened, WelcomeHappened
 from presence_actors.core.ids import NodeName, UserId, name_of
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import PRESENCE, GossipDelta, PeerMessage
-from presence_actors.core.refs import entry_ref
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.values import decode_entry
 from presence_actors.core.vocabulary import Bye, Entry, Intent, Patch, Quality

@@ -7,8 +7,8 @@ from presence_actors.core.gateway.admission import Admission
 from presence_actors.core.gateway.broadcasts import Broadcaster
 from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.connections import Connections
-from presence_actors.core.gateway.derived_sessions import left_in
 from presence_actors.core.gateway.event_context import EventContext
+from presence_actors.core.gateway.guest_slots import left_in
 from presence_actors.core.gateway.heartbeats import Heartbeats
 from presence_actors.core.gateway.intents import intent_error
 from presence_actors.core.gateway.pending_acks import PendingAcks

@@ -17,10 +17,11 @@ from collections.abc import Iterable
 
 from crdt import Row, epoch_resume
 from presence_actors.config import Knobs
+from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.commands import Choose, Kick, Publish, Withdraw
 from presence_actors.core.effects import CommandResult
 from presence_actors.core.events import ActRequested
-from presence_actors.core.gateway.derived_sessions import guest_resume, row_in, since_in
+from presence_actors.core.gateway.guest_slots import guest_resume, row_in, since_in
 from presence_actors.core.gateway.pending_acks import PendingAcks
 from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.session_states import State
@@ -31,7 +32,6 @@ from presence_actors.core.ids import RequestId, Topic, user_topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import COMMANDS_PENDING_MAX, HTTP_SESSIONS_PER_USER_MAX
 from presence_actors.core.messages import PRESENCE
-from presence_actors.core.refs import entry_ref
 from presence_actors.core.shared.end_requests import (
     end_request_row,
     end_requests_in,

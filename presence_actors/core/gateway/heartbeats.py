@@ -2,7 +2,8 @@
 
 A heartbeat renews one lease and goes no further: replicas never see it. Any other frame renews the
 lease, too. The driver delivers heartbeats that need no `pong` in batches, and the others singly.
-`Connections.close_expired` closes silent connections. Heartbeats over HTTP go to `commands`.
+`Connections.close_expired` closes silent connections. A session without a socket sends its
+heartbeats as HTTP commands, which `core.gateway.commands` handles.
 
 How leases are stored and batched is free to change. A heartbeat must only move a deadline further
 away, because `GatewayMachine.handle` does not look for new deadlines after one.
@@ -39,7 +40,10 @@ class Heartbeats:
             self.leases.renew(connection_id, self._context.after(connection.lease_ms))
 
     def on_batch(self, connections: list[ConnectionId]) -> None:
-        """Renew the leases of native clients for heartbeats that need no answer."""
+        """Renew leases for heartbeats that need no answer.
+
+        Only clients of our own protocol are batched, and all of those have the default lease.
+        """
         self.leases.prolong(connections, self._context.after(self._lease_ms))
         self.count += len(connections)
 

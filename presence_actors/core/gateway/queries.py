@@ -12,6 +12,7 @@ from typing import TypeVar
 import msgspec
 
 from presence_actors.config import Knobs
+from presence_actors.core.client_entries import checksum_of
 from presence_actors.core.effects import Answer, TopicAnswer
 from presence_actors.core.events import QueryReceived
 from presence_actors.core.gateway.subscriptions import Subscriptions
@@ -19,7 +20,6 @@ from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import RequestId, Topic, user_topic
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.refs import checksum_of
 from presence_actors.core.shared.cursors import mark_of, read_cursor, read_mark, write_cursor
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.vocabulary import Err, ErrorCode, Quality, StatusFrame, UserStatus

@@ -11,9 +11,9 @@ from typing import Final
 
 from crdt import Key, Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX
+from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.refs import entry_ref
 from presence_actors.core.shared.cursors import (
     after_changes,
     complete_until,

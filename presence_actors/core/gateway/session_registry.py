@@ -13,7 +13,7 @@ from crdt import Row, epoch_resume
 from presence_actors.config import Knobs
 from presence_actors.core.epochs import refuting_epoch
 from presence_actors.core.events import GuestConnected
-from presence_actors.core.gateway.derived_sessions import (
+from presence_actors.core.gateway.guest_slots import (
     adoptable,
     free_slot,
     guest_resume,

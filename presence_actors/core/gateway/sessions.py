@@ -162,7 +162,7 @@ class Session:
         self.announcement = Announcement.PENDING
         #: Entries that ended before the announcement. A previous gateway may still hold them.
         self.leaving: Mapping[Topic, tuple[SessionEntry, LeaveReason]] = NO_TOPICS
-        #: For a guest, the digest in its session id; see `core.gateway.derived_sessions`.
+        #: For a guest, the digest in its session id; see `core.gateway.guest_slots`.
         self.family = family
         #: The time of the last HTTP request, or None unless this is an HTTP session.
         self.posted = posted

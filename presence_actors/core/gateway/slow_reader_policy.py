@@ -6,7 +6,7 @@
 3. If it falls behind even on counts, or stays paused for `LAG_MS_MAX`, the gateway closes the
    connection. The client can resume its session.
 
-A lag shorter than `LAG_BRIEF_MS` does not escalate, since every reader stalls occasionally.
+A lag shorter than `LAG_BRIEF_MS` does not lead to step 2, since every reader stalls occasionally.
 
 Phoenix and Supabase clients have no frame for counts. In step 2 they get periodic snapshots, and
 compute the diffs themselves. Falling behind on such a snapshot does not close the connection at
@@ -55,7 +55,7 @@ class SlowReaderPolicy:
         self._sparse: dict[ConnectionId, None] = {}
         #: When each sparse client gets its next snapshots.
         self._next_snapshots: LeaseTable[ConnectionId] = LeaseTable()
-        #: How often each step was taken, by name. The last step is `closed`.
+        #: How often each `LagStep` was taken, and clients were paused (`held`) or `closed`.
         self.taken: Counter[str] = Counter()
 
     def is_paused(self, connection: ConnectionId) -> bool:
@@ -86,7 +86,10 @@ class SlowReaderPolicy:
     def note_caught_up(
         self, connection: ConnectionId, now: Instant, *, supports_counts: bool = True
     ) -> tuple[LagStep, int] | None:
-        """Unpause a client. Return its new step and the length of the lag in ms, or None."""
+        """Unpause a client. Return its new step and the length of the lag in ms.
+
+        Return None if the client was not paused, or already receives periodic snapshots.
+        """
         end = self._paused.expiry_of(connection)
         if end is None:
             return None

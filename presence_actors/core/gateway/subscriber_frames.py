@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable, Iterator
 import msgspec
 
 from crdt import VersionVector
+from presence_actors.core.client_entries import checksum_of
 from presence_actors.core.effects import Deliver
 from presence_actors.core.gateway.topic_subscribers import PendingSubscriber
 from presence_actors.core.gateway.topic_view import TopicView
@@ -19,7 +20,6 @@ from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import PRESENCE
-from presence_actors.core.refs import checksum_of
 from presence_actors.core.vocabulary import Diff, Entry, KeyRange, Quality, ViewFrame
 
 __all__ = [

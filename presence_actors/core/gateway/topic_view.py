@@ -14,6 +14,7 @@ from typing import Final
 
 from crdt import Key, Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX
+from presence_actors.core.client_entries import entry_of, leave_of
 from presence_actors.core.gateway.resumed_subscribers import ResumedSubscribers
 from presence_actors.core.gateway.snapshots import is_short, ranges_max, snapshot
 from presence_actors.core.gateway.topic_subscribers import PendingSubscriber, TopicSubscribers
@@ -21,7 +22,6 @@ from presence_actors.core.ids import ConnectionId, ShardId, Topic, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.refs import entry_of, leave_of
 from presence_actors.core.shared.cursors import (
     after_changes,
     superseded_since,

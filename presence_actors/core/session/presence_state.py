@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from presence_actors.core.client_entries import checksum_of
 from presence_actors.core.effects import (
     CountHappened,
     JoinHappened,
@@ -31,7 +32,6 @@ from presence_actors.core.effects import (
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
-from presence_actors.core.refs import checksum_of
 from presence_actors.core.vocabulary import (
     Count,
     Diff,

@@ -27,9 +27,9 @@ from typing import Final
 import msgspec
 
 from crdt import REMOVED, Origin, Row, Stamp
+from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.ids import SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.refs import entry_ref
 from presence_actors.core.values import LeaveReason, decode_end
 
 __all__ = [

@@ -1,7 +1,7 @@
 """Batches the heartbeats of one iteration of the event loop into one event.
 
 Nearly all incoming frames are heartbeats, and they carry no data. A batch is recorded, timed and
-handled once.
+handled once, by `core.gateway.heartbeats`. Batching affects speed only.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ One batch of frames, such as a large room's snapshot, can be any size, and a cli
 reading it is not lagging. So lag is the growth of the backlog above its smallest size after that
 batch. A client that keeps up with changes never reaches the limit, however large its snapshot was.
 A client that reads nothing reaches it after a fixed number of bytes, at any rate of change.
+
+The byte limits in `EdgeLimits` may be tuned: they trade memory against early snapshots.
+`core.gateway.slow_reader_policy` decides what a lagging client receives.
 """
 
 from __future__ import annotations

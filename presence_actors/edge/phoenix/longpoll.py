@@ -55,7 +55,7 @@ _GONE: Final = 410
 _SERVER_ERROR: Final = 500
 
 #: The best available identification of a client: its namespace, user and family
-#: (core/gateway/derived_sessions.py).
+#: (core/gateway/guest_slots.py).
 _Client = tuple[Namespace, UserId, str]
 
 

@@ -13,9 +13,9 @@ import msgspec
 
 from crdt import Key, Row
 from crdt.hlc import stamp_wall
+from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.ids import UserId
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.refs import entry_ref
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.session import Phase
 from presence_actors.core.shared.user_status import fold_user, intent_of

@@ -12,6 +12,7 @@ from typing import Final
 
 from crdt import Row
 from crdt.hlc import stamp_wall
+from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.effects import (
     JoinHappened,
     LeaveHappened,
@@ -22,7 +23,6 @@ from presence_actors.core.effects import (
 )
 from presence_actors.core.ids import name_of, zone_of
 from presence_actors.core.messages import PRESENCE
-from presence_actors.core.refs import entry_ref
 from presence_actors.core.values import IntentStatus, decode_entry
 from presence_actors.core.vocabulary import Entry, Intent, Set, Unset, UserStatus
 from presence_actors.sim.checks.justified_leaves import JustifiedLeaves

@@ -8,12 +8,12 @@ import msgspec
 import pytest
 
 from crdt import Origin, Stamp, VersionVector
+from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.effects import Answer, GatewayEffect, TopicAnswer
 from presence_actors.core.events import QueryDropped, QueryReceived
 from presence_actors.core.ids import RequestId, SessionId, UserId, ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Reach
-from presence_actors.core.refs import entry_ref
 from presence_actors.core.shared.cursors import mark_of, read_cursor, read_mark, write_cursor
 from presence_actors.core.vocabulary import (
     Bye,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdt import Origin, VersionVector
+from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.effects import Deliver
 from presence_actors.core.gateway.snapshots import snapshot
 from presence_actors.core.gateway.topic_view import TopicView
@@ -14,7 +15,6 @@ from presence_actors.core.limits import (
     META_BYTES_MAX,
     SERVER_FRAME_BYTES_MAX,
 )
-from presence_actors.core.refs import entry_ref
 from presence_actors.core.shared.cursors import write_cursor
 from presence_actors.core.vocabulary import KeyRange, Snap, Sub
 from presence_actors.wire.native import encode_server_bytes

@@ -6,6 +6,7 @@ import pytest
 
 from crdt import Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX
+from presence_actors.core.client_entries import checksum_of, entry_ref
 from presence_actors.core.gateway import topic_view as module
 from presence_actors.core.gateway.topic_subscribers import PendingSubscriber
 from presence_actors.core.gateway.topic_view import TopicView
@@ -13,7 +14,6 @@ from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import ENTRIES_PER_PART_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.refs import checksum_of, entry_ref
 from presence_actors.core.values import EntryStatus, pack_status
 from presence_actors.core.vocabulary import Diff, Entry, Leave, Quality
 from tests.unit.core.builders import (

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.effects import CloseClient
 from presence_actors.core.ids import ConnectionId, SessionId, Topic, UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.refs import entry_ref
 from presence_actors.core.shared.end_requests import (
     end_request_row,
     end_requests_in,

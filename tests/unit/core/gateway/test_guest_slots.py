@@ -9,7 +9,7 @@ from presence_actors.config import Knobs
 from presence_actors.core.effects import CloseClient, GatewayEffect
 from presence_actors.core.epochs import entry_epoch
 from presence_actors.core.events import GuestConnected
-from presence_actors.core.gateway.derived_sessions import (
+from presence_actors.core.gateway.guest_slots import (
     SLOTS_SEARCHED,
     adoptable,
     free_slot,

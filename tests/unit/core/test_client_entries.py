@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from presence_actors.core.refs import checksum_of, entry_ref
+from presence_actors.core.client_entries import checksum_of, entry_ref
 from tests.unit.core.builders import LOBBY
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
-from crdt.records import places_where
+from crdt.aligned_records import places_where
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray
