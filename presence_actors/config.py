@@ -10,7 +10,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from enum import StrEnum
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
@@ -33,6 +33,9 @@ __all__ = [
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 _PORT_LAST: Final = 65_535
+#: The default of a count that depends on the other counts. `ClusterConfig` replaces it at once.
+_DERIVED: Final = cast("int", msgspec.UNSET)
+_COUNT_DEFAULT: Final = 2
 _PUBLIC_URL: Final = r"wss?://([^\s@#?{}]|\{n\})+"
 
 _UNITS: Final = {
@@ -197,13 +200,27 @@ class SocketLibrary(StrEnum):
 
 
 class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """The configuration of one zone's cluster."""
+    """The configuration of one zone's cluster.
+
+    By default the cluster consists of nodes: process N hosts worker `wN` and gateway `gN`. If
+    `workers` or `gateways` is given, each worker and each gateway has a process of its own. In both
+    forms, `workers` and `gateways` read as the real counts.
+
+    >>> [(c.nodes, c.workers, c.gateways) for c in (ClusterConfig(), ClusterConfig(workers=3))]
+    [(2, 2, 2), (0, 3, 2)]
+
+    A copy passes all three counts, and consists of nodes if they are equal. To change `nodes` with
+    `msgspec.structs.replace`, replace all three.
+    """
 
     zone: str = "a"
-    workers: int = 2
+    #: The number of nodes, 2 by default; 0 if workers and gateways are apart.
+    nodes: int = _DERIVED
+    workers: int = _DERIVED
     shards: int = 16
-    replicas: int = 2
-    gateways: int = 2
+    #: The number of replicas per shard: 2 by default, or 1 on a single node.
+    replicas: int = _DERIVED
+    gateways: int = _DERIVED
     #: The address at which gateways serve clients. They use `port`, `port` + 1, ...
     host: str = "127.0.0.1"
     port: int = 4000
@@ -230,6 +247,28 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     faults: bool = False
     knobs: Knobs = Knobs()
 
+    def __post_init__(self) -> None:
+        """Derive the counts that were not given.
+
+        Raises:
+            ConfigError: `nodes` is given together with one of `workers` and `gateways`.
+        """
+        given = [count for count in (self.workers, self.gateways) if count is not _DERIVED]
+        if not given:
+            nodes = _COUNT_DEFAULT if self.nodes is _DERIVED else self.nodes
+        elif self.nodes is _DERIVED or self.nodes == 0:
+            nodes = 0
+        elif len(given) == 1:
+            raise ConfigError("nodes", self.nodes, "cannot be combined with workers or gateways")
+        else:
+            nodes = self.nodes if self.workers == self.gateways == self.nodes else 0
+        msgspec.structs.force_setattr(self, "nodes", nodes)
+        each = nodes or _COUNT_DEFAULT
+        defaults = {"workers": each, "gateways": each, "replicas": min(each, _COUNT_DEFAULT)}
+        for name, default in defaults.items():
+            if getattr(self, name) is _DERIVED:
+                msgspec.structs.force_setattr(self, name, default)
+
     def check(self) -> ClusterConfig:
         """Validate the configuration and return it.
 
@@ -237,13 +276,14 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
             ConfigError: Names the setting, its value and the violated constraint.
         """
         check_zone(self.zone)
-        for name in ("workers", "shards", "replicas", "gateways"):
+        counts = ("nodes",) if self.nodes else ("workers", "gateways")
+        for name in (*counts, "shards", "replicas"):
             value = getattr(self, name)
             if value < 1:
                 raise ConfigError(name, value, "must be at least 1")
         if self.replicas > self.workers:
             raise ConfigError(
-                "replicas", self.replicas, f"must be at most workers = {self.workers}"
+                "replicas", self.replicas, f"must be at most {counts[0]} = {self.workers}"
             )
         if self.shards > 4096:  # noqa: PLR2004
             raise ConfigError("shards", self.shards, "must be at most 4096")
