@@ -245,7 +245,7 @@ class ColumnarMap:
 
         ``greatest`` is the greatest stamp among the delta's rows and clock.
         """
-        greatest = max(greatest, max(new.stamps(), default=0))
+        greatest = max(0, greatest, *new.stamps())
         if stamp_wall(Stamp(greatest)) > wall_ms + self._drift_ms_max:
             raise StampTooFar(Stamp(greatest), wall_ms, self._drift_ms_max)
         if not self.vector.dominates(base):
@@ -260,10 +260,7 @@ class ColumnarMap:
             StampTooFar, BaseNotSeen: As in `apply`.
         """
         self.require_acceptable(base, new, clock, wall_ms)
-        if self._pending_origins and not self._pending_origins.isdisjoint(new.beyond(self.vector)):
-            self.advance(new, _NO_ROWS, self.entries.log.position)
-        else:
-            self.vector = self.vector.merge(new)
+        self.advance(new, _NO_ROWS, self.entries.log.position)
 
     def require_whole(self, new: VersionVector, whole: Iterable[Origin]) -> tuple[Origin, ...]:
         """Return the origins to replace. Raise if ``new`` is behind this map for any of them."""
@@ -290,9 +287,11 @@ class ColumnarMap:
             start: The log position before those rows changed.
         """
         before = self.vector
-        moves = not before.dominates(new)
-        if moves:
-            self.vector = before.merge(new)
+        self.vector = before.merge(new)
+        waiting = self._pending_origins
+        if not len(changed) and (not waiting or waiting.isdisjoint(new.beyond(before))):
+            return
+        moves = self.vector is not before
         above = self._above(changed, self.vector)
         if len(above):
             self._pending.append(above)

@@ -144,11 +144,12 @@ class OriginLiveness:
         A component that is older than the drift bound on arrival is backdated to its stamp.
         Otherwise a late relay by a third replica would count as current activity.
         """
-        for origin, stamp in after.beyond(before).items():
-            age_ms = wall_ms - stamp_wall(stamp)
-            late = age_ms > self._horizon.drift_ms_max
-            active_ms = instant_ms - age_ms if late else instant_ms
-            self._active_ms[origin] = max(active_ms, self._active_ms.get(origin, active_ms))
+        for origin, stamp in after.pairs():
+            if stamp > before[origin]:
+                age_ms = wall_ms - stamp_wall(stamp)
+                late = age_ms > self._horizon.drift_ms_max
+                active_ms = instant_ms - age_ms if late else instant_ms
+                self._active_ms[origin] = max(active_ms, self._active_ms.get(origin, active_ms))
 
     def meet(self, origin: Origin, *, instant_ms: int) -> None:
         """Start measuring an origin's silence at ``instant_ms``, unless it is already tracked."""

@@ -63,6 +63,9 @@ if TYPE_CHECKING:
 _DIGEST_SIZE: Final = 16
 _EMPTY: Final = Rows.empty()
 _NOTHING_SEEN: Final = VersionVector()
+_NO_NUMBERS: Final = np.empty(0, dtype=np.int64)
+#: {hashed key: (the number of the stored row or 0, the row to merge)}.
+_Candidates = dict[Words, tuple[int, Row]]
 
 
 class LWWMap:
@@ -268,7 +271,6 @@ class LWWMap:
         columns, entries = self.columns, self._entries
         greatest = max(delta.clock, max(delta.rows.stamps.tolist(), default=0))
         columns.require_acceptable(delta.base, delta.new, greatest, wall_ms)
-        start = entries.log.position
         origins = columns.require_whole(delta.new, whole)
         resynced = (*origins, *anew.origins())
         seen = self.vector.without(resynced) if resynced else self.vector
@@ -278,30 +280,42 @@ class LWWMap:
             stale = self._stale_rows(candidates, delta.new, origins, anew, kept)
             dropped = entries.sorted_rows(stale.tolist())
             entries.drop(stale)
-        changed: list[Row] = []
-        numbers: list[int] = []
-        previous: list[Row | None] = []
-        lost: list[Row] = []
-        winners: list[Row] = []
-        for words, row in candidates.items():
-            number = entries.find_words(words)
-            comparison = self._compare(number, row)
-            if comparison > 0:
-                previous.append(entries.row(number, row.key) if number else None)
-                origin = entries.origins.number(row.origin)
-                numbers.append(entries.put_one(number, words, row, origin))
-                changed.append(row)
-            elif comparison < 0:
-                lost.append(row)
-                winners.append(entries.row(number, row.key))
-        columns.advance(delta.new, np.array(numbers, dtype=np.int64), start)
+            candidates = self._candidates(delta.rows, seen)
+        lost = [pair for pair in candidates.values() if self._compare(*pair) < 0]
+        winners = Rows.of(entries.row(number, row.key) for number, row in lost)
+        changed = self._store(candidates, delta.new)
         return Changes(
-            rows=_batch(changed, delta.rows),
-            previous=previous,
-            lost=Rows.of(lost) if lost else _EMPTY,
-            winners=Rows.of(winners) if winners else _EMPTY,
+            rows=Rows.of(row for row, _ in changed),
+            previous=[previous for _, previous in changed],
+            lost=Rows.of(row for _, row in lost),
+            winners=winners,
             dropped=dropped,
         )
+
+    def apply_rows(
+        self, rows: Sequence[Row], *, base: VersionVector, new: VersionVector, wall_ms: int
+    ) -> list[tuple[Row, Row | None]]:
+        """Merge the delta (``base``, ``new``, ``rows``) like `apply`, but build no columns.
+
+        This is the cheapest way to merge a few rows.
+
+        Returns:
+            Each changed row, with the version that it replaced or None.
+
+        Raises:
+            CrdtError: As in `apply`, or a number does not fit its column.
+        """
+        greatest = 0
+        for row in rows:
+            greatest = max(greatest, row.stamp)
+            if (row.stamp | row.epoch) >> 64 or row.status >> 8:
+                raise CrdtError(
+                    "LWWMap.apply_rows",
+                    f"a number of {row.key} does not fit its column",
+                    "give stamps and epochs of 64 bits and statuses of 8, unsigned",
+                )
+        self.columns.require_acceptable(base, new, greatest, wall_ms)
+        return self._store(self._candidates(rows, self.columns.vector), new)
 
     def take_promise(self, delta: PackedDelta, *, wall_ms: int) -> Changes:
         """Merge a delta without rows, the common case.
@@ -396,6 +410,14 @@ class LWWMap:
         rows, reached, complete = self.columns.missing_rows(seen, after=after, limit=limit)
         return self._entries.rows(rows), reached, complete
 
+    def missing_list(self, seen: VersionVector, *, after: int) -> list[Row]:
+        """Return all rows of `missing` as a list, which is cheaper for a few rows."""
+        entries = self._entries
+        numbers = entries.log.few_beyond(after, most=entries.log.position)
+        if numbers is None:
+            numbers = self.columns.missing_rows(seen, after=after)[0].tolist()
+        return [entries.row(number) for number in numbers if not self._is_covered(number, seen)]
+
     def pack(self, delta: Delta) -> PackedDelta:
         """Pack a delta, hashing its keys with this map's hasher."""
         rows = PackedRows.of(delta.rows, self.columns.hasher)
@@ -441,29 +463,49 @@ class LWWMap:
 
     # Internals.
 
-    def _candidates(self, rows: Rows, seen: VersionVector) -> dict[Words, Row]:
+    def _candidates(self, rows: Iterable[Row], seen: VersionVector) -> _Candidates:
         """Return the greatest row per key among the rows that ``seen`` does not cover."""
-        greatest: dict[Words, Row] = {}
-        words_of, covers = self.columns.hasher.words_of, seen.covers
+        greatest: _Candidates = {}
+        entries, words_of, covers = self._entries, self.columns.hasher.words_of, seen.covers
+        has_new_origin = False
         for row in rows:
             if covers(row.origin, row.stamp):
                 if not row.stamp:
                     raise stamp_missing()
                 continue
+            has_new_origin = has_new_origin or not entries.origins.find(row.origin)
             words = words_of(row.key)
-            rival = greatest.get(words)
-            if rival is None:
-                self._entries.require_same(self._entries.find_words(words), row.key)
-                greatest[words] = row
-            elif rival.key != row.key:
+            if words not in greatest:
+                number = entries.find_words(words)
+                entries.require_same(number, row.key)
+                greatest[words] = number, row
+                continue
+            number, rival = greatest[words]
+            if rival.key != row.key:
                 raise KeyCollision(rival.key, row.key)
-            elif rival.order < row.order:
+            if rival.order < row.order:
                 # Reinsert, so that the winner keeps its place in the batch, as in a packed merge.
                 del greatest[words]
-                greatest[words] = row
-        if len(rows):
-            require_origins(self._entries, tuple(dict.fromkeys(rows.origins)))
+                greatest[words] = number, row
+        if has_new_origin:
+            require_origins(entries, tuple(dict.fromkeys(row.origin for row in rows)))
         return greatest
+
+    def _store(self, candidates: _Candidates, new: VersionVector) -> list[tuple[Row, Row | None]]:
+        """Store the candidates that win, and advance the vector. Return them with their losers."""
+        entries = self._entries
+        start = entries.log.position
+        changed: list[tuple[Row, Row | None]] = []
+        above: list[int] = []
+        for words, (number, row) in candidates.items():
+            previous = entries.row(number, row.key) if number else None
+            if previous is None or previous.order < row.order:
+                stored = entries.put_one(number, words, row, entries.origins.number(row.origin))
+                changed.append((row, previous))
+                if not new.covers(row.origin, row.stamp):
+                    above.append(stored)
+        self.columns.advance(new, np.array(above, dtype=np.int64) if above else _NO_NUMBERS, start)
+        return changed
 
     def _compare(self, number: int, row: Row) -> int:
         """Return 1, 0 or -1 if ``row`` is greater than, equal to or less than the stored row."""
@@ -480,7 +522,7 @@ class LWWMap:
 
     def _stale_rows(
         self,
-        candidates: dict[Words, Row],
+        candidates: _Candidates,
         new: VersionVector,
         origins: Sequence[Origin],
         resync: VersionVector,
@@ -489,8 +531,7 @@ class LWWMap:
         """Return the stored rows of resynced origins that the sender did not include."""
         received: list[int] = []
         obsolete: list[int] = []
-        for words, row in candidates.items():
-            number = self._entries.find_words(words)
+        for number, row in candidates.values():
             if number and self._compare(number, row) >= 0:
                 received.append(number)
             elif number and self._is_covered(number, resync):
@@ -508,11 +549,3 @@ class LWWMap:
 
     def _sorted(self, rows: list[int]) -> Rows:
         return self._entries.sorted_rows(rows) if rows else _EMPTY
-
-
-def _batch(changed: list[Row], of: Rows) -> Rows:
-    """Return ``changed`` as a batch, reusing ``of`` if all its rows changed."""
-    if not changed:
-        return _EMPTY
-    # A duplicate key shortens ``changed``, so equal lengths imply equal rows.
-    return of if len(changed) == len(of) else Rows.of(changed)

@@ -69,8 +69,8 @@ class VersionVector:
     @classmethod
     def _of(cls, components: dict[Origin, Stamp]) -> Self:
         """Wrap components known to be positive, without a copy."""
-        vector = cls()
-        vector._components = components
+        vector = cls.__new__(cls)
+        vector._components, vector._hash = components, None  # noqa: SLF001  # our own class
         return vector
 
     @classmethod
@@ -158,10 +158,13 @@ class VersionVector:
 
     def merge(self, other: VersionVector) -> VersionVector:
         """Return the least vector that dominates both."""
-        if not other._components:
-            return self
-        ahead = other.beyond(self)
-        return VersionVector._of({**self._components, **ahead}) if ahead else self
+        mine = merged = self._components
+        for origin, stamp in other._components.items():
+            if stamp > mine.get(origin, 0):
+                if merged is mine:
+                    merged = mine.copy()
+                merged[origin] = stamp
+        return self if merged is mine else VersionVector._of(merged)
 
     def beyond(self, other: VersionVector) -> dict[Origin, Stamp]:
         """Return the components that are ahead of ``other``, unordered."""
@@ -205,7 +208,7 @@ class VersionVector:
         Raises:
             DecodeError: ``obj`` is not a map from strings to 64-bit integers.
         """
-        if not isinstance(obj, Mapping):
+        if not isinstance(obj, dict) and not isinstance(obj, Mapping):  # The first is faster.
             raise DecodeError("version vector", f"expected a map, got {type(obj).__name__}")
         components: dict[Origin, Stamp] = {}
         for origin, stamp in obj.items():

@@ -21,6 +21,7 @@ __all__ = [
     "ENTRIES_PER_PART_MAX",
     "ENTRIES_SORTED_MAX",
     "EVENT_ID_CHARACTERS_MAX",
+    "GOSSIP_LISTED_MAX",
     "GOSSIP_ROWS_MAX",
     "GUEST_LEASE_MS_MIN",
     "HTTP_LEASE_MS_MAX",
@@ -132,21 +133,23 @@ NOTIFICATION_RETRY_MS_MAX: Final = 300_000
 NOTIFICATION_SPAN_MS_MAX: Final = 3 * 24 * 3_600_000
 #: Dead notifications of one shard that are kept for operators. Beyond: the oldest are dropped.
 DEAD_NOTIFICATIONS_MAX: Final = 100
+#: Changes of a map that a gossip delta sends as a list of rows. Beyond: the rows go in columns,
+#: which have a fixed cost but need no Python object per row.
+GOSSIP_LISTED_MAX: Final = 64
 #: Rows in one part of a gossip delta. Beyond: further parts.
 GOSSIP_ROWS_MAX: Final = 5_000
 #: Rows that a replica drops in one step. Beyond: the rest follow a moment later.
 DROPPED_ROWS_MAX: Final = 2_000
-#: Rows in one segment between a gateway and a replica. Beyond: further segments. A process that
-#: merged tens of thousands at once would be silent long enough to count as lost.
+#: Rows of one shard in a segment between a gateway and a worker. Beyond: further segments. A
+#: process that merged tens of thousands at once would be silent long enough to count as lost.
 ROWS_PER_SEGMENT_MAX: Final = 500
 #: Topics that are loaded for one segment. Beyond: further segments.
 TOPICS_PER_SEGMENT_MAX: Final = 500
-#: Unacknowledged segments of an attachment. Beyond: the newest version of each changed row is
-#: buffered until the receiver has caught up.
-SEGMENTS_UNACKNOWLEDGED_MAX: Final = 8
-#: Unacknowledged segments while sending data that spans several segments. Beyond: the sender waits
-#: for the receiver.
-PARTS_UNACKNOWLEDGED_MAX: Final = 2
+#: Unacknowledged segments of a stream. Beyond: the newest version of each changed row is buffered
+#: until the receiver has caught up.
+SEGMENTS_UNACKNOWLEDGED_MAX: Final = 16
+#: Unacknowledged parts of large updates in a stream. Beyond: only small updates are sent.
+PARTS_UNACKNOWLEDGED_MAX: Final = 4
 #: Tombstones that a gateway keeps per watched topic, for clients that resume from a cursor. Beyond:
 #: the oldest are dropped, and an older cursor gets a snapshot instead.
 TOMBSTONES_PER_TOPIC_VIEW_MAX: Final = 1_000

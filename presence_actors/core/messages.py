@@ -1,17 +1,17 @@
 """Messages between machines. They carry batches and are independent of the transport.
 
-* Replica and replica: `GossipDelta` carries an interval of writes to one map of one shard, or the
-  promise that there are none. `GossipPromise` carries that promise for both maps. `GossipAck`
-  returns the receiver's version vector and requests repair.
-* Gateway and replica: one *attachment* per shard. `Attach` opens it with all rows that the gateway
-  holds. Both sides then send numbered `Segment`s and repeat them until acknowledged: the gateway's
-  carry `Operations`, the replica's `Changed`. `Detached` ends the attachment.
-* Gateway and worker: `Beat` and `BeatAck`, one per pair for any number of shards and sessions.
-* Gateway and replica, replica and replica: `Broadcasts` relays messages between clients. They are
-  sent once, and neither stored nor repeated.
+In one tick, a process sends each other process at most one frame (`wire.peer`), for all shards.
+
+* Gateway and worker: one stream of numbered `Segment`s, repeated until acknowledged. The gateway
+  sends `Attach` for each shard that it uses at this worker, then `Operations`. The worker sends
+  `Changed`. Beside the stream, `Beat` and `BeatAck` show that both are alive.
+* Worker and worker: `GossipDelta` carries the next range of a map's change log. `GossipPromise`
+  states for all shards that there is no more. Both acknowledge the peer's deltas. `GossipAck` is
+  the answer that cannot wait for one of them.
+* `Broadcasts` relays messages between clients. They are sent once, and neither stored nor repeated.
 * Workers of different zones: `ZoneReport` lists the workers of a zone.
 
-Messages that one step sends to the same node travel in one frame (`wire.peer`).
+A receiver skips fields that it does not know, so a later release may add fields with defaults.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from crdt import PackedDelta, PackedRows, Rows, Stamp, VersionVector
+from crdt import PackedRows, Row, Rows, Stamp, VersionVector
 from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId
 from presence_actors.core.instants import Instant, WallMs
 
@@ -28,18 +28,18 @@ __all__ = [
     "DURABLE",
     "PRESENCE",
     "Attach",
-    "Attached",
     "Beat",
     "BeatAck",
+    "Body",
     "Broadcasts",
     "Changed",
-    "Detached",
     "GatewayReport",
     "GossipAck",
     "GossipDelta",
     "GossipPromise",
     "Operations",
     "PeerMessage",
+    "Position",
     "Reach",
     "Said",
     "Segment",
@@ -91,109 +91,110 @@ class GatewayReport(msgspec.Struct, frozen=True, array_like=True):
     silent_since: WallMs | None
 
 
-class GossipDelta(msgspec.Struct, frozen=True, tag=True):
-    """An interval of one map of one shard. Each part of a transfer is acknowledged.
+class GossipDelta(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
+    """A range of the change log of one map of one shard (`core.replica.repair`).
 
-    `receiver` is the intended incarnation. A later incarnation lacks the preceding parts and must
-    ignore this one. A greeting (first contact) has no receiver and no rows.
+    `receiver` is the intended incarnation. A later incarnation lacks the preceding ranges and must
+    ignore this one.
     """
 
     shard: ShardId
-    sender: NodeId
-    receiver: NodeId | None
+    receiver: NodeId
     map: int
-    delta: PackedDelta
-    #: Grows with every delta that needs an acknowledgement; 0 for a promise, which needs none.
-    transfer: int
-    #: The sender's version vector, without origins beyond the horizon. Also an acknowledgement.
+    #: The receiver's vector, as the sender knows it.
+    base: VersionVector
+    #: The sender's vector, without origins beyond the horizon.
     seen: VersionVector
+    clock: Stamp
+    #: The start and end of the range. Contiguous ranges from 0 contain all rows of an origin.
+    stretch: tuple[int, int]
     #: Whether the sender has synced since it started. Until then a missing row proves nothing.
     ready: bool
-    holders: list[GatewayReport]
-    #: The range of the sender's change log that the rows come from. Contiguous parts that start at
-    #: 0 contain all rows of an origin.
-    stretch: tuple[int, int] = (0, 0)
-    #: The other zones to which the sender is its zone's bridge.
-    bridges: tuple[ZoneId, ...] = ()
+    #: The number of this delta, or 0 if it has no rows and so needs no acknowledgement.
+    transfer: int = 0
+    #: The number of the unacknowledged delta that this one continues, or 0 if there is none.
+    follows: int = 0
+    #: The number of the receiver's newest delta that the sender has accepted.
+    accepted: int = 0
+    #: The rows of the range that `base` does not cover: a few as a list, many in columns.
+    rows: list[Row] = []
+    packed: PackedRows | None = None
+    #: Whether the log continues beyond this range. If so, the receiver must not adopt `seen`.
+    more: bool = False
+    #: Whether the sender waits for a `GossipAck`.
+    urgent: bool = False
+
+
+class Position(msgspec.Struct, frozen=True, array_like=True):
+    """The fields of an empty `GossipDelta` that differ between shards and maps."""
+
+    accepted: int
+    follows: int = 0
+    #: None if the sender has rows in flight or left to send, and so promises nothing.
+    stretch: tuple[int, int] | None = None
 
 
 class GossipPromise(msgspec.Struct, frozen=True, tag=True):
-    """Two empty deltas, one per map, that need no answer. An idle replica sends only these.
+    """An empty delta for both maps of several shards. An idle worker sends only these.
 
-    Without a receiver, this is a greeting. Otherwise each delta leads up to the sender's vector,
-    which is sent only once, in `seen`.
+    Shards share a promise if they agree in all other fields, as idle shards do. Without a receiver,
+    this is a greeting: it only shows that the sender is alive, and reports its vectors.
     """
 
-    shard: ShardId
-    sender: NodeId
     receiver: NodeId | None
     clock: Stamp
-    #: One per map, as in `GossipDelta`. A greeting has no bases.
+    #: One per map, as in `GossipDelta`.
     bases: tuple[VersionVector, VersionVector]
     seen: tuple[VersionVector, VersionVector]
-    stretches: tuple[tuple[int, int], tuple[int, int]]
     ready: bool
     holders: list[GatewayReport]
-    bridges: tuple[ZoneId, ...] = ()
-
-    def of(self, which: int) -> GossipDelta:
-        """Return the delta for one map."""
-        seen = self.seen[which]
-        return GossipDelta(
-            shard=self.shard,
-            sender=self.sender,
-            receiver=self.receiver,
-            map=which,
-            delta=PackedDelta.nothing(self.clock)
-            if self.receiver is None
-            else PackedDelta(self.bases[which], seen, PackedRows.empty(), self.clock),
-            transfer=0,
-            seen=seen,
-            ready=self.ready,
-            holders=self.holders,
-            stretch=self.stretches[which],
-        )
+    #: The other zones to which the sender is its zone's bridge.
+    bridges: tuple[ZoneId, ...]
+    shards: dict[ShardId, tuple[Position, Position]]
 
 
 class GossipAck(msgspec.Struct, frozen=True, tag=True):
-    """The receiver's version vector after a delta. `accepted=False` requests another base."""
+    """The answer to a delta that was urgent or was not merged, with the receiver's vector."""
 
     shard: ShardId
-    sender: NodeId
     receiver: NodeId
     map: int
     transfer: int
+    #: False if the delta was refused, so that the sender must start again from another base.
     accepted: bool
     seen: VersionVector
+    #: Whether the delta with this number is missing, though a later one continues it.
+    lost: bool = False
 
 
 class Beat(msgspec.Struct, frozen=True, tag=True):
-    """A gateway's heartbeat to one worker, for all shards attached there.
+    """A gateway's heartbeat to one worker, for all shards attached there."""
 
-    `worker` is the incarnation that the gateway attached to. `attachments` maps shards to
-    attachment numbers, so that each side detects when the other has lost an attachment.
-    """
-
-    gateway: NodeId
-    worker: NodeId
-    attachments: dict[ShardId, int]
+    #: The number of the gateway's stream to this worker, or 0 if it has none.
+    stream: int
+    #: The shards that have answered their `Attach` in this stream.
+    shards: list[ShardId]
     #: The gateway's monotonic time, which the answer echoes.
     sent: Instant = Instant(0)
 
 
 class BeatAck(msgspec.Struct, frozen=True, tag=True):
-    """The answer to a `Beat`: the worker's incarnation and its synced shards.
+    """A worker's state, in answer to a `Beat` or to a segment of a stream that has ended.
 
     `lags` maps each other zone to the age in milliseconds of the newest stamp from it, on the shard
     that lags most. The age is None if a shard has never received a stamp from that zone.
     """
 
     worker: NodeId
+    #: The synced shards.
     ready: list[ShardId]
     lags: dict[ZoneId, int | None] = {}
     #: `Beat.sent`, and the worker's time when it answered; see `core.gateway.cluster_clock`.
     beat_sent: Instant = Instant(0)
     wall: WallMs | None = None
+    #: A gateway incarnation and the number of its stream, if the worker has lost an attachment of
+    #: that stream. The gateway must attach again.
+    lost: tuple[NodeId, int] | None = None
 
 
 class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -216,24 +217,6 @@ class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     more: bool = False
 
 
-class Attached(msgspec.Struct, frozen=True, tag=True):
-    """Confirms an attachment. Here and in `Detached`, `gateway` is the intended incarnation."""
-
-    shard: ShardId
-    worker: NodeId
-    gateway: NodeId
-    number: int
-
-
-class Detached(msgspec.Struct, frozen=True, tag=True):
-    """Reports that the replica does not have this attachment. The gateway must attach again."""
-
-    shard: ShardId
-    worker: NodeId
-    gateway: NodeId
-    number: int
-
-
 class Operations(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """A gateway's requests to a replica, in order: rows to stamp, topics to watch or unwatch.
 
@@ -241,15 +224,16 @@ class Operations(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     replica lacked when the gateway attached. Their origin may have died before it gossiped them.
     """
 
-    rows: Rows
-    durable: Rows
-    watch: list[Topic]
-    unwatch: list[Topic]
-    forwarded: Rows = NO_ROWS
+    shard: ShardId
+    rows: list[Row] = []
+    durable: list[Row] = []
+    watch: list[Topic] = []
+    unwatch: list[Topic] = []
+    forwarded: list[Row] = []
     #: Forwarded intents. Otherwise the gateway would forever apply an intent that no replica has.
-    forwarded_durable: Rows = NO_ROWS
+    forwarded_durable: list[Row] = []
     #: Tombstones that ask holders to end sessions (`core.shared.end_requests`).
-    end_requests: Rows = NO_ROWS
+    end_requests: list[Row] = []
     #: Whether the replica must send its vectors even if no watched topic has changed.
     wants_vectors: bool = False
     #: Whether this completes the announcement. The gateway's rows that it omits have ended.
@@ -272,36 +256,41 @@ class Changed(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     Large changes come in parts. While `more` is set, the gateway must not adopt the vectors.
     """
 
-    rows: Rows
-    durable: Rows
+    shard: ShardId
     vectors: tuple[VersionVector, VersionVector]
+    rows: list[Row] = []
+    durable: list[Row] = []
     #: Topics that are fully loaded: all their rows are in this message or in earlier ones.
-    loaded: list[Topic]
+    loaded: list[Topic] = []
     #: Rows that supersede rows of this gateway. It must refute them or give up the session.
-    superseding: Rows
+    superseding: list[Row] = []
     #: None if unchanged.
-    reach: Reach | None
+    reach: Reach | None = None
     #: Live rows that were dropped without a tombstone, because their origin was replaced or died.
-    gone: Rows = NO_ROWS
+    gone: list[Row] = []
     #: Loaded topics for which the cursor was too old. All their earlier rows are invalid.
     full_resync: list[Topic] = []
     more: bool = False
 
 
-class Segment(msgspec.Struct, frozen=True, tag=True):
-    """One numbered piece of an attachment's stream in either direction; `ack` is cumulative.
+Body = Attach | Operations | Changed
 
-    A segment without a body only acknowledges, and repeats the last sequence number. `receiver` is
-    needed because frames are routed by name, and each incarnation numbers its attachments from 1.
+
+class Segment(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
+    """One tick of the stream between a gateway and a worker, in either direction.
+
+    A segment without bodies only acknowledges. `receiver` is needed because frames are routed by
+    name, and each incarnation of a gateway numbers its streams from 1.
     """
 
-    shard: ShardId
-    sender: NodeId
     receiver: NodeId
-    number: int
+    stream: int
     sequence: int
+    #: The sequence number up to which the sender has received the other direction.
     ack: int
-    body: Operations | Changed | None
+    bodies: list[Body] = []
+    #: Whether the sender waits for the acknowledgement.
+    urgent: bool = False
 
 
 class Said(msgspec.Struct, frozen=True, array_like=True):
@@ -323,16 +312,15 @@ class Broadcasts(msgspec.Struct, frozen=True, tag=True):
     said: list[Said]
 
 
+#: A body travels inside a `Segment`, except to and from a `ReplicaMachine` that is driven alone.
 PeerMessage = (
     GossipDelta
     | GossipPromise
     | GossipAck
     | Beat
     | BeatAck
-    | Attach
-    | Attached
-    | Detached
     | Segment
+    | Body
     | Broadcasts
     | ZoneReport
 )

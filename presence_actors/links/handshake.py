@@ -2,12 +2,13 @@
 
 Each side sends a *hello* immediately and answers the peer's hello with a *proof*: an HMAC-SHA256,
 keyed with the cluster's secret, over both hellos and the prover's side. Fresh nonces prevent
-replay, and the side prevents reflection. The proof covers names, incarnations, roles and shard
-counts, so none can be altered in transit. It authenticates only the start of a connection, not each
-frame: on an untrusted network, run links through TLS.
+replay, and the side prevents reflection. The proof covers names, incarnations, roles, versions
+and shard counts, so none can be altered in transit. It authenticates only the start of a connection,
+not each frame: on an untrusted network, run links through TLS.
 
-The version of a hello is read first and unknown fields are ignored, because every version must be
-able to read the hello of every other.
+A hello names the lowest and the highest version of peer frames that its sender speaks, and the link
+uses the highest that both sides do. The versions are read first and unknown fields are ignored,
+because every release must be able to read the hello of every other.
 """
 
 import hashlib
@@ -19,10 +20,10 @@ import msgspec
 
 from presence_actors.core.ids import NodeId, NodeName, name_of, zone_of
 from presence_actors.errors import ConfigError, RemoteProtocolError, VersionRefused
-from presence_actors.wire.peer import VERSION
+from presence_actors.wire.peer import VERSION, VERSIONS
 
-#: Checked before the rest of a hello. It equals the version of the peer frames. Otherwise a link
-#: could open between nodes that cannot read each other's frames.
+#: The highest version that this release speaks. It equals the version of the peer frames. Otherwise
+#: a link could open between nodes that cannot read each other's frames.
 PROTOCOL: Final = VERSION
 NONCE_SIZE: Final = 32
 SECRET_SIZE_MIN: Final = 16
@@ -53,7 +54,9 @@ class Side(Enum):
 class Hello(msgspec.Struct, frozen=True, kw_only=True):
     """The first frame from each side, with the sender's claimed identity."""
 
+    #: The highest and the lowest version that the sender speaks.
     protocol: int
+    protocol_min: int = VERSIONS[0]
     cluster: Annotated[str, msgspec.Meta(min_length=1, max_length=128)]
     node: Annotated[str, msgspec.Meta(pattern=_NODE_PATTERN)]
     role: Role
@@ -71,9 +74,10 @@ class Refusal(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Version(msgspec.Struct, frozen=True):
-    """The part of a hello that every version has."""
+    """The part of a hello that every release has. Without a lowest version, there is only one."""
 
     protocol: int
+    protocol_min: int | None = None
 
 
 class LinkIdentity:
@@ -131,7 +135,7 @@ class LinkIdentity:
                 hello.node.encode(),
                 hello.role.encode(),
                 hello.nonce,
-                str(hello.shards).encode(),
+                f"{hello.shards} {hello.protocol_min} {hello.protocol}".encode(),
             ]
         # Length prefixes make the encoding unambiguous.
         transcript = b"".join(len(part).to_bytes(4, "big") + part for part in parts)
@@ -193,12 +197,14 @@ def read_hello(payload: bytes) -> Hello:
     """Decode a peer's hello.
 
     Raises:
-        VersionRefused: The hello has another protocol version.
+        VersionRefused: The peer speaks none of our versions.
         RemoteProtocolError: The hello is malformed.
     """
-    version = _decoded(payload, _Version, "hello").protocol
-    if version != PROTOCOL:
-        raise VersionRefused(peer="peer", theirs=version, ours=[PROTOCOL])
+    theirs = _decoded(payload, _Version, "hello")
+    lowest = theirs.protocol if theirs.protocol_min is None else theirs.protocol_min
+    if min(theirs.protocol, PROTOCOL) < max(lowest, VERSIONS[0]):
+        nearest = theirs.protocol if theirs.protocol < VERSIONS[0] else lowest
+        raise VersionRefused(peer="peer", theirs=nearest, ours=list(VERSIONS))
     return _decoded(payload, Hello, "hello")
 
 

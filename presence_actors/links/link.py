@@ -61,6 +61,8 @@ class LinkPeer(msgspec.Struct, frozen=True):
 
     node: NodeId
     role: Role
+    #: The highest version of peer frames that both sides speak.
+    version: int = PROTOCOL
 
     @property
     def name(self) -> NodeName:
@@ -310,7 +312,9 @@ class LinkMachine:
         self._frames.payload_bytes_max = self._limits.frame_bytes_max
         self._opened = now_ms
         self._next_keepalive = Instant(now_ms + self._limits.keepalive_ms)
-        return [LinkOpened(LinkPeer(NodeId(theirs.node), theirs.role))]
+        return [
+            LinkOpened(LinkPeer(NodeId(theirs.node), theirs.role, min(theirs.protocol, PROTOCOL)))
+        ]
 
     def _proof(self, prover: Side, theirs: Hello) -> bytes:
         mine = self._hello

@@ -25,9 +25,12 @@ class Alarm:
 
     The underlying timer is reset only for an earlier deadline. Keep-alives and lease renewals
     constantly postpone the deadline, which costs nothing until the timer fires.
+
+    It waits at least `delay_ms_min`. Otherwise an owner that keeps a past deadline would spin.
     """
 
-    def __init__(self, clock: Clock, on_due: Callable[[], None]) -> None:
+    def __init__(self, clock: Clock, on_due: Callable[[], None], *, delay_ms_min: int = 1) -> None:
+        self._delay_ms_min = delay_ms_min
         self._clock = clock
         self._on_due = on_due
         self._deadline: Instant | None = None
@@ -57,8 +60,7 @@ class Alarm:
 
     def _arm(self, deadline: Instant) -> None:
         self._armed_for = deadline
-        # Wait at least 1 ms. Otherwise a machine that keeps a past deadline would starve the loop.
-        delay_ms = max(1, deadline - self._clock.now().instant)
+        delay_ms = max(self._delay_ms_min, deadline - self._clock.now().instant)
         self._handle = asyncio.get_running_loop().call_later(delay_ms / 1000, self._fire, _HOPS)
 
     def _fire(self, hops_left: int) -> None:

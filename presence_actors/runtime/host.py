@@ -11,6 +11,7 @@ import msgspec
 from presence_actors.core.instants import Instant, Now
 from presence_actors.runtime.alarm import Alarm
 from presence_actors.runtime.clock import Clock, SystemClock
+from presence_actors.runtime.ticker import TimerFactory
 
 _log = logging.getLogger(__name__)
 
@@ -50,13 +51,15 @@ class MachineHost(Generic[Event, Effect]):
             the current effects are done.
         deadline_reached: The event to post at `machine.deadline()`.
         clock: The source of time.
+        timer: Creates the machine's timer in a process's `Ticker`. By default, the machine has a
+            timer of its own and runs at each deadline.
         on_broken: Called once if the machine or `carry_out` raises. The host has stopped by then
             and ignores later events, since the machine's state may be inconsistent.
         name: The name of the machine in the log.
         recorder_events_max: The length of the flight recorder. The oldest events are dropped.
     """
 
-    def __init__(
+    def __init__(  # most have defaults
         self,
         machine: Machine[Event, Effect],
         *,
@@ -64,6 +67,7 @@ class MachineHost(Generic[Event, Effect]):
         deadline_reached: Event,
         on_broken: Callable[[Exception], None],
         clock: Clock | None = None,
+        timer: TimerFactory | None = None,
         name: str = "machine",
         recorder_events_max: int = 2000,
     ) -> None:
@@ -77,7 +81,7 @@ class MachineHost(Generic[Event, Effect]):
         self._inbox: deque[Event] = deque()
         self._running = False
         self._stopped = False
-        self._alarm = Alarm(self._clock, self._on_due)
+        self._alarm = timer(self._on_due) if timer else Alarm(self._clock, self._on_due)
 
     @property
     def stopped(self) -> bool:

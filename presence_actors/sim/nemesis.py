@@ -13,10 +13,10 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from crdt import Delta, Origin, Row, Rows, Stamp, VersionVector
+from crdt import Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX, pack_stamp
 from presence_actors.core.gateway import GatewayMachine
-from presence_actors.core.ids import NodeName, ShardId, zone_of
+from presence_actors.core.ids import NodeName, ShardId
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import PRESENCE, GossipDelta
 from presence_actors.core.values import EntryStatus, EntryValue, encode_value
@@ -406,27 +406,18 @@ class Nemesis:
             ("default/room:a", "poison", "poison"), Stamp(stamp), origin, 1 << 40,
             int(EntryStatus.ONLINE), "", value,
         )  # fmt: skip
-        holders, bridges = replica.reports_to(zone_of(receiver), self._world.now_at(sender))
         return GossipDelta(
             shard=shard,
-            sender=source.node,
             receiver=target.node,
             map=PRESENCE,
-            transfer=0,
-            delta=replica.maps()[PRESENCE].pack(
-                Delta(
-                    base=VersionVector(),
-                    new=VersionVector({origin: Stamp(stamp)}),
-                    rows=Rows.of([row]),
-                    clock=Stamp(stamp),
-                )
-            ),
+            base=VersionVector(),
             # A false vector would rightly make the receiver resend all of its rows.
             seen=replica.believed(PRESENCE, self._world.now_at(sender)),
+            clock=Stamp(stamp),
+            stretch=(0, 0),
             ready=True,
-            # False reports would make gateways look silent until the sender's next message.
-            holders=holders,
-            bridges=bridges,
+            rows=[row],
+            more=True,
         )
 
     def _refused(self, name: NodeName) -> int:

@@ -169,6 +169,16 @@ class Network:
         #: Observes every sent frame that no clog queues.
         self.meter: TrafficMeter | None = None
 
+    def passes_within(
+        self, now: Instant, sender: NodeName, receiver: NodeName, messages: list[PeerMessage]
+    ) -> bool:
+        """Return whether messages within a node go by reference, since no fault is between them."""
+        if self._impaired.get((sender, receiver)):
+            return False
+        if self.meter is not None:
+            self.meter.note(now, sender, receiver, messages)
+        return True
+
     # Impairments.
 
     @property

@@ -13,30 +13,69 @@ from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, name_of
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.replica.worker import WorkerMachine
+from presence_actors.core.shared.ticks import TickSchedule, tick_order
 from presence_actors.sim.client import Client
 
-__all__ = ["Process", "Zombies", "new_machine"]
+__all__ = ["Process", "Ticker", "Zombies", "new_machine", "seats_of"]
 
 _HALF: Final = 0.5
 #: Shared by all simulated clusters.
 _LINK_SECRET: Final = bytes(range(32))
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
+class Ticker:
+    """The ticks of an operating system process, which hosts a worker, a gateway or both."""
+
+    schedule: TickSchedule
+    #: The hosted incarnations, the gateway first.
+    seats: list[Process] = field(default_factory=list)
+    wake_at: Instant | None = None
+    is_ticking: bool = False
+
+    def next_tick(self) -> Instant | None:
+        """Return when to tick, or None if no machine has a deadline."""
+        due = [at for seat in self.seats if (at := seat.machine.deadline()) is not None]
+        return self.schedule.next_tick(min(due)) if due else None
+
+    def note_input(self, seat: Process, now: Instant) -> None:
+        """Record that a machine has handled an event outside a tick."""
+        if seat.is_due(now):
+            self.schedule.note_input(now)
+
+    def steps(self) -> list[Process]:
+        """Return the machines in the order of a tick."""
+        return tick_order(self.seats[0], self.seats[1] if len(self.seats) > 1 else None)
+
+
+@dataclass(slots=True, eq=False)
 class Process:
     """One incarnation of a worker or gateway, alive or dead."""
 
     name: NodeName
     node: NodeId
     machine: WorkerMachine | GatewayMachine
+    ticker: Ticker
     alive: bool = True
-    wake_at: Instant | None = None
     #: Clients by connection, for a gateway.
     clients: dict[ConnectionId, Client] = field(default_factory=dict)
     #: Events queued while the process is paused; None while it runs.
     inbox: list[GatewayEvent | WorkerEvent] | None = None
     #: Events handled since the machine was last checked.
     unchecked: int = 0
+
+    def is_due(self, now: Instant) -> bool:
+        """Return whether the machine needs a tick."""
+        deadline = self.machine.deadline()
+        return deadline is not None and deadline <= now
+
+
+def seats_of(name: NodeName, config: ClusterConfig) -> list[NodeName]:
+    """Return the names that share a process with this one, including it, the gateway first."""
+    if not config.nodes:
+        return [name]
+    zone, _, seat = name.partition("/")
+    return [NodeName(f"{zone}/{letter}{seat[1:]}") for letter in "gw"]
 
 
 def new_machine(
@@ -61,6 +100,7 @@ def new_machine(
         knobs=config.knobs,
         rng=Random(random.getrandbits(64)),
         now=now,
+        home=seats_of(name_of(node), config)[-1] if config.nodes else None,
     )
 
 

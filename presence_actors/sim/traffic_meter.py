@@ -13,21 +13,22 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import product
 from typing import Final
 
-from crdt import Origin, PackedRows, VersionVector
+from crdt import KeyHasher, Origin, PackedRows, Rows, VersionVector
 from presence_actors.core.ids import NodeId, NodeName, name_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
     Attach,
-    Attached,
-    Detached,
+    BeatAck,
     GossipAck,
     GossipDelta,
     GossipPromise,
     PeerMessage,
+    Segment,
 )
 from presence_actors.core.replica import ReplicaMachine
 
@@ -39,6 +40,7 @@ _FIXED_BYTES: Final = 16 + 8 + 8 + 1 + 2 * 2
 #: (worker incarnation, shard, map).
 _Place = tuple[NodeId, int, int]
 _Dot = tuple[str, int]
+_HASHER: Final = KeyHasher()
 
 
 def row_sizes(rows: PackedRows) -> list[int]:
@@ -79,13 +81,17 @@ class TrafficMeter:
     sent_bytes: dict[tuple[int, int], int] = field(default_factory=dict)
     needed_bytes: dict[tuple[int, int], int] = field(default_factory=dict)
     unsettled: list[Sent] = field(default_factory=list)
+    #: The incarnations of the workers at the heal.
+    _incarnations: dict[NodeName, NodeId] = field(default_factory=dict)
     #: (place, write, sender) already counted as needed. The sender is "" unless needed per peer.
     _counted: set[tuple[_Place, _Dot, str]] = field(default_factory=set)
 
     def note_stored(self, replicas: Iterable[tuple[NodeName, ReplicaMachine]]) -> None:
         """Record the rows that replicas already store, which a repair does not need to send."""
         machines = [replica for _, replica in replicas]
-        incarnations = {name_of(replica.node): replica.node for replica in machines}
+        incarnations = self._incarnations = {
+            name_of(replica.node): replica.node for replica in machines
+        }
         unready = {
             (peer.name, replica.shard)
             for replica in machines
@@ -113,33 +119,31 @@ class TrafficMeter:
         for message in messages:
             match message:
                 case GossipDelta():
-                    self._note_seen(message, message.map, message.seen)
-                    self._note_rows(message)
+                    self._note_seen(sender, message.shard, message.map, message.seen)
+                    self._note_rows(sender, message)
                 case GossipPromise():
-                    for which in (PRESENCE, DURABLE):
-                        self._note_seen(message, which, message.seen[which])
+                    for shard, which in product(message.shards, (PRESENCE, DURABLE)):
+                        self._note_seen(sender, shard, which, message.seen[which])
                 case GossipAck():
-                    self._note_seen(message, message.map, message.seen)
+                    self._note_seen(sender, message.shard, message.map, message.seen)
                     if not message.accepted:
                         what = f"refuses deltas of map {message.map} of shard {message.shard}"
                         self.unsettled.append(Sent(now, sender, what))
-                case Attach() | Attached() | Detached():
-                    self.unsettled.append(Sent(now, sender, f"sends {type(message).__name__}"))
+                case Segment() if any(isinstance(body, Attach) for body in message.bodies):
+                    self.unsettled.append(Sent(now, sender, "sends Attach"))
+                case BeatAck() if message.lost is not None:
+                    self.unsettled.append(Sent(now, sender, "has lost an attachment"))
                 case _:
                     pass
 
-    def _note_seen(
-        self, message: GossipDelta | GossipPromise | GossipAck, which: int, seen: VersionVector
-    ) -> None:
-        place = (message.sender, int(message.shard), which)
+    def _note_seen(self, sender: NodeName, shard: int, which: int, seen: VersionVector) -> None:
+        place = (self._incarnations.get(sender, NodeId("")), shard, which)
         origins = self.origins.get(place)
         if origins is not None:
             self.lapsed.setdefault(place, set()).update(origins.difference(seen.origins()))
 
-    def _note_rows(self, message: GossipDelta) -> None:
-        rows = message.delta.rows
-        if message.receiver is None or not len(rows):
-            return
+    def _note_rows(self, sender: NodeName, message: GossipDelta) -> None:
+        rows = message.packed or PackedRows.of(Rows.of(message.rows), _HASHER)
         group = (int(message.shard), message.map)
         place = (message.receiver, *group)
         covered, lapsed = self.covered.get(place, frozenset()), self.lapsed.get(place, set())
@@ -152,7 +156,7 @@ class TrafficMeter:
             self.sent_bytes[group] = self.sent_bytes.get(group, 0) + size
             from_each = dot in uncovered or place not in self.ready
             needed = from_each or dot not in covered or origin in lapsed
-            need = place, dot, message.sender if from_each else ""
+            need = place, dot, sender if from_each else ""
             if needed and need not in self._counted:
                 self._counted.add(need)
                 self.needed_bytes[group] = self.needed_bytes.get(group, 0) + size

@@ -7,6 +7,9 @@ the same way. Ray, sockets and TLS are not simulated.
 `network` models the links between processes. A process can be paused, as on a suspended host: its
 input is queued and its timers fire late. Its wall clock can be wrong. A client's connection is lost
 when either end dies; a frozen client keeps it open and sends nothing.
+
+If the configuration has nodes, worker `wN` and gateway `gN` share a process. They tick together,
+exchange messages without the network, and share their clock, their pauses and their death.
 """
 
 from __future__ import annotations
@@ -64,13 +67,14 @@ from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import PeerMessage
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.session import SessionMachine
+from presence_actors.core.shared.ticks import TickSchedule
 from presence_actors.core.vocabulary import Identity, ServerMessage
 from presence_actors.errors import RemoteProtocolError
 from presence_actors.sim.client import Client
 from presence_actors.sim.clocks import INSTANT_START, WallClocks
 from presence_actors.sim.link_faults import NetworkControls
 from presence_actors.sim.network import Frame, Network
-from presence_actors.sim.process import Process, Zombies, new_machine
+from presence_actors.sim.process import Process, Ticker, Zombies, new_machine, seats_of
 from presence_actors.sim.supervisors import Supervisors
 from presence_actors.sim.trace import Trace
 from presence_actors.wire.native import decode_client, decode_server, encode_server
@@ -139,8 +143,9 @@ class World(NetworkControls):
                 # A joining zone must sync with the others before it is ready.
                 first = zone == self.zones[0]
                 self._start(NodeName(f"{zone}/w{index}"), first=first)
-            for index in range(config.gateways):
+            for index in range(0 if config.nodes else config.gateways):
                 self._start(NodeName(f"{zone}/g{index}"), first=True)
+        late = [seat for name in late for seat in self.seats(name)]
         self._supervisors = Supervisors(name for name in self.processes if name not in late)
         for name in late:
             self.processes[name].alive = False
@@ -161,7 +166,8 @@ class World(NetworkControls):
 
     def set_clock(self, name: NodeName, *, ahead_ms: int, drift_ppm: int = 0) -> None:
         """Set the wall clock offset and drift of a process and of its later incarnations."""
-        self._clocks.set(name, self.instant, ahead_ms=ahead_ms, drift_ppm=drift_ppm)
+        for seat in self.seats(name):
+            self._clocks.set(seat, self.instant, ahead_ms=ahead_ms, drift_ppm=drift_ppm)
 
     @property
     def trace_hash(self) -> str:
@@ -199,11 +205,17 @@ class World(NetworkControls):
 
     # Processes.
 
+    def seats(self, name: NodeName) -> list[NodeName]:
+        """Return the names that share a process with this one, including it."""
+        return seats_of(name, self.config)
+
     def _start(self, name: NodeName, *, first: bool) -> None:
-        now = self.now_at(name)
-        node = mint_node_id(name, start_wall_ms=now.wall, random_64=self.random.getrandbits(64))
-        machine = new_machine(node, self.config, self.random, first=first, now=now)
-        self.processes[name] = Process(name, node, machine)
+        now, ticker = self.now_at(name), Ticker(TickSchedule(self.config.knobs))
+        for seat in reversed(self.seats(name)):
+            node = mint_node_id(seat, start_wall_ms=now.wall, random_64=self.random.getrandbits(64))
+            machine = new_machine(node, self.config, self.random, first=first, now=now)
+            self.processes[seat] = Process(seat, node, machine, ticker)
+            ticker.seats.insert(0, self.processes[seat])
 
     def _publish_directory(self) -> None:
         for process in list(self.processes.values()):
@@ -247,11 +259,11 @@ class World(NetworkControls):
 
     def kill(self, name: NodeName, *, restart_after_ms: int | None) -> None:
         """Kill a process at once, and optionally restart it later with empty state."""
-        process = self.processes[name]
-        process.alive = False
-        for connection, client in list(process.clients.items()):
-            self._lose(client, connection, _LOST, "the gateway died")
-        process.clients.clear()
+        for process in self.processes[name].ticker.seats:
+            process.alive = False
+            for connection, client in list(process.clients.items()):
+                self._lose(client, connection, _LOST, "the gateway died")
+            process.clients.clear()
         if restart_after_ms is not None:
             self.at(Instant(self.instant + restart_after_ms), lambda: self.start(name))
 
@@ -263,18 +275,19 @@ class World(NetworkControls):
         if self.processes[name].alive:
             return
         first = not self._supervisors.has_run(name)
-        placement_changed = self._supervisors.start(name, beside=beside)
+        changed = [self._supervisors.start(seat, beside=beside) for seat in self.seats(name)]
         self._restart(name, first=first)
-        if placement_changed:
+        if any(changed):
             self._publish_directory()
 
     def _restart(self, name: NodeName, *, first: bool = False) -> None:
-        before = self.processes[name].machine
-        if isinstance(before, WorkerMachine):
-            self._supervisors.reports[name] = before.zone_reports
+        for before in self.processes[name].ticker.seats:
+            if isinstance(before.machine, WorkerMachine):
+                self._supervisors.reports[before.name] = before.machine.zone_reports
         self._start(name, first=first)
-        self._post(self.processes[name], self._cluster(zone_of(name)))
-        self.relink(name)
+        for seat in self.seats(name):
+            self._post(self.processes[seat], self._cluster(zone_of(name)))
+        self.relink(*self.seats(name))
 
     def relink(self, *names: NodeName) -> None:
         """Reopen the links between these workers and all others, as after a partition."""
@@ -285,13 +298,15 @@ class World(NetworkControls):
 
     def split_life(self, name: NodeName) -> None:
         """Start a new incarnation while the old one keeps running, until `end_zombie`."""
-        self._zombies.add(self.processes[name], list(self.processes), self.random)
+        for process in self.processes[name].ticker.seats:
+            self._zombies.add(process, list(self.processes), self.random)
         self._restart(name)
 
     def end_zombie(self, name: NodeName) -> None:
         """Kill the old incarnation, and link its peers to the current one."""
-        self._zombies.end(name)
-        self.relink(name)
+        for seat in self.seats(name):
+            self._zombies.end(seat)
+        self.relink(*self.seats(name))
 
     def drain(self, name: NodeName) -> None:
         """Drain a gateway, as an operator would."""
@@ -299,15 +314,18 @@ class World(NetworkControls):
 
     def pause(self, name: NodeName) -> None:
         """Suspend a process: its input is queued and its deadlines do not fire."""
-        self.processes[name].inbox = []
+        for process in self.processes[name].ticker.seats:
+            process.inbox = process.inbox or []
 
     def resume(self, name: NodeName) -> None:
         """Resume a paused process. It handles queued input first, then missed deadlines."""
-        process = self.processes[name]
-        waiting, process.inbox = process.inbox or [], None
-        for event in waiting:
-            self._post(process, event)
-        self._post(process, DeadlineReached())
+        ticker = self.processes[name].ticker
+        waiting = [(seat, event) for seat in ticker.seats for event in seat.inbox or ()]
+        for seat in ticker.seats:
+            seat.inbox = None
+        for seat, event in waiting:
+            self._post(seat, event)
+        self._rewake(ticker)
 
     def _post(self, process: Process, event: GatewayEvent | WorkerEvent) -> None:
         if not process.alive:
@@ -335,7 +353,9 @@ class World(NetworkControls):
         if process.unchecked >= self.check_every:
             process.unchecked = 0
             machine.check()
-        self._rewake(process)
+        if not process.ticker.is_ticking:
+            process.ticker.note_input(process, self.instant)
+            self._rewake(process.ticker)
 
     def check(self) -> None:
         """Check all live machines, and raise `InvariantBroken` if one is inconsistent."""
@@ -346,26 +366,30 @@ class World(NetworkControls):
             if not client.closed:
                 client.machine.check()
 
-    def _rewake(self, process: Process) -> None:
-        deadline = process.machine.deadline()
-        if deadline is None:
+    def _rewake(self, ticker: Ticker) -> None:
+        tick = ticker.next_tick()
+        if tick is None:
             return
-        due = Instant(max(deadline, self.instant))
-        if process.wake_at is None or due < process.wake_at:
-            process.wake_at = due
-            self.at(due, lambda: self._wake(process, due))
+        due = Instant(max(tick, self.instant))
+        if ticker.wake_at is None or due < ticker.wake_at:
+            ticker.wake_at = due
+            self.at(due, lambda: self._wake(ticker, due))
 
-    def _wake(self, process: Process, due: Instant) -> None:
-        if process.wake_at != due:
+    def _wake(self, ticker: Ticker, due: Instant) -> None:
+        if ticker.wake_at != due:
             return
-        process.wake_at = None
-        if process.inbox is not None:
+        ticker.wake_at = None
+        if ticker.seats[0].inbox is not None or not ticker.seats[0].alive:
             return
-        deadline = process.machine.deadline()
-        if deadline is not None and deadline <= self.instant:
-            self._post(process, DeadlineReached())
-        else:
-            self._rewake(process)
+        tick = ticker.next_tick()
+        if tick is not None and tick <= self.instant:
+            ticker.schedule.note_tick(self.instant)
+            ticker.is_ticking = True
+            for seat in ticker.steps():
+                if seat.is_due(self.instant):
+                    self._post(seat, DeadlineReached())
+            ticker.is_ticking = False
+        self._rewake(ticker)
 
     def _carry_out(self, process: Process, effect: GatewayEffect) -> None:
         match effect:
@@ -385,6 +409,12 @@ class World(NetworkControls):
     # The network between processes.
 
     def _send(self, sender: Process, to: NodeName, messages: list[PeerMessage]) -> None:
+        for seat in sender.ticker.seats:
+            if seat.name == to and self.network.passes_within(
+                self.instant, sender.name, to, messages
+            ):
+                self._post(seat, MessagesReceived(sender.node, messages))
+                return
         self.frames_carried += 1
         sample = self.frames_carried % self.encode_every == 0
         frame, network = Frame(messages, sample=sample, prove=self.encode_every > 1), self.network

@@ -1,13 +1,13 @@
 """Encodes messages between the cluster's processes, one batch per MessagePack frame.
 
-A frame is ``[version, [crc32, messages]]``. The version is read first, so that a frame from another
-release is refused explicitly instead of misread. The CRC-32 catches errors that TCP's checksum
-misses. A frame with one wrong byte can still be valid, and rows that it wrongly acknowledges would
-never be sent again.
+A frame is ``[version, [crc32, messages]]``. The version is read first, so that a frame of an
+unknown format is refused explicitly instead of misread. The CRC-32 catches errors that TCP's
+checksum misses. A frame with one wrong byte can still be valid, and rows that it wrongly
+acknowledges would never be sent again.
 
-Each row is encoded as an array, because most messages have few rows and columns cost more than 100
-microseconds to write and read, however short they are. Deltas between replicas can be long: above
-`LISTED_ROWS_MAX` rows they are encoded in columns (`crdt.packed_rows`).
+A message is a map of named fields, and the decoder skips fields that it does not know. A later
+release can therefore add a field with a default and keep the version. Each row is an array, except
+in long deltas between replicas, which are encoded in columns (`crdt.packed_rows`).
 """
 
 from __future__ import annotations
@@ -17,16 +17,17 @@ from typing import Final, cast
 
 import msgspec
 
-from crdt import PackedRow, PackedRows, Row, Rows, VersionVector
+from crdt import PackedRows, Row, Rows, VersionVector
 from presence_actors.core.messages import PeerMessage
 from presence_actors.errors import RemoteProtocolError, VersionRefused
 
-__all__ = ["VERSION", "decode_frame", "encode_frame"]
+__all__ = ["VERSION", "VERSIONS", "decode_frame", "encode_frame"]
 
-#: Increment when a message's format changes, or the meaning of a row's status byte or value.
-VERSION: Final = 8
-#: Up to this many packed rows are encoded row by row instead of in columns.
-LISTED_ROWS_MAX: Final = 12
+#: The version of the frames that this release writes. Increment it for a new kind of message, or if
+#: the meaning of a field, a row's status byte or a row's value changes.
+VERSION: Final = 9
+#: The versions that this release can speak. The two ends of a link use the highest that both can.
+VERSIONS: Final = range(9, VERSION + 1)
 
 
 def encode_frame(messages: list[PeerMessage]) -> bytes:
@@ -44,8 +45,8 @@ def decode_frame(data: bytes, *, peer: str = "peer") -> list[PeerMessage]:
     """
     try:
         version, checked = _HEAD.decode(data)
-        if version != VERSION:
-            raise VersionRefused(peer=peer, theirs=version, ours=[VERSION])
+        if version not in VERSIONS:
+            raise VersionRefused(peer=peer, theirs=version, ours=list(VERSIONS))
         checksum, body = _HEAD.decode(checked)
     except (msgspec.DecodeError, ValueError, RecursionError) as error:
         raise _malformed(peer, error) from error
@@ -72,34 +73,22 @@ class _Listed(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     rows: list[Row]
 
 
-class _ListedPacked(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    fingerprint: bytes
-    rows: list[PackedRow]
-
-
 def _to_plain(value: object) -> object:
     match value:
+        case VersionVector() | PackedRows():
+            return value.to_wire()
         case Rows():
             return list(value)
-        case VersionVector():
-            return value.to_wire()
-        case PackedRows() if 0 < len(value) <= LISTED_ROWS_MAX:
-            return value.fingerprint, value.listed()
-        case PackedRows():
-            return value.to_wire()
     raise NotImplementedError(f"no peer message holds a {type(value).__name__}")
 
 
 def _from_plain(kind: type, value: object) -> object:
-    if kind is Rows:
-        return _rows_of(msgspec.convert((value,), _Listed).rows)
-    if kind is PackedRows:
-        if isinstance(value, list):
-            packed = msgspec.convert(value, _ListedPacked)
-            return PackedRows.of_listed(packed.rows, packed.fingerprint)
-        return PackedRows.from_wire(value)
     if kind is VersionVector:
         return VersionVector.from_wire(value)
+    if kind is PackedRows:
+        return PackedRows.from_wire(value)
+    if kind is Rows:
+        return _rows_of(msgspec.convert((value,), _Listed).rows)
     raise NotImplementedError(f"no peer message holds a {kind.__name__}")
 
 

@@ -1,7 +1,7 @@
 """Delivers broadcasts to the current listeners of a room, and never stores them.
 
 The gateway delivers a broadcast to its own listeners at once. It batches the broadcasts of a shard
-for `flush_ms` and sends them to the attached replica. The replica forwards them to its other
+until its next tick and sends them to the attached replica. The replica forwards them to its other
 gateways that watch the room, and to its peers, which forward them to their gateways.
 
 Broadcasts use the interest and the links of presence, but have no sequence numbers,
@@ -15,7 +15,7 @@ gateway watches the room at the replica, and from then on receives broadcasts fr
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver, GatewayEffect, PassOn
@@ -32,7 +32,7 @@ from presence_actors.core.limits import (
     RELAYED_BYTES_PER_SECOND_MAX,
     SUBSCRIPTIONS_PER_CONNECTION_MAX,
 )
-from presence_actors.core.messages import Broadcasts, PeerMessage, Said
+from presence_actors.core.messages import Broadcasts, Said
 from presence_actors.core.shared.token_bucket import TokenBucket, size_of
 from presence_actors.core.vocabulary import Broadcast, Err, ErrorCode, Listen, Ok, Unlisten
 
@@ -75,7 +75,6 @@ class Broadcaster:
         self._quotas: dict[ConnectionId, _Quota] = {}
         self._outbound_quota = TokenBucket(RELAYED_BYTES_PER_SECOND_MAX)
         self._batches: dict[ShardId, list[Said]] = {}
-        self._due: Instant | None = None
         #: Unanswered `listen` requests, each with its id and deadline.
         self._waiting: dict[tuple[ConnectionId, Topic], tuple[int | str, Instant]] = {}
         #: The number of broadcasts by outcome.
@@ -133,7 +132,7 @@ class Broadcaster:
             err = Err(code=ErrorCode.TOO_MANY, message=error, id=message.id)
             return [Deliver([connection_id], err)]
         connection.listening[topic] = None
-        view = self._subscriptions.want(topic, now)
+        view = self._subscriptions.want(topic)
         view.subscribers.listeners[connection_id] = None
         if message.id is None:
             return []
@@ -185,8 +184,6 @@ class Broadcaster:
         upstream = self._upstreams.of(broadcast.topic)
         if upstream.attached and self._outbound_quota.take(size_of([broadcast]), now.instant):
             self._batches.setdefault(upstream.shard, []).append(broadcast)
-            if self._due is None:
-                self._due = Instant(now.instant + self._knobs.flush_ms)
         else:
             self.counts["kept_here"] += 1
         return self._deliver([broadcast], exclude=exclude)
@@ -216,17 +213,9 @@ class Broadcaster:
 
     # Deadlines.
 
-    @property
-    def is_idle(self) -> bool:
-        """Whether no `listen` waits for its answer, which any event could make due."""
-        return not self._waiting
-
     def deadline(self) -> Instant | None:
-        """Return when the next batch is due or the next `listen` stops waiting."""
-        if not self._waiting:
-            return self._due
-        deadlines = [until for _, until in self._waiting.values()]
-        return min((*deadlines, *(() if self._due is None else (self._due,))), default=None)
+        """Return when the next `listen` stops waiting."""
+        return min(until for _, until in self._waiting.values()) if self._waiting else None
 
     def take_answers(self, now: Now) -> list[GatewayEffect]:
         """Answer each `listen` once its room has loaded or its deadline has passed."""
@@ -238,17 +227,13 @@ class Broadcaster:
                 answers.append(Deliver([connection_id], Ok(id=request)))
         return answers
 
-    def take_due(self, now: Now) -> dict[NodeName, list[PeerMessage]]:
-        """Return the batches that are due, by worker."""
-        if self._due is None or now.instant < self._due:
-            return {}
-        batches, self._batches, self._due = self._batches, {}, None
-        outgoing: dict[NodeName, list[PeerMessage]] = {}
+    def take(self) -> Iterator[tuple[NodeName, Broadcasts]]:
+        """Yield the broadcasts since the last tick, with the worker of each shard."""
+        batches, self._batches = self._batches, {}
         for shard, batch in batches.items():
             upstream = self._upstreams.at(shard)
             if upstream is not None and upstream.attached and upstream.worker is not None:
-                outgoing.setdefault(upstream.worker, []).append(Broadcasts(shard, batch))
-        return outgoing
+                yield upstream.worker, Broadcasts(shard, batch)
 
 
 def _to_broadcast(topic: Topic, message: Broadcast) -> Said:

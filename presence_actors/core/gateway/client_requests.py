@@ -155,13 +155,13 @@ class ClientRequests:
             topic = self._room(connection_id, session, message.topic, message.id)
             if topic is None:
                 return
-            if not self._registry.make_space(session, topic, self._context.now):
+            if not self._registry.make_space(session, topic):
                 error = f"a session may be in {ROOMS_PER_SESSION_MAX} rooms; leave one first"
                 self._context.refuse(connection_id, message.id, ErrorCode.TOO_MANY, error)
                 return
         if status != session.status:
             session.status = status
-            self._registry.rewrite(session, self._context.now)
+            self._registry.rewrite(session)
         since: WallMs | None = None
         enters = topic is not None and topic not in session.entries
         if topic is not None:
@@ -169,9 +169,7 @@ class ClientRequests:
             # The previous gateway's clock may be ahead of ours.
             newest = self._context.now.wall + self._knobs.drift_ms_max
             start = WallMs(min(max(claimed, session.since), newest))
-            since = self._registry.set_entry(
-                session, topic, start, message.meta or {}, self._context.now
-            )
+            since = self._registry.set_entry(session, topic, start, message.meta or {})
         self._context.accept(connection_id, message.id, since)
         if enters:
             # A kick at another gateway may name the session by its ref in this room.
@@ -192,7 +190,7 @@ class ClientRequests:
             error = f"meta would have {size} bytes; at most {META_BYTES_MAX} are allowed"
             self._context.refuse(connection_id, message.id, ErrorCode.TOO_LONG, error)
             return
-        since = self._registry.set_entry(session, topic, entry.since, meta, self._context.now)
+        since = self._registry.set_entry(session, topic, entry.since, meta)
         self._context.accept(connection_id, message.id, since)
 
     def _on_unset(self, connection_id: ConnectionId, session: Session, message: Unset) -> None:
@@ -202,12 +200,12 @@ class ClientRequests:
         if topic not in session.entries:
             left = left_in(self._subscriptions.get(topic), session, self._node)
             if left is not None:
-                self._registry.set_entry(session, topic, left.since, left.meta, self._context.now)
+                self._registry.set_entry(session, topic, left.since, left.meta)
         if topic not in session.entries:
             error = f"not in {message.topic}: send set first"
             self._context.refuse(connection_id, message.id, ErrorCode.NOT_JOINED, error)
             return
-        self._registry.end_entry(session, topic, LeaveReason.LEFT, self._context.now)
+        self._registry.end_entry(session, topic, LeaveReason.LEFT)
         self._context.accept(connection_id, message.id, None)
 
     def _on_intent(

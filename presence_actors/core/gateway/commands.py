@@ -101,7 +101,7 @@ class Commands:
             return
         topics = self._required_topics(event)
         for topic in topics:
-            self._subscriptions.want(topic, now).pins += 1
+            self._subscriptions.want(topic).pins += 1
         self._waiting[event.request] = _Waiting(event, topics)
         until = Instant(now.instant + self._knobs.snapshot_wait_ms)
         self._deadlines.renew(event.request, until)
@@ -115,11 +115,6 @@ class Commands:
         if not written.missing:
             del self._written[request]
             self._results.append(CommandResult(request, written.at))
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether no command waits for its topics and no result waits to be sent."""
-        return not (self._waiting or self._results)
 
     def deadline(self) -> Instant | None:
         """Return when the next command stops waiting for its topics."""
@@ -138,7 +133,7 @@ class Commands:
             self._deadlines.release(request)
             self._execute(waiting.event, now)
             for topic in waiting.topics:
-                view = self._subscriptions.want(topic, now)
+                view = self._subscriptions.want(topic)
                 view.pins -= 1
                 self._subscriptions.settle(view, now)
         results, self._results = self._results, []
@@ -173,7 +168,7 @@ class Commands:
                 row = end_request_row(
                     topic, user, reason=LeaveReason.KICKED, until=until, ref=ref, text=text
                 )
-                self._request_end(event, topic, row, until, now)
+                self._request_end(event, topic, row, until)
             case Choose(user=user, intent=intent):
                 request = self._pending_acks.add_command(event.request)
                 self._written[event.request] = _Written(now.wall, 1, None)
@@ -183,12 +178,10 @@ class Commands:
             case Withdraw() as command:
                 self._withdraw(event, command, topic, now)
 
-    def _request_end(
-        self, event: ActRequested, topic: Topic, row: Row, until: WallMs, now: Now
-    ) -> None:
+    def _request_end(self, event: ActRequested, topic: Topic, row: Row, until: WallMs) -> None:
         request = self._pending_acks.add_command(event.request)
         self._written[event.request] = _Written(until, 1, None)
-        self._upstreams.of(topic).request_end(row, request, self._flush_due(now))
+        self._upstreams.of(topic).request_end(row, request)
 
     def _start_times(self, topic: Topic) -> Iterable[WallMs]:
         """Return the start times of the user's sessions that are live in the local view."""
@@ -201,7 +194,7 @@ class Commands:
         if session is not None and session.state is not State.REPLACED:
             topics = list(session.entries)
             self._registry.end(session, LeaveReason.LEFT, now)
-            self._confirm(event, session, topics, now)
+            self._confirm(event, session, topics)
             return
         # Another gateway may hold the session, even if no row shows that yet.
         until = max([now.wall, *self._start_times(topic)])
@@ -212,7 +205,7 @@ class Commands:
             until=until,
             ref=entry_ref((topic, command.user, command.session)),
         )
-        self._request_end(event, topic, row, until, now)
+        self._request_end(event, topic, row, until)
 
     def _publish(self, event: ActRequested, command: Publish, topic: Topic, now: Now) -> None:
         session = self._registry.get((event.namespace, command.user, command.session))
@@ -228,26 +221,24 @@ class Commands:
         status = EntryStatus.of(command.status) or EntryStatus.ONLINE
         if (session.status, session.device) != (status, command.device):
             session.status, session.device = status, command.device
-            self._registry.rewrite(session, now)
+            self._registry.rewrite(session)
         rooms = command.topics(event.namespace)
         touched = list(session.entries) if self._registry.changes != before else []
         for room in [room for room in session.rooms() if room not in rooms]:
-            self._registry.end_entry(session, room, LeaveReason.LEFT, now)
+            self._registry.end_entry(session, room, LeaveReason.LEFT)
             touched.append(room)
         for room, meta in rooms.items():
             entry = session.entries.get(room)
             if entry is None or entry.meta != meta or room in session.unconfirmed:
                 since = now.wall if entry is None else entry.since
                 stored_since = since_in(self._subscriptions.get(room), session)
-                self._registry.set_entry(
-                    session, room, min(since, stored_since or since), meta, now
-                )
+                self._registry.set_entry(session, room, min(since, stored_since or since), meta)
                 touched.append(room)
         self._registry.renew_http(session, command.lease_ms, now)
         if any(written.session == session.key for written in self._written.values()):
             # A repeated post must not be answered before the first one is acknowledged.
             touched = list(session.entries)
-        self._confirm(event, session, touched, now)
+        self._confirm(event, session, touched)
 
     def _begin(
         self,
@@ -304,9 +295,7 @@ class Commands:
             now=now,
         )
 
-    def _confirm(
-        self, event: ActRequested, session: Session, topics: Iterable[Topic], now: Now
-    ) -> None:
+    def _confirm(self, event: ActRequested, session: Session, topics: Iterable[Topic]) -> None:
         """Answer the command once the replicas of these topics have acknowledged the writes."""
         upstreams = {upstream.shard: upstream for upstream in map(self._upstreams.of, topics)}
         if not upstreams:
@@ -314,10 +303,7 @@ class Commands:
             return
         self._written[event.request] = _Written(session.since, len(upstreams), session.key)
         for upstream in upstreams.values():
-            upstream.confirm(self._pending_acks.add_command(event.request), self._flush_due(now))
+            upstream.confirm(self._pending_acks.add_command(event.request))
 
     def _refuse(self, event: ActRequested, code: ErrorCode, message: str) -> None:
         self._results.append(CommandResult(event.request, refusal=Err(code=code, message=message)))
-
-    def _flush_due(self, now: Now) -> Instant:
-        return Instant(now.instant + self._knobs.flush_ms)

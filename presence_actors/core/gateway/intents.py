@@ -76,9 +76,7 @@ class Intents:
         new = intent_row((topic, user, INTENT_KEY), intent, wall, restated=restated)
         row = ordered_after(new, current, drift_ms_max=self._knobs.drift_ms_max)
         if row is not None:
-            self._upstreams.of(topic).write_durable(
-                row, Instant(now.instant + self._knobs.flush_ms)
-            )
+            self._upstreams.of(topic).write_durable(row)
 
     def _current(self, topic: Topic, user: UserId) -> Row | None:
         """Return the current intent: the stored one, or one in flight to a replica."""

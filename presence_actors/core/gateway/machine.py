@@ -1,9 +1,9 @@
 """The state machine of one gateway, between its clients and the replicas.
 
 A heartbeat usually ends here: it renews one lease. A change goes further. The client's frame
-updates its `Session`, and the entry goes in a batch to the attached replica of its shard. It comes
-back as a changed row, like a row of any other gateway. The next tick sends one frame per topic to
-all subscribers.
+updates its `Session`, and on the next tick the entry goes to the attached replica of its shard. It
+comes back as a changed row, like a row of any other gateway. Subscribers get one frame per topic
+and tick. Only answers to a client's own requests do not wait for a tick (`core.shared.ticks`).
 
 Rules:
 
@@ -59,14 +59,14 @@ from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import (
     NodeId,
+    NodeName,
     RequestId,
 )
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import (
-    Attached,
     BeatAck,
     Broadcasts,
-    Detached,
+    Changed,
     PeerMessage,
     Segment,
 )
@@ -84,9 +84,12 @@ __all__ = ["GatewayMachine"]
 
 
 class GatewayMachine:
-    """Turns the events of one gateway into effects, without I/O."""
+    """Turns the events of one gateway into effects, without I/O.
 
-    def __init__(
+    In a node, `home` is the worker in the same process. The gateway prefers its replicas.
+    """
+
+    def __init__(  # noqa: PLR0913  # the configuration of a gateway
         self,
         node: NodeId,
         *,
@@ -97,6 +100,7 @@ class GatewayMachine:
         now: Now,
         host: str = "",
         ended: WallMs | None = None,
+        home: NodeName | None = None,
     ) -> None:
         self._node = node
         self._knobs = knobs
@@ -106,7 +110,14 @@ class GatewayMachine:
             now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms
         )
         self._upstreams = upstreams = Upstreams(
-            node, host=host, shards=shards, replicas=replicas, knobs=knobs, now=now, ended=ended
+            node,
+            host=host,
+            shards=shards,
+            replicas=replicas,
+            knobs=knobs,
+            now=now,
+            ended=ended,
+            home=home,
         )
         self._subscriptions = subscriptions = Subscriptions(node, upstreams, knobs)
         self._registry = registry = SessionRegistry(node, upstreams, subscriptions, knobs)
@@ -174,28 +185,14 @@ class GatewayMachine:
         """Handle one event and return its effects."""
         self._context.now = now
         self._stall_guard.note(due=self._due, now=now.instant)
-        if self._take_heartbeats(event):
-            # Heartbeats are by far the most frequent events. They only extend leases, so they
-            # cannot make anything due earlier.
-            if now.instant < self._due:
-                return self._context.take_effects()
-        elif isinstance(event, DeadlineReached):
-            self._heartbeats.leases.prune(now.instant)
-        else:
+        if isinstance(event, DeadlineReached):
+            self._tick()
+            self._due = self._next_due()
+        elif not self._take_heartbeats(event):
+            # Heartbeats are by far the most frequent events. They only extend leases, so they need
+            # no tick.
             self._dispatch(event)
-        # Most events make nothing due, and a `BeatAck` never does.
-        settled = self._upstreams.is_settled
-        if settled and now.instant < self._due and self._is_beat_ack(event):
-            return self._context.take_effects()
-        due = self._next_due()
-        # Some work waits for a condition rather than a deadline, so it is tried after each event.
-        waits = not (settled and self._broadcaster.is_idle and self._commands.is_idle)
-        if waits or due <= now.instant:
-            self._run_due()
-            due = self._next_due()
-        elif self._upstreams.deadline() <= now.instant:
-            self._flush_upstreams()
-        self._due = min(due, self._upstreams.deadline())
+            self._due = min(self._due, now.instant)
         return self._context.take_effects()
 
     def _take_heartbeats(self, event: GatewayEvent) -> bool:
@@ -209,11 +206,6 @@ class GatewayMachine:
                 self._heartbeats.on_ping(event.connection, connection, event.message)
             return True
         return False
-
-    def _is_beat_ack(self, event: GatewayEvent) -> bool:
-        if not isinstance(event, MessagesReceived):
-            return False
-        return len(event.messages) == 1 and isinstance(event.messages[0], BeatAck)
 
     def _dispatch(self, event: GatewayEvent) -> None:  # noqa: C901  # one arm per event
         match event:
@@ -246,18 +238,19 @@ class GatewayMachine:
                     spread_ms=spread_ms,
                     now=self._context.now.instant,
                 )
+                self._admission.send_away_due()
             case DrainCancelled():
                 self._admission.drain.end()
             case DeadlineReached() | HeartbeatsReceived():
                 pass
 
     def deadline(self) -> Instant | None:
-        """Return an instant at or before the next lease expiry, beat, flush or tick."""
+        """Return when the next tick is due: at once after input, or for the next periodic work."""
         return self._due
 
     def _next_due(self) -> Instant:
-        """Return the earliest deadline, except for the flushes and resends of upstreams."""
-        earliest = self._upstreams.next_beat
+        """Return the earliest deadline of all parts."""
+        earliest = self._upstreams.deadline()
         parts = (
             self._subscriptions,
             self._queries,
@@ -323,36 +316,25 @@ class GatewayMachine:
         match message:
             case BeatAck():
                 self._upstreams.note_beat_ack(message, now)
-            case Attached():
-                self._upstreams.note_message(sender, now)
-                self._upstreams.note_attached(message, now)
-            case Detached():
-                self._upstreams.note_detached(message, now)
             case Segment():
-                self._upstreams.note_message(sender, now)
-                self._on_segment(sender, message)
+                changes, done = self._upstreams.receive(sender, message, now)
+                self._on_acknowledged(done)
+                for upstream, changed in changes:
+                    self._on_changed(upstream, changed)
             case Broadcasts():
                 self._context.effects.extend(self._broadcaster.receive(sender, message))
             case _:
                 pass  # Meant for a worker.
 
-    def _on_segment(self, sender: NodeId, segment: Segment) -> None:
-        upstream = self._upstreams.at(segment.shard)
-        expected = (self._node, sender, segment.number)
-        if upstream is None or (segment.receiver, upstream.node, upstream.number) != expected:
-            return
-        changed, done = upstream.receive(segment, self._context.after(self._knobs.resend_ms))
-        self._on_acknowledged(done)
-        if segment.body is not None:
-            upstream.want_acknowledgement(self._flush_due())
-        if changed is None:
-            return
+    def _on_changed(self, upstream: Upstream, changed: Changed) -> None:
+        upstream.progress.take(changed)
         if changed.reach is not None and upstream.reach_received_at is None:
             upstream.reach_received_at = self._context.now.instant
-        if upstream.take_first_vectors():
+        if not upstream.attached:
+            upstream.attached = True
             for which, vector in enumerate(changed.vectors):
                 beyond = self._subscriptions.rows_beyond(upstream.shard, which, vector)
-                upstream.forward(which, beyond, self._flush_due())
+                upstream.forward(which, beyond)
         for view in self._subscriptions.merge(upstream, changed, self._context.now):
             self._registry.note_intent(view, self._context.now)
             self._connections.close_kicked(view.topic)
@@ -383,7 +365,10 @@ class GatewayMachine:
     ) -> None:
         match event:
             case QueryReceived():
+                # A read of loaded topics is answered at once, so a tick does not limit their rate.
                 self._queries.note_query(event, self._context.now)
+                self._note_reach()
+                self._context.effects.extend(self._queries.run_due(self._context.now))
             case QueryDropped():
                 self._queries.drop_query(event.request, self._context.now)
             case ActRequested():
@@ -391,22 +376,22 @@ class GatewayMachine:
             case BroadcastPosted():
                 self._context.effects.extend(self._broadcaster.post(event, self._context.now))
 
-    # Deadlines.
+    # Ticks.
 
-    def _run_due(self) -> None:
+    def _tick(self) -> None:
         now = self._context.now
+        self._heartbeats.leases.prune(now.instant)
         may_expire = not self._stall_guard.is_active(now.instant)
         if may_expire:
             self._connections.close_expired()
             self._registry.run_due(now)
         self._subscription_requests.run_due()
         self._admission.send_away_due()
-        self._context.effects.extend(self._upstreams.take_beats(now, may_leave=may_expire))
+        outgoing = self._upstreams.take_beats(now, may_leave=may_expire)
         lost = self._upstreams.take_lost(now)
         if lost:
             self._attach(lost)
-        for upstream in self._upstreams.take_reach_changes(now):
-            self._subscriptions.note_reach_changed(upstream.shard, now)
+        self._note_reach()
         for view in self._subscriptions.take_expired_intents(now):
             self._registry.note_intent(view, now)
         frames = self._subscriptions.run_due(now)
@@ -422,28 +407,22 @@ class GatewayMachine:
         self._context.effects.extend(self._queries.run_due(now))
         self._context.effects.extend(self._commands.run_due(now))
         self._context.effects.extend(self._broadcaster.take_answers(now))
-        self._flush_upstreams()
+        for worker, segments in self._upstreams.take_segments(now):
+            outgoing.setdefault(worker, []).extend(segments)
+        for worker, broadcasts in self._broadcaster.take():
+            outgoing.setdefault(worker, []).append(broadcasts)
+        self._context.effects.extend([Send(*frame) for frame in outgoing.items()])
 
-    def _flush_upstreams(self) -> None:
-        """Send the messages that are due for replicas. Usually nothing else is due."""
+    def _note_reach(self) -> None:
         now = self._context.now
-        outgoing = self._upstreams.take_messages(now)
-        for worker, broadcasts in self._broadcaster.take_due(now).items():
-            outgoing.setdefault(worker, []).extend(broadcasts)
-        self._context.effects.extend(
-            Send(worker, messages) for worker, messages in outgoing.items()
-        )
+        for upstream in self._upstreams.take_reach_changes(now):
+            self._subscriptions.note_reach_changed(upstream.shard, now)
 
     def _attach(self, upstreams: list[Upstream]) -> None:
         """Announce all of this gateway's entries in these shards to their new replicas."""
         rows = self._registry.rows_of(upstreams)
         topics = self._subscriptions.topics_of(rows)
-        repeat_at = self._context.after(self._knobs.resend_ms)
         for upstream in upstreams:
             entries, (loaded, unloaded) = rows[upstream.shard], topics[upstream.shard]
-            attach = upstream.attach(self._node, entries, loaded, unloaded, repeat_at)
-            if upstream.worker is not None:
-                self._context.effects.append(Send(upstream.worker, [attach]))
-
-    def _flush_due(self) -> Instant:
-        return self._context.after(self._knobs.flush_ms)
+            attach = upstream.attach(self._node, entries, loaded, unloaded)
+            self._upstreams.announce(upstream, attach)

@@ -1,15 +1,9 @@
-"""Schedules the ticks on which the changes of topics are published.
+"""Schedules when the changes of topics are published.
 
-Joins and updates are batched for `flush_ms`, and then all changed topics tick together. After its
-tick, a topic has a cooldown of `gateway_tick_ms`. A quiet topic is thus published promptly, and a
-busy one costs each subscriber a bounded number of frames.
-
-Other changes, such as leaves, always wait for a cooldown, because a change that undoes them may be
-in flight: the user's next device, or a message from a gateway that was presumed dead. After many
-joins or leaves at once, a room's cooldown is `BURST_DELAY_MS`.
-
-A gateway that runs a tick late is busy, and batches for longer: topics cost less in one tick than
-one by one.
+Joins and updates are published on the next tick of the process. Other changes, such as leaves, wait
+for `gateway_tick_ms`, because a change that undoes them may be in flight: the user's next device,
+or a message from a gateway that was presumed dead. After many joins or leaves at once, a room waits
+for `BURST_DELAY_MS`.
 """
 
 from __future__ import annotations
@@ -25,35 +19,33 @@ __all__ = ["PublishSchedule"]
 class PublishSchedule:
     """Tracks the topics with unpublished changes, and when each is due."""
 
-    def __init__(self, *, batch_ms: int, cooldown_ms: int) -> None:
-        self._batch_ms = batch_ms
-        self._cooldown_ms = cooldown_ms
-        self._due: dict[Topic, None] = {}
-        #: The time of the next tick, or None if no topic waits for one.
+    def __init__(self, *, delay_ms: int) -> None:
+        self._delay_ms = delay_ms
+        #: {topic: (when it is due, whether it has been delayed)}, in the order of the first change.
+        self._due: dict[Topic, tuple[Instant, bool]] = {}
+        #: The earliest time at which a topic may be due, or None if no topic waits.
         self.at: Instant | None = None
-        #: Whether the last tick ran late.
-        self._busy = False
-        #: When the cooldown of each topic ends.
-        self._cooldowns: LeaseTable[Topic] = LeaseTable()
+        #: The rooms that just had a burst, and until when they wait.
+        self._bursts: LeaseTable[Topic] = LeaseTable()
 
     def __contains__(self, topic: Topic) -> bool:
         return topic in self._due
 
     def add(self, topic: Topic, now: Instant, *, soon: bool = False) -> None:
-        """Schedule a changed topic. Pass `soon` if the change is unlikely to be undone."""
-        until = self._cooldowns.expiry_of(topic)
-        if not soon and (until is None or until <= now):
-            until = Instant(now + self._cooldown_ms)
-            self._cooldowns.renew(topic, until)
-        if topic not in self._due:
-            self._due[topic] = None
-            batch_ms = self._cooldown_ms if self._busy else self._batch_ms
-            self._tick_by(max(Instant(now + batch_ms), until or now))
+        """Schedule a changed topic. Pass `soon` if the change is unlikely to be undone.
+
+        A topic is delayed only once. Otherwise a room with constant leaves would never be due.
+        """
+        scheduled = self._due.get(topic)
+        if scheduled is None or not (soon or scheduled[1]):
+            due = now if soon else Instant(now + self._delay_ms)
+            due = max(due, self._bursts.expiry_of(topic) or due)
+            self._due[topic] = due, not soon
+            self.at = min(self.at or due, due)
 
     def hurry(self, topic: Topic, now: Instant) -> None:
-        """Make a topic due at once, regardless of its cooldown."""
-        self._due[topic] = None
-        self._cooldowns.release(topic)
+        """Make a topic due at once, regardless of any delay."""
+        self._due[topic] = now, True
         self.at = now
 
     def drop(self, topic: Topic) -> None:
@@ -61,30 +53,17 @@ class PublishSchedule:
         self._due.pop(topic, None)
 
     def note_published(self, topic: Topic, entries: int, now: Instant) -> None:
-        """Start the long cooldown if many joins and leaves were just published."""
+        """Make the room wait if many joins and leaves were just published."""
         if entries >= BURST_ENTRIES:
-            self._cooldowns.renew(topic, Instant(now + BURST_DELAY_MS))
+            self._bursts.take_expired(now)
+            self._bursts.renew(topic, Instant(now + BURST_DELAY_MS))
 
     def take(self, now: Instant) -> list[Topic]:
         """Return the topics that are due, in the order in which they changed."""
         if self.at is None or now < self.at:
             return []
-        self._busy = now - self.at >= self._batch_ms
-        self.at = None
-        due, self._due = self._due, {}
-        self._cooldowns.take_expired(now)
-        cooldown_end = Instant(now + self._cooldown_ms)
-        taken = []
-        for topic in due:
-            until = self._cooldowns.expiry_of(topic)
-            if until is None:
-                taken.append(topic)
-                self._cooldowns.renew(topic, cooldown_end)
-            else:
-                self._due[topic] = None
-                self._tick_by(until)
+        taken = [topic for topic, (due, _) in self._due.items() if due <= now]
+        for topic in taken:
+            del self._due[topic]
+        self.at = min(self._due.values())[0] if self._due else None
         return taken
-
-    def _tick_by(self, instant: Instant) -> None:
-        if self.at is None or instant < self.at:
-            self.at = instant

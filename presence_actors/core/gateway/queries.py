@@ -56,7 +56,6 @@ class Queries:
         self._deadlines: LeaseTable[RequestId] = LeaseTable()
         #: Queries that have not been evaluated yet, and when they became due.
         self._fresh: dict[RequestId, None] = {}
-        self._fresh_at: Instant | None = None
 
     def note_query(self, event: QueryReceived, now: Now) -> None:
         """Queue a query, and request the topics that are not loaded."""
@@ -68,10 +67,9 @@ class Queries:
         for topic in (*query.rooms, *query.users):
             if event.request not in self._by_topic.setdefault(topic, {}):
                 self._by_topic[topic][event.request] = None
-                self._subscriptions.want(topic, now).pins += 1
+                self._subscriptions.want(topic).pins += 1
         self._waiting[event.request] = query
         self._fresh[event.request] = None
-        self._fresh_at = now.instant
 
     def drop_query(self, request: RequestId, now: Now) -> None:
         """Forget a query that needs no answer any more, if it still waits."""
@@ -81,7 +79,7 @@ class Queries:
 
     def deadline(self) -> Instant | None:
         """Return when the next query must be evaluated."""
-        return self._deadlines.deadline() if self._fresh_at is None else self._fresh_at
+        return self._deadlines.deadline()
 
     def run_due(self, now: Now) -> list[Answer]:
         """Answer the queries that have loaded topics with changes, or have waited long enough."""
@@ -91,7 +89,7 @@ class Queries:
         )
         if not (self._fresh or self._by_topic or expired):
             return []
-        due, self._fresh, self._fresh_at = self._fresh, {}, None
+        due, self._fresh = self._fresh, {}
         for topic in ticked:
             due.update(self._by_topic.get(topic, {}))
         due.update(dict.fromkeys(expired))
@@ -112,8 +110,8 @@ class Queries:
             return Answer(
                 event.request, [], [], refusal=self._staleness_error(event.max_staleness_ms)
             )
-        rooms = [self._subscriptions.want(topic, now) for topic in query.rooms]
-        users = [self._subscriptions.want(topic, now) for topic in query.users]
+        rooms = [self._subscriptions.want(topic) for topic in query.rooms]
+        users = [self._subscriptions.want(topic) for topic in query.users]
         settled = all(self._subscriptions.is_settled(view) for view in (*rooms, *users))
         if not settled and now.instant < query.load_by:
             self._deadlines.renew(event.request, query.load_by)
@@ -223,7 +221,7 @@ class Queries:
             del others[request]
             if not others:
                 del self._by_topic[topic]
-            view = self._subscriptions.want(topic, now)
+            view = self._subscriptions.want(topic)
             view.pins -= 1
             self._subscriptions.settle(view, now)
 

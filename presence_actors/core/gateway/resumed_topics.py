@@ -49,7 +49,7 @@ class ResumedTopics:
             return
         ahead = [topic for topic in self._topics if views[topic].resumed.is_ahead]
         for topic in ahead:
-            self._upstreams.of(topic).request_vectors(Instant(now.instant + self._knobs.flush_ms))
+            self._upstreams.of(topic).request_vectors()
         self.due = self._next(now) if ahead else None
 
     def _next(self, now: Now) -> Instant:

@@ -122,10 +122,10 @@ class SessionRegistry:
 
     def _begin(self, session: Session, hello: Hello, now: Now) -> Session:
         self._table.add(session)
-        view = self._subscriptions.want(session.topic, now)
+        view = self._subscriptions.want(session.topic)
         view.pins += 1
         self._note_hello(session, hello, now)
-        self.set_entry(session, session.topic, session.since, {}, now)
+        self.set_entry(session, session.topic, session.since, {})
         if self._subscriptions.is_authoritative(view):
             self.note_intent(view, now)
         else:
@@ -256,7 +256,7 @@ class SessionRegistry:
         moved.since = session.since
         moved.status = session.status
         for topic, entry in rooms.items():
-            self.set_entry(moved, topic, entry.since, entry.meta, now)
+            self.set_entry(moved, topic, entry.since, entry.meta)
         if session.unconfirmed:
             moved.unconfirmed = session.unconfirmed
             due = self._table.due_at(session, Deadline.CONFIRM_ROOMS) or now.instant
@@ -265,15 +265,15 @@ class SessionRegistry:
         self.connect(moved, connection)
         return moved
 
-    def make_space(self, session: Session, topic: Topic, now: Now) -> bool:
+    def make_space(self, session: Session, topic: Topic) -> bool:
         """Return whether the session may join a room. At the limit, end unconfirmed rooms first."""
         if topic not in session.entries and len(session.entries) > ROOMS_PER_SESSION_MAX:
-            self._end_unconfirmed(session, now)
+            self._end_unconfirmed(session)
         return topic in session.entries or len(session.entries) <= ROOMS_PER_SESSION_MAX
 
-    def _end_unconfirmed(self, session: Session, now: Now) -> None:
+    def _end_unconfirmed(self, session: Session) -> None:
         for topic in list(session.unconfirmed):
-            self.end_entry(session, topic, LeaveReason.LEFT, now)
+            self.end_entry(session, topic, LeaveReason.LEFT)
 
     def resume(self, session: Session, hello: Hello, status: EntryStatus, now: Now) -> None:
         """Resume a session, which may have been at other gateways in the meantime."""
@@ -287,11 +287,11 @@ class SessionRegistry:
         self._note_hello(session, hello, now)
         missing = session.topic not in session.entries
         if missing:
-            self.set_entry(session, session.topic, session.since, {}, now)
+            self.set_entry(session, session.topic, session.since, {})
         changed = before != (hello.resume, session.effective_status, hello.device)
         if missing or was_replaced or changed:
-            self.rewrite(session, now)
-        self.note_intent(self._subscriptions.want(session.topic, now), now)
+            self.rewrite(session)
+        self.note_intent(self._subscriptions.want(session.topic), now)
 
     def note_use(self, session: Session, now: Now, *, age_ms: int) -> None:
         """Record that the device was used `age_ms` ago."""
@@ -300,7 +300,7 @@ class SessionRegistry:
         idle_at = self._in(self._knobs.auto_away_ms - age_ms, now)
         if idle_at > max(now.instant, self._table.due_at(session, Deadline.IDLE) or 0):
             self._table.schedule(session, Deadline.IDLE, idle_at)
-            self._set_idle(session, idle=False, now=now)
+            self._set_idle(session, idle=False)
 
     def _note_hello(self, session: Session, hello: Hello, now: Now) -> None:
         intent = hello.intent
@@ -314,11 +314,11 @@ class SessionRegistry:
         if remaining_ms > 0:
             self._table.schedule(session, Deadline.IDLE, self._in(remaining_ms, now))
 
-    def _set_idle(self, session: Session, *, idle: bool, now: Now) -> None:
+    def _set_idle(self, session: Session, *, idle: bool) -> None:
         before = session.effective_status
         session.idle = idle
         if session.effective_status != before:
-            self.rewrite(session, now)
+            self.rewrite(session)
 
     def start_grace(self, session: Session, now: Now) -> None:
         """Start the grace period of a session that has lost its connection."""
@@ -331,7 +331,7 @@ class SessionRegistry:
             # Otherwise its entries from the previous gateway would stay until they time out.
             self._announce(session, now)
         for topic in list(session.entries):
-            self.end_entry(session, topic, reason, now)
+            self.end_entry(session, topic, reason)
         self._forget(session, now)
 
     def _forget(self, session: Session, now: Now) -> None:
@@ -343,9 +343,7 @@ class SessionRegistry:
 
     # Entries.
 
-    def set_entry(
-        self, session: Session, topic: Topic, since: WallMs, meta: Meta, now: Now
-    ) -> WallMs:
+    def set_entry(self, session: Session, topic: Topic, since: WallMs, meta: Meta) -> WallMs:
         """Create or update the session's entry in a topic, and return its `since`."""
         number = self._upstreams.of(topic).number
         if session.family is not None and topic not in session.entries:
@@ -353,20 +351,20 @@ class SessionRegistry:
             since = since if stored_since is None else stored_since
         entry = session.set_entry(topic, attachment=number, since=since, meta=meta)
         session.leaving = without(session.leaving, topic)
-        self._write(session, topic, now)
+        self._write(session, topic)
         return entry.since
 
-    def rewrite(self, session: Session, now: Now) -> None:
+    def rewrite(self, session: Session) -> None:
         """Write all entries of a session again, after a change to a field that they share."""
         for topic in session.entries:
             session.raise_epoch(topic, attachment=self._upstreams.of(topic).number)
-            self._write(session, topic, now)
+            self._write(session, topic)
 
-    def end_entry(self, session: Session, topic: Topic, reason: LeaveReason, now: Now) -> None:
+    def end_entry(self, session: Session, topic: Topic, reason: LeaveReason) -> None:
         """End the session's entry in a topic."""
         if session.is_written(topic):
             row = session.end_row(topic, self._node, reason)
-            self._upstreams.of(topic).write(row, self._flush_due(now))
+            self._upstreams.of(topic).write(row)
         elif session.resume and not session.is_announced:
             session.leaving = {**session.leaving, topic: (session.entries[topic], reason)}
         session.drop(topic)
@@ -384,18 +382,18 @@ class SessionRegistry:
                     entry.since if stored_since is None else min(entry.since, stored_since)
                 )
             session.since = session.entries[session.topic].since
-        self.rewrite(session, now)
+        self.rewrite(session)
         leaving, session.leaving = session.leaving, NO_TOPICS
         for topic, (entry, reason) in leaving.items():
             session.entries[topic] = entry
             session.raise_epoch(topic, attachment=self._upstreams.of(topic).number)
-            self.end_entry(session, topic, reason, now)
+            self.end_entry(session, topic, reason)
 
-    def _write(self, session: Session, topic: Topic, now: Now) -> None:
+    def _write(self, session: Session, topic: Topic) -> None:
         if session.is_written(topic):
             self.changes += 1
             row = session.row(topic, self._node)
-            self._upstreams.of(topic).write(row, self._flush_due(now))
+            self._upstreams.of(topic).write(row)
 
     def rows_of(self, upstreams: Collection[Upstream]) -> dict[ShardId, Iterator[Row]]:
         """Return the rows to announce for each shard, under its new attachment number.
@@ -438,7 +436,7 @@ class SessionRegistry:
         """Write an intent and apply it here at once. `request` waits for a replica's answer."""
         self._intents.write(topic, user, intent, made, now)
         if request is not None:
-            self._upstreams.of(topic).confirm(request, self._flush_due(now))
+            self._upstreams.of(topic).confirm(request)
         self.apply_intent(topic, now)
 
     def note_intent(self, view: TopicView, now: Now) -> None:
@@ -464,9 +462,9 @@ class SessionRegistry:
             if intent == IntentStatus.INVISIBLE != session.intent:
                 for topic in session.rooms():
                     row = session.hiding_row(topic, self._node)
-                    self._upstreams.of(topic).write(row, self._flush_due(now))
+                    self._upstreams.of(topic).write(row)
             session.intent, session.announcement = intent, Announcement.SURE
-            self.rewrite(session, now)
+            self.rewrite(session)
 
     def apply_end_requests(self, view: TopicView, now: Now) -> list[tuple[Session, EndRequest]]:
         """End the user's sessions that match an end request, and return each with its request."""
@@ -508,7 +506,7 @@ class SessionRegistry:
         yields = row.live and is_shared and theirs == session.resume and row.holder > self._node
         if theirs == ours and not yields:
             entry.epoch = refuting_epoch(entry.epoch, superseded_by=row.epoch)
-            self._write(session, topic, now)
+            self._write(session, topic)
             return None
         # If false, the client wrote the row at another gateway before it returned to this one.
         lives_elsewhere = theirs > session.resume or yields
@@ -544,11 +542,11 @@ class SessionRegistry:
                         session, LeaveReason.REPLACED if replaced else LeaveReason.TIMEOUT, now
                     )
                 case Deadline.CONFIRM_ROOMS:
-                    self._end_unconfirmed(session, now)
+                    self._end_unconfirmed(session)
                 case Deadline.ANNOUNCE:
                     self._announce(session, now)
                 case Deadline.IDLE:
-                    self._set_idle(session, idle=True, now=now)
+                    self._set_idle(session, idle=True)
 
     def check(self) -> None:
         """Raise `InvariantBroken` if a session is in an illegal state."""
@@ -556,9 +554,6 @@ class SessionRegistry:
 
     def _grace_end(self, now: Now) -> Instant:
         return self._in(self._knobs.grace_connection_ms, now)
-
-    def _flush_due(self, now: Now) -> Instant:
-        return self._in(self._knobs.flush_ms, now)
 
     def _in(self, span_ms: int, now: Now) -> Instant:
         return Instant(now.instant + span_ms)

@@ -10,7 +10,7 @@ from crdt import Key, Origin, Stamp, VersionVector
 from crdt.hlc import stamp_wall
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import WallMs
-from presence_actors.core.messages import PRESENCE, Changed
+from presence_actors.core.messages import DURABLE, PRESENCE, Changed
 from presence_actors.core.shared.cursors import without_dead
 
 __all__ = ["ShardProgress"]
@@ -58,8 +58,12 @@ class ShardProgress:
             self.received_keys = set()
         self._more = changed.more
         if changed.more or changed.full_resync:
-            self.received_keys.update(changed.rows.keys)
+            self.received_keys.update(row.key for row in changed.rows)
         presence, durable = changed.vectors
+        plain = not (changed.more or self._partial or self._lapsed)
+        if plain and presence.dominates(self.before) and durable.dominates(self.vectors[DURABLE]):
+            self._behind, self.vectors = False, changed.vectors
+            return
         ours = (without_dead(self.vectors[0], presence), without_dead(self.vectors[1], durable))
         self._behind = not (presence.dominates(ours[0]) and durable.dominates(ours[1]))
         if changed.more:

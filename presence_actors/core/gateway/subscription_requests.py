@@ -65,7 +65,7 @@ class SubscriptionRequests:
             )
             connection.topics[topic] = subscription
             if self._slow_readers.is_paused(connection_id):
-                self._subscriptions.pause(topic, connection_id, self._context.now)
+                self._subscriptions.pause(topic, connection_id)
                 continue
             cursor = cursors.get(self._upstreams.of(topic).shard)
             self._subscribe(topic, connection_id, cursor, subscription, is_new=is_new)
@@ -88,7 +88,7 @@ class SubscriptionRequests:
             )
             return
         for topic in connection.topics:
-            self._subscriptions.pause(topic, connection_id, self._context.now)
+            self._subscriptions.pause(topic, connection_id)
 
     def on_caught_up(self, connection_id: ConnectionId) -> None:
         """Resume the subscriptions of a client that has read its backlog."""

@@ -61,7 +61,7 @@ class Subscriptions:
         self._upstreams = upstreams
         self._knobs = knobs
         self._views: dict[Topic, TopicView] = {}
-        self._schedule = PublishSchedule(batch_ms=knobs.flush_ms, cooldown_ms=knobs.gateway_tick_ms)
+        self._schedule = PublishSchedule(delay_ms=knobs.gateway_tick_ms)
         #: Per shard, the changed topics that are withheld until the last part of a batch arrives.
         self._withheld: dict[ShardId, dict[Topic, bool]] = {}
         #: Topics that have ticked since the last `take_ticked`.
@@ -128,7 +128,7 @@ class Subscriptions:
 
     # Interest.
 
-    def want(self, topic: Topic, now: Now) -> TopicView:
+    def want(self, topic: Topic) -> TopicView:
         """Return the view of a topic, and request it if it is new. Call `settle` when done."""
         view = self._views.get(topic)
         if view is None:
@@ -140,7 +140,7 @@ class Subscriptions:
                 invisible=self._invisible.of(topic.partition("/")[0]),
             )
             self._views[topic] = view
-            upstream.watch(topic, Instant(now.instant + self._knobs.flush_ms))
+            upstream.watch(topic)
         self._unwanted.release(topic)
         return view
 
@@ -161,7 +161,7 @@ class Subscriptions:
         `counts` limits a room to its counts, and `keys` to a range of users. With `once`, the
         subscriber is paused after it has been sent the state.
         """
-        view = self.want(topic, now)
+        view = self.want(topic)
         until = Instant(now.instant + self._knobs.snapshot_wait_ms)
         pending = PendingSubscriber(cursor, until, counts=counts, once=once, is_new=is_new)
         pending.warned = is_warned(view, connection)
@@ -174,9 +174,9 @@ class Subscriptions:
         if view.loaded:
             self._touch(view, now)
 
-    def pause(self, topic: Topic, connection: ConnectionId, now: Now) -> None:
+    def pause(self, topic: Topic, connection: ConnectionId) -> None:
         """Stop sending a topic to a client until it subscribes again."""
-        view = self.want(topic, now)
+        view = self.want(topic)
         warned = is_warned(view, connection)
         view.drop(connection)
         view.subscribers.paused[connection] = None
@@ -185,7 +185,7 @@ class Subscriptions:
 
     def refresh_paused(self, topic: Topic, connection: ConnectionId, now: Now) -> None:
         """Send a paused subscriber a snapshot, if the topic has changed since its last one."""
-        view = self.want(topic, now)
+        view = self.want(topic)
         if (
             connection in view.subscribers.paused
             and view.subscribers.paused[connection] != view.published.version
@@ -361,8 +361,7 @@ class Subscriptions:
                 self._schedule.drop(topic)
                 self._intent_expiry.release(topic)
                 self._loading.release(topic)
-                due = Instant(now.instant + self._knobs.flush_ms)
-                self._upstreams.of(topic).unwatch(topic, due)
+                self._upstreams.of(topic).unwatch(topic)
         self._resumed.poll(self._views, now)
         for topic in self._counting.take_expired(now.instant):
             if topic in self._views:

@@ -1,12 +1,15 @@
-"""Chooses a replica for each shard, monitors the workers, and fails over.
+"""Chooses a replica for each shard, keeps one stream to each worker in use, and fails over.
 
 Beats go to every worker, attached or not, so that live candidates are known in advance. The gateway
 leaves a worker that is silent for `peer_silence_ms` only after a second check a moment later: after
 a stall, all workers look silent until the input is read. It leaves a restarted worker at once.
 
-Synced replicas are preferred, then those on the same host. Among equals, each gateway starts at a
-different worker and uses it for as many shards as possible. This spreads the load, and packs the
-traffic into few frames.
+Attachments live as long as their stream. To move one shard, the gateway ends the stream and
+attaches all its shards again. No body in a stream can therefore belong to an earlier attachment.
+
+Synced replicas are preferred, then the worker in the same process, then those on the same host.
+Among equals, each gateway starts at a different worker and uses it for as many shards as possible.
+This spreads the load, and packs the traffic into few frames.
 """
 
 from __future__ import annotations
@@ -15,14 +18,14 @@ from collections.abc import Iterator
 from typing import Final
 
 from presence_actors.config import Knobs
-from presence_actors.core.effects import Send
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.gateway.cluster_clock import ClusterClock
 from presence_actors.core.gateway.restart_grace import RestartGrace
-from presence_actors.core.gateway.upstream import Alarm, Upstream
+from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.ids import (
     NodeId,
     NodeName,
+    RequestId,
     ShardId,
     Topic,
     ZoneId,
@@ -30,8 +33,9 @@ from presence_actors.core.ids import (
     name_of,
 )
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.messages import Attached, Beat, BeatAck, Detached, PeerMessage
+from presence_actors.core.messages import Attach, Beat, BeatAck, Changed, PeerMessage, Segment
 from presence_actors.core.shared.placement import replicas_of, shard_of
+from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.views import AttachmentView, ZoneView
 
 __all__ = ["Upstreams"]
@@ -41,12 +45,16 @@ _CHECKS_PER_BEAT: Final = 4
 
 
 class _WorkerState:
-    """The last reported state of a worker."""
+    """The last reported state of a worker, and the stream to it."""
 
-    __slots__ = ("last_message_at", "node", "ready", "silent_before", "zones")
+    __slots__ = ("last_message_at", "node", "ready", "silent_before", "since", "stream", "zones")
 
     def __init__(self) -> None:
         self.node: NodeId | None = None
+        #: When this incarnation first answered.
+        self.since = Instant(0)
+        #: None unless a shard is attached to the worker.
+        self.stream: Stream | None = None
         self.last_message_at: Instant | None = None
         #: Whether the worker was silent at the previous check.
         self.silent_before = False
@@ -68,16 +76,19 @@ class Upstreams:
         knobs: Knobs,
         now: Now,
         ended: WallMs | None = None,
+        home: NodeName | None = None,
     ) -> None:
         self._node = node
+        self._home = home
         self._host = host
         self._replicas = replicas
         self._knobs = knobs
-        self._alarm = Alarm()
         self.clock = ClusterClock()
-        #: No segment goes out before this time, so under load all shards batch for one tick.
-        self._paused_until = now.instant
-        self._by_shard = [Upstream(ShardId(index), now, self._alarm) for index in range(shards)]
+        #: The upstreams with operations to send, in the order in which they take turns.
+        self._queued: dict[ShardId, Upstream] = {}
+        self._by_shard = [Upstream(ShardId(index), now, self._queued) for index in range(shards)]
+        #: The number of the newest stream.
+        self._streams = 0
         self._workers: dict[NodeName, _WorkerState] = {}
         #: When the next beats are due.
         self.next_beat = now.instant
@@ -96,14 +107,6 @@ class Upstreams:
     def at(self, shard: ShardId) -> Upstream | None:
         """Return the upstream of a shard, or None if there is no such shard."""
         return self._by_shard[shard] if 0 <= shard < len(self._by_shard) else None
-
-    @property
-    def is_settled(self) -> bool:
-        """Whether no upstream is lost or cut off, so that nothing is due before `deadline`."""
-        for upstream in self._by_shard:  # Runs on every event, and `all` is three times slower.
-            if upstream.lost_at is not None or upstream.cut_off:
-                return False
-        return True
 
     @property
     def is_ready(self) -> bool:
@@ -151,18 +154,21 @@ class Upstreams:
 
     def note_cluster(self, event: ClusterChanged, now: Now) -> None:
         """Update the workers, and the candidates of each shard."""
-        for upstream in self._by_shard:
-            self._note_contact(upstream, now)
         hosts = {worker.name: worker.host for worker in event.workers}
-        self._workers = {name: self._workers.get(name) or _WorkerState() for name in sorted(hosts)}
         ranks = self._rank_workers(event)
         for upstream in self._by_shard:
             names = replicas_of(upstream.shard, event.workers, replicas=self._replicas)
             upstream.candidates = sorted(
-                names, key=lambda name: (hosts[name] != (self._host or None), ranks[name])
+                names,
+                key=lambda name: (
+                    name != self._home,
+                    hosts[name] != (self._host or None),
+                    ranks[name],
+                ),
             )
             if upstream.worker is not None and upstream.worker not in names:
-                upstream.detach(now)
+                self._leave(upstream.worker, now)
+        self._workers = {name: self._workers.get(name) or _WorkerState() for name in sorted(hosts)}
         self.next_beat = now.instant
         self._await_preferred_until = Instant(now.instant + self._knobs.peer_silence_ms)
 
@@ -185,8 +191,11 @@ class Upstreams:
         # has restarted on a host with a slow clock.
         if late and not self._is_silent(name, now):
             return
+        is_lost = state.stream is not None and message.lost == (self._node, state.stream.number)
+        if is_lost or state.node != message.worker:
+            self._leave(name, now)
         if state.node != message.worker:
-            self._note_incarnation(name, message.worker, now)
+            state.node, state.since = message.worker, now.instant
         state.last_message_at = now.instant
         state.ready = frozenset(message.ready)
         self.clock.note(message, now)
@@ -195,70 +204,56 @@ class Upstreams:
             for zone, lag_ms in message.lags.items()
         }
 
-    def _note_incarnation(self, name: NodeName, node: NodeId, now: Now) -> None:
-        """Record a worker's new incarnation, and drop the attachments to the previous one."""
-        self._workers[name].node = node
-        for upstream in self._by_shard:
-            if upstream.worker == name and upstream.node != node:
-                self._leave(upstream, now)
+    def receive(
+        self, sender: NodeId, segment: Segment, now: Now
+    ) -> tuple[list[tuple[Upstream, Changed]], list[RequestId]]:
+        """Return a segment's changes, in order and only once, and the requests it acknowledges."""
+        state = self._workers.get(name_of(sender))
+        if state is None or state.node != sender:
+            return [], []
+        state.last_message_at, stream = now.instant, state.stream
+        if stream is None or segment.stream != stream.number or segment.receiver != self._node:
+            return [], []
+        done = [
+            request
+            for body in stream.take_acknowledged(segment.ack, now.instant)
+            for request in self._by_shard[body.shard].take_acknowledged()
+        ]
+        bodies = stream.receive(segment, now.instant)
+        return [
+            (self._by_shard[one.shard], one) for one in bodies if isinstance(one, Changed)
+        ], done
 
-    def note_message(self, node: NodeId, now: Now) -> None:
-        """Record that a message other than a `BeatAck` arrived from a worker."""
-        state = self._workers.get(name_of(node))
-        if state is not None and state.node == node:
-            state.last_message_at = now.instant
-
-    def note_attached(self, message: Attached, now: Now) -> Upstream | None:
-        """Record an accepted announcement. Return its upstream, if the attempt is current."""
-        upstream = self.at(message.shard)
-        if upstream is None or message.gateway != self._node:
-            return None
-        if upstream.node != message.worker or upstream.number != message.number:
-            return None
-        upstream.note_attached(now)
-        return upstream
-
-    def note_detached(self, message: Detached, now: Now) -> None:
-        """Handle a replica's report that it has no such attachment."""
-        state = self._workers.get(name_of(message.worker))
-        if state is not None and state.node and is_newer(message.worker, state.node):
-            # A new incarnation counts as unsynced until it reports otherwise.
-            state.ready = frozenset()
-            self._note_incarnation(name_of(message.worker), message.worker, now)
-        upstream = self.at(message.shard)
-        if upstream is None or message.gateway != self._node:
-            return
-        if upstream.worker is not None and upstream.number == message.number:
-            self._leave(upstream, now)
-
-    # Deadlines.
+    # Ticks.
 
     def deadline(self) -> Instant:
-        """Return an instant at or before the next beat or message of any upstream."""
-        alarm = self._alarm.at
-        return (
-            self.next_beat if alarm is None else min(self.next_beat, max(alarm, self._paused_until))
-        )
+        """Return when the next beat, retransmission or acknowledgement is due."""
+        earliest = self.next_beat
+        for state in self._workers.values():
+            earliest = min(earliest, (state.stream and state.stream.deadline()) or earliest)
+        return earliest
 
-    def take_beats(self, now: Now, *, may_leave: bool) -> list[Send]:
-        """Return the beats that are due. If `may_leave`, first detach from silent workers."""
+    def take_beats(self, now: Now, *, may_leave: bool) -> dict[NodeName, list[PeerMessage]]:
+        """Return the beats that are due. If `may_leave`, first leave silent or worse workers."""
         if now.instant < self.next_beat:
-            return []
+            return {}
         silent, recheck = self._check_silence(now) if may_leave else (set(), False)
         span_ms = self._knobs.gateway_beat_ms // (_CHECKS_PER_BEAT if recheck else 1)
         self.next_beat = Instant(now.instant + span_ms)
-        numbers: dict[NodeName, dict[ShardId, int]] = {name: {} for name in self._workers}
-        for upstream in self._by_shard:
-            if upstream.worker is None:
-                continue
-            if may_leave and (upstream.worker in silent or self._is_worse(upstream, now)):
-                self._leave(upstream, now)
-            elif upstream.attached:
-                numbers[upstream.worker][upstream.shard] = upstream.number
-        return [
-            Send(name, [Beat(self._node, state.node or NodeId(""), numbers[name], now.instant)])
+        for upstream in self._by_shard if may_leave else ():
+            name = upstream.worker
+            if name is not None and (name in silent or self._is_worse(upstream, name, now)):
+                self._leave(name, now)
+        return {
+            name: [
+                Beat(
+                    0 if state.stream is None else state.stream.number,
+                    [one.shard for one in self._by_shard if one.worker == name and one.attached],
+                    now.instant,
+                )
+            ]
             for name, state in self._workers.items()
-        ]
+        }
 
     def _check_silence(self, now: Now) -> tuple[set[NodeName], bool]:
         """Return the workers in use that were silent twice in a row, and whether to recheck."""
@@ -303,34 +298,38 @@ class Upstreams:
                 changed.append(upstream)
         return changed
 
-    def take_messages(self, now: Now) -> dict[NodeName, list[PeerMessage]]:
-        """Return the segments and repeated announcements that are due, by worker."""
-        messages: dict[NodeName, list[PeerMessage]] = {}
-        if self._alarm.at is None or now.instant < max(self._alarm.at, self._paused_until):
-            return messages
-        self._alarm.at = None
-        for upstream in self._by_shard:
-            due = upstream.deadline()
-            if due is None:
-                continue
-            if now.instant < due or upstream.worker is None:
-                self._alarm.set(due)
-                continue
-            repeat_at = Instant(now.instant + self._knobs.resend_ms)
-            attach = upstream.take_repeated_attach(now.instant, repeat_at=repeat_at)
-            found = messages.setdefault(upstream.worker, [])
-            if attach is not None:
-                found.append(attach)
-            found.extend(
-                upstream.take_segments(self._node, now.instant, repeat_ms=self._knobs.resend_ms)
-            )
-            due = upstream.deadline()
-            if due is not None:
-                self._alarm.set(due)
-        outgoing = {worker: found for worker, found in messages.items() if found}
-        if outgoing:
-            self._paused_until = Instant(now.instant + self._knobs.gateway_tick_ms)
-        return outgoing
+    def announce(self, upstream: Upstream, attach: Attach) -> None:
+        """Put an announcement into the stream to the chosen worker, which may start that stream."""
+        assert upstream.worker is not None and upstream.node is not None  # noqa: S101, PT018  # chosen
+        state = self._workers[upstream.worker]
+        if state.stream is None:
+            self._streams += 1
+            state.stream = Stream(upstream.node, self._streams, resend_ms=self._knobs.resend_ms)
+        state.stream.queue(attach, is_part=attach.more)
+
+    def take_segments(self, now: Now) -> Iterator[tuple[NodeName, list[Segment]]]:
+        """Yield the segments of this tick for each worker."""
+        waiting = [upstream for upstream in self._queued.values() if self._send(upstream, now)]
+        self._queued.clear()
+        # The upstreams take turns at going first, so that a large update starves no other shard.
+        for upstream in (*waiting[1:], *waiting[:1]):
+            self._queued[upstream.shard] = upstream
+        for name, state in self._workers.items():
+            if state.stream is not None and (segments := state.stream.take_segments(now.instant)):
+                yield name, segments
+
+    def _send(self, upstream: Upstream, now: Now) -> bool:
+        """Send an upstream's next operations, and return whether it must try again.
+
+        An intent needs the turn of its predecessor, so it waits while its replica has just started
+        and may be about to sync with a peer.
+        """
+        state = None if upstream.worker is None else self._workers[upstream.worker]
+        if state is None or state.stream is None:
+            return False  # The next announcement queues the upstream again.
+        is_synced = upstream.shard in state.ready or (upstream.attached and upstream.reach.ready)
+        is_young = now.instant - state.since < self._knobs.startup_grace_ms
+        return upstream.send(state.stream, holds_intents=is_young and not is_synced)
 
     def _best(self, upstream: Upstream, now: Now) -> NodeName | None:
         if (
@@ -343,23 +342,26 @@ class Upstreams:
         ready = [name for name in alive if upstream.shard in self._workers[name].ready]
         return next(iter(ready or alive), None)
 
-    def _is_worse(self, upstream: Upstream, now: Now) -> bool:
-        """Return whether the current replica is unsynced while another one is synced."""
+    def _is_worse(self, upstream: Upstream, current: NodeName, now: Now) -> bool:
+        """Return whether another replica is synced, and is our own or the only synced one."""
+        is_synced = upstream.shard in self._workers[current].ready
+        if is_synced and (current == self._home or self._home not in upstream.candidates):
+            return False
         best = self._best(upstream, now)
-        return (
-            upstream.worker is not None
-            and best is not None
-            and upstream.shard not in self._workers[upstream.worker].ready
-            and upstream.shard in self._workers[best].ready
-        )
+        is_better = not is_synced or best == self._home
+        return best is not None and is_better and upstream.shard in self._workers[best].ready
 
     def _is_silent(self, name: NodeName, now: Now) -> bool:
         contact = self._workers[name].last_message_at
         return contact is None or now.instant - contact >= self._knobs.peer_silence_ms
 
-    def _leave(self, upstream: Upstream, now: Now) -> None:
-        self._note_contact(upstream, now)
-        upstream.detach(now)
+    def _leave(self, name: NodeName, now: Now) -> None:
+        """End the stream to a worker, and with it all attachments there."""
+        self._workers[name].stream = None
+        for upstream in self._by_shard:
+            if upstream.worker == name:
+                self._note_contact(upstream, now)
+                upstream.detach(now)
 
     def _note_contact(self, upstream: Upstream, now: Now) -> None:
         state = None if upstream.worker is None else self._workers.get(upstream.worker)

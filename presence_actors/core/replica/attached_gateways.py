@@ -1,7 +1,7 @@
 """Tracks the gateways attached to a replica, and sends them the changes of their topics.
 
 Interest is registered per topic and gateway, never per subscriber. Each attachment buffers the
-newest version of each changed row for `flush_ms`, or longer while its send window is full. A slow
+newest version of each changed row until the next tick, or longer while its stream is full. A slow
 or absent gateway therefore costs at most the rows of its topics, and receives only the net change.
 
 Large updates are sent in parts, so that both sides can do other work in between. Changes go first,
@@ -10,13 +10,13 @@ then newly requested topics. Small topics overtake the remainder of a large one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Final
 
 import numpy as np
 
-from crdt import Key, KeyHasher, LWWMap, Row, Rows, VersionVector
+from crdt import Key, KeyHasher, LWWMap, Row, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, ShardId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
@@ -26,28 +26,25 @@ from presence_actors.core.messages import (
     PRESENCE,
     Changed,
     GatewayReport,
-    Operations,
     Reach,
     Said,
-    Segment,
 )
 from presence_actors.core.replica.gateway_liveness import GatewayIncarnations
 from presence_actors.core.replica.merge_result import Interest
 from presence_actors.core.shared.outbox import Outbox
-from presence_actors.core.shared.reliable_stream import ReceiveStream, SendStream
+from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.values import FOR_ALL
 
-__all__ = ["AttachedGateway", "AttachedGateways", "TopicWatchers"]
+__all__ = ["AttachedGateway", "AttachedGateways"]
 
 _Outboxes = tuple[Outbox, Outbox]
 _NO_VECTORS: Final = (VersionVector(), VersionVector())
 
 
 class AttachedGateway:
-    """One gateway attached to one replica, with its lease, its entries and its streams."""
+    """One gateway attached to one replica, with its lease, its entries and its unsent rows."""
 
     __slots__ = (
-        "_due",
         "_full_resync",
         "_gone",
         "_has_more",
@@ -56,25 +53,28 @@ class AttachedGateway:
         "_pending",
         "_reach",
         "_superseding",
-        "_wants_vectors",
         "cursors",
         "gateway",
-        "incoming",
+        "is_dirty",
         "keys",
         "last_message_at",
         "number",
-        "outgoing",
         "resumed_topics",
         "silent_at",
         "silent_since",
+        "stream",
         "superseded",
         "topics",
         "whole",
     )
 
-    def __init__(self, gateway: NodeId, number: int, last_message_at: Instant) -> None:
+    def __init__(
+        self, gateway: NodeId, number: int, stream: Stream | None, last_message_at: Instant
+    ) -> None:
         self.gateway = gateway
         self.number = number
+        #: The stream that brought the `Attach`, or None if the replica is driven alone.
+        self.stream = stream
         self.last_message_at = last_message_at
         #: When the lease expired, and the wall time of the last message. None until it expires.
         self.silent_at: Instant | None = None
@@ -88,8 +88,6 @@ class AttachedGateway:
         #: Topics that the gateway resumes from `cursors` and that are still to be looked up.
         self.resumed_topics: dict[Topic, None] = {}
         self.cursors = _NO_VECTORS
-        self.incoming = ReceiveStream()
-        self.outgoing: SendStream[Operations | Changed] = SendStream()
         #: Per map, the newest version of each row to send.
         self._pending: _Outboxes = (Outbox(), Outbox())
         #: {topic that the gateway loads from scratch: its unsent rows, per map}.
@@ -101,9 +99,9 @@ class AttachedGateway:
         #: Live rows that were dropped without a tombstone.
         self._gone: dict[Key, Row] = {}
         self._reach: Reach | None = None
-        self._wants_vectors = False
-        self._due: Instant | None = None
-        #: Whether the last segment had no room for all that was due.
+        #: Set by anything to send, even only the vectors. Cleared when all of it is sent.
+        self.is_dirty = False
+        #: Whether the last `Changed` had no room for all that was due.
         self._has_more = False
 
     # Lease.
@@ -122,33 +120,32 @@ class AttachedGateway:
 
     # Buffering.
 
-    def gather(self, which: int, row: Row, due: Instant) -> None:
+    def gather(self, which: int, row: Row) -> None:
         """Buffer a row that changed in one of the gateway's topics."""
         opening = self._opening.get(Topic(row.key[0])) if self._opening else None
         if opening is not None:
             # An intent for all gateways may be pending, and a segment must not repeat a key.
             self._pending[which].discard(row.key)
         (opening or self._pending)[which].put(row)
-        self._schedule(due)
+        self.is_dirty = True
 
-    def gather_superseding(self, row: Row, due: Instant) -> None:
+    def gather_superseding(self, row: Row) -> None:
         """Buffer a row that superseded one of the gateway's entries."""
         self._superseding[row.key] = row
-        self._schedule(due)
+        self.is_dirty = True
 
-    def gather_gone(self, row: Row, due: Instant) -> None:
+    def gather_gone(self, row: Row) -> None:
         """Buffer a row of a watched topic that was dropped without a tombstone."""
         opening = self._opening.get(Topic(row.key[0]))
         (opening or self._pending)[PRESENCE].discard(row.key)
         self._gone[row.key] = row
-        self._schedule(due)
+        self.is_dirty = True
 
     def gather_topic(
         self,
         topic: Topic,
         maps: tuple[LWWMap, LWWMap],
         cursors: tuple[VersionVector, VersionVector],
-        due: Instant,
         *,
         full_resync: bool = False,
     ) -> None:
@@ -165,8 +162,8 @@ class AttachedGateway:
             self._opening[topic] = (Outbox(), Outbox())
         for which in (PRESENCE, DURABLE):
             for row in maps[which].topic_rows(topic, beyond=cursors[which]):
-                self.gather(which, row, due)
-        self._schedule(due)
+                self.gather(which, row)
+        self.is_dirty = True
 
     def take_resumed_topics(self) -> list[Topic]:
         """Remove and return the next batch of resumed topics to look up."""
@@ -175,103 +172,45 @@ class AttachedGateway:
             del self.resumed_topics[topic]
         return taken
 
-    def wants_resumed_topics(self, now: Instant) -> bool:
-        """Return whether resumed topics remain and a segment is due and can be sent."""
-        return (
-            bool(self.resumed_topics)
-            and self._due is not None
-            and now >= self._due
-            and self._may_send
-        )
-
-    def gather_vectors(self, due: Instant) -> None:
-        """Schedule a segment even without changes. Every body carries the replica's vectors."""
-        self._wants_vectors = True
-        self._schedule(due)
-
-    def gather_reach(self, reach: Reach, due: Instant) -> None:
+    def gather_reach(self, reach: Reach) -> None:
         """Buffer a change in which origins and holders are reachable."""
         self._reach = reach
-        self._schedule(due)
-
-    def _schedule(self, due: Instant) -> None:
-        if self._due is None:
-            self._due = due
+        self.is_dirty = True
 
     # Sending.
 
     @property
-    def _may_send(self) -> bool:
-        return self.outgoing.may_send_part if self._has_more else not self.outgoing.is_full
+    def may_send(self) -> bool:
+        """Whether the stream can take the next `Changed`."""
+        stream = self.stream
+        return stream is None or (stream.is_open and stream.has_room(for_part=self._has_more))
 
-    def deadline(self) -> Instant | None:
-        """Return when the next flush or retransmission is due."""
-        due = self._due
-        repeat = None if self.silent_at is not None else self.outgoing.deadline()
-        if due is None or not (self._may_send or self.incoming.owes_acknowledgement):
-            return repeat
-        return due if repeat is None or due < repeat else repeat
-
-    def want_acknowledgement(self, due: Instant) -> None:
-        """Schedule an acknowledgement by `due`, with or without changes."""
-        self._schedule(due)
-
-    def take_segments(
-        self,
-        shard: ShardId,
-        sender: NodeId,
-        vectors: tuple[VersionVector, VersionVector],
-        now: Instant,
-        *,
-        repeat_ms: int,
-    ) -> list[Segment]:
-        """Return the segments that are due."""
-        repeat_at = Instant(now + repeat_ms)
-        segments: list[Segment] = []
-        if self.silent_at is None:
-            segments = [
-                self._segment(shard, sender, sequence, body)
-                for sequence, body in self.outgoing.take_due(now, repeat_at=repeat_at)
-            ]
-        if self._due is None or now < self._due:
-            return segments
-        if not self._may_send or not self._has_pending():
-            if self.incoming.owes_acknowledgement:
-                segments.append(self._segment(shard, sender, self.outgoing.last, None))
-            if not self._has_pending():
-                self._due = None
-            return segments
-        body = self._take_part(vectors)
-        self._has_more = body.more or bool(self._opening)
-        self._due = now if self._has_more else None
-        sequence = self.outgoing.push(body, repeat_at=repeat_at)
-        segments.append(self._segment(shard, sender, sequence, body))
-        return segments
-
-    def _take_part(self, vectors: tuple[VersionVector, VersionVector]) -> Changed:
-        """Return the next body. Fields that apply to the whole update go with its last part."""
-        rows = self._pending[PRESENCE].take(ROWS_PER_SEGMENT_MAX)
-        durable = self._pending[DURABLE].take(ROWS_PER_SEGMENT_MAX)
-        rest = any(self._pending)
+    def take_changed(self, shard: ShardId, vectors: tuple[VersionVector, VersionVector]) -> Changed:
+        """Return the next part. Fields that apply to the whole update go with its last part."""
+        presence, records = self._pending
+        rows, durable = presence.take(ROWS_PER_SEGMENT_MAX), records.take(ROWS_PER_SEGMENT_MAX)
+        rest = bool(presence or records)
         more = rest or bool(self.resumed_topics)
-        opened = self._take_opening(rows, durable)
-        superseding, self._superseding, self._wants_vectors = self._superseding, {}, False
-        body = Changed(
-            rows=Rows.of(rows),
-            durable=Rows.of(durable),
+        opened = self._take_opening(rows, durable) if self._opening else []
+        changed = Changed(
+            shard=shard,
             vectors=vectors,
+            rows=rows,
+            durable=durable,
             loaded=opened if rest else [*self._loaded, *opened],
-            superseding=Rows.of(superseding.values()),
+            superseding=[*self._superseding.values()],
             reach=None if more else self._reach,
-            gone=Rows.of(() if more else self._gone.values()),
-            full_resync=[] if rest else list(self._full_resync),
+            gone=[] if more else [*self._gone.values()],
+            full_resync=[] if rest else [*self._full_resync],
             more=more,
         )
+        self._superseding = {}
         if not rest:
             self._loaded, self._full_resync = {}, {}
         if not more:
             self._gone, self._reach = {}, None
-        return body
+        self.is_dirty = self._has_more = more or bool(self._opening)
+        return changed
 
     def _take_opening(self, rows: list[Row], durable: list[Row]) -> list[Topic]:
         """Append rows of newly requested topics, and return the topics that this completes."""
@@ -291,55 +230,6 @@ class AttachedGateway:
             durable += records.take(ROWS_PER_SEGMENT_MAX - len(durable))
         return opened
 
-    def _has_pending(self) -> bool:
-        return bool(
-            any(self._pending)
-            or self._opening
-            or self.resumed_topics
-            or self._superseding
-            or self._loaded
-            or self._gone
-            or self._reach is not None
-            or self._wants_vectors
-        )
-
-    def _segment(
-        self, shard: ShardId, sender: NodeId, sequence: int, body: Operations | Changed | None
-    ) -> Segment:
-        ack = self.incoming.take_acknowledgement()
-        return Segment(shard, sender, self.gateway, self.number, sequence, ack, body)
-
-
-class TopicWatchers:
-    """Maps each topic to the gateways that watch it, in insertion order."""
-
-    __slots__ = ("_watchers",)
-
-    def __init__(self) -> None:
-        self._watchers: dict[Topic, dict[NodeId, None]] = {}
-
-    def __len__(self) -> int:
-        return len(self._watchers)
-
-    def add(self, topic: Topic, gateway: NodeId) -> None:
-        """Add a watcher of a topic."""
-        self._watchers.setdefault(topic, {})[gateway] = None
-
-    def discard(self, topic: Topic, gateway: NodeId) -> None:
-        """Remove a watcher of a topic, if present."""
-        watchers = self._watchers.get(topic)
-        if watchers is not None:
-            watchers.pop(gateway, None)
-            if not watchers:
-                del self._watchers[topic]
-
-    def __iter__(self) -> Iterator[Topic]:
-        return iter(self._watchers)
-
-    def of(self, topic: str) -> list[NodeId]:
-        """Return the gateways that watch a topic."""
-        return list(self._watchers.get(Topic(topic), ()))
-
 
 class AttachedGateways:
     """Tracks the leases, watched topics and incarnations of a replica's gateways."""
@@ -347,13 +237,14 @@ class AttachedGateways:
     def __init__(self, knobs: Knobs) -> None:
         self._knobs = knobs
         self._attachments: dict[NodeId, AttachedGateway] = {}
-        self._watchers = TopicWatchers()
+        #: {topic: the attachments that watch it, in insertion order}. No topic is without one.
+        self._watchers: dict[str, dict[NodeId, AttachedGateway]] = {}
         self._incarnations = GatewayIncarnations()
         #: The cached result of `interest`. Cleared when attachments or watched topics change.
         self._interest: Interest | None = None
 
     def __iter__(self) -> Iterator[AttachedGateway]:
-        return iter(list(self._attachments.values()))
+        return iter(self._attachments.values())
 
     def get(self, gateway: str) -> AttachedGateway | None:
         """Return the attachment of this incarnation of a gateway, if any."""
@@ -381,10 +272,10 @@ class AttachedGateways:
         died = self._incarnations.died(gateway)
         return died is not None and now.instant - died >= for_ms
 
-    def add(self, gateway: NodeId, number: int, now: Now) -> AttachedGateway:
+    def add(self, gateway: NodeId, number: int, stream: Stream | None, now: Now) -> AttachedGateway:
         """Create an attachment, replacing any earlier one of the same incarnation."""
         self.remove(gateway)
-        attachment = AttachedGateway(gateway, number, now.instant)
+        attachment = AttachedGateway(gateway, number, stream, now.instant)
         self._interest = None
         self._attachments[gateway] = attachment
         return attachment
@@ -394,25 +285,28 @@ class AttachedGateways:
         attachment = self._attachments.pop(gateway, None)
         if attachment is not None:
             self._interest = None
-            for topic in attachment.topics:
-                self._watchers.discard(topic, gateway)
+            for topic in list(attachment.topics):
+                self.unwatch(attachment, topic)
 
     def watch(self, attachment: AttachedGateway, topic: Topic) -> None:
         """Register a gateway's interest in a topic."""
         self._interest = None
-        self._watchers.add(topic, attachment.gateway)
+        self._watchers.setdefault(topic, {})[attachment.gateway] = attachment
         attachment.topics[topic] = None
 
     def unwatch(self, attachment: AttachedGateway, topic: Topic) -> None:
         """Remove a gateway's interest in a topic."""
         self._interest = None
         attachment.resumed_topics.pop(topic, None)
-        self._watchers.discard(topic, attachment.gateway)
-        attachment.topics.pop(topic, None)
+        if topic in attachment.topics:
+            del attachment.topics[topic], self._watchers[topic][attachment.gateway]
+            if not self._watchers[topic]:
+                del self._watchers[topic]
 
-    def watchers_of(self, topic: str) -> list[AttachedGateway]:
+    def watchers_of(self, topic: str) -> Iterable[AttachedGateway]:
         """Return the attachments that watch a topic."""
-        return [self._attachments[gateway] for gateway in self._watchers.of(topic)]
+        watchers = self._watchers.get(topic)
+        return () if watchers is None else watchers.values()
 
     def interest(self, hasher: KeyHasher) -> Interest:
         """Return the topics and gateways for which rows are extracted from a batch."""

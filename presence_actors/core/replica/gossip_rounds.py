@@ -3,16 +3,18 @@
 `Transfer` decides which rows a peer lacks. A delta names the incarnation of its receiver. Otherwise
 a restarted receiver could accept a late final part without having the earlier parts.
 
-An idle replica sends a *promise*: an empty delta up to its newest vector, which needs no
-acknowledgement. Promises for both maps share one message. A *greeting* is an empty delta that names
-no receiver. It is sent to a peer that is silent or has not reported its vector yet.
+Changes go out as deltas on the next tick. Every `gossip_idle_ms`, each peer also gets a *promise*:
+an empty delta of both maps up to our newest vectors, with our acknowledgements and our reports on
+gateways. A *greeting* is a promise that names no receiver. It is sent to a peer that is silent or
+has not reported its vectors yet.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
+from typing import Final
 
-from crdt import LWWMap, Origin, Stamp, VersionVector
+from crdt import Origin, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, is_newer, name_of, zone_of
 from presence_actors.core.instants import Instant, Now
@@ -23,11 +25,16 @@ from presence_actors.core.messages import (
     GossipAck,
     GossipDelta,
     GossipPromise,
+    Position,
 )
 from presence_actors.core.replica.gateway_liveness import GatewayReports
-from presence_actors.core.replica.repair import Transfer, trusted_vector
+from presence_actors.core.replica.repair import Range, Transfer
+from presence_actors.core.replica.store import ShardStore
 
 __all__ = ["Gossip", "Peer"]
+
+_NO_VECTOR: Final = VersionVector()
+_NO_POSITION: Final = Position(0)
 
 
 class Peer:
@@ -44,7 +51,7 @@ class Peer:
         "transfers",
     )
 
-    def __init__(self) -> None:
+    def __init__(self, knobs: Knobs) -> None:
         #: The peer's current incarnation. None until its first message.
         self.node: NodeId | None = None
         self.last_message_at: Instant | None = None
@@ -55,19 +62,9 @@ class Peer:
         self.bridges: tuple[ZoneId, ...] = ()
         #: When the peer last gossiped, if it greeted us or is a bridge to our zone. Otherwise None.
         self.requested_at: Instant | None = None
-        #: Set when the peer acknowledges a delta and may still lack rows. Cleared by its next
-        #: round.
+        #: Set when the peer's answer lets a transfer continue. Cleared by the next round.
         self.is_eager = False
-        self.transfers = (Transfer(), Transfer())
-
-    def note(self, node: NodeId, now: Instant, *, ready: bool) -> None:
-        """Record a message from the peer. A different incarnation starts with fresh transfers."""
-        if node != self.node:
-            self.node = node
-            presence, durable = self.transfers
-            self.transfers = (Transfer(presence.number), Transfer(durable.number))
-        self.last_message_at = now
-        self.ready = ready
+        self.transfers = (Transfer(knobs), Transfer(knobs))
 
     def is_silent(self, now: Instant, after_ms: int) -> bool:
         """Return whether the peer has sent nothing for `after_ms`, or nothing at all."""
@@ -77,15 +74,18 @@ class Peer:
 class Gossip:
     """Tracks the peers of one replica, and builds the messages of each round.
 
-    A round is due `gossip_interval_ms` after a change, and at most `gossip_idle_ms` after the last
-    promise. Silent peers receive only greetings.
+    A round is due after a change, but at least `gossip_interval_ms` after the last one with rows.
+    Silent peers receive only greetings.
 
     Only bridges gossip between two zones. On each side, the bridge is the replica with the smallest
     name among those that receive from the other zone. The other replicas get the changes from it.
     """
 
-    def __init__(self, node: NodeId, shard: ShardId, knobs: Knobs, now: Now) -> None:
+    def __init__(
+        self, node: NodeId, shard: ShardId, store: ShardStore, knobs: Knobs, now: Now
+    ) -> None:
         self._node = node
+        self._store = store
         self._shard = shard
         self._knobs = knobs
         #: The other replicas of the shard, in all zones.
@@ -95,7 +95,12 @@ class Gossip:
         self._local: list[tuple[NodeName, Peer]] = []
         self._remote: dict[ZoneId, list[tuple[NodeName, Peer]]] = {}
         self.next_round = now.instant
-        self._next_promise = now.instant
+        self._next_promise = self._next_rows = now.instant
+        #: The silence timeout. It tolerates one late or lost idle round.
+        self._silence_ms = max(knobs.peer_silence_ms, 2 * knobs.gossip_idle_ms)
+
+    def __len__(self) -> int:
+        return len(self._peers)
 
     def __iter__(self) -> Iterator[tuple[NodeName, Peer]]:
         return iter(self._peers.items())
@@ -110,7 +115,7 @@ class Gossip:
 
     def note_peers(self, names: Iterable[NodeName], now: Now) -> None:
         """Set the other replicas of the shard, and schedule a round immediately."""
-        self._peers = {name: self._peers.get(name) or Peer() for name in sorted(names)}
+        self._peers = {name: self._peers.get(name) or Peer(self._knobs) for name in sorted(names)}
         self._local, self._remote = [], {}
         for name, peer in self._peers.items():
             zone = zone_of(name)
@@ -119,9 +124,8 @@ class Gossip:
         self.next_round = now.instant
 
     def want_round(self, now: Now) -> None:
-        """Schedule a round within `gossip_interval_ms`."""
-        soon = Instant(now.instant + self._knobs.gossip_interval_ms)
-        self.next_round = min(self.next_round, soon)
+        """Schedule a round as soon as `gossip_interval_ms` allows."""
+        self.next_round = min(self.next_round, max(now.instant, self._next_rows))
 
     def is_idle_round(self, now: Now) -> bool:
         """Return whether promises to all peers are due, and schedule the next idle round."""
@@ -132,52 +136,45 @@ class Gossip:
         return idle
 
     def note_message(
-        self,
-        node: NodeId,
-        now: Now,
-        *,
-        ready: bool,
-        greets: bool = False,
-        bridges: tuple[ZoneId, ...] = (),
+        self, node: NodeId, message: GossipDelta | GossipPromise, now: Now
     ) -> Peer | None:
-        """Record gossip and return its peer, or None for an unknown node or an old incarnation.
-
-        Args:
-            node: The sender's incarnation.
-            now: The time of arrival.
-            ready: Whether the sender is synced.
-            greets: Whether the message is a greeting.
-            bridges: The zones to which the sender is a bridge.
-        """
+        """Record gossip and return its peer, or None for an unknown node or an old incarnation."""
         peer = self._peers.get(name_of(node))
         if peer is None:
             return None
-        late = peer.node is not None and is_newer(peer.node, node)
-        # If the stored incarnation is silent, this is not a late message from an older one. It
-        # comes from a new incarnation on a host with a clock that is behind.
-        if late and not peer.is_silent(now.instant, self._knobs.peer_silence_ms):
-            return None
         if peer.node != node:
+            late = peer.node is not None and is_newer(peer.node, node)
+            # If the stored incarnation is silent, this is not a late message from an older one. It
+            # comes from a new incarnation on a host with a clock that is behind.
+            if late and not peer.is_silent(now.instant, self._knobs.peer_silence_ms):
+                return None
+            presence, durable = (Transfer(self._knobs, old.number) for old in peer.transfers)
+            peer.node, peer.transfers = node, (presence, durable)
             self.want_round(now)
-        peer.note(node, now.instant, ready=ready)
-        peer.receives_from_us = not greets
-        peer.bridges = bridges
-        peer.requested_at = now.instant if greets or self._zone in bridges else None
+        peer.last_message_at, peer.ready = now.instant, message.ready
+        peer.receives_from_us = message.receiver is not None
+        if isinstance(message, GossipPromise):
+            peer.bridges = message.bridges
+            is_requested = message.receiver is None or self._zone in message.bridges
+            peer.requested_at = now.instant if is_requested else None
         return peer
 
-    def note_ack(self, message: GossipAck, now: Now) -> None:
+    def note_ack(self, node: NodeId, message: GossipAck, now: Now) -> None:
         """Record a peer's answer to a delta."""
-        peer = self._peers.get(name_of(message.sender))
-        if peer is None or message.sender != peer.node or message.receiver != self._node:
+        peer = self._peers.get(name_of(node))
+        if peer is None or node != peer.node or message.receiver != self._node:
             return
         peer.last_message_at = now.instant
         transfer = peer.transfers[message.map]
-        lapsed = transfer.note_seen(message.seen, Origin(message.sender))
-        if not message.accepted:
-            transfer.note_refusal(message.transfer)
-        was_pending = transfer.note_answer(message.transfer, accepted=message.accepted)
         # Rebuild a delta immediately if its base has an origin that the peer stopped trusting.
-        if lapsed or (was_pending and message.accepted):
+        continues = transfer.note_seen(message.seen, Origin(node))
+        if message.lost:
+            continues |= transfer.note_loss(message.transfer)
+        elif message.accepted:
+            continues |= transfer.note_accepted(message.transfer, now.instant)
+        else:
+            transfer.note_refusal(message.transfer)
+        if continues:
             peer.is_eager = True
             self.want_round(now)
 
@@ -197,6 +194,8 @@ class Gossip:
 
     def bridges(self, now: Now) -> tuple[ZoneId, ...]:
         """Return the zones that we receive from and that have no bridge with a smaller name."""
+        if not self._remote:
+            return ()
         ours = name_of(self._node)
         return tuple(
             zone
@@ -228,7 +227,7 @@ class Gossip:
         a partition. While a zone has no bridge, every replica probes it. Every replica also answers
         remote peers that probe our zone or bridge to it.
         """
-        recipients = list(self._local)
+        recipients = self._local.copy()
         for zone, peers in self._remote.items():
             probes = zone in bridges or not self._bridging_peers(zone, now)
             for name, peer in peers:
@@ -243,11 +242,6 @@ class Gossip:
                 probes = probes and not is_found
         return recipients
 
-    @property
-    def _silence_ms(self) -> int:
-        """The silence timeout. It tolerates one late or lost idle round."""
-        return max(self._knobs.peer_silence_ms, 2 * self._knobs.gossip_idle_ms)
-
     def silent_peers(self, now: Now) -> list[NodeName]:
         """Return the peers that have sent nothing within the silence timeout."""
         return [
@@ -260,92 +254,98 @@ class Gossip:
         """Return whether every local peer has reported that it is not synced, or there is none."""
         return all(peer.last_message_at is not None and not peer.ready for _, peer in self._local)
 
-    def round(
-        self,
-        maps: tuple[LWWMap, LWWMap],
-        withheld: tuple[VersionVector, VersionVector],
-        clock: Stamp,
-        holders: list[GatewayReport],
-        reports: GatewayReports,
-        now: Now,
-        *,
-        idle: bool,
-        ready: bool,
-    ) -> list[tuple[NodeName, GossipDelta | GossipPromise]]:
-        """Return for each peer the rows that it lacks of either map, or a promise if one is due.
+    def deltas(self, now: Now, *, ready: bool) -> list[tuple[NodeName, GossipDelta]]:
+        """Return the deltas of a round between two idle rounds.
 
-        Origins in `withheld` are beyond the horizon, so their rows up to those stamps are not sent.
+        Other zones are updated in idle rounds, but a running transfer continues immediately.
+        """
+        messages: list[tuple[NodeName, GossipDelta]] = []
+        for name, peer in self._recipients(self.bridges(now), now):
+            is_eager, peer.is_eager = peer.is_eager, False
+            if not (is_eager or zone_of(name) == self._zone) or self._is_silent(peer, now):
+                continue
+            for which, transfer in enumerate(peer.transfers):
+                if transfer.lags(self._store.maps[which]):
+                    step = self._next_range(name, transfer, which, now, idle=False)
+                    if step is not None:
+                        messages.append((name, self._delta(peer, which, step, now, ready=ready)))
+        return messages
+
+    def promises(
+        self, holders: list[GatewayReport], reports: GatewayReports, now: Now, *, ready: bool
+    ) -> list[tuple[NodeName, GossipDelta | GossipPromise]]:
+        """Return the messages of an idle round: for each peer its missing rows, and a promise.
 
         Local peers receive our own gateway reports (`holders`) and those of the zones that we
         bridge to. Another zone has no source but us, so it receives the `reports` of our whole
         zone.
         """
-        for_remote = self.zone_summary(reports) if self._remote else holders
-        trusted = (trusted_vector(maps[0], withheld[0]), trusted_vector(maps[1], withheld[1]))
-        repeat_at = Instant(now.instant + self._knobs.resend_ms)
         messages: list[tuple[NodeName, GossipDelta | GossipPromise]] = []
         bridges = self.bridges(now)
+        for_remote = self.zone_summary(reports) if self._remote else holders
         for_local = [*holders, *reports.relayed(bridges)] if bridges else holders
+        seen = (self._store.trusted(PRESENCE, now), self._store.trusted(DURABLE, now))
         for name, peer in self._recipients(bridges, now):
-            quiet = peer.is_silent(now.instant, self._silence_ms)
-            # Other zones are updated in idle rounds, but a running transfer continues immediately.
-            urgent = zone_of(name) == self._zone or peer.is_eager
             peer.is_eager = False
-            deltas: list[GossipDelta] = []
-            for which, (transfer, source) in enumerate(zip(peer.transfers, maps, strict=True)):
-                waits = quiet or not urgent or transfer.is_outdated or not transfer.lags(source)
-                if waits and not idle:
-                    continue
-                if quiet:
+            presence, durable = peer.transfers
+            is_silent = self._is_silent(peer, now)
+            greets = is_silent or presence.acked is None or durable.acked is None
+            positions = [_NO_POSITION, _NO_POSITION]
+            for which, transfer in enumerate(peer.transfers):
+                if is_silent:
                     transfer.interrupt()
-                step = transfer.next_delta(
-                    source,
-                    withheld[which],
-                    clock=clock,
-                    now=now.instant,
-                    repeat_at=repeat_at,
-                    idle=idle,
-                    greet=quiet,
-                )
-                if step is None:
+                if greets:
                     continue
-                delta, number, stretch = step
-                message = GossipDelta(
-                    shard=self._shard,
-                    sender=self._node,
-                    receiver=None if quiet or transfer.acked is None else peer.node,
-                    map=which,
-                    delta=delta,
-                    transfer=number,
-                    seen=trusted[which],
-                    ready=ready,
-                    holders=for_local if zone_of(name) == self._zone else for_remote,
-                    stretch=stretch,
-                    bridges=bridges,
+                step = self._next_range(name, transfer, which, now, idle=True)
+                if step is not None and step.number:
+                    messages.append((name, self._delta(peer, which, step, now, ready=ready)))
+                positions[which] = (
+                    Position(transfer.accepted)
+                    if step is None or step.number
+                    else Position(transfer.accepted, step.follows, step.stretch)
                 )
-                deltas.append(message)
-            messages.extend((name, message) for message in _combine_promises(deltas))
+            promise = GossipPromise(
+                receiver=None if greets else peer.node,
+                clock=self._store.clock.last,
+                bases=(presence.acked or _NO_VECTOR, durable.acked or _NO_VECTOR),
+                seen=seen,
+                ready=ready,
+                holders=for_local if zone_of(name) == self._zone else for_remote,
+                bridges=bridges,
+                shards={self._shard: (positions[PRESENCE], positions[DURABLE])},
+            )
+            messages.append((name, promise))
         return messages
 
+    def _next_range(
+        self, name: NodeName, transfer: Transfer, which: int, now: Now, *, idle: bool
+    ) -> Range | None:
+        """Read the log. A peer in another zone must answer, since it may send us no promises."""
+        return transfer.next_range(
+            self._store.maps[which],
+            self._store.withheld(which, now),
+            now.instant,
+            idle=idle,
+            urgent=zone_of(name) != self._zone,
+        )
 
-def _combine_promises(deltas: list[GossipDelta]) -> Sequence[GossipDelta | GossipPromise]:
-    """Combine the two deltas for a peer into one message if both are promises."""
-    if len(deltas) < len((PRESENCE, DURABLE)):
-        return deltas
-    first, second = deltas
-    # Only a delta with rows, or a part of one, has a transfer number.
-    if first.transfer or second.transfer or first.receiver != second.receiver:
-        return deltas
-    promise = GossipPromise(
-        shard=first.shard,
-        sender=first.sender,
-        receiver=first.receiver,
-        clock=first.delta.clock,
-        bases=(first.delta.base, second.delta.base),
-        seen=(first.seen, second.seen),
-        stretches=(first.stretch, second.stretch),
-        ready=first.ready,
-        holders=first.holders,
-        bridges=first.bridges,
-    )
-    return [promise]
+    def _delta(self, peer: Peer, which: int, step: Range, now: Now, *, ready: bool) -> GossipDelta:
+        self._next_rows = Instant(now.instant + self._knobs.gossip_interval_ms)
+        transfer, rows = peer.transfers[which], step.rows
+        return GossipDelta(
+            shard=self._shard,
+            receiver=peer.node or NodeId(""),
+            map=which,
+            base=transfer.acked or _NO_VECTOR,
+            seen=self._store.trusted(which, now),
+            clock=self._store.clock.last,
+            stretch=step.stretch,
+            ready=ready,
+            transfer=step.number,
+            follows=step.follows,
+            accepted=transfer.accepted,
+            rows=rows if isinstance(rows, list) else [],
+            packed=None if isinstance(rows, list) else rows,
+            more=step.more,
+            urgent=step.urgent,
+        )

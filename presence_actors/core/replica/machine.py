@@ -1,8 +1,8 @@
 """The machine of one replica of one shard: its maps, its gossip and its attached gateways.
 
-A gateway's `Operations` are stamped here and go through `LWWMap.apply` like any delta. The rows
-that changed feed the change log (gossip) and the attachments (fan-out). A peer's delta takes the
-same path, already stamped.
+A gateway's `Operations` are stamped here and merged like any delta. The rows that changed feed the
+change log (gossip) and the attachments (fan-out), and go out on the next tick. A peer's delta takes
+the same path, already stamped.
 
 The main rules (see the invariants in ARCHITECTURE.md):
 
@@ -17,18 +17,15 @@ The main rules (see the invariants in ARCHITECTURE.md):
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from crdt import (
-    NO_CHANGES,
     REMOVED,
-    Changes,
     Key,
     KeyHasher,
     LWWMap,
     Origin,
     Row,
-    Rows,
     Stamp,
     VersionVector,
 )
@@ -42,29 +39,25 @@ from presence_actors.core.events import (
     NoticeAnswered,
     ReplicaEvent,
 )
-from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, name_of, zone_of
+from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, is_newer, name_of, zone_of
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
     Attach,
-    Attached,
     Beat,
     Broadcasts,
-    Detached,
-    GatewayReport,
     GossipAck,
     GossipDelta,
     GossipPromise,
     Operations,
     PeerMessage,
     Reach,
-    Segment,
 )
 from presence_actors.core.replica.attached_gateways import AttachedGateway, AttachedGateways
 from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.gossip_rounds import Gossip, Peer
-from presence_actors.core.replica.merge_result import MergedBatch, all_rows, merge_result_of
+from presence_actors.core.replica.merge_result import Interest, MergeResult
 from presence_actors.core.replica.notifications import Notifications
 from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.replica.repair import Transfer
@@ -73,6 +66,7 @@ from presence_actors.core.replica.unsure_rows import resolve_unsure
 from presence_actors.core.replica.user_records import intent_records, records_of_last_seen
 from presence_actors.core.shared.end_requests import end_request_of
 from presence_actors.core.shared.placement import replicas_of
+from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.shared.stall_guard import StallGuard
 from presence_actors.core.values import (
     FOR_ALL,
@@ -114,7 +108,7 @@ class ReplicaMachine:
         self._store = ShardStore(node, horizon=knobs.horizon, hasher=hasher)
         #: None if webhooks are disabled.
         self._notifications = Notifications(shard, self._store, knobs) if speaks else None
-        self._gossip = Gossip(node, shard, knobs, now)
+        self._gossip = Gossip(node, shard, self._store, knobs, now)
         self._attached = AttachedGateways(knobs)
         self._reports = GatewayReports()
         self._orphans = Orphans(
@@ -144,26 +138,23 @@ class ReplicaMachine:
     # The machine contract.
 
     def handle(self, event: ReplicaEvent, now: Now) -> list[ReplicaEffect]:
-        """Handle one event and return its effects."""
-        self._now = now
-        self._stall_guard.note(due=self._gossip.next_round, now=now.instant)
+        """Handle one event. Its effects are returned on the next tick, by `DeadlineReached`."""
+        self._now, self._due = now, now.instant
         match event:
             case MessagesReceived(sender=sender, messages=messages):
                 for message in messages:
-                    self._on_message(sender, message)
+                    self.receive(sender, message, now)
             case ClusterChanged():
                 self._on_cluster(event)
             case NoticeAnswered():
                 if self._notifications is not None:
-                    self._notifications.note_answer(event, self._now)
+                    self._notifications.note_answer(event, now)
             case DeadlineReached():
-                pass
-        self._due = self._run_due()
-        out, self._out = self._out, []
-        return out
+                return self.tick(now)
+        return []
 
     def deadline(self) -> Instant:
-        """Return when the next gossip round, flush, notification or cleanup is due."""
+        """Return when the next tick is due: at once after input, or for the next periodic work."""
         return self._due
 
     def check(self) -> None:
@@ -220,6 +211,17 @@ class ReplicaMachine:
         """Whether this replica is synced, so that a missing entry means an absent user."""
         return self._ready_at is not None
 
+    @property
+    def is_sending(self) -> bool:
+        """Whether a gateway has changes left that wait for room in its stream."""
+        return any(
+            one.is_dirty and (not one.stream or one.stream.is_open) for one in self._attached
+        )
+
+    def may_stamp(self, now: Now) -> bool:
+        """Return whether the clock allows this replica to take a gateway's writes."""
+        return self._store.is_clock_usable(now)
+
     def may_serve(self, now: Now) -> bool:
         """Return whether gateways should prefer this replica: it is synced and can stamp."""
         return self.is_ready and self._store.is_clock_usable(now)
@@ -235,13 +237,6 @@ class ReplicaMachine:
     def believed(self, which: int, now: Now) -> VersionVector:
         """Return the version vector of a map as reported to peers."""
         return self._store.trusted(which, now)
-
-    def reports_to(self, zone: ZoneId, now: Now) -> tuple[list[GatewayReport], tuple[ZoneId, ...]]:
-        """Return the gateway reports for peers in `zone`, and the zones that we bridge to."""
-        bridges = self._gossip.bridges(now)
-        if zone != zone_of(self._node):
-            return self._gossip.zone_summary(self._reports), bridges
-        return [*self._attached.reports(), *self._reports.relayed(bridges)], bridges
 
     # Events.
 
@@ -260,76 +255,110 @@ class ReplicaMachine:
         self._retired = event.retired
         self._reports.keep_only(names)
 
-    def _on_message(self, sender: NodeId, message: PeerMessage) -> None:
+    def receive(
+        self, sender: NodeId, message: PeerMessage, now: Now, stream: Stream | None = None
+    ) -> bool:
+        """Handle one message. Return False if it needs an attachment that this replica lacks.
+
+        Args:
+            sender: The incarnation that sent the message.
+            message: The message.
+            now: The current time.
+            stream: The stream of the gateway that sent the message. Changes go back in it.
+        """
+        self._now, self._due = now, now.instant
         match message:
             case GossipDelta() | GossipPromise():
-                self._on_gossip(message)
-            case GossipAck():
-                self._gossip.note_ack(message, self._now)
-            case Beat():
-                self._on_beat(message)
+                self._on_gossip(sender, message)
+            case Operations() | Beat():
+                attachment = self._attached.get(sender)
+                if attachment is None or attachment.stream is not stream:
+                    return False
+                attachment.renew(now)
+                if isinstance(message, Operations):
+                    self._apply_operations(attachment, message)
             case Attach():
-                self._on_attach(message)
-            case Segment():
-                self._on_segment(sender, message)
+                return self._on_attach(message, stream)
+            case GossipAck():
+                self._gossip.note_ack(sender, message, now)
             case Broadcasts():
                 self._on_broadcasts(sender, message)
             case _:
                 pass  # Meant for a gateway, and safe to ignore.
+        return True
 
     # Gossip.
 
-    def _on_gossip(self, message: GossipDelta | GossipPromise) -> None:
-        peer = self._gossip.note_message(
-            message.sender,
-            self._now,
-            ready=message.ready,
-            greets=message.receiver is None,
-            bridges=message.bridges,
-        )
+    def _on_gossip(self, sender: NodeId, message: GossipDelta | GossipPromise) -> None:
+        peer = self._gossip.note_message(sender, message, self._now)
         if peer is None or message.receiver not in (None, self._node):
             return
-        if self._reports.note(name_of(message.sender), message.holders):
+        if isinstance(message, GossipDelta):
+            self._take_report(peer.transfers[message.map], sender, message.seen, message.accepted)
+            self._take_delta(peer, sender, message)
+            return
+        if self._reports.note(name_of(sender), message.holders):
             for report in message.holders:
                 self._attached.note_incarnation(report.gateway, self._now)
-        if isinstance(message, GossipDelta):
-            self._take_delta(peer, message)
-        else:
-            for which in (PRESENCE, DURABLE):
-                self._take_delta(peer, message.of(which))
+        for which, position in enumerate(message.shards[self._shard]):
+            transfer, seen = peer.transfers[which], message.seen[which]
+            self._take_report(transfer, sender, seen, position.accepted)
+            if position.stretch is not None:
+                empty = GossipDelta(
+                    shard=self._shard,
+                    receiver=self._node,
+                    map=which,
+                    base=message.bases[which],
+                    seen=seen,
+                    clock=message.clock,
+                    stretch=position.stretch,
+                    ready=message.ready,
+                    follows=position.follows,
+                )
+                self._take_delta(peer, sender, empty)
+            elif not self._store.observe(message.clock, self._now):
+                self._report_refusal(transfer, sender)
 
-    def _take_delta(self, peer: Peer, message: GossipDelta) -> None:
-        transfer = peer.transfers[message.map]
-        transfer.note_seen(message.seen, Origin(message.sender))
+    def _take_report(
+        self, transfer: Transfer, sender: NodeId, seen: VersionVector, accepted: int
+    ) -> None:
+        """Record what a peer has of one map."""
+        transfer.note_seen(seen, Origin(sender))
+        if transfer.note_accepted(accepted, self._now.instant):
+            self._gossip.want_round(self._now)
+
+    def _take_delta(self, peer: Peer, sender: NodeId, delta: GossipDelta) -> None:
+        transfer = peer.transfers[delta.map]
+        if delta.follows and delta.follows != transfer.accepted:
+            if delta.follows > transfer.accepted:
+                self._answer(sender, delta.map, delta.follows, accepted=False, lost=True)
+            return
         refused_before = self._store.deltas_refused
-        changes = self._store.merge(
-            message.map,
-            message.delta,
-            self._now,
-            sender_seen=message.seen,
-            stretch=message.stretch,
-            resync=transfer.resync if message.receiver is not None else None,
+        result = self._store.merge(
+            delta, self._now, resync=transfer.resync, interest=self._interest
         )
-        if self._store.deltas_refused > refused_before:
-            self._report_refusal(transfer, message.sender)
-        elif changes is not None:
-            transfer.refused = None
-        if changes is not None:
-            self._publish(message.map, changes)
-        accepted = changes is not None
-        if message.transfer or not accepted:
-            answer = GossipAck(
-                shard=self._shard,
-                sender=self._node,
-                receiver=message.sender,
-                map=message.map,
-                transfer=message.transfer,
-                accepted=accepted,
-                seen=self._store.trusted(message.map, self._now),
-            )
-            self._send(name_of(message.sender), answer)
-        if message.ready and accepted and message.receiver is not None:
-            self._note_synchronised(peer, message)
+        if result is None:
+            if self._store.deltas_refused > refused_before:
+                self._report_refusal(transfer, sender)
+            self._answer(sender, delta.map, delta.transfer, accepted=False)
+            return
+        transfer.refused, transfer.accepted = None, max(transfer.accepted, delta.transfer)
+        # The only peer needs no round for its own rows.
+        self._publish(delta.map, result, gossips=len(self._gossip) > 1)
+        if delta.urgent:
+            self._answer(sender, delta.map, delta.transfer, accepted=True)
+        if delta.ready and not self.is_ready:
+            self._note_synchronised(peer, delta)
+
+    def _answer(
+        self, peer: NodeId, which: int, number: int, *, accepted: bool, lost: bool = False
+    ) -> None:
+        seen = self._store.trusted(which, self._now)
+        self._send(name_of(peer), GossipAck(self._shard, peer, which, number, accepted, seen, lost))
+
+    def _interest(self) -> Interest | None:
+        """Return which changes of a large delta concern gateways. Webhooks need all of them."""
+        return self._attached.interest(self._hasher) if self._notifications is None else None
 
     def _report_refusal(self, transfer: Transfer, sender: NodeId) -> None:
         """Report only the first of a series of equal refusals, since the peer keeps retrying."""
@@ -339,15 +368,12 @@ class ReplicaMachine:
         transfer.refused = type(error)
         self._out.append(Report("DeltaRefused", sender, str(error)))
 
-    def _note_synchronised(self, peer: Peer, message: GossipDelta) -> None:
+    def _note_synchronised(self, peer: Peer, delta: GossipDelta) -> None:
         """Become ready once both maps have caught up with a ready peer."""
-        if self.is_ready:
-            return
-        if not self._store.maps[message.map].vector.dominates(message.seen):
-            return
-        peer.transfers[message.map].synchronised = True
-        if all(transfer.synchronised for transfer in peer.transfers):
-            self._become_ready()
+        if self._store.maps[delta.map].vector.dominates(delta.seen):
+            peer.transfers[delta.map].synchronised = True
+            if all(transfer.synchronised for transfer in peer.transfers):
+                self._become_ready()
 
     def _become_ready(self) -> None:
         self._ready_at = self._now.instant
@@ -357,39 +383,14 @@ class ReplicaMachine:
 
     # Gateways.
 
-    def _on_beat(self, message: Beat) -> None:
+    def _on_attach(self, message: Attach, stream: Stream | None) -> bool:
         self._attached.note_incarnation(message.gateway, self._now)
-        number = message.attachments.get(self._shard)
-        attachment = self._attached.get(message.gateway)
-        if number is None or self._is_stale(attachment, number):
-            return
-        if attachment is None or attachment.number != number or message.worker != self._node:
-            self._send(
-                name_of(message.gateway), Detached(self._shard, self._node, message.gateway, number)
-            )
-        else:
-            attachment.renew(self._now)
-
-    def _is_stale(self, attachment: AttachedGateway | None, number: int) -> bool:
-        """Return whether `number` belongs to an attachment that a later one has replaced."""
-        return attachment is not None and attachment.number > number
-
-    def _on_attach(self, message: Attach) -> None:
-        gateway = message.gateway
-        self._attached.note_incarnation(gateway, self._now)
-        current = self._attached.get(gateway)
-        if self._is_stale(current, message.number) or not self._store.is_clock_usable(self._now):
-            return
-        if current is None or current.number < message.number:
-            if self._has_moved_on(message):
-                self._send(
-                    name_of(gateway), Detached(self._shard, self._node, gateway, message.number)
-                )
-                return
-            self._take_announcement(message)
-        else:
-            current.renew(self._now)
-        self._send(name_of(gateway), Attached(self._shard, self._node, gateway, message.number))
+        current = self._attached.get(message.gateway)
+        is_outdated = current is not None and current.number >= message.number
+        if is_outdated or self._has_moved_on(message) or not self.may_stamp(self._now):
+            return False
+        self._take_announcement(message, stream)
+        return True
 
     def _has_moved_on(self, message: Attach) -> bool:
         """Return whether the gateway has attached elsewhere since it sent this announcement.
@@ -399,31 +400,28 @@ class ReplicaMachine:
         rows = self._store.presence.holder_rows(message.gateway)
         return any(attachment_of(row.epoch) > message.number for row in rows)
 
-    def _take_announcement(self, message: Attach) -> None:
+    def _take_announcement(self, message: Attach, stream: Stream | None) -> None:
         """Write the entries that a gateway announces, and end its other entries.
 
         For a large announcement this is only the first part, and the rest arrives in `Operations`.
         Resumed topics are looked up in batches as segments are sent.
         """
-        attachment = self._attached.add(message.gateway, message.number, self._now)
+        attachment = self._attached.add(message.gateway, message.number, stream, self._now)
         attachment.whole = not message.more
         attachment.cursors, attachment.resumed_topics = (
             message.cursors,
             dict.fromkeys(message.topics),
         )
-        for row in message.rows:
-            if row.live:
-                attachment.keys[row.key] = None
+        attachment.keys = {row.key: None for row in message.rows if row.live}
         attachment.superseded = {row.key: row for row in message.beaten}
         self._write_entries(attachment, message.rows)
         if attachment.whole:
             self._end_unannounced(attachment)
-        due = self._flush_due()
         for row in self._store.durable.holder_rows(FOR_ALL):
             if not message.cursors[DURABLE].covers(row.origin, row.stamp):
-                attachment.gather(DURABLE, row, due)
+                attachment.gather(DURABLE, row)
         self._look_up_resumed(attachment)
-        attachment.gather_reach(self._reach, due)
+        attachment.gather_reach(self._reach)
 
     def _end_unannounced(self, attachment: AttachedGateway) -> None:
         """End the gateway's stored entries that are missing from its complete announcement."""
@@ -438,7 +436,7 @@ class ReplicaMachine:
         """
         later = [holder.superseded[row.key] for row, holder in rows if row.key in holder.superseded]
         if later:
-            self._take_forwarded(PRESENCE, Rows.of(later))
+            self._take_forwarded(PRESENCE, later)
         # The superseding row may have been refused, or be older than the stored one.
         get_stored = self._store.presence.get
         ended = [row for row, _ in rows if not later or get_stored(row.key) == row]
@@ -453,47 +451,18 @@ class ReplicaMachine:
         seen, durable_seen = attachment.cursors
         stale = self._store.is_stale(seen, self._now)
         cursors = (VersionVector() if stale else seen, durable_seen)
-        due = self._flush_due()
         for topic in attachment.take_resumed_topics():
             self._attached.watch(attachment, topic)
-            attachment.gather_topic(topic, self._store.maps, cursors, due, full_resync=stale)
-
-    def _on_segment(self, sender: NodeId, message: Segment) -> None:
-        attachment = self._attached.get(sender)
-        if self._is_stale(attachment, message.number):
-            return
-        if attachment is None or attachment.number != message.number:
-            self._send(name_of(sender), Detached(self._shard, self._node, sender, message.number))
-            return
-        attachment.renew(self._now)
-        attachment.outgoing.acknowledge(
-            message.ack, repeat_at=Instant(self._now.instant + self._knobs.resend_ms)
-        )
-        body = message.body
-        if not isinstance(body, Operations) or not self._store.is_clock_usable(self._now):
-            return
-        if len(body.durable) and self._is_syncing:
-            # An intent needs the turn of its predecessor, which may still be on its way here. The
-            # gateway repeats the segment.
-            return
-        if attachment.incoming.accept(message.sequence):
-            self._apply_operations(attachment, body)
-        attachment.want_acknowledgement(self._flush_due())
-
-    @property
-    def _is_syncing(self) -> bool:
-        """Whether this replica has just started and may be about to sync with a peer."""
-        age_ms = self._now.instant - self._started
-        return not self.is_ready and age_ms < self._knobs.startup_grace_ms
+            attachment.gather_topic(topic, self._store.maps, cursors, full_resync=stale)
 
     def _apply_operations(self, attachment: AttachedGateway, body: Operations) -> None:
-        if len(body.forwarded):
+        if body.forwarded:
             self._take_forwarded(PRESENCE, body.forwarded)
-        if len(body.forwarded_durable):
+        if body.forwarded_durable:
             self._take_forwarded(DURABLE, body.forwarded_durable)
         # Computed before the entries are written: a device that arrives with `invisible` was never
         # visible.
-        intents = intent_records(
+        intents = body.durable and intent_records(
             self._store.maps,
             body.durable,
             wall=self._now.wall,
@@ -501,28 +470,23 @@ class ReplicaMachine:
         )
         self._write_entries(attachment, body.rows)
         self._write(DURABLE, intents)
-        self._write(PRESENCE, list(body.end_requests))
-        due = self._flush_due()
-        nothing = (VersionVector(), VersionVector())
+        self._write(PRESENCE, body.end_requests)
         for topic in body.watch:
             self._attached.watch(attachment, topic)
-            attachment.gather_topic(topic, self._store.maps, nothing, due)
+            attachment.gather_topic(topic, self._store.maps, (VersionVector(), VersionVector()))
         for topic in body.unwatch:
             self._attached.unwatch(attachment, topic)
         if body.wants_vectors:
-            attachment.gather_vectors(due)
+            attachment.is_dirty = True
         if body.whole:
             attachment.whole = True
             self._end_unannounced(attachment)
 
-    def _take_forwarded(self, which: int, rows: Rows) -> None:
+    def _take_forwarded(self, which: int, rows: Sequence[Row]) -> None:
         """Merge rows without a vector, since the gateway may lack other rows of their origin."""
         if which == PRESENCE:
-            recent = [row for row in rows if not self._store.is_too_old_to_forward(row, self._now)]
-            rows = Rows.of(recent)
-        changes = self._store.merge_forwarded(which, rows, self._now)
-        if changes is not None:
-            self._publish(which, changes)
+            rows = [row for row in rows if not self._store.is_too_old_to_forward(row, self._now)]
+        self._publish(which, self._store.merge_forwarded(which, rows, self._now))
 
     def _on_broadcasts(self, sender: NodeId, message: Broadcasts) -> None:
         """Forward broadcasts to all gateways that watch the room, without storing them.
@@ -543,7 +507,7 @@ class ReplicaMachine:
 
     # Writing.
 
-    def _write_entries(self, attachment: AttachedGateway, rows: Rows) -> None:
+    def _write_entries(self, attachment: AttachedGateway, rows: Iterable[Row]) -> None:
         """Write a holder's rows. Refuse outdated ones, and send back what superseded them."""
         presence = self._store.presence
         accepted: list[Row] = []
@@ -558,7 +522,7 @@ class ReplicaMachine:
             ):
                 attachment.keys.pop(row.key, None)
                 if row.live:
-                    attachment.gather_superseding(stored, self._flush_due())
+                    attachment.gather_superseding(stored)
                 continue
             written = resolve_unsure(row, stored)
             if written is None:
@@ -568,13 +532,9 @@ class ReplicaMachine:
             else:
                 accepted.append(written)
         self._write(PRESENCE, accepted)
-        self._note_last_seen([row for row in accepted if not row.live])
-
-    def _note_last_seen(self, ended: Sequence[Row]) -> None:
-        """Write the last-seen records for these tombstones."""
         wall = self._now.wall
-        departures = [(row, wall) for row in ended]
-        self._write(DURABLE, records_of_last_seen(self._store.durable, departures, wall))
+        if departures := [(row, wall) for row in accepted if not row.status]:
+            self._write(DURABLE, records_of_last_seen(self._store.durable, departures, wall))
 
     def _end(self, rows: Sequence[Row], value: bytes) -> None:
         """End entries on their holders' behalf, in one batch: same epoch, no holder."""
@@ -597,7 +557,9 @@ class ReplicaMachine:
 
     def _last_contact(self, row: Row) -> WallMs:
         reach = self._reach
+        is_predecessor = is_newer(self._node, row.origin)
         contacts = (
+            self._store.last_activity(row.origin, self._now) if is_predecessor else None,
             reach.origins.get(NodeId(row.origin)),
             reach.holders.get(NodeId(row.holder)),
             reach.zones.get(zone_of(row.origin)),
@@ -624,32 +586,32 @@ class ReplicaMachine:
                 self._end([row], value)
 
     def _write(self, which: int, rows: Sequence[Row]) -> None:
-        changes = self._store.write(which, rows, self._now) if rows else None
-        if changes is not None:
-            self._publish(which, changes)
+        if rows:
+            self._publish(which, self._store.write(which, rows, self._now))
 
-    def _publish(self, which: int, changes: Changes | MergedBatch) -> None:
+    def _publish(self, which: int, result: MergeResult | None, *, gossips: bool = True) -> None:
         """Pass changes to watchers and superseded holders, and schedule a gossip round."""
-        if changes is NO_CHANGES:
-            return  # Most deltas are promises.
-        batched = isinstance(changes, MergedBatch)
-        result = merge_result_of(
-            changes, self._attached.interest(self._hasher) if batched else None
-        )
+        if result is None:
+            return
         if result.gone:
             self._publish_gone(result.gone)
-        if result.count == 0:
+        if not result.has_changed:
             return
         if self._notifications is not None:
-            self._notifications.note(which, all_rows(changes), self._now)
-        due = self._flush_due()
-        orphans: list[tuple[Row, AttachedGateway]] = []
-        for row, previous_holder in zip(result.rows, result.previous_holders, strict=True):
+            self._notifications.note(which, [row for row, _ in result.rows], self._now)
+        for row, _ in result.rows:
             for_all = which == DURABLE and row.holder == FOR_ALL
             for watcher in self._attached if for_all else self._attached.watchers_of(row.key[0]):
-                watcher.gather(which, row, due)
-            if which == DURABLE:
-                continue
+                watcher.gather(which, row)
+        if which == PRESENCE:
+            self._check_holders(result.rows)
+        if gossips:
+            self._gossip.want_round(self._now)
+
+    def _check_holders(self, changed: Sequence[tuple[Row, str]]) -> None:
+        """Tell gateways of rows that superseded theirs, and end rows that they do not hold."""
+        orphans: list[tuple[Row, AttachedGateway]] = []
+        for row, previous_holder in changed:
             if previous_holder and previous_holder != row.holder:
                 self._note_superseded(row, previous_holder)
             holder = self._attached.get(row.holder) if row.live else None
@@ -660,27 +622,27 @@ class ReplicaMachine:
                 self._attached.remove(holder.gateway)
             elif holder.whole:
                 orphans.append((row, holder))
-        self._end_unheld(orphans)
-        self._gossip.want_round(self._now)
+        if orphans:
+            self._end_unheld(orphans)
 
     def _note_superseded(self, row: Row, previous_holder: str) -> None:
         loser = self._attached.get(previous_holder)
         if loser is not None and row.key in loser.keys:
             del loser.keys[row.key]
-            loser.gather_superseding(row, self._flush_due())
+            loser.gather_superseding(row)
 
     def _publish_gone(self, rows: Sequence[Row]) -> None:
         """Send watchers the live rows that were dropped without a tombstone."""
-        due = self._flush_due()
         for row in rows:
             for watcher in self._attached.watchers_of(row.key[0]):
-                watcher.gather_gone(row, due)
+                watcher.gather_gone(row)
 
-    # Timers.
+    # Ticks.
 
-    def _run_due(self) -> Instant:
-        """Run the work that is due, and return the next deadline."""
-        now = self._now
+    def tick(self, now: Now) -> list[ReplicaEffect]:
+        """Run the work that is due, and return all effects since the last tick."""
+        self._now = now
+        self._stall_guard.note(due=self._gossip.next_round, now=now.instant)
         if now.instant >= self._next_cleanup:
             self._forget()
         if now.instant >= self._gossip.next_round:
@@ -696,57 +658,45 @@ class ReplicaMachine:
             if self._store.is_clock_usable(now):
                 self._write(DURABLE, self._notifications.take_records())
             notify_at = self._notifications.deadline()
-        earliest = min(self._gossip.next_round, self._next_cleanup)
-        if notify_at is not None and notify_at < earliest:
-            earliest = notify_at
+        self._due = min(
+            self._gossip.next_round, self._next_cleanup, notify_at or self._next_cleanup
+        )
         for attachment in self._attached:
-            instant = attachment.deadline()
-            if instant is None:
-                continue
-            if now.instant < instant:
-                earliest = min(earliest, instant)
-                continue
-            if attachment.wants_resumed_topics(now.instant):
-                self._look_up_resumed(attachment)
-            segments = attachment.take_segments(
-                self._shard,
-                self._node,
-                self._store.vectors,
-                now.instant,
-                repeat_ms=self._knobs.resend_ms,
-            )
-            if segments:
-                self._out.append(Send(name_of(attachment.gateway), list(segments)))
-            instant = attachment.deadline()
-            if instant is not None and instant < earliest:
-                earliest = instant
-        return earliest
+            if attachment.is_dirty and attachment.may_send:
+                self._send_changed(attachment)
+        out, self._out = self._out, []
+        return out
+
+    def _send_changed(self, attachment: AttachedGateway) -> None:
+        if attachment.resumed_topics:
+            self._look_up_resumed(attachment)
+        changed = attachment.take_changed(self._shard, self._store.vectors)
+        if attachment.stream is not None:
+            attachment.stream.queue(changed, is_part=attachment.is_dirty)
+            return
+        self._send(name_of(attachment.gateway), changed)
+        if attachment.is_dirty:
+            self._due = self._now.instant
 
     def _forget(self) -> None:
         """Drop one batch of expired rows, and schedule the next one soon if more remain."""
         peers = [*self._gossip.known(), *self._gossip.unmet()]
         gone, more = self._store.forget(self._now, peers=peers, retired=self._retired)
-        self._publish_gone(list(gone))
+        self._publish_gone(gone)
         span = self._knobs.gossip_interval_ms if more else self._knobs.forget_interval_ms
         self._next_cleanup = Instant(self._now.instant + span)
 
     def _round(self) -> None:
-        idle = self._gossip.is_idle_round(self._now)
-        if idle:
-            self._store.promise(self._now)
-            if not self._stall_guard.is_active(self._now.instant):
-                self._sweep()
-        messages = self._gossip.round(
-            self._store.maps,
-            (self._store.withheld(PRESENCE, self._now), self._store.withheld(DURABLE, self._now)),
-            self._store.clock.last,
-            self._attached.reports(),
-            self._reports,
-            self._now,
-            idle=idle,
-            ready=self.is_ready,
-        )
-        for name, message in messages:
+        gossip, now = self._gossip, self._now
+        if not gossip.is_idle_round(now):
+            for name, delta in gossip.deltas(now, ready=self.is_ready):
+                self._send(name, delta)
+            return
+        self._store.promise(now)
+        if not self._stall_guard.is_active(now.instant):
+            self._sweep()
+        holders = self._attached.reports()
+        for name, message in gossip.promises(holders, self._reports, now, ready=self.is_ready):
             self._send(name, message)
 
     def _sweep(self) -> None:
@@ -784,9 +734,8 @@ class ReplicaMachine:
         )
         if reach != self._reach:
             self._reach = reach
-            due = self._flush_due()
             for attachment in self._attached:
-                attachment.gather_reach(reach, due)
+                attachment.gather_reach(reach)
 
     def _end_orphans(self) -> None:
         """End entries of this worker's old incarnations and, as zone leader, of retired zones."""
@@ -801,9 +750,6 @@ class ReplicaMachine:
 
     def _send(self, to: NodeName, message: PeerMessage) -> None:
         self._out.append(Send(to, [message]))
-
-    def _flush_due(self) -> Instant:
-        return Instant(self._now.instant + self._knobs.flush_ms)
 
 
 def _ended_again(row: Row, stored: Row) -> Row:

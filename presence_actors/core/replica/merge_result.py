@@ -1,4 +1,4 @@
-"""Extracts the changes that gateways need from a merge of plain rows or of a columnar batch.
+"""The changes of a merge that concern gateways, and their extraction from a columnar batch.
 
 For a batch, a `Row` is built only if an attached gateway watches its topic, holds it, or held the
 row that it replaced.
@@ -6,15 +6,15 @@ row that it replaced.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import NamedTuple
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from crdt import Changes, LWWMap, Merged, PackedRows, Row, Rows
+from crdt import LWWMap, Merged, PackedRows, Row
 
-__all__ = ["Interest", "MergeResult", "MergedBatch", "all_rows", "merge_result_of"]
+__all__ = ["NOTHING_MERGED", "Interest", "MergeResult", "live_counts", "result_of_batch"]
 
 
 class Interest(NamedTuple):
@@ -27,75 +27,49 @@ class Interest(NamedTuple):
     gateways: frozenset[str]
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class MergedBatch:
-    """A batch that was merged in columns. Valid until the next change of the map."""
-
-    map: LWWMap
-    rows: PackedRows
-    merged: Merged
-
-    def live_counts(self) -> dict[str, int]:
-        """Return the change in the number of live rows, by origin."""
-        counts: dict[str, int] = {}
-        replaced, places = self.merged.replaced, self.merged.places
-        if replaced is None:
-            return counts
-        is_live = self.rows.statuses.take(places) > 0
-        _add(counts, self.rows.origins, self.rows.origin_of.take(places)[is_live], 1)
-        _add(counts, replaced.origins, replaced.origin_of[replaced.statuses > 0], -1)
-        return counts
-
-
-@dataclass(frozen=True, slots=True, eq=False)
-class MergeResult:
+class MergeResult(NamedTuple):
     """The changes of a merge that concern gateways."""
 
-    #: The number of changed rows, including those omitted from `rows`.
-    count: int
-    rows: Rows
-    #: For each row, the holder of the live version that it replaced, or "" if there was none.
-    previous_holders: list[str]
+    #: Each changed row, with the holder of the live version that it replaced or "".
+    rows: Sequence[tuple[Row, str]]
+    #: Whether any row changed, including those omitted from `rows`.
+    has_changed: bool
     #: Live rows that were dropped without a tombstone.
-    gone: list[Row]
+    gone: Sequence[Row] = ()
 
 
-def merge_result_of(changes: Changes | MergedBatch, interest: Interest | None) -> MergeResult:
-    """Return the changes to send to gateways. Only a batch is filtered by `interest`."""
-    if isinstance(changes, Changes):
-        previous_holders = [
-            previous.holder if previous is not None and previous.live else ""
-            for previous in changes.previous
-        ]
-        gone = [row for row in changes.dropped if row.live] if len(changes.dropped) else []
-        return MergeResult(len(changes), changes.rows, previous_holders, gone)
-    merged, replaced = changes.merged, changes.merged.replaced
-    gone = [] if merged.dropped is None else [row for row in merged.dropped if row.live]
-    if replaced is None or interest is None:
-        return MergeResult(len(merged), Rows.empty(), [], gone)
-    rows, places = changes.rows, merged.places
-    wanted = _contained(rows.keys[:, 0].take(places), interest.topics)
-    is_attached = _among(rows.holders, interest.gateways).take(rows.holder_of.take(places))
-    wanted |= is_attached & (rows.statuses.take(places) > 0)
-    lost = _among(replaced.holders, interest.gateways).take(replaced.holder_of)
-    wanted |= lost & (replaced.statuses > 0)
-    chosen = np.flatnonzero(wanted)
+NOTHING_MERGED: Final = MergeResult((), has_changed=False)
+
+
+def result_of_batch(
+    source: LWWMap, rows: PackedRows, merged: Merged, interest: Interest | None
+) -> MergeResult:
+    """Return the changes of a batch that `source` has just merged: all, or those of interest."""
+    gone = [row for row in merged.dropped or () if row.live]
+    replaced, places = merged.replaced, merged.places
+    if replaced is None:
+        return MergeResult((), has_changed=False, gone=gone)
+    chosen = np.arange(len(places))
+    if interest is not None:
+        wanted = _contained(rows.keys[:, 0].take(places), interest.topics)
+        is_attached = _among(rows.holders, interest.gateways).take(rows.holder_of.take(places))
+        wanted |= is_attached & (rows.statuses.take(places) > 0)
+        lost = _among(replaced.holders, interest.gateways).take(replaced.holder_of)
+        chosen = np.flatnonzero(wanted | lost & (replaced.statuses > 0))
     holder_of = np.where(replaced.statuses > 0, replaced.holder_of, -1).take(chosen)
-    return MergeResult(
-        count=len(merged),
-        rows=changes.map.rows_at(merged.rows.take(chosen)),
-        previous_holders=[
-            replaced.holders[place] if place >= 0 else "" for place in holder_of.tolist()
-        ],
-        gone=gone,
-    )
+    holders = [replaced.holders[place] if place >= 0 else "" for place in holder_of.tolist()]
+    changed = zip(source.rows_at(merged.rows.take(chosen)), holders, strict=True)
+    return MergeResult(list(changed), has_changed=True, gone=gone)
 
 
-def all_rows(changes: Changes | MergedBatch) -> Rows:
-    """Return every changed row, regardless of interest."""
-    if isinstance(changes, Changes):
-        return changes.rows
-    return changes.map.rows_at(changes.merged.rows)
+def live_counts(rows: PackedRows, merged: Merged) -> dict[str, int]:
+    """Return the change in the number of live rows that a batch caused, by origin."""
+    counts: dict[str, int] = {}
+    replaced, places = merged.replaced, merged.places
+    if replaced is not None:
+        _add(counts, rows.origins, rows.origin_of.take(places)[rows.statuses.take(places) > 0], 1)
+        _add(counts, replaced.origins, replaced.origin_of[replaced.statuses > 0], -1)
+    return counts
 
 
 def _add(

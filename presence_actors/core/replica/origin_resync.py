@@ -11,29 +11,18 @@ have ended and lost its tombstone, and would be kept as live.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Collection
+from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
 
-from crdt import Origin, PackedDelta, PackedRows, VersionVector
+from crdt import Origin, PackedRows, VersionVector
 from presence_actors.core.instants import Instant
 
-__all__ = ["NOTHING_REPLACED", "OriginResync", "ResyncPlan"]
+__all__ = ["OriginResync"]
 
 _NO_KEYS: Final = np.empty((0, 2), dtype=np.uint64)
-
-
-class ResyncPlan(NamedTuple):
-    """The rows that a part replaces, as arguments for `LWWMap.apply`."""
-
-    full_resync: VersionVector = VersionVector()
-    whole: Sequence[Origin] = ()
-    kept: NDArray[np.uint64] | None = None
-
-
-NOTHING_REPLACED: Final = ResyncPlan()
 
 
 class OriginResync:
@@ -70,20 +59,23 @@ class OriginResync:
     def lacks_rows(
         self,
         after: int,
-        delta: PackedDelta,
+        vectors: tuple[VersionVector, VersionVector],
         seen: VersionVector,
         forgotten: Collection[Origin],
     ) -> bool:
-        """Return whether a delta depends on skipped rows, and mark `forgotten` as skipped.
+        """Return whether a delta between `vectors` depends on skipped rows. Skip `forgotten`.
 
         An incarnation that started with its clock far behind looks dead until the clock is
         corrected. A transfer from the start of the sender's log delivers the skipped rows again.
         """
         if after == 0:
             self._skipped.clear()
-        lacking = self._skipped.difference(forgotten, seen.origins(), delta.base.origins())
+        if not self._skipped and not forgotten:
+            return False
+        base, new = vectors
+        lacking = self._skipped.difference(forgotten, seen.origins(), base.origins())
         self._skipped.update(forgotten)
-        return not lacking.isdisjoint(delta.new.origins())
+        return not lacking.isdisjoint(new.origins())
 
     def kept(self, after: int, origins: Collection[Origin]) -> NDArray[np.uint64]:
         """Return the hashed keys of these origins' rows in earlier parts of the same transfer."""
@@ -92,16 +84,11 @@ class OriginResync:
         parts = [keys for origin in origins for keys in self._received.get(origin, {}).values()]
         return np.concatenate([_NO_KEYS, *parts])
 
-    def note(
-        self,
-        after: int,
-        reached: int,
-        origins: Collection[Origin],
-        rows: PackedRows,
-        lost: NDArray[np.int64],
-        now: Instant,
+    def note_range(
+        self, stretch: tuple[int, int], origins: Collection[Origin], now: Instant
     ) -> None:
-        """Record a merged part that passed `continues`. Its `lost` rows do not count."""
+        """Record the range of a merged part that passed `continues`."""
+        after, reached = stretch
         if after == 0:
             self._received, self._reached = {origin: {} for origin in origins}, reached
             self._began = now
@@ -110,7 +97,10 @@ class OriginResync:
         else:
             self._received = {origin: self._received[origin] for origin in origins}
             self._reached = max(self._reached, reached)
-        if not self._received or not len(rows):
+
+    def note_rows(self, after: int, rows: PackedRows, lost: NDArray[np.int64]) -> None:
+        """Record the rows of the part that starts at `after`. Its `lost` rows do not count."""
+        if not self._received:
             return
         origin_of = rows.origin_of.copy()
         origin_of[lost] = -1

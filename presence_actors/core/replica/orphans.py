@@ -132,9 +132,28 @@ class Orphans:
         silent = self._store.silent_origins([*peers, *unmet], now, after_ms=after_ms)
         return Reach(
             ready=ready,
-            origins={one: self._started if one in unmet else at for one, at in silent.items()},
+            origins={
+                one: self._started if one in unmet else at
+                for one, at in silent.items()
+                if not self._died_with_its_gateways(one, peers, now)
+            },
             holders=holders,
             zones=self._store.silent_zones(zones, now, after_ms=after_ms, since=self._started),
+        )
+
+    def _died_with_its_gateways(self, origin: NodeId, peers: Collection[NodeId], now: Now) -> bool:
+        """Return whether an origin and all holders of its entries have restarted, as in a node.
+
+        No partition hides these entries. They wait for their clients, like those of any dead
+        gateway, until the origin's successor ends them.
+        """
+        after_ms = self._knobs.unreachable_after_ms
+        return any(
+            is_newer(node, origin)
+            and not self._store.is_silent(Origin(node), now, after_ms=after_ms)
+            for node in (self._node, *peers)
+        ) and all(
+            self._attached.is_dead(one, now) for one in self._store.holders_of(Origin(origin))
         )
 
     def _is_ended_incarnation(self, origin: Origin, now: Now, *, over_for_ms: int) -> bool:

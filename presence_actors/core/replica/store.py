@@ -1,8 +1,9 @@
 """Stores the two maps of a shard, the clock that stamps both, and the liveness of origins.
 
-Local writes and deltas from peers both go through `LWWMap.apply`, and only the changes that it
-returns have an effect. Rows are dropped by the rules of `crdt.horizon`, and only from the presence
-map. Intents and last-seen records have no tombstones and are kept.
+Local writes and deltas from peers go through the same merge, and only the changes that it returns
+have an effect. A few rows are merged as a list, and large or unusual deltas in columns. Rows are
+dropped by the rules of `crdt.horizon`, and only from the presence map. Intents and last-seen
+records have no tombstones and are kept.
 
 A *bare* origin has live rows here but no component in the version vector. Its rows came from an
 unfinished transfer or were forwarded by a gateway.
@@ -11,22 +12,22 @@ unfinished transfer or were forwarded by a gateway.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
 import numpy as np
 
 from crdt import (
     BaseNotSeen,
-    Changes,
     CrdtError,
-    Delta,
     HybridClock,
     KeyHasher,
     KeysUnknown,
     LWWMap,
+    Merged,
     Origin,
     PackedDelta,
+    PackedRows,
     Row,
     Rows,
     Stamp,
@@ -37,9 +38,15 @@ from crdt.horizon import Horizon, OriginLiveness
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import DROPPED_ROWS_MAX
-from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.replica.merge_result import MergedBatch
-from presence_actors.core.replica.origin_resync import NOTHING_REPLACED, OriginResync, ResyncPlan
+from presence_actors.core.messages import DURABLE, PRESENCE, GossipDelta
+from presence_actors.core.replica.merge_result import (
+    NOTHING_MERGED,
+    Interest,
+    MergeResult,
+    live_counts,
+    result_of_batch,
+)
+from presence_actors.core.replica.origin_resync import OriginResync
 from presence_actors.core.shared.cursors import has_other_incarnation, is_stale
 from presence_actors.errors import InvariantBroken
 
@@ -47,10 +54,6 @@ __all__ = ["ShardStore"]
 
 _EMPTY_VECTOR: Final = VersionVector()
 _ALL: Final = Stamp(STAMP_MAX)
-_NO_PLACES: Final = np.empty(0, dtype=np.int64)
-#: Larger deltas are merged in columns. For smaller ones, the fixed cost of array operations exceeds
-#: the cost of plain rows.
-PLAIN_ROWS_MAX: Final = 12
 
 
 class ShardStore:
@@ -90,11 +93,18 @@ class ShardStore:
     @property
     def vectors(self) -> tuple[VersionVector, VersionVector]:
         """The version vectors of both maps."""
-        return (self.presence.vector, self.durable.vector)
+        return (self.maps[PRESENCE].columns.vector, self.maps[DURABLE].columns.vector)
 
     def origins(self) -> list[Origin]:
         """Return the origins with live entries, sorted."""
         return [Origin(origin) for origin in sorted(self._live_by_origin)]
+
+    def holders_of(self, origin: Origin) -> list[NodeId]:
+        """Return the holders of the live entries that an origin stamped."""
+        columns = self.presence.columns
+        table, rows = columns.entries.table, columns.origin_rows((origin,))
+        numbers = np.unique(table.holders.take(rows[table.statuses.take(rows) > 0]))
+        return [NodeId(columns.entries.holders[number]) for number in numbers.tolist()]
 
     def is_clock_usable(self, now: Now) -> bool:
         """Return whether our wall clock is close enough to the newest observed stamp to stamp.
@@ -123,7 +133,7 @@ class ShardStore:
         """
         if which != PRESENCE:
             return []
-        beyond = self._liveness.beyond(self.presence.vector, instant_ms=now.instant)
+        beyond = self._liveness.beyond(self.maps[PRESENCE].columns.vector, instant_ms=now.instant)
         if self._bare:
             limit = now.instant - self._horizon.horizon_ms
             bare = [o for o in self.bare_origins() if self._bare[o] <= limit]
@@ -137,9 +147,11 @@ class ShardStore:
 
     def _note_bare(self, which: int, sender_seen: VersionVector, now: Now) -> None:
         """Date each new bare origin by the sender's vector, or else by its oldest row."""
-        if which != PRESENCE:
+        vector = self.maps[PRESENCE].columns.vector
+        if which != PRESENCE or (
+            not self._bare and self._live_by_origin.keys() <= vector.origins()
+        ):
             return
-        vector = self.presence.vector
         bare: dict[Origin, Instant] = {}
         for name in self._live_by_origin:
             origin = Origin(name)
@@ -191,7 +203,7 @@ class ShardStore:
 
     def forget(
         self, now: Now, *, peers: Collection[NodeId], retired: Collection[ZoneId]
-    ) -> tuple[Rows, bool]:
+    ) -> tuple[list[Row], bool]:
         """Drop a batch of expired rows. Return the live ones, and whether more may remain.
 
         An origin beyond the horizon is dead if its worker has another active incarnation or its
@@ -201,13 +213,13 @@ class ShardStore:
             self.tombstones_kept_since(now), limit=DROPPED_ROWS_MAX
         )
         withheld = self.withheld(PRESENCE, now)
-        vector, gone = self.trusted(PRESENCE, now), Rows.empty()
+        vector, gone = self.trusted(PRESENCE, now), list[Row]()
         for origin, old in withheld.items():
             if not (has_other_incarnation(origin, vector) or zone_of(origin) in retired):
                 continue
             rows = self.presence.drop_origin(origin, up_to=old, limit=DROPPED_ROWS_MAX - dropped)
             dropped += len(rows)
-            gone = Rows.of([*gone, *(row for row in rows if row.live)])
+            gone += [row for row in rows if row.live]
             for row in rows:
                 self._uncount(row)
             self.presence.columns.forget_origins([origin])
@@ -228,20 +240,21 @@ class ShardStore:
         )
         return gone, dropped >= DROPPED_ROWS_MAX
 
-    def _forgotten(self, which: int, delta: PackedDelta, now: Now) -> list[Origin]:
+    def _forgotten(
+        self, vector: VersionVector, base: VersionVector, new: VersionVector, now: Now
+    ) -> list[Origin]:
         """Return the dead origins in a delta that this replica has already forgotten.
 
         A peer that forgets them slightly later would otherwise reintroduce them, or use a base that
         we cannot accept.
         """
-        vector = self.maps[which].vector
         origins = vector.origins()
-        if delta.new.origins() <= origins and delta.base.origins() <= origins:
+        if new.origins() <= origins and base.origins() <= origins:
             return []
         limit = now.wall - self._horizon.horizon_ms
         return [
             origin
-            for origin, stamp in delta.base.merge(delta.new).pairs()
+            for origin, stamp in base.merge(new).pairs()
             if origin not in vector
             and stamp_wall(stamp) <= limit
             and has_other_incarnation(origin, vector)
@@ -293,7 +306,7 @@ class ShardStore:
             for zone in dict.fromkeys(map(zone_of, candidates))
         }
         return {
-            NodeId(origin): self._last_activity(origin, now)
+            NodeId(origin): self.last_activity(origin, now)
             for origin in candidates
             if self._liveness.is_silent(
                 origin, instant_ms=instants[zone_of(origin)], after_ms=after_ms
@@ -311,7 +324,8 @@ class ShardStore:
         last = self._liveness.last(o for o in self.presence.vector.origins() if zone_of(o) == zone)
         return now.instant if last is None or now.instant - last >= after_ms else last
 
-    def _last_activity(self, origin: Origin, now: Now) -> WallMs:
+    def last_activity(self, origin: Origin, now: Now) -> WallMs:
+        """Return the wall time at which an origin last wrote or promised."""
         active_at = self._bare.get(origin)
         if origin in self.presence.vector or active_at is None:
             return WallMs(stamp_wall(self.presence.vector[origin]))
@@ -340,8 +354,8 @@ class ShardStore:
 
     # Writing and merging.
 
-    def write(self, which: int, rows: Sequence[Row], now: Now) -> Changes | None:
-        """Stamp the last row of each key with our origin, apply them, and return the changes.
+    def write(self, which: int, rows: Iterable[Row], now: Now) -> MergeResult | None:
+        """Stamp the last row of each key with our origin, merge them, and return the changes.
 
         Return None if there are no rows, or if our clock is too far behind to stamp.
         """
@@ -349,103 +363,90 @@ class ShardStore:
         for row in rows:
             newest.pop(row.key, None)
             newest[row.key] = row
-        batch = list(newest.values())
-        if not batch or not self.is_clock_usable(now):
+        if not newest or not self.is_clock_usable(now):
             return None
-        delta = self.maps[which].put(
-            keys=[row.key for row in batch],
-            epochs=[row.epoch for row in batch],
-            statuses=[row.status for row in batch],
-            holders=[row.holder for row in batch],
-            values=[row.value for row in batch],
-            origin=self._origin,
-            stamps=self.clock.tick_many(now.wall, len(batch)),
-        )
-        return self._apply(which, delta, now)
+        origin, stamps = self._origin, self.clock.tick_many(now.wall, len(newest))
+        stamped = [
+            Row(key, stamp, origin, epoch, status, holder, value)
+            for stamp, (key, _, _, epoch, status, holder, value) in zip(
+                stamps, newest.values(), strict=True
+            )
+        ]
+        own = VersionVector.at(origin, stamps[-1])
+        return self._apply_rows(which, stamped, _EMPTY_VECTOR, own, now)
 
-    def merge_forwarded(self, which: int, rows: Rows, now: Now) -> Changes | None:
+    def merge_forwarded(self, which: int, rows: Sequence[Row], now: Now) -> MergeResult | None:
         """Merge rows without advancing the vector. Return None if they are refused."""
-        bare = Delta.nothing(Stamp(0))
         try:
-            changes = self._apply(which, Delta(bare.base, bare.new, rows, bare.clock), now)
+            result = self._apply_rows(which, rows, _EMPTY_VECTOR, _EMPTY_VECTOR, now)
             self._note_bare(which, _EMPTY_VECTOR, now)
         except CrdtError as error:
             self._refuse(error)
             return None
-        return changes
+        return result
 
     def merge(
         self,
-        which: int,
-        delta: PackedDelta,
+        delta: GossipDelta,
         now: Now,
         *,
-        sender_seen: VersionVector = _EMPTY_VECTOR,
-        stretch: tuple[int, int] = (0, 0),
-        resync: OriginResync | None = None,
-    ) -> Changes | MergedBatch | None:
+        resync: OriginResync,
+        interest: Callable[[], Interest | None],
+    ) -> MergeResult | None:
         """Merge a peer's delta. If it is refused, change no rows and return None.
 
-        A refusal that a retry from another base can fix is not counted in `deltas_refused`. An
-        example is an unknown entry that arrives without its full key.
+        For an origin beyond our horizon, the sender's rows replace ours unless its component is
+        older. A refusal that a retry from another base can fix is not counted in `deltas_refused`.
+        An example is an unknown entry that arrives without its full key.
 
         Args:
-            which: The map.
             delta: The peer's delta.
             now: The current time.
-            sender_seen: The sender's trusted vector. For an origin beyond our horizon, the sender's
-                rows replace ours unless its component is older.
-            stretch: The range of the sender's log that the delta covers.
-            resync: The earlier parts received for such origins.
+            resync: The earlier parts received for origins beyond our horizon.
+            interest: Returns which changes of a large delta to report; None for all.
         """
-        beyond = self.beyond(which, now)
-        vector = self.maps[which].vector
-        full_resync: list[Origin] = []
-        if beyond:
-            if any(origin in delta.base for origin in beyond):
+        which, base, seen, after = delta.map, delta.base, delta.seen, delta.stretch[0]
+        new, vector = base if delta.more else seen, self.maps[which].columns.vector
+        full_resync = self.beyond(which, now)
+        if full_resync:
+            if any(origin in base for origin in full_resync):
                 return None  # The base has an origin that we have stopped trusting.
-            full_resync = [
-                one for one in beyond if one in sender_seen and sender_seen[one] >= vector[one]
-            ]
-        horizon_ms = self._horizon.horizon_ms
-        forgotten = self._forgotten(which, delta, now)
-        if resync is not None and (
-            not resync.continues(stretch[0], full_resync, now.instant, expires_ms=horizon_ms)
-            or resync.lacks_rows(stretch[0], delta, vector, forgotten)
-        ):
+            full_resync = [one for one in full_resync if one in seen and seen[one] >= vector[one]]
+        forgotten = self._forgotten(vector, base, new, now)
+        if not resync.continues(
+            after, full_resync, now.instant, expires_ms=self._horizon.horizon_ms
+        ) or resync.lacks_rows(after, (base, new), vector, forgotten):
             return None
         try:
             self.clock.observe(delta.clock, now.wall)
-            if forgotten:
-                delta = self._without_forgotten(which, delta, forgotten)
-            if not len(delta.rows) and not full_resync:
-                return self._take_promise(which, delta, now, resync, stretch)
-            new = delta.new
-            whole = [
-                origin for origin in full_resync if origin in new and new[origin] >= vector[origin]
-            ]
-            kept = None if resync is None else resync.kept(stretch[0], whole)
-            plan = ResyncPlan(VersionVector({o: sender_seen[o] for o in full_resync}), whole, kept)
-            lost = _NO_PLACES
-            changes: Changes | MergedBatch
-            if len(delta.rows) > PLAIN_ROWS_MAX:
-                changes = self._apply_batch(which, delta, now, plan)
-                lost = changes.merged.lost
+            if delta.packed is None and not full_resync and not forgotten:
+                result = self._apply_rows(which, delta.rows, base, new, now)
+                resync.note_range(delta.stretch, (), now.instant)
             else:
-                plain = self.maps[which].unpack(delta, uncounted=full_resync)
-                changes = self._apply(which, plain, now, plan)
-                if full_resync and len(changes.lost):
-                    lost = delta.rows.places_of(self.maps[which].columns.hasher, changes.lost.keys)
-            if len(delta.rows):
-                self._note_bare(which, sender_seen, now)
-            if resync is not None:
-                resync.note(*stretch, full_resync, delta.rows, lost, now.instant)
+                hasher = self.maps[which].columns.hasher
+                rows = delta.packed or PackedRows.of(Rows.of(delta.rows), hasher)
+                packed = PackedDelta(base, new, rows, delta.clock)
+                if forgotten:
+                    packed = self._without_forgotten(which, packed, forgotten)
+                merged = self._apply_batch(delta, packed, full_resync, resync, now)
+                result = result_of_batch(self.maps[which], packed.rows, merged, interest())
+            if delta.transfer:
+                self._note_bare(which, seen, now)
         except (BaseNotSeen, KeysUnknown):
             return None
         except CrdtError as error:
             self._refuse(error)
             return None
-        return changes
+        return result
+
+    def observe(self, clock: Stamp, now: Now) -> bool:
+        """Advance our clock to a peer's. Return False if that is refused as too far ahead."""
+        try:
+            self.clock.observe(clock, now.wall)
+        except CrdtError as error:
+            self._refuse(error)
+            return False
+        return True
 
     def _refuse(self, error: CrdtError) -> None:
         self.deltas_refused += 1
@@ -457,78 +458,64 @@ class ShardStore:
             return
         stamp = self.clock.promise(now.wall)
         own = VersionVector.at(self._origin, stamp)
-        for which, source in enumerate(self.maps):
-            before = source.vector
-            source.columns.take_promise(_EMPTY_VECTOR, own, stamp, now.wall)
-            self._note_activity(which, before, own, now)
+        for which in (PRESENCE, DURABLE):
+            self._apply_rows(which, (), _EMPTY_VECTOR, own, now)
 
-    def _note_activity(
-        self, which: int, before: VersionVector, new: VersionVector, now: Now
-    ) -> None:
-        """Record which origins advanced. Promises cover both maps, so one map is enough."""
+    def _apply_rows(
+        self, which: int, rows: Sequence[Row], base: VersionVector, new: VersionVector, now: Now
+    ) -> MergeResult:
+        """Merge a delta that has a few rows, or none."""
+        source = self.maps[which]
+        before = source.columns.vector
+        changed = source.apply_rows(rows, base=base, new=new, wall_ms=now.wall)
         if which == PRESENCE:
+            # Promises cover both maps, so one map is enough to show that an origin is active.
             self._liveness.note(before, new, instant_ms=now.instant, wall_ms=now.wall)
-
-    def _apply(
-        self, which: int, delta: Delta, now: Now, plan: ResyncPlan = NOTHING_REPLACED
-    ) -> Changes:
-        source = self.maps[which]
-        before = source.vector
-        full_resync, whole, kept = plan
-        changes = source.apply(delta, wall_ms=now.wall, whole=whole, anew=full_resync, kept=kept)
-        self._note_activity(which, before, delta.new, now)
-        if which == PRESENCE:
-            if len(changes.dropped):
-                for row in changes.dropped:
-                    self._uncount(row)
-            if changes.previous:
-                for row, previous in zip(changes.rows, changes.previous, strict=True):
-                    self._count(row, previous)
-        return changes
-
-    def _take_promise(
-        self,
-        which: int,
-        delta: PackedDelta,
-        now: Now,
-        resync: OriginResync | None,
-        stretch: tuple[int, int],
-    ) -> Changes:
-        """Apply a delta without rows. This is the fast path of `_apply` for the common case."""
-        source = self.maps[which]
-        before = source.vector
-        changes = source.take_promise(delta, wall_ms=now.wall)
-        self._note_activity(which, before, delta.new, now)
-        if resync is not None:
-            resync.note(*stretch, [], delta.rows, _NO_PLACES, now.instant)
-        return changes
+        if not changed:
+            return NOTHING_MERGED
+        result: list[tuple[Row, str]] = []
+        for row, previous in changed:
+            result.append((row, previous.holder if previous and previous.status else ""))
+            if which == PRESENCE:
+                if row.status:
+                    self._live_by_origin[row.origin] += 1
+                if previous:
+                    self._uncount(previous)
+        return MergeResult(result, has_changed=True)
 
     def _apply_batch(
-        self, which: int, delta: PackedDelta, now: Now, plan: ResyncPlan
-    ) -> MergedBatch:
-        """Apply a large delta like `_apply`, but without creating a Python object per row."""
-        source = self.maps[which]
+        self,
+        delta: GossipDelta,
+        packed: PackedDelta,
+        full_resync: list[Origin],
+        resync: OriginResync,
+        now: Now,
+    ) -> Merged:
+        """Merge the rows of a delta in columns, without creating a Python object per row."""
+        source, new, after = self.maps[delta.map].columns, packed.new, delta.stretch[0]
         before = source.vector
-        full_resync, whole, kept = plan
-        merged = source.columns.apply(
-            delta, wall_ms=now.wall, whole=whole, anew=full_resync, kept=kept, tell_replaced=True
+        whole = [
+            origin for origin in full_resync if origin in new and new[origin] >= before[origin]
+        ]
+        merged = source.apply(
+            packed,
+            wall_ms=now.wall,
+            whole=whole,
+            anew=VersionVector({origin: delta.seen[origin] for origin in full_resync}),
+            kept=resync.kept(after, whole),
+            tell_replaced=True,
         )
-        batch = MergedBatch(source, delta.rows, merged)
-        self._note_activity(which, before, delta.new, now)
-        if which == PRESENCE:
-            for origin, count in batch.live_counts().items():
+        resync.note_range(delta.stretch, full_resync, now.instant)
+        resync.note_rows(after, packed.rows, merged.lost)
+        if delta.map == PRESENCE:
+            self._liveness.note(before, new, instant_ms=now.instant, wall_ms=now.wall)
+            for origin, count in live_counts(packed.rows, merged).items():
                 self._live_by_origin[origin] += count
                 if not self._live_by_origin[origin]:
                     del self._live_by_origin[origin]
             for row in merged.dropped or ():
                 self._uncount(row)
-        return batch
-
-    def _count(self, row: Row, previous: Row | None) -> None:
-        if previous is not None:
-            self._uncount(previous)
-        if row.live:
-            self._live_by_origin[row.origin] += 1
+        return merged
 
     def _uncount(self, row: Row) -> None:
         if row.live:

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from crdt import LWWMap, Origin, Row, Rows, Stamp, VersionVector
+from crdt import LWWMap, Origin, Row, Stamp, VersionVector
 from presence_actors.core.instants import WallMs
 from presence_actors.core.shared.intent_order import intent_epoch, made_at, ordered_after, turn_of
 from presence_actors.core.shared.user_status import goodbye_of, intent_of
@@ -25,7 +25,7 @@ __all__ = ["intent_records", "records_of_last_seen"]
 
 
 def intent_records(
-    maps: tuple[LWWMap, LWWMap], intents: Rows, *, wall: WallMs, drift_ms_max: int
+    maps: tuple[LWWMap, LWWMap], intents: Iterable[Row], *, wall: WallMs, drift_ms_max: int
 ) -> list[Row]:
     """Return the unstamped records for those of a gateway's intents that supersede stored ones.
 

@@ -1,12 +1,14 @@
 """The machine of a worker, which runs the replicas of several shards in one process.
 
-The worker itself decides only which shards it hosts. It routes each message to its replica, answers
-the beats of gateways, and combines the messages that one event produces into one frame per node.
+The worker itself decides only which shards it hosts. It routes each message to its replica, and
+answers the beats of gateways. On a tick it runs the replicas that are due, and combines their
+messages into one frame per node.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import Final
 
 import msgspec
 
@@ -33,11 +35,9 @@ from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, name_of,
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import RELAYED_BYTES_PER_SECOND_MAX
 from presence_actors.core.messages import (
-    Attach,
     Beat,
     BeatAck,
     Broadcasts,
-    Detached,
     GossipAck,
     GossipDelta,
     GossipPromise,
@@ -45,13 +45,18 @@ from presence_actors.core.messages import (
     Segment,
     ZoneReport,
 )
+from presence_actors.core.replica.gateway_streams import GatewayStreams
 from presence_actors.core.replica.machine import ReplicaMachine
 from presence_actors.core.replica.zones import ZoneDirectory
 from presence_actors.core.shared.placement import replicas_of
+from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.shared.token_bucket import TokenBucket, size_of
 from presence_actors.core.views import WorkerView, zone_lags
 
 __all__ = ["WorkerMachine"]
+
+#: Bounds the search for an equal promise, since busy shards all have different vectors.
+_PROMISES_COMPARED: Final = 4
 
 
 class WorkerMachine:
@@ -81,6 +86,10 @@ class WorkerMachine:
         self._replicas: dict[ShardId, ReplicaMachine] = {}
         #: {shard: deadline of its replica}, cached so that idle replicas need not be polled.
         self._deadlines: dict[ShardId, Instant] = {}
+        #: The replicas with changes that wait for room in a stream. They run on every tick.
+        self._sending: dict[ShardId, None] = {}
+        self._streams = GatewayStreams(knobs)
+        self._due: Instant | None = None
         self._now = now
         self._cluster = ClusterChanged([])
         self._zones = ZoneDirectory(node)
@@ -90,7 +99,7 @@ class WorkerMachine:
 
     def handle(self, event: WorkerEvent, now: Now) -> list[WorkerEffect]:
         """Handle one event and return its effects, with at most one `Send` per node."""
-        self._now = now
+        self._now, self._due = now, min(self._due or now.instant, now.instant)
         batch = _Batch()
         match event:
             case MessagesReceived():
@@ -99,18 +108,16 @@ class WorkerMachine:
                 self._cluster = event
                 if self._zones.note_cluster(event):
                     self._forward_reports(self._zones.reports(), self._node, batch)
-                self._on_cluster(now, batch)
+                self._on_cluster(now)
             case PeerLinked(node=node):
                 # Newly linked nodes exchange all their zone reports.
                 batch.take([Send(name_of(node), list(self._zones.reports()))])
             case NoticeAnswered(shard=shard) if shard in self._replicas:
-                self._dispatch(shard, event, batch)
+                self._dispatch(shard, event)
             case NoticeAnswered():
                 pass
             case DeadlineReached():
-                for shard, due in list(self._deadlines.items()):
-                    if due <= now.instant:
-                        self._dispatch(shard, event, batch)
+                self._tick(batch)
         effects = batch.effects(self._has_room)
         targets = self._zones.targets
         if targets == self._dialled:
@@ -119,8 +126,8 @@ class WorkerMachine:
         return [*effects, Dial(targets)]
 
     def deadline(self) -> Instant | None:
-        """Return the earliest deadline of the replicas."""
-        return min(self._deadlines.values(), default=None)
+        """Return when the next tick is due: at once after input, or for the next periodic work."""
+        return self._due
 
     def check(self) -> None:
         """Raise `InvariantBroken` if the state of a replica is inconsistent."""
@@ -149,10 +156,8 @@ class WorkerMachine:
         """Return the replica of a shard, for checkers and tests to read."""
         return self._replicas.get(shard)
 
-    def _has_room(self, to: NodeName, message: PeerMessage) -> bool:
-        """Return whether a message may be sent. Only broadcasts are rate-limited."""
-        if not isinstance(message, Broadcasts):
-            return True
+    def _has_room(self, to: NodeName, message: Broadcasts) -> bool:
+        """Return whether broadcasts are within the rate limit of the link to a node."""
         bucket = self._broadcast_limits.get(to)
         if bucket is None:
             bucket = self._broadcast_limits[to] = TokenBucket(RELAYED_BYTES_PER_SECOND_MAX)
@@ -163,7 +168,7 @@ class WorkerMachine:
         for name in self._zones.neighbours(source):
             batch.take([Send(name, list(reports))])
 
-    def _on_cluster(self, now: Now, batch: _Batch) -> None:
+    def _on_cluster(self, now: Now) -> None:
         event = msgspec.structs.replace(self._cluster, zones=dict(self._zones.others()))
         mine = name_of(self._node)
         if any(worker.name == mine and worker.is_late for worker in event.workers):
@@ -186,66 +191,108 @@ class WorkerMachine:
         # Replicas that are created later must sync first.
         self._first = False
         for shard in self._replicas:
-            self._dispatch(shard, event, batch)
+            self._dispatch(shard, event)
 
-    def _dispatch(self, shard: ShardId, event: ReplicaEvent, batch: _Batch) -> None:
-        """Pass an event to one replica, and cache its new deadline."""
-        replica = self._replicas[shard]
-        batch.take(replica.handle(event, self._now))
-        self._deadlines[shard] = replica.deadline()
+    def _dispatch(self, shard: ShardId, event: ReplicaEvent) -> None:
+        """Pass an event to one replica, which is then due."""
+        self._replicas[shard].handle(event, self._now)
+        self._deadlines[shard] = self._now.instant
+
+    def _receive(
+        self, shard: ShardId, sender: NodeId, message: PeerMessage, stream: Stream | None = None
+    ) -> bool:
+        """Pass a message to one replica. Return False if it or the attachment is missing."""
+        replica = self._replicas.get(shard)
+        if replica is None:
+            return False
+        self._deadlines[shard] = self._now.instant
+        return replica.receive(sender, message, self._now, stream)
+
+    def _tick(self, batch: _Batch) -> None:
+        now = self._now
+        # The replicas take turns at going first, so that a large update starves no other shard.
+        waiting, self._sending = [*self._sending], {}
+        due = [shard for shard, at in self._deadlines.items() if at <= now.instant]
+        for shard in dict.fromkeys([*waiting[1:], *waiting[:1], *due]):
+            replica = self._replicas[shard]
+            batch.take(replica.tick(now))
+            self._deadlines[shard] = replica.deadline()
+            if replica.is_sending:
+                self._sending[shard] = None
+        batch.take(self._streams.take_segments(now.instant))
+        deadlines = (*self._deadlines.values(), self._streams.deadline(now.instant))
+        self._due = min([at for at in deadlines if at is not None], default=None)
 
     def _on_messages(self, event: MessagesReceived, batch: _Batch) -> None:
-        by_shard: dict[ShardId, list[PeerMessage]] = {}
-        zones = len(self._zones.reports())
-        new_reports: list[ZoneReport] = []
+        sender = event.sender
+        reports: list[ZoneReport] = []
         for message in event.messages:
             match message:
-                case ZoneReport():
-                    if self._zones.note_report(message):
-                        new_reports.append(message)
+                case GossipDelta() | GossipAck() | Broadcasts():
+                    self._receive(message.shard, sender, message)
+                case Segment():
+                    self._on_segment(sender, message, batch)
+                case GossipPromise():
+                    for shard in message.shards:
+                        self._receive(shard, sender, message)
                 case Beat():
-                    self._on_beat(event.sender, message, by_shard, batch)
-                case (
-                    GossipDelta()
-                    | GossipPromise()
-                    | GossipAck()
-                    | Attach()
-                    | Segment()
-                    | Broadcasts()
-                ):
-                    if message.shard in self._replicas:
-                        by_shard.setdefault(message.shard, []).append(message)
-                    elif isinstance(message, Attach | Segment):
-                        detached = Detached(message.shard, self._node, event.sender, message.number)
-                        batch.take([Send(name_of(event.sender), [detached])])
+                    self._on_beat(sender, message, batch)
+                case ZoneReport():
+                    reports.append(message)
                 case _:
                     pass  # Meant for a gateway.
-        if new_reports:
-            self._forward_reports(new_reports, event.sender, batch)
+        if reports:
+            self._on_reports(sender, reports, batch)
+
+    def _on_reports(self, sender: NodeId, reports: list[ZoneReport], batch: _Batch) -> None:
+        zones = len(self._zones.reports())
+        if new_reports := [report for report in reports if self._zones.note_report(report)]:
+            self._forward_reports(new_reports, sender, batch)
             if len(self._zones.reports()) > zones:
                 # The new zone may lack zones that joined after we first sent it our reports.
-                batch.take([Send(name_of(event.sender), list(self._zones.reports()))])
-            self._on_cluster(self._now, batch)
-        for shard, messages in by_shard.items():
-            self._dispatch(shard, MessagesReceived(event.sender, messages), batch)
+                batch.take([Send(name_of(sender), list(self._zones.reports()))])
+            self._on_cluster(self._now)
 
-    def _on_beat(
-        self,
-        sender: NodeId,
-        beat: Beat,
-        by_shard: dict[ShardId, list[PeerMessage]],
-        batch: _Batch,
-    ) -> None:
-        for shard in beat.attachments:
-            if shard in self._replicas:
-                by_shard.setdefault(shard, []).append(beat)
-        ready = [shard for shard, replica in self._replicas.items() if replica.may_serve(self._now)]
+    def _on_segment(self, sender: NodeId, segment: Segment, batch: _Batch) -> None:
+        """Apply a gateway's segment. End its stream if a body has no attachment here."""
+        now = self._now
+        if segment.receiver != self._node:
+            return
+        stream = self._streams.note_message(sender, segment.stream, now.instant)
+        if stream is None or not stream.is_open:
+            return
+        stream.take_acknowledged(segment.ack, now.instant)
+        for body in segment.bodies:
+            replica = self._replicas.get(body.shard)
+            if replica is not None and not replica.may_stamp(now):
+                return  # The gateway repeats the segment, or moves to another worker.
+        for body in stream.receive(segment, now.instant):
+            if not self._receive(body.shard, sender, body, stream):
+                stream.is_open = False
+                batch.take([Send(name_of(sender), [self._beat_ack(stream)])])
+                return
+
+    def _on_beat(self, sender: NodeId, beat: Beat, batch: _Batch) -> None:
+        stream = self._streams.note_message(sender, beat.stream, self._now.instant)
+        for shard in beat.shards:
+            if stream is not None and stream.is_open:
+                stream.is_open = self._receive(shard, sender, beat, stream)
+        batch.take([Send(name_of(sender), [self._beat_ack(stream, beat)])])
+
+    def _beat_ack(self, stream: Stream | None, beat: Beat | None = None) -> BeatAck:
+        now = self._now
         lags: dict[ZoneId, int | None] = {}
         if self._zones.has_others:
-            peers = (replica.peers(self._now) for replica in self._replicas.values())
+            peers = (replica.peers(now) for replica in self._replicas.values())
             lags = zone_lags(zone_of(self._node), peers)
-        ack = BeatAck(self._node, ready, lags, beat.sent, self._now.wall)
-        batch.take([Send(name_of(sender), [ack])])
+        return BeatAck(
+            worker=self._node,
+            ready=[shard for shard, replica in self._replicas.items() if replica.may_serve(now)],
+            lags=lags,
+            beat_sent=Instant(0) if beat is None else beat.sent,
+            wall=None if beat is None else now.wall,
+            lost=None if stream is None or stream.is_open else (stream.peer, stream.number),
+        )
 
 
 class _Batch:
@@ -264,10 +311,25 @@ class _Batch:
             else:
                 self._reports.append(effect)
 
-    def effects(self, has_room: Callable[[NodeName, PeerMessage], bool]) -> list[WorkerEffect]:
-        outgoing = {
-            to: [message for message in messages if has_room(to, message)]
-            for to, messages in self._messages.items()
-        }
-        sends = [Send(to, messages) for to, messages in outgoing.items() if messages]
+    def effects(self, has_room: Callable[[NodeName, Broadcasts], bool]) -> list[WorkerEffect]:
+        sends: list[Send] = []
+        for to, messages in self._messages.items():
+            kept: list[PeerMessage] = []
+            promises: list[GossipPromise] = []
+            for message in messages:
+                if isinstance(message, GossipPromise):
+                    _add_promise(promises, message)
+                elif not isinstance(message, Broadcasts) or has_room(to, message):
+                    kept.append(message)
+            if kept or promises:
+                sends.append(Send(to, [*kept, *promises]))
         return [*sends, *self._reports]
+
+
+def _add_promise(promises: list[GossipPromise], promise: GossipPromise) -> None:
+    """Add a shard's promise to a recent one that differs only in its shards, or append it."""
+    for earlier in promises[-_PROMISES_COMPARED:]:
+        if msgspec.structs.replace(promise, shards=earlier.shards) == earlier:
+            earlier.shards.update(promise.shards)
+            return
+    promises.append(promise)

@@ -1,8 +1,12 @@
-"""Delivers the bodies of one direction of an attachment in order and exactly once.
+"""Delivers bodies between a gateway and a worker in order and exactly once, for all shards.
 
-A link that breaks loses what was in flight, so the machines retransmit (go-back-N, the simplest
-sliding window). While the window is full, the owner buffers the newest version of each row instead
-of sending. A slow or silent peer therefore costs only the affected rows, not a growing backlog.
+The bodies of one tick form one segment. A link that breaks loses what was in flight, so segments
+are retransmitted (go-back-N, the simplest sliding window). While the window is full, the owners
+buffer the newest version of each row instead of sending. A slow or silent peer therefore costs only
+the affected rows, not a growing backlog.
+
+An acknowledgement travels with the next segment in the other direction. It gets a segment of its
+own only if the peer waits for it, or after a fifth of the resend interval.
 
 Repeated retransmissions use uneven intervals. Otherwise a network that flaps with the same period
 could drop all of them, while beats with another period keep the link looking healthy.
@@ -11,102 +15,114 @@ could drop all of them, while beats with another period keep the link looking he
 from __future__ import annotations
 
 from collections import deque
-from typing import Generic, TypeVar
+from typing import Final
 
+from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import PARTS_UNACKNOWLEDGED_MAX, SEGMENTS_UNACKNOWLEDGED_MAX
+from presence_actors.core.messages import Body, Segment
 
-__all__ = ["ReceiveStream", "SendStream"]
+__all__ = ["Stream"]
 
-Body = TypeVar("Body")
+_ACK_DELAYS_PER_RESEND: Final = 5
 
 
-class SendStream(Generic[Body]):
-    """Numbers outgoing bodies and keeps them until they are acknowledged."""
+class Stream:
+    """One end of the stream between two incarnations.
 
-    __slots__ = ("_repeat_at", "_repeated", "_unacknowledged", "last")
+    Args:
+        peer: The incarnation at the other end.
+        number: Chosen by the gateway. A greater number replaces the stream.
+        resend_ms: How long to wait for an acknowledgement.
+    """
 
-    def __init__(self) -> None:
-        #: The number of the newest body; the first is 1.
-        self.last = 0
-        self._unacknowledged: deque[tuple[int, Body]] = deque()
+    def __init__(self, peer: NodeId, number: int, *, resend_ms: int) -> None:
+        self.peer = peer
+        self.number = number
+        self._resend_ms = resend_ms
+        #: Cleared when the stream ends. It then neither sends nor acknowledges.
+        self.is_open = True
+        #: The sequence numbers of the newest segment sent, and of the newest received in order.
+        self._sent = self.received = 0
+        #: The next segment: its bodies, how many of them are parts, and whether it is urgent.
+        self._bodies: list[Body] = []
+        self._parts = 0
+        self._is_urgent = False
+        #: (sequence number, bodies, parts) of each unacknowledged segment, and the sum of parts.
+        self._unacknowledged: deque[tuple[int, list[Body], int]] = deque()
+        self._parts_in_flight = 0
         self._repeat_at: Instant | None = None
-        #: The number of retransmissions since the peer last acknowledged a new body.
+        #: The number of retransmissions since the peer last acknowledged a new segment.
         self._repeated = 0
+        #: When an acknowledgement must go out, or None if none is owed.
+        self._ack_at: Instant | None = None
 
-    @property
-    def is_full(self) -> bool:
-        """Whether the window is full, so that the owner must buffer instead of sending."""
-        return len(self._unacknowledged) >= SEGMENTS_UNACKNOWLEDGED_MAX
+    def has_room(self, *, for_part: bool) -> bool:
+        """Return whether a body may be queued. Parts of large updates have a smaller window."""
+        if for_part and self._parts_in_flight + self._parts >= PARTS_UNACKNOWLEDGED_MAX:
+            return False
+        return len(self._unacknowledged) < SEGMENTS_UNACKNOWLEDGED_MAX
 
-    @property
-    def may_send_part(self) -> bool:
-        """Whether the next part of a large update may be sent. Parts have a smaller window."""
-        return len(self._unacknowledged) < PARTS_UNACKNOWLEDGED_MAX
+    def queue(self, body: Body, *, is_part: bool = False, urgent: bool = False) -> None:
+        """Add a body to the next segment. The peer acknowledges a part or urgent body at once."""
+        self._bodies.append(body)
+        self._parts += is_part
+        self._is_urgent = self._is_urgent or urgent or is_part
 
-    @property
-    def is_idle(self) -> bool:
-        """Whether everything sent has been acknowledged."""
-        return not self._unacknowledged
-
-    def push(self, body: Body, *, repeat_at: Instant) -> int:
-        """Store `body` for retransmission, and return its sequence number."""
-        self.last += 1
-        self._unacknowledged.append((self.last, body))
-        if self._repeat_at is None:
-            self._repeat_at = repeat_at
-        return self.last
-
-    def acknowledge(self, upto: int, *, repeat_at: Instant) -> bool:
-        """Drop the bodies up to `upto`, and return whether there were any."""
-        advanced = False
-        while self._unacknowledged and self._unacknowledged[0][0] <= upto:
-            self._unacknowledged.popleft()
-            advanced = True
-        if advanced:
-            self._repeat_at = repeat_at if self._unacknowledged else None
-            self._repeated = 0
-        return advanced
-
-    def take_due(self, now: Instant, *, repeat_at: Instant) -> list[tuple[int, Body]]:
-        """Return all unacknowledged bodies if a retransmission is due.
-
-        From the second retransmission on, the next is up to half an interval before `repeat_at`.
-        """
-        if self._repeat_at is None or now < self._repeat_at:
+    def receive(self, segment: Segment, now: Instant) -> list[Body]:
+        """Return a segment's bodies if it is the next one. A duplicate is acknowledged again."""
+        if not segment.bodies or segment.sequence > self.received + 1:
             return []
-        # Multiples of the golden ratio spread evenly over the interval.
-        early = (repeat_at - now) * (self._repeated * 618 % 1_000) // 2_000
-        self._repeat_at = Instant(repeat_at - early)
-        self._repeated += 1
-        return list(self._unacknowledged)
+        if segment.urgent:
+            self._ack_at = now
+        elif self._ack_at is None:
+            self._ack_at = Instant(now + self._resend_ms // _ACK_DELAYS_PER_RESEND)
+        if segment.sequence <= self.received:
+            return []
+        self.received = segment.sequence
+        return segment.bodies
+
+    def take_acknowledged(self, ack: int, now: Instant) -> list[Body]:
+        """Remove the segments up to `ack`, and return their bodies in order."""
+        done: list[Body] = []
+        while self._unacknowledged and self._unacknowledged[0][0] <= ack:
+            _, bodies, parts = self._unacknowledged.popleft()
+            done += bodies
+            self._parts_in_flight -= parts
+        if done:
+            self._repeat_at = Instant(now + self._resend_ms) if self._unacknowledged else None
+            self._repeated = 0
+        return done
 
     def deadline(self) -> Instant | None:
-        """Return when the next retransmission is due."""
-        return self._repeat_at
+        """Return when the next retransmission or acknowledgement is due."""
+        repeat, ack = self._repeat_at, self._ack_at
+        return ack if repeat is None or (ack is not None and ack < repeat) else repeat
 
+    def take_segments(self, now: Instant, *, repeats: bool = True) -> list[Segment]:
+        """Return the segment of this tick and, if `repeats`, the retransmissions that are due."""
+        segments: list[Segment] = []
+        if repeats and self._repeat_at is not None and now >= self._repeat_at:
+            # Up to half an interval early. Multiples of the golden ratio spread evenly.
+            early = self._resend_ms * (self._repeated * 618 % 1_000) // 2_000
+            self._repeat_at = Instant(now + self._resend_ms - early)
+            self._repeated += 1
+            segments = [
+                self._segment(sequence, bodies, urgent=True)
+                for sequence, bodies, _ in self._unacknowledged
+            ]
+        if self._bodies:
+            self._sent += 1
+            self._unacknowledged.append((self._sent, self._bodies, self._parts))
+            self._parts_in_flight += self._parts
+            self._repeat_at = self._repeat_at or Instant(now + self._resend_ms)
+            urgent = self._is_urgent or 2 * len(self._unacknowledged) > SEGMENTS_UNACKNOWLEDGED_MAX
+            segments.append(self._segment(self._sent, self._bodies, urgent=urgent))
+            self._bodies, self._parts, self._is_urgent = [], 0, False
+        elif self._ack_at is not None and now >= self._ack_at:
+            segments.append(self._segment(self._sent, [], urgent=False))
+        return segments
 
-class ReceiveStream:
-    """Accepts sequence numbers in order, without gaps."""
-
-    __slots__ = ("last", "owes_acknowledgement")
-
-    def __init__(self) -> None:
-        self.last = 0
-        #: Set when the next body or a duplicate arrives. Cleared by `take_acknowledgement`.
-        self.owes_acknowledgement = False
-
-    def accept(self, sequence: int) -> bool:
-        """Return whether `sequence` is the next number. A duplicate is acknowledged again."""
-        if sequence == self.last + 1:
-            self.last = sequence
-            self.owes_acknowledgement = True
-            return True
-        if sequence <= self.last:
-            self.owes_acknowledgement = True
-        return False
-
-    def take_acknowledgement(self) -> int:
-        """Return the number to acknowledge, and clear `owes_acknowledgement`."""
-        self.owes_acknowledgement = False
-        return self.last
+    def _segment(self, sequence: int, bodies: list[Body], *, urgent: bool) -> Segment:
+        self._ack_at = None
+        return Segment(self.peer, self.number, sequence, self.received, bodies, urgent)

@@ -71,6 +71,7 @@ from presence_actors.edge.driver.unauthenticated import UnauthenticatedClients
 from presence_actors.edge.driver.write_queue import WriteQueue
 from presence_actors.runtime.clock import Clock
 from presence_actors.runtime.host import MachineHost
+from presence_actors.runtime.ticker import TimerFactory
 from presence_actors.wire.dialog_output import Introduction, Turn
 from presence_actors.wire.event_stream import mark_event
 from presence_actors.wire.native import closing_code
@@ -91,11 +92,12 @@ class GatewayDriver:
         on_broken: Called once if the machine fails. The driver is unusable by then.
         limits: The limits of the edge.
         clock: The machine's clock.
+        timer: The machine's timer; see `MachineHost`.
         name: The machine's name in the log.
         rings: Whether to batch sends through io_uring where it is available.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  # most have defaults
         self,
         machine: GatewayLike,
         *,
@@ -104,6 +106,7 @@ class GatewayDriver:
         on_broken: Callable[[Exception], None],
         limits: EdgeLimits | None = None,
         clock: Clock | None = None,
+        timer: TimerFactory | None = None,
         name: str = "gateway",
         rings: bool = True,
     ) -> None:
@@ -118,6 +121,7 @@ class GatewayDriver:
             deadline_reached=DeadlineReached(),
             on_broken=on_broken,
             clock=clock,
+            timer=timer,
             name=name,
         )
         self._clients: dict[ConnectionId, Client] = {}
