@@ -1,375 +1,195 @@
-"""Measures the latency and cost of a whole cluster on this machine.
+"""Measures the latency and cost of a whole cluster, against Node.js servers with Redis.
 
-    python -m benchmarks.bench_cluster [--quick] [--json FILE] [--clients 1000] [--rate 500]
+    python -m benchmarks.bench_cluster [--quick] [--json FILE] [--apart]
+    python -m benchmarks.bench_cluster --only changes --rate 500 --runs 1 --seconds 5
 
-Starts a cluster on Ray as `presence up` does, and a load generator in a separate process. README.md
-in this folder explains each figure and how it is measured. No process is left running.
+Starts a cluster on Ray as `presence up` does, the baseline, and load generators in separate
+processes. README.md in this folder explains each figure and how it is measured. No process is left
+running.
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
-import socket
+import math
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from statistics import median
+from typing import Final
 
 import msgspec
-import numpy as np
-import psutil
 from rich.console import Console
-from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
+from rich.progress import Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 
-from benchmarks.figures import Figure, print_figures, write_figures
-from benchmarks.load import (
-    ChangeLoad,
-    Connect,
-    HeartbeatLoad,
-    Idle,
-    Saturate,
-)
-from benchmarks.service import Section, Service
-from benchmarks.yardsticks import Kind, Yardstick
-from presence_actors.actors.cluster import Cluster
-from presence_actors.config import ClusterConfig
+from benchmarks import node_redis
+from benchmarks.c_load import running_c_load
+from benchmarks.cluster_changes import measure_runs
+from benchmarks.cluster_figures import OURS, Measured, comparison_figures, detail_figures
+from benchmarks.cluster_heartbeats import measure_heartbeats
+from benchmarks.cluster_plan import CLIENTS, PARTS, RATES, ROOM_SIZE, Plan
+from benchmarks.cluster_tables import print_results
+from benchmarks.errors import InvalidRun, Skipped
+from benchmarks.figures import write_figures
+from benchmarks.load import Command, Connect, Load, Result
+from benchmarks.local_cluster import running_cluster
+from benchmarks.processes import Processes
+from benchmarks.raw_build import build_c
+from benchmarks.service import Service
 from presence_actors.errors import PresenceError
 
-#: The latency target on two cores.
-AIM_P99_MS = 100.0
-ROOM_SIZE = 20
-ROUNDS = 3
-#: The limit per client and second. Two changes of one client within a tick are merged, and the
-#: first would count as lost.
-CHANGES_PER_CLIENT_MAX = 4
-CLIENTS_QUICK_MAX = 300
-SECONDS_QUICK_MAX = 5.0
+#: The limit per client and second. Beyond it, a service that keeps up would merge changes too.
+CHANGES_PER_CLIENT_MAX: Final = 4
+#: At higher rates the load generator in Python would measure itself.
+PYTHON_RATE_MAX: Final = 500.0
+SECONDS_QUICK_MAX: Final = 1.0
+
+Report = Callable[[str], None]
 
 
-class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """The size and duration of a run."""
-
-    clients: int
-    rate: float
-    seconds: float
-    heartbeats: float
-    workers: int = 2
-    gateways: int = 2
-    shards: int = 16
-
-    @property
-    def round_s(self) -> float:
-        """The duration of one heartbeat load in each round."""
-        return max(1.0, self.seconds / 8)
-
-
-class Beats(msgspec.Struct, frozen=True, kw_only=True):
-    """The cost of heartbeats for one server in one round."""
-
-    cpu_us: float
-    sent: int
-    #: The throughput at saturation.
-    per_second: float
-    answered: int
-    #: The share of a core used at saturation, by the server and by the load generator.
-    server_share: float
-    load_share: float
-
-
-class Heartbeats:
-    """Measures the heartbeat cost of one server over several rounds.
+def measure(plan: Plan, *, step: Report, skip: Report) -> Measured:
+    """Start both services, connect their clients, and measure what the plan asks for.
 
     Args:
-        service: The server's process and its load generator.
-        port: The port that the server listens on.
-        idle_share: The share of a core that the server uses when idle.
+        plan: What to measure.
+        step: Called with the name of each step.
+        skip: Called with the name of each part that is left out, and the reason.
     """
-
-    def __init__(self, service: Service, *, port: int, idle_share: float = 0.0) -> None:
-        self._service = service
-        self._port = port
-        self._idle_share = idle_share
-        self._rounds: list[Beats] = []
-
-    def measure(self, plan: Plan) -> None:
-        """Run one round: first at a fixed rate, then at saturation."""
-        beats = self._service.section(HeartbeatLoad(self._port, plan.heartbeats, plan.round_s))
-        flood = self._service.section(Saturate(self._port, plan.round_s))
-        spent = beats.gateways.cpu_s - self._idle_share * beats.result.seconds
-        self._rounds.append(
-            Beats(
-                cpu_us=spent * 1e6 / beats.result.sent,
-                sent=beats.result.sent,
-                per_second=flood.result.received / plan.round_s,
-                answered=flood.result.received,
-                server_share=flood.gateways.cpu_s / plan.round_s,
-                load_share=flood.result.cpu_s / plan.round_s,
-            )
-        )
-
-    @property
-    def result(self) -> Beats:
-        """The medians of the rates and the sums of the counts, over all rounds."""
-        rounds = self._rounds
-        return Beats(
-            cpu_us=median(found.cpu_us for found in rounds),
-            sent=sum(found.sent for found in rounds),
-            per_second=median(found.per_second for found in rounds),
-            answered=sum(found.answered for found in rounds),
-            server_share=median(found.server_share for found in rounds),
-            load_share=median(found.load_share for found in rounds),
-        )
-
-
-class Measured(msgspec.Struct, frozen=True, kw_only=True):
-    """All measurements of one run."""
-
-    connect: Section
-    connection_bytes: float
-    connection_bytes_counting: float
-    idle: Section
-    changes: Section
-    gateway: Beats
-    counting: Beats
-    echo: Beats
-
-
-# ----------------------------------------------------------------------------------- the sections
-
-
-def measure(plan: Plan, steps: Steps) -> Measured:
-    """Measure a cluster under load, then heartbeats on one gateway and on the baseline servers."""
     with contextlib.ExitStack() as stack:
-        cluster = stack.enter_context(running_cluster(plan, steps))
-        described = sorted(cluster.descriptions(), key=lambda process: process.name)
-        gateways = [process for process in described if process.role == "gateway"]
-        ports = [int((process.url or "").rpartition(":")[2]) for process in gateways]
-        service = stack.enter_context(
-            Service(
-                gateways=[process.process_id for process in gateways],
-                workers=[process.process_id for process in described if process.role == "worker"],
-            )
-        )
-        steps.next(f"{plan.clients} clients connect")
-        memory = service.gateways.memory
-        connect = service.section(Connect(ports, plan.clients, ROOM_SIZE))
-        connection_bytes = (service.gateways.memory - memory) / plan.clients
-        steps.next("warming up")
-        service.section(ChangeLoad(plan.rate, plan.round_s))
-        steps.next("idle")
-        idle = service.section(Idle(plan.round_s * 2))
-        steps.next(f"{plan.rate:.0f} changes/s")
-        changes = service.section(ChangeLoad(plan.rate, plan.seconds))
+        build_dir = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="presence-bench-")))
+        step("building")
+        program = c_generator(build_dir, skip)
+        plan = feasible(plan, has_c=program is not None, skip=skip)
+        compares = plan.idle or bool(plan.rates)
 
-        steps.next("starting baseline servers")
-        counting = stack.enter_context(running_yardstick("counting", plan))
-        echo = stack.enter_context(running_yardstick("echo", plan))
-        # Load only one gateway, because each baseline server is a single process. The other gateway
-        # stays idle, and idle CPU is subtracted.
-        idle_share = idle.gateways.share
-        contestants = [
-            Heartbeats(service, port=ports[0], idle_share=idle_share),
-            Heartbeats(counting.service, port=counting.port),
-            Heartbeats(echo.service, port=echo.port),
-        ]
-        for number in range(1, ROUNDS + 1):
-            # Alternate, so that background load on the machine affects all servers equally.
-            steps.next(f"heartbeats, round {number} of {ROUNDS}")
-            for contestant in contestants:
-                contestant.measure(plan)
-    return Measured(
-        connect=connect,
-        connection_bytes=connection_bytes,
-        connection_bytes_counting=counting.connection_bytes,
-        idle=idle,
-        changes=changes,
-        gateway=contestants[0].result,
-        counting=contestants[1].result,
-        echo=contestants[2].result,
-    )
+        def start_load() -> Callable[[Command], Result]:
+            if program is None:
+                return stack.enter_context(contextlib.closing(Load()))
+            return stack.enter_context(running_c_load(program))
 
-
-class ConnectedYardstick(msgspec.Struct, frozen=True, kw_only=True):
-    """A baseline server with as many connections as one gateway."""
-
-    service: Service
-    port: int
-    connection_bytes: float
-
-
-@contextlib.contextmanager
-def running_yardstick(kind: Kind, plan: Plan) -> Iterator[ConnectedYardstick]:
-    """Run a baseline server that only replies to heartbeats, and stop it on exit."""
-    yardstick = Yardstick(kind)
-    try:
-        with Service(gateways=[yardstick.process_id], workers=[]) as service:
-            clients = plan.clients // plan.gateways
-            memory = service.gateways.memory
-            service.section(Connect([yardstick.port], clients, plain=kind == "echo"))
-            yield ConnectedYardstick(
-                service=service,
-                port=yardstick.port,
-                connection_bytes=(service.gateways.memory - memory) / clients,
-            )
-    finally:
-        yardstick.close()
-
-
-@contextlib.contextmanager
-def running_cluster(plan: Plan, steps: Steps) -> Iterator[Cluster]:
-    """Run a cluster, and stop it on exit."""
-    steps.next("starting the cluster")
-    config = ClusterConfig(
-        zone="bench",
-        workers=plan.workers,
-        gateways=plan.gateways,
-        shards=plan.shards,
-        port=_free_ports(plan.gateways),
-    )
-    with tempfile.TemporaryDirectory(prefix="presence-bench-") as folder:
-        cluster = Cluster.start(config, state_dir=Path(folder) / "bench", tied=True)
+        baseline = None
         try:
-            yield cluster
-        finally:
-            cluster.stop()
+            if compares:
+                baseline = stack.enter_context(node_redis.running_node_redis(build_dir))
+        except Skipped as reason:
+            skip(f"the baseline {node_redis.NAME}: {reason}")
+
+        step("starting the cluster")
+        cluster = stack.enter_context(running_cluster(gateways=2 if plan.apart else None))
+        step(f"{plan.clients:,} clients connect")
+        services = {OURS: Service(start_load(), cluster.groups())}
+        ports = cluster.ports()
+        gateways = cluster.gateways_at(ports)
+        memory = gateways.memory
+        connected = services[OURS].section(Connect(ports, plan.clients, ROOM_SIZE))
+        connection_bytes = (gateways.memory - memory) / plan.clients
+        if baseline is not None:
+            service = Service(start_load(), {"all": Processes(baseline.process_ids)})
+            service.section(Connect(baseline.ports, plan.clients, ROOM_SIZE))
+            services[node_redis.NAME] = service
+
+        return Measured(
+            plan=plan,
+            processes=len(services[OURS].groups["all"].ids),
+            connect_s=connected.result.seconds,
+            connection_bytes=connection_bytes,
+            runs=measure_runs(plan, services, step) if compares else [],
+            heartbeats=measure_heartbeats(plan, cluster, step) if plan.heartbeats else None,
+        )
 
 
-def _free_ports(count: int) -> int:
-    """Return the first of `count` consecutive free ports."""
-    for first in range(20_000, 30_000, count):
-        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
-            for port in range(first, first + count):
-                stack.enter_context(socket.create_server(("127.0.0.1", port)))
-            return first
-    raise AssertionError("no free ports between 20000 and 30000")
+def c_generator(build_dir: Path, skip: Report) -> list[str] | None:
+    """Return the command line of the load generator in C, or None if it cannot be built."""
+    try:
+        return build_c("change_load", build_dir)
+    except Skipped as reason:
+        skip(f"the load generator in C, and using the one in Python: {reason}")
+        return None
 
 
-# ------------------------------------------------------------------------------------ the figures
+def feasible(plan: Plan, *, has_c: bool, skip: Report) -> Plan:
+    """Return the plan without the rates that the clients or the load generator cannot reach."""
+    rates = []
+    for rate in plan.rates:
+        if rate > plan.clients * CHANGES_PER_CLIENT_MAX:
+            skip(f"{rate:,g} changes/s: {plan.clients} clients are too few")
+        elif rate > PYTHON_RATE_MAX and not has_c:
+            skip(f"{rate:,g} changes/s: the load generator in Python is too slow")
+        else:
+            rates.append(rate)
+    return msgspec.structs.replace(plan, rates=tuple(rates))
 
 
-def figures(plan: Plan, found: Measured) -> list[Figure]:
-    """Return all figures, in the order in which README.md explains them."""
-    changes, idle, connect = found.changes, found.idle, found.connect.result
-    beats, counting, echo = found.gateway, found.counting, found.echo
-    result = changes.result
-    latencies, lags = _milliseconds(result.latencies), _milliseconds(result.lags)
-    delivered, sent = result.received, result.sent
-    per_delivery = changes.gateways.per(delivered, idle=idle.gateways)
-    per_change = changes.gateways.per(sent, idle=idle.gateways)
-    worker_change = changes.workers.per(sent, idle=idle.workers)
-    return [
-        Figure("change to subscriber, p50", delivered, _percentile(latencies, 50), "ms"),
-        Figure("change to subscriber, p99", delivered, _percentile(latencies, 99), "ms"),
-        Figure("change to subscriber, p99.9", delivered, _percentile(latencies, 99.9), "ms"),
-        Figure("changes", sent, sent / result.seconds, "1/s"),
-        Figure("deliveries", delivered, delivered / result.seconds, "1/s"),
-        Figure("gateway CPU per delivery", delivered, per_delivery, "us"),
-        Figure("gateway CPU per change", sent, per_change, "us"),
-        Figure("worker CPU per change", sent, worker_change, "us"),
-        Figure("gateways, busy each", 1, changes.gateways.share / plan.gateways, "cores"),
-        Figure("workers, busy each", 1, changes.workers.share / plan.workers, "cores"),
-        Figure("gateway CPU per heartbeat", beats.sent, beats.cpu_us, "us", counting.cpu_us),
-        Figure(
-            "heartbeats of one gateway",
-            beats.answered,
-            beats.per_second,
-            "1/s",
-            counting.per_second,
-        ),
-        Figure("that gateway, busy", 1, beats.server_share, "cores"),
-        Figure("the load meanwhile, busy", 1, beats.load_share, "cores"),
-        Figure("TCP echo, CPU per heartbeat", echo.sent, echo.cpu_us, "us", counting.cpu_us),
-        Figure("TCP echo, heartbeats", echo.answered, echo.per_second, "1/s", counting.per_second),
-        Figure(
-            "gateway memory per connection",
-            plan.clients,
-            found.connection_bytes / 1_000,
-            "kB",
-            found.connection_bytes_counting / 1_000,
-        ),
-        Figure("clients connect and join", connect.sent, connect.sent / connect.seconds, "1/s"),
-        Figure("the load, busy", 1, result.cpu_s / result.seconds, "cores"),
-        Figure("the load, late by, p99", sent, _percentile(lags, 99), "ms"),
-    ]
-
-
-def _milliseconds(packed: bytes) -> np.ndarray[tuple[int], np.dtype[np.float64]]:
-    return np.frombuffer(packed, dtype=np.int64) / 1e6
-
-
-def _percentile(values: np.ndarray[tuple[int], np.dtype[np.float64]], share: float) -> float:
-    return float(np.percentile(values, share)) if len(values) else 0.0
-
-
-class Steps:
-    """The progress bar."""
-
-    COUNT = 6 + ROUNDS
-
-    def __init__(self, progress: Progress) -> None:
-        self._progress = progress
-        self._task = progress.add_task("", total=self.COUNT)
-
-    def next(self, what: str) -> None:
-        """Advance to the next step."""
-        self._progress.update(self._task, description=what, advance=1)
-
-
-def _options() -> argparse.Namespace:
+def parse_options(arguments: Sequence[str] | None = None) -> tuple[Plan, Path | None]:
+    """Return the plan, and the file for the figures."""
+    usual = Plan()
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--clients", type=int, default=1_000, help="clients, in rooms of 20")
-    parser.add_argument("--rate", type=float, default=500.0, help="changes per second")
-    parser.add_argument("--heartbeats", type=float, default=4_000.0, help="heartbeats per second")
-    parser.add_argument("--seconds", type=float, default=20.0, help="duration of the change load")
-    parser.add_argument("--quick", action="store_true", help="under a minute, with fewer clients")
-    parser.add_argument("--json", type=Path, help="write the figures to this file")
-    options = parser.parse_args()
-    if options.clients < ROOM_SIZE:
-        parser.error(f"--clients {options.clients}: at least one room of {ROOM_SIZE} is required")
-    if min(options.rate, options.heartbeats, options.seconds) <= 0:
+    add = parser.add_argument
+    add("--clients", type=int, default=usual.clients, help=f"clients, in rooms of {ROOM_SIZE}")
+    add("--rate", type=float, help="measure only this many changes per second")
+    add("--heartbeats", type=float, default=usual.heartbeats, help="heartbeats per second")
+    add("--seconds", type=float, default=usual.seconds, help="duration of each change section")
+    add("--runs", type=int, help=f"report medians of this many runs (default {usual.runs})")
+    add("--only", choices=PARTS, action="append", help="measure only this part; can be repeated")
+    add("--apart", action="store_true", help="ask for 2 workers and 2 gateways, not the defaults")
+    add("--seed", type=int, default=usual.seed, help="determines which clients change")
+    add("--quick", action="store_true", help="one run with sections of a second")
+    add("--json", type=Path, help="write the figures to this file")
+    options = parser.parse_args(arguments)
+
+    clients, seconds, runs = options.clients, options.seconds, usual.runs
+    rates = RATES if options.rate is None else (options.rate,)
+    if clients < ROOM_SIZE:
+        parser.error(f"--clients {clients}: at least one room of {ROOM_SIZE} is required")
+    if not all(0 < value < math.inf for value in (*rates, options.heartbeats, seconds)):
         parser.error("--rate, --heartbeats and --seconds must be greater than 0")
-    return options
-
-
-def main() -> None:
-    """Measure, and print the table."""
-    options = _options()
-    clients, seconds = options.clients, options.seconds
+    if options.runs is not None and options.runs < 1:
+        parser.error(f"--runs {options.runs}: at least one run is required")
     if options.quick:
-        clients, seconds = min(clients, CLIENTS_QUICK_MAX), min(seconds, SECONDS_QUICK_MAX)
-    if options.rate > clients * CHANGES_PER_CLIENT_MAX:
-        raise SystemExit(
+        clients, seconds, runs = min(clients, CLIENTS), min(seconds, SECONDS_QUICK_MAX), 1
+    clients -= clients % ROOM_SIZE
+    if (options.rate or 0) > clients * CHANGES_PER_CLIENT_MAX:
+        parser.error(
             f"--rate {options.rate:g}: {clients} clients change at most "
             f"{clients * CHANGES_PER_CLIENT_MAX} times per second in total; use more clients"
         )
+    parts = options.only or PARTS
     plan = Plan(
-        clients=clients - clients % ROOM_SIZE,
-        rate=options.rate,
+        clients=clients,
+        rates=rates if "changes" in parts else (),
         seconds=seconds,
-        heartbeats=options.heartbeats,
+        runs=options.runs or runs,
+        idle="idle" in parts,
+        heartbeats=options.heartbeats if "heartbeats" in parts else None,
+        apart=options.apart,
+        seed=options.seed,
     )
-    console = Console(highlight=False)
-    columns = (TextColumn("{task.description:<28}"), BarColumn(), TimeElapsedColumn())
-    with Progress(*columns, console=console, transient=True) as progress:
-        found = figures(plan, measure(plan, Steps(progress)))
-    title = (
-        f"{plan.clients} clients in rooms of {ROOM_SIZE}, {plan.gateways} gateways, "
-        f"{plan.workers} workers, {psutil.cpu_count()} cores; baseline: aiohttp, counting only"
-    )
-    print_figures(title, found, console)
-    p99 = next(figure.value for figure in found if figure.name.endswith("p99"))
-    verdict = "within" if p99 < AIM_P99_MS else "MISSES"
-    console.print(f"p99 = {p99:.1f} ms {verdict} the target of {AIM_P99_MS:.0f} ms")
-    if options.json is not None:
-        write_figures(found, options.json)
+    return plan, options.json
+
+
+def main() -> None:
+    """Measure, and print the tables."""
+    plan, json_path = parse_options()
+    console = Console(highlight=False, markup=False)
+    columns = (SpinnerColumn(), TextColumn("{task.description:<34}"), TimeElapsedColumn())
+    # The display is redrawn rarely, because it competes with the services for the cores.
+    with Progress(*columns, console=console, transient=True, refresh_per_second=1) as progress:
+        task = progress.add_task("", total=None)
+        found = measure(
+            plan,
+            step=lambda what: progress.update(task, description=what),
+            skip=lambda what: console.print(f"skipping {what}", soft_wrap=True),
+        )
+    print_results(found, console)
+    if json_path is not None:
+        write_figures([*detail_figures(found), *comparison_figures(found)], json_path)
 
 
 if __name__ == "__main__":
     try:
         main()
-    except PresenceError as error:
+    except (PresenceError, InvalidRun) as error:
         sys.exit(f"bench_cluster: {error}")
     except KeyboardInterrupt:
         sys.exit(130)

@@ -18,11 +18,12 @@ from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
+from benchmarks.errors import Skipped
 from benchmarks.gateway_in_cluster import cluster_rows
 from benchmarks.gateway_plans import FULL, QUICK
 from benchmarks.gateway_rows import Row
 from benchmarks.gateway_sections import SECTIONS, Bench
-from benchmarks.raw_servers import make_node_server, make_send_loop
+from benchmarks.raw_build import build_c, build_node
 from presence_actors.errors import PresenceError
 
 
@@ -64,14 +65,14 @@ def main() -> None:
     ):
         task = progress.add_task("building baseline servers", total=len(SECTIONS) + 2)
         contestants = {}
-        for name, command in (
-            ("C send loop", make_send_loop(Path(build_dir))),
-            ("Node ws", make_node_server(Path(build_dir))),
+        for name, build, source in (
+            ("C send loop", build_c, "send_loop"),
+            ("Node ws", build_node, "node_ws"),
         ):
-            if isinstance(command, str):
-                console.print(f"skipping the baseline server {name}: {command}")
-            else:
-                contestants[name] = command
+            try:
+                contestants[name] = build(source, Path(build_dir))
+            except Skipped as reason:
+                console.print(f"skipping the baseline server {name}: {reason}", markup=False)
         bench = Bench(plan, lambda what: progress.update(task, description=what), contestants)
         for section in SECTIONS:
             progress.advance(task)

@@ -7,11 +7,9 @@ from typing import Final, Protocol
 
 import numpy as np
 
-from benchmarks.bench_cluster import Plan as ClusterShape
-from benchmarks.bench_cluster import Steps, running_cluster
 from benchmarks.crowd import Clients
 from benchmarks.gateway_rows import Aim, Row
-from benchmarks.service import Processes
+from benchmarks.local_cluster import running_cluster
 
 __all__ = ["ClusterPlan", "cluster_rows"]
 
@@ -38,17 +36,6 @@ class ClusterPlan(Protocol):
         ...
 
 
-class _Quiet(Steps):
-    """Reports steps to a callback instead of a progress bar."""
-
-    def __init__(self, report: Callable[[str], None]) -> None:
-        self._report = report
-
-    def next(self, what: str) -> None:
-        """Report the next step."""
-        self._report(what)
-
-
 def cluster_rows(plan: ClusterPlan, report: Callable[[str], None]) -> list[Row]:
     """Measure the latency of changes through a cluster, and the recovery from a gateway kill."""
     return [*_changes(plan, report), *_gateway_kill(plan, report)]
@@ -56,21 +43,18 @@ def cluster_rows(plan: ClusterPlan, report: Callable[[str], None]) -> list[Row]:
 
 def _changes(plan: ClusterPlan, report: Callable[[str], None]) -> list[Row]:
     clients_count, rate = plan.cluster_clients, plan.cluster_rate
-    shape = ClusterShape(
-        clients=clients_count, rate=rate, seconds=plan.cluster_s, heartbeats=0, gateways=1
-    )
     clients = Clients()
     try:
-        with running_cluster(shape, _Quiet(report)) as cluster:
-            (gateway,) = [one for one in cluster.descriptions() if one.role == "gateway"]
-            port = _port(gateway.url)
+        report("starting the cluster")
+        with running_cluster(gateways=1) as local:
+            (port,) = local.ports()
             report(f"{clients_count:,} clients connect")
             opened = clients("open", ports=[port], count=clients_count, room_size=_ROOM_SIZE)
             clients("change_rooms", seconds=3.0, rate=rate, room_size=_ROOM_SIZE)
             report(f"{rate:,.0f} changes/s")
-            processes = Processes([gateway.process_id])
+            processes = local.gateways_at([port])
             done = clients("change_rooms", seconds=plan.cluster_s, rate=rate, room_size=_ROOM_SIZE)
-            share = processes.used(done.seconds).share
+            share = processes.used().cpu_s / done.seconds
     finally:
         clients.close()
     late = np.frombuffer(done.times, dtype=np.int64) / 1e6
@@ -89,17 +73,16 @@ def _changes(plan: ClusterPlan, report: Callable[[str], None]) -> list[Row]:
 
 def _gateway_kill(plan: ClusterPlan, report: Callable[[str], None]) -> list[Row]:
     count = plan.cluster_clients
-    shape = ClusterShape(clients=count, rate=0, seconds=0, heartbeats=0, gateways=2)
     clients, watchers = Clients(), Clients()
     try:
-        with running_cluster(shape, _Quiet(report)) as cluster:
-            found = [one for one in cluster.descriptions() if one.role == "gateway"]
-            first, second = sorted(found, key=lambda one: one.name)
+        report("starting the cluster")
+        with running_cluster(gateways=2) as local:
+            first, second = local.ports()
             report(f"{count:,} clients connect")
-            clients("open", ports=[_port(first.url)], count=count, room_size=_ROOM_SIZE)
+            clients("open", ports=[first], count=count, room_size=_ROOM_SIZE)
             watchers(
                 "open",
-                ports=[_port(second.url)],
+                ports=[second],
                 count=count // _ROOM_SIZE,
                 room_size=1,
                 joins=False,
@@ -108,10 +91,8 @@ def _gateway_kill(plan: ClusterPlan, report: Callable[[str], None]) -> list[Row]
             watchers("listen", seconds=2.0)
             report("their gateway is killed")
             watchers.start("listen", seconds=_BACK_S + 25.0)
-            cluster.kill_gateway(0, hard=True)
-            back = clients(
-                "reconnect", port=_port(second.url), jitter_s=10.0, count=count, within_s=60.0
-            )
+            local.cluster.kill_gateway(0, hard=True)
+            back = clients("reconnect", port=second, jitter_s=10.0, count=count, within_s=60.0)
             watched = watchers.finish()
     finally:
         clients.close()
@@ -126,7 +107,3 @@ def _gateway_kill(plan: ClusterPlan, report: Callable[[str], None]) -> list[Row]
         ),
         Row("of that, watchers heard", count // _ROOM_SIZE, watched.diffs, "diffs", aim=Aim(0)),
     ]
-
-
-def _port(url: str | None) -> int:
-    return int((url or "").rpartition(":")[2])

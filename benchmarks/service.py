@@ -1,102 +1,48 @@
-"""Measures a service under load: the load generator's results and the service's resource use."""
+"""Measures a service under load: the load generator's results and the service's CPU use."""
 
 from __future__ import annotations
 
-from types import TracebackType
-from typing import Self
+from collections.abc import Callable, Mapping
+from typing import Literal
 
 import msgspec
-import psutil
 
-from benchmarks.load import Command, Load, Result
+from benchmarks.errors import InvalidRun
+from benchmarks.load import Command, Result
+from benchmarks.processes import Processes, Usage
 
-__all__ = ["Processes", "Section", "Service", "Usage"]
+__all__ = ["Group", "Section", "Service"]
 
-
-class Usage(msgspec.Struct, frozen=True):
-    """The CPU use of a group of processes during a section."""
-
-    cpu_s: float
-    seconds: float
-
-    @property
-    def share(self) -> float:
-        """The CPU use as a share of one core."""
-        return self.cpu_s / self.seconds
-
-    def per(self, count: int, *, idle: Self | None = None) -> float:
-        """Return the CPU microseconds per item, after subtracting the `idle` use."""
-        spent = self.cpu_s - (idle.share * self.seconds if idle is not None else 0.0)
-        return spent * 1e6 / max(1, count)
-
-
-class Processes:
-    """Tracks the CPU and memory use of a group of processes."""
-
-    def __init__(self, process_ids: list[int]) -> None:
-        self._processes = [psutil.Process(process_id) for process_id in process_ids]
-        self._before = self._cpu_s()
-
-    def start(self) -> None:
-        """Start a section."""
-        self._before = self._cpu_s()
-
-    def used(self, seconds: float) -> Usage:
-        """Return the use since `start`, for a section that lasted `seconds`."""
-        return Usage(self._cpu_s() - self._before, seconds)
-
-    @property
-    def memory(self) -> int:
-        """The total resident memory in bytes."""
-        return sum(process.memory_info().rss for process in self._processes)
-
-    def _cpu_s(self) -> float:
-        times = [process.cpu_times() for process in self._processes]
-        return sum(time.user + time.system for time in times)
+#: "all" is every process of the service. "ray" is the processes of Ray itself, which are not in it.
+Group = Literal["all", "gateways", "workers", "ray"]
 
 
 class Section(msgspec.Struct, frozen=True, kw_only=True):
-    """The load generator's result and the service's CPU use for one section."""
+    """The load generator's result and the service's CPU use for one command."""
 
     result: Result
-    gateways: Usage
-    workers: Usage
+    usage: dict[Group, Usage]
 
 
-class Service:
+class Service(msgspec.Struct, frozen=True):
     """A load generator, and the processes of the service under test."""
 
-    def __init__(self, *, gateways: list[int], workers: list[int]) -> None:
-        self.load = Load()
-        self.gateways = Processes(gateways)
-        self.workers = Processes(workers)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self.load.close()
+    load: Callable[[Command], Result]
+    groups: Mapping[Group, Processes]
 
     def section(self, command: Command) -> Section:
         """Run a command on the load generator, and measure its cost.
 
         Raises:
-            RuntimeError: Messages were lost, which would invalidate the figures.
+            InvalidRun: A message, connection or process was lost.
         """
-        self.gateways.start()
-        self.workers.start()
+        for processes in self.groups.values():
+            processes.start()
         result = self.load(command)
+        usage = {group: processes.used() for group, processes in self.groups.items()}
         if result.received != result.expected:
-            raise RuntimeError(
-                f"{result.received} of {result.expected} replies arrived for {command}"
+            raise InvalidRun(
+                f"only {result.received} of {result.expected} messages arrived "
+                f"during {type(command).__name__}"
             )
-        return Section(
-            result=result,
-            gateways=self.gateways.used(result.seconds),
-            workers=self.workers.used(result.seconds),
-        )
+        return Section(result=result, usage=usage)

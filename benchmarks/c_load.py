@@ -1,0 +1,86 @@
+"""Controls the load generator in C, `raw/change_load.c`, whose head describes the commands."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+import time
+from collections.abc import Iterator
+from typing import Final
+
+from benchmarks.child_process import child_process
+from benchmarks.errors import InvalidRun
+from benchmarks.load import ChangeLoad, Command, Connect, Idle, Result
+from benchmarks.processes import Processes
+
+__all__ = ["CLoad", "running_c_load"]
+
+_NUMBER_BYTES: Final = 8
+
+
+class CLoad:
+    """Replaces `load.Load` for clients in rooms. It cannot measure heartbeats."""
+
+    def __init__(self, process: subprocess.Popen[bytes]) -> None:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        self._process = process
+        self._commands, self._replies = process.stdin, process.stdout
+        self._cpu = Processes([process.pid], may_exit=True)
+        self._room_size = 0
+
+    def __call__(self, command: Command) -> Result:
+        """Run a command, and return its result.
+
+        Raises:
+            InvalidRun: A client was disconnected or refused.
+        """
+        self._cpu.start()
+        sent = received = expected = 0
+        lags = latencies = b""
+        match command:
+            case Connect(ports=ports, clients=clients, first=0, plain=False):
+                self._room_size = command.room_size
+                self._ask("connect", clients, self._room_size, len(ports), *ports)
+                sent = received = expected = clients
+            case Idle(seconds=seconds):
+                time.sleep(seconds)
+                if self._process.poll() is not None:
+                    self._read_reply()
+            case ChangeLoad(rate=rate, senders=senders):
+                sent = len(senders)
+                received, expected = map(int, self._ask("change", rate, sent, *senders).split())
+                lags = self._replies.read(sent * _NUMBER_BYTES)
+                latencies = self._replies.read(sent * self._room_size * _NUMBER_BYTES)
+            case _:
+                raise AssertionError(f"the load generator in C cannot run {command}")
+        used = self._cpu.used()
+        return Result(
+            seconds=used.seconds,
+            cpu_s=used.cpu_s,
+            sent=sent,
+            received=received,
+            expected=expected,
+            latencies=latencies,
+            lags=lags,
+        )
+
+    def _ask(self, *words: str | float) -> str:
+        # If the generator has exited, its last line gives the reason.
+        with contextlib.suppress(BrokenPipeError):
+            self._commands.write(" ".join(map(str, words)).encode() + b"\n")
+            self._commands.flush()
+        return self._read_reply()
+
+    def _read_reply(self) -> str:
+        line = self._replies.readline().decode(errors="replace").strip() or "error: it has exited"
+        if line.startswith("error: "):
+            raise InvalidRun(f"the load generator failed: {line.removeprefix('error: ')}")
+        return line
+
+
+@contextlib.contextmanager
+def running_c_load(program: list[str]) -> Iterator[CLoad]:
+    """Run the compiled generator, and stop it on exit."""
+    with child_process(program) as process:
+        yield CLoad(process)

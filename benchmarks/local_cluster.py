@@ -1,0 +1,100 @@
+"""Runs a cluster on a local Ray for a benchmark, and finds its processes."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+import socket
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from benchmarks.processes import Processes
+from benchmarks.service import Group
+from presence_actors.actors import local_ray
+from presence_actors.actors.cluster import Cluster
+from presence_actors.actors.state_folder import StateFolder
+from presence_actors.config import ClusterConfig
+
+__all__ = ["LocalCluster", "running_cluster"]
+
+_ZONE: Final = "bench"
+#: Enough for the gateways of every benchmark.
+_PORTS: Final = 4
+
+
+class LocalCluster(msgspec.Struct, frozen=True):
+    """A running cluster and its Ray."""
+
+    cluster: Cluster
+    ray: local_ray.LocalRay
+
+    def ports(self) -> list[int]:
+        """Return the gateways' ports, lowest first."""
+        return sorted(_port(url) for url in self.cluster.gateway_urls)
+
+    def gateways_at(self, ports: list[int]) -> Processes:
+        """Return the processes that serve these ports."""
+        described = self.cluster.descriptions()
+        return Processes(one.process_id for one in described if one.url and _port(one.url) in ports)
+
+    def groups(self) -> dict[Group, Processes]:
+        """Return the processes. "gateways" and "workers" are given only if they share none."""
+        described = self.cluster.descriptions()
+        actors = {one.process_id for one in described}
+        gateways = {one.process_id for one in described if one.url}
+        ours = actors | {self.cluster.supervisor_process_id()}
+        of_ray = {process.pid for process in local_ray.processes_of(self.ray)} - ours
+        # Ray ends its idle workers at any time.
+        groups: dict[Group, Processes] = {
+            "all": Processes(ours),
+            "ray": Processes(of_ray, may_exit=True),
+        }
+        if workers := actors - gateways:
+            groups["gateways"], groups["workers"] = Processes(gateways), Processes(workers)
+        return groups
+
+
+@contextlib.contextmanager
+def running_cluster(*, gateways: int | None = None) -> Iterator[LocalCluster]:
+    """Run a cluster, and stop it on exit.
+
+    Args:
+        gateways: The number of gateways beside two workers, each in its own process. None leaves
+            both at the defaults of `presence up`.
+    """
+    port = _free_ports(_PORTS)
+    if gateways is None:
+        config = ClusterConfig(zone=_ZONE, port=port)
+    else:
+        config = ClusterConfig(zone=_ZONE, port=port, workers=2, gateways=gateways)
+    with tempfile.TemporaryDirectory(prefix="presence-bench-") as folder:
+        state_dir = Path(folder) / _ZONE
+        cluster = Cluster.start(config, state_dir=state_dir, tied=True)
+        try:
+            state = StateFolder(state_dir).read()
+            assert state is not None
+            assert state.local_ray is not None
+            yield LocalCluster(cluster, state.local_ray)
+        finally:
+            cluster.stop()
+
+
+def _port(url: str) -> int:
+    return int(url.rpartition(":")[2])
+
+
+def _free_ports(count: int) -> int:
+    """Return the first of `count` consecutive free ports."""
+    candidates = list(range(20_000, 30_000, count))
+    # The ports stay free while Ray starts. In a fixed order, two benchmarks would pick the same.
+    random.shuffle(candidates)
+    for first in candidates:
+        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
+            for port in range(first, first + count):
+                stack.enter_context(socket.create_server(("127.0.0.1", port)))
+            return first
+    raise AssertionError("no free ports between 20000 and 30000")

@@ -1,0 +1,64 @@
+"""Builds the C and Node.js programs of `raw/` in a temporary folder."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Final
+
+from benchmarks.errors import Skipped
+
+__all__ = ["build_c", "build_node", "require_program"]
+
+_SOURCES: Final = Path(__file__).parent / "raw"
+_BUILD_S: Final = 60.0
+_NPM_CI: Final = ("ci", "--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund")
+
+
+def require_program(name: str) -> str:
+    """Return the path of an installed program, or raise `Skipped`."""
+    path = shutil.which(name)
+    if path is None:
+        raise Skipped(f"{name} is not installed")
+    return path
+
+
+def build_c(name: str, build_dir: Path) -> list[str]:
+    """Compile `raw/NAME.c`. Return its command line, or raise `Skipped`."""
+    compiler = shutil.which("gcc") or shutil.which("cc")
+    if compiler is None:
+        raise Skipped("no C compiler is installed")
+    program = str(build_dir / name)
+    _run([compiler, "-O2", "-o", program, str(_SOURCES / f"{name}.c")], build_dir, _BUILD_S)
+    return [program]
+
+
+def build_node(name: str, build_dir: Path, *, timeout_s: float = _BUILD_S) -> list[str]:
+    """Install `raw/NAME.cjs` and the locked packages. Return its command, or raise `Skipped`."""
+    node, npm = require_program("node"), require_program("npm")
+    for file in ("package.json", "package-lock.json", f"{name}.cjs"):
+        shutil.copy(_SOURCES / file, build_dir)
+    _run([npm, *_NPM_CI, "--loglevel=error"], build_dir, timeout_s)
+    return [node, str(build_dir / f"{name}.cjs")]
+
+
+def _run(command: list[str], folder: Path, timeout_s: float) -> None:
+    name = Path(command[0]).name
+    try:
+        done = subprocess.run(
+            command,
+            cwd=folder,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            check=False,
+            timeout=timeout_s,
+        )
+    except subprocess.TimeoutExpired:
+        raise Skipped(f"{name} did not finish in {timeout_s:g} s") from None
+    except OSError as error:
+        raise Skipped(f"{name} cannot run: {error.strerror}") from None
+    if done.returncode != 0:
+        raise Skipped(f"{name} failed: {' '.join(done.stderr.split())[:200]}")
