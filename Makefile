@@ -141,7 +141,7 @@ soak: compiled  ## run what CI omits: 20 times the examples, long scenarios, 4,0
 	PYTHONPATH=build/compiled $(BIN)/presence sim --jobs 2 --seeds 4000 --journal soaked-seeds.jsonl
 	$(PYTEST) -m soak tests/integration $(ARGS)
 
-bench: $(STAMP)  ## measure latency and cost on this machine (ARGS="--quick --json FILE")
+bench: $(STAMP)  ## measure latency and cost on this machine, against Node with Redis (ARGS="--quick --json FILE")
 	$(BIN)/python -m benchmarks.bench_cluster $(ARGS)
 
 bench-gateway: $(STAMP)  ## compare a gateway with a C loop and Node's ws, then measure it in a cluster (ARGS="--quick --json FILE")
