@@ -3,8 +3,8 @@
 Each side sends a *hello* immediately and answers the peer's hello with a *proof*: an HMAC-SHA256,
 keyed with the cluster's secret, over both hellos and the prover's side. Fresh nonces prevent
 replay, and the side prevents reflection. The proof covers names, incarnations, roles, versions
-and shard counts, so none can be altered in transit. It authenticates only the start of a connection,
-not each frame: on an untrusted network, run links through TLS.
+and shard counts, so none can be altered in transit. It authenticates only the start of a
+connection, not each frame: on an untrusted network, run links through TLS.
 
 A hello names the lowest and the highest version of peer frames that its sender speaks, and the link
 uses the highest that both sides do. The versions are read first and unknown fields are ignored,
