@@ -2,13 +2,14 @@
 #
 #     ray up cluster.yaml
 #     ray exec cluster.yaml '~/presence-actors/.venv/bin/presence up --address auto --host 0.0.0.0 \
-#         --jwt-key-file KEY'
+#         --nodes 3 --jwt-key-file KEY'
 #     ray down cluster.yaml
 #
 # One cluster is one zone: a single failure domain within one network. Never stretch it over an
 # unreliable link: if a partition outlasts Ray's health checks, Ray kills the actors on one side.
 # Use a separate cluster for each zone.
 #
+# `--nodes 3` puts one process with a worker and a gateway on each of the three machines.
 # KEY is a file on the head with the key of client tokens: 32 bytes or more, mode 0600.
 #
 # Every machine needs Python 3.11, make, rsync, and the user below with your SSH key. The launching

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from presence_actors.actors.directory import SUPERVISOR, Role, Seat
+from presence_actors.actors.directory import SUPERVISOR, actors_of
 from presence_actors.actors.settings import Settings, namespace_of
 
 if TYPE_CHECKING:
@@ -18,22 +18,26 @@ if TYPE_CHECKING:
 _CPUS: Final = 0.01
 
 
-def create_actor(seat: Seat, settings: Settings, *, first: bool) -> "ActorHandle[Any]":
-    """Return the actor at a seat, creating it if necessary.
+def create_actor(name: str, settings: Settings, *, first: bool) -> "ActorHandle[Any]":
+    """Return the actor with this name, creating it if necessary.
 
     Args:
-        seat: The actor's role and index.
+        name: A name from `actors_of`.
         settings: The cluster's configuration and secrets.
-        first: Whether this is the seat's first incarnation, which has no earlier state to recover.
+        first: Whether this is the first incarnation, which has no earlier state to recover.
     """
-    options = _options(seat.actor_name, settings)
+    # Imported lazily: commands need neither the machines nor the servers.
+    from presence_actors.actors.node import NodeActor  # noqa: PLC0415
+
+    seats = actors_of(settings.config)[name]
+    options = _options(name, settings)
     nodes = sorted(node["NodeID"] for node in _ray_nodes() if node["Alive"])
     if len(nodes) > 1:
-        # Place seats round-robin, so that two replicas rarely share a machine. The affinity is
+        # Place actors round-robin, so that two replicas rarely share a machine. The affinity is
         # soft, so an actor moves if its machine is permanently lost.
-        node = nodes[seat.index % len(nodes)]
+        node = nodes[seats[0].index % len(nodes)]
         options["scheduling_strategy"] = NodeAffinitySchedulingStrategy(node, soft=True)
-    return _create(_class_of(seat.role), options, seat, settings, first=first)
+    return _create(NodeActor, options, seats, settings, first=first)
 
 
 def create_supervisor(settings: Settings) -> "ActorHandle[Any]":
@@ -56,17 +60,6 @@ def actor_names(zone: str) -> list[str]:
     """Return the names of all actors of a zone."""
     actors: list[dict[str, str]] = ray.util.list_named_actors(all_namespaces=True)
     return sorted(one["name"] for one in actors if one["namespace"] == namespace_of(zone))
-
-
-def _class_of(role: Role) -> type:
-    # Imported lazily: each process needs only the class of its own seat.
-    if role == "worker":
-        from presence_actors.actors.worker import WorkerActor  # noqa: PLC0415
-
-        return WorkerActor
-    from presence_actors.actors.gateway import GatewayActor  # noqa: PLC0415
-
-    return GatewayActor
 
 
 def _create(

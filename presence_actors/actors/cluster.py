@@ -27,6 +27,7 @@ from presence_actors.actors.directory import (
     FaultKind,
     Inspection,
     Seat,
+    actor_of,
     find_node,
     seats_of,
 )
@@ -241,7 +242,7 @@ class Cluster:
         return Contact(self.config, self.descriptions()).missing()
 
     def descriptions(self) -> list[Description]:
-        """Return the latest description that the supervisor has of each actor."""
+        """Return the latest description that the supervisor has of each worker and gateway."""
         described: list[Description] = self._ask_supervisor("describe")
         return described
 
@@ -256,11 +257,11 @@ class Cluster:
         return directory
 
     def inspect(self) -> dict[str, Inspection | None]:
-        """Return each actor's inspection by name (`worker-0`), or None if it does not respond."""
+        """Return each seat's inspection by name (`worker-0`), or None if it does not respond."""
         calls: dict[str, Any] = {}
         for seat in seats_of(self.config):
-            handle = self._find(seat.actor_name)
-            calls[seat.actor_name] = None if handle is None else handle.inspect.remote()
+            handle = self._find(actor_of(self.config, seat))
+            calls[seat.actor_name] = None if handle is None else _call_seat(handle, seat, "inspect")
         deadline = time.monotonic() + _CALL_SECONDS
         inspections: dict[str, Inspection | None] = {}
         for name, call in calls.items():
@@ -283,7 +284,10 @@ class Cluster:
         wait_until_ready(self.config, self._descriptions_or_empty, progress, timeout_s=timeout_s)
 
     def kill_worker(self, index: int, *, hard: bool = False) -> None:
-        """Kill a worker's process through Ray, or with SIGKILL if `hard`. Ray restarts it."""
+        """Kill a worker's process through Ray, or with SIGKILL if `hard`. Ray restarts it.
+
+        The worker and the gateway of a node share their process, so both die.
+        """
         self._kill(Seat(self.config.zone, "worker", index), hard=hard)
 
     def kill_gateway(self, index: int, *, hard: bool = False) -> None:
@@ -291,12 +295,12 @@ class Cluster:
         self._kill(Seat(self.config.zone, "gateway", index), hard=hard)
 
     def ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
-        """Call a method of an actor and return the result.
+        """Call a method of a worker or a gateway, and return the result.
 
         Raises:
             Unavailable: The actor does not exist or does not respond.
         """
-        call = getattr(self._require(seat.actor_name), method).remote(*arguments)
+        call = _call_seat(self._require(actor_of(self.config, seat)), seat, method, *arguments)
         with connection.translated(f"{seat.node_name} of cluster {self.config.zone}"):
             return ray.get(call, timeout=_CALL_SECONDS)
 
@@ -522,13 +526,11 @@ class Cluster:
 
     def _kill(self, seat: Seat, *, hard: bool) -> None:
         if not hard:
-            ray.kill(self._require(seat.actor_name), no_restart=False)
+            ray.kill(self._require(actor_of(self.config, seat)), no_restart=False)
             return
         if self._state.local_ray is None:
             raise UsageError("only processes of a local Ray can be killed hard")
-        handle: Any = self._require(seat.actor_name)
-        with connection.translated(seat.actor_name):
-            description = ray.get(handle.describe.remote(), timeout=_CALL_SECONDS)
+        description: Description = self.ask(seat, "describe")
         os.kill(description.process_id, signal.SIGKILL)
 
     def _find(self, name: str) -> "ActorHandle[Any] | None":
@@ -555,6 +557,14 @@ class Cluster:
             return self.descriptions()
         except Unavailable:
             return []
+
+
+def _call_seat(handle: Any, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
+    """Start a call of a seat's method, and return Ray's reference to the result."""
+    if hasattr(handle, "ask"):
+        return handle.ask.remote(seat, method, *arguments)
+    # An actor of a release without nodes hosts one seat, and has the methods itself.
+    return getattr(handle, method).remote(*arguments)
 
 
 def _release(watchdog: RayWatchdog | None) -> None:

@@ -107,11 +107,11 @@ class ClusterProcess:
         self._call("wait_ready")
 
     def kill_worker(self, index: int, *, hard: bool = False) -> None:
-        """Kill a worker's process."""
+        """Kill a worker's process. On a node, its gateway dies too."""
         self._call("kill_worker", index, hard=hard)
 
     def kill_gateway(self, index: int, *, hard: bool = False) -> None:
-        """Kill a gateway's process."""
+        """Kill a gateway's process. On a node, its worker dies too."""
         self._call("kill_gateway", index, hard=hard)
 
     def disconnect(self) -> None:

@@ -50,10 +50,12 @@ def find_running(requested: Settings, *, state_dir: Path, address: str | None) -
 
 def differences(requested: Settings, running: Settings) -> list[str]:
     """Return the options of `presence up` in which two clusters differ."""
+    # The counts of workers and gateways follow from that of nodes.
+    implied = ("workers", "gateways") if requested.config.nodes else ()
     options = [
         "--" + _OPTIONS.get(name, name).replace("_", "-")
         for name in ClusterConfig.__struct_fields__
-        if getattr(requested.config, name) != getattr(running.config, name)
+        if name not in implied and getattr(requested.config, name) != getattr(running.config, name)
     ]
     if requested.link_secret.value and requested.link_secret != running.link_secret:
         options.append("--secret-file")

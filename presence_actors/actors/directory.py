@@ -40,7 +40,7 @@ class Seat(msgspec.Struct, frozen=True, order=True):
 
     @property
     def actor_name(self) -> str:
-        """The name of its Ray actor, such as `worker-0`."""
+        """The long name, such as `worker-0`. `actor_of` names the Ray actor that hosts the seat."""
         return f"{self.role}-{self.index}"
 
 
@@ -48,6 +48,24 @@ def seats_of(config: ClusterConfig) -> list[Seat]:
     """Return all seats of a cluster, workers first."""
     workers = [Seat(config.zone, "worker", index) for index in range(config.workers)]
     return workers + [Seat(config.zone, "gateway", index) for index in range(config.gateways)]
+
+
+def actor_of(config: ClusterConfig, seat: Seat) -> str:
+    """Return the name of the Ray actor that hosts a seat.
+
+    >>> seat = Seat("a", "gateway", 1)
+    >>> actor_of(ClusterConfig(), seat), actor_of(ClusterConfig(gateways=2), seat)
+    ('node-1', 'gateway-1')
+    """
+    return f"node-{seat.index}" if config.nodes else seat.actor_name
+
+
+def actors_of(config: ClusterConfig) -> dict[str, list[Seat]]:
+    """Return the seats of each Ray actor by its name. A node's worker precedes its gateway."""
+    actors: dict[str, list[Seat]] = {}
+    for seat in seats_of(config):
+        actors.setdefault(actor_of(config, seat), []).append(seat)
+    return actors
 
 
 def is_worker(node: str) -> bool:
@@ -134,7 +152,7 @@ class Directory(msgspec.Struct, frozen=True):
 
 
 class Description(msgspec.Struct, frozen=True):
-    """An actor's report of its identity, addresses and health."""
+    """The identity, addresses and health of the incarnation at one seat."""
 
     name: NodeName
     node: NodeId
@@ -153,10 +171,12 @@ class Description(msgspec.Struct, frozen=True):
     seeds: tuple[SeedInfo, ...] = ()
     #: Workers: their latest report of each other zone.
     zones: tuple[ZoneReport, ...] = ()
+    #: The Ray actor that hosts the seat: `node-0` for both seats of a node, or else `worker-0`.
+    actor: str = ""
 
 
 class Inspection(msgspec.Struct, frozen=True):
-    """One actor's state, for operators and tests. `view` comes from its machine's `inspect`."""
+    """One seat's state, for operators and tests. `view` comes from its machine's `inspect`."""
 
     description: Description
     view: object

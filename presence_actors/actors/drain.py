@@ -23,7 +23,8 @@ _DISCONNECT_SECONDS: Final = 10.0
 def drain(cluster: Cluster, gateway: str, *, spread_ms: int) -> str:
     """Start draining a gateway and return its node name.
 
-    The gateway refuses new clients and disconnects its current ones evenly over `spread_ms`.
+    The gateway refuses new clients and disconnects its current ones evenly over `spread_ms`. Its
+    process keeps running, and so does the worker of its node.
 
     Raises:
         UsageError: The gateway does not exist, or no other gateway accepts clients.
@@ -50,9 +51,10 @@ def require_another(
     """
     others = [seat for seat in seats_of(config) if seat.role == "gateway" and seat != leaving]
     if not others:
+        option = "--nodes" if config.nodes else "--gateways"
         raise UsageError(
             f"{leaving.node_name} is the only gateway",
-            remedy=f"start more: {command_for(config.zone, 'up --gateways 2')}",
+            remedy=f"start more: {command_for(config.zone, f'up {option} 2')}",
         )
     closed: list[Seat] = []
     for seat in others:

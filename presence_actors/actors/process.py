@@ -1,7 +1,10 @@
-"""Connects a machine, its host and its peer links within one actor's process.
+"""Connects a machine, its host and its peer links at one seat.
 
 The path of a message: link hub -> frame -> messages -> `MessagesReceived` -> machine -> `Send` ->
 frame -> link hub. Ray is not on this path, and this module does not import Ray.
+
+The two seats of a node have a `Process` each. Between them there is no link and no frame: `Send`
+becomes `MessagesReceived` with the same objects.
 """
 
 import asyncio
@@ -19,6 +22,7 @@ from presence_actors.actors.directory import (
     Fault,
     Inspection,
     Seat,
+    actor_of,
     cluster_changed,
     is_same_cluster,
     is_worker,
@@ -28,7 +32,7 @@ from presence_actors.actors.settings import SERVICE, Settings
 from presence_actors.config import parse_address
 from presence_actors.core.effects import Dial, Report
 from presence_actors.core.events import ClusterChanged, MessagesReceived, PeerLinked
-from presence_actors.core.ids import NodeId, NodeName, mint_node_id
+from presence_actors.core.ids import NodeId, NodeName, mint_node_id, name_of
 from presence_actors.core.messages import PeerMessage
 from presence_actors.errors import PresenceError, RemoteProtocolError
 from presence_actors.links.faults import LinkFaults
@@ -69,13 +73,13 @@ class Host(Protocol):
 
 
 class Process:
-    """Runs one incarnation at a seat: everything that an actor needs besides its machine.
+    """Runs one incarnation at a seat: everything that the seat needs besides its machine.
 
     `node` is the id of this incarnation and `born` its start time. Create the machine with both,
     and call `drive` before `start`.
 
     Args:
-        seat: The actor's role and index.
+        seat: The role and index.
         settings: The cluster's configuration and secrets.
         ray_node: The Ray node that this process runs on.
         link_host: The host that peer links listen on.
@@ -121,6 +125,9 @@ class Process:
         self._seeds = [parse_address("join", text) for text in config.join] if is_worker else []
         #: Workers of other zones that the machine has requested links to.
         self._remote_targets: dict[str, tuple[str, int]] = {}
+        #: {name: the other seat of this node}; empty if workers and gateways are apart.
+        self._paired: dict[str, Process] = {}
+        self._actor = actor_of(config, seat)
         self._directory = Directory()
         self._link_address: tuple[str, int] | None = None
         self._url: str | None = None
@@ -132,6 +139,10 @@ class Process:
         """Set the machine's host, and the function that inspects the machine."""
         self._host = host
         self._inspect = inspect
+
+    def pair_with(self, other: "Process") -> None:
+        """Send to another seat of this event loop by reference, without a link. Pair both ways."""
+        self._paired[name_of(other.node)] = other
 
     async def start(self, open_edge: Callable[[], Awaitable[str]] | None = None) -> None:
         """Listen for peers and then, on a gateway, for clients. Retry until both succeed.
@@ -156,10 +167,15 @@ class Process:
         self._set_targets()
         changed = cluster_changed(directory)
         if not is_same_cluster(changed, cluster_changed(old)):
-            self._post(changed)
+            self.post(changed)
         # Dial other zones only once there is a directory: the greeting lists this zone's workers.
         self._hub.set_seeds(self._seeds)
         return directory.version
+
+    def post(self, event: HostEvent) -> None:
+        """Pass an event to the machine."""
+        if self._host is not None:
+            self._host.post(event)
 
     def dial(self, effect: Dial) -> None:
         """Keep links to these workers of other zones, in addition to the links within the zone."""
@@ -191,6 +207,7 @@ class Process:
             url=self._url,
             trouble=self._start_error,
             seeds=tuple(self._hub.seeds()),
+            actor=self._actor,
         )
 
     def inspect(self) -> Inspection:
@@ -199,7 +216,17 @@ class Process:
 
     def send(self, to: NodeName, messages: list[PeerMessage]) -> None:
         """Send messages in one frame. Without a link they are dropped, which machines tolerate."""
-        self._hub.send(to, encode_frame(messages))
+        paired = self._paired.get(to)
+        if paired is None:
+            self._hub.send(to, encode_frame(messages))
+            return
+        event, faults = MessagesReceived(self.node, messages), self._faults
+        if faults is not None and (faults.is_cut(to, "out") or faults.loses(to, "out")):
+            return
+        if faults is not None and (delay_ms := faults.delay_ms(to, "out")):
+            asyncio.get_running_loop().call_later(delay_ms / 1_000, paired.post, event)
+        else:
+            paired.post(event)
 
     async def close(self) -> None:
         """Stop accepting events and close all links."""
@@ -228,20 +255,17 @@ class Process:
                 self._garbled.add(sender)
                 _log.warning("FrameRefused sender=%s reason=%r", sender, str(error))
             return
-        self._post(MessagesReceived(sender, messages))
+        self.post(MessagesReceived(sender, messages))
 
     def _on_link(self, node: NodeId, is_open: bool, _reason: str) -> None:  # noqa: FBT001  # a callback
         # Includes workers of this zone: a new incarnation learns about other zones from them.
         if is_open and is_worker(node):
-            self._post(PeerLinked(node))
+            self.post(PeerLinked(node))
 
     def _set_targets(self) -> None:
         local = targets(self._directory, name=self._seat.node_name, role=self._seat.role)
-        self._hub.set_targets({**self._remote_targets, **local})
-
-    def _post(self, event: HostEvent) -> None:
-        if self._host is not None:
-            self._host.post(event)
+        linked = {name: address for name, address in local.items() if name not in self._paired}
+        self._hub.set_targets({**self._remote_targets, **linked})
 
     def _set_faults(self, old: tuple[Fault, ...], new: tuple[Fault, ...]) -> None:
         if self._faults is None:
@@ -273,6 +297,33 @@ class Process:
     def _own_faults(self) -> list[Fault]:
         own = _by_peer(self._directory.faults, self._seat.node_name)
         return [fault for peer in sorted(own) for fault in own[peer]]
+
+
+class HostedSeat:
+    """The methods that a worker and a gateway both offer to their actor and to `Cluster.ask`."""
+
+    def __init__(self, process: Process) -> None:
+        self.process = process
+
+    async def start(self) -> None:
+        """Listen for peers."""
+        await self.process.start()
+
+    def describe(self) -> Description:
+        """Return this seat's identity, addresses and health."""
+        return self.process.describe()
+
+    def directory(self) -> Directory:
+        """Return the current directory."""
+        return self.process.directory()
+
+    def set_directory(self, directory: Directory) -> int:
+        """Apply a directory if it is newer. Return the current version."""
+        return self.process.set_directory(directory)
+
+    def inspect(self) -> Inspection:
+        """Return this seat's state, for operators and tests."""
+        return self.process.inspect()
 
 
 def _by_peer(faults: tuple[Fault, ...], name: NodeName) -> dict[NodeName, list[Fault]]:

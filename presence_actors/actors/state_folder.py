@@ -20,8 +20,9 @@ STATE_FILE: Final = "state.json"
 LINK_SECRET_FILE: Final = "cluster_secret"  # noqa: S105  # a file name
 _END_FILE: Final = "last_end"
 _CLIENT_KEY_FILE: Final = "client_key"
-#: The version of `STATE_FILE`. A file without one has version 0.
-VERSION: Final = 1
+#: The version of `STATE_FILE`. A file without one has version 0. Version 2 adds `config.nodes`;
+#: in earlier files, workers and gateways are apart.
+VERSION: Final = 2
 _LOCK_FILE: Final = "lock"
 _STATES_VARIABLE: Final = "PRESENCE_STATE_DIR"
 

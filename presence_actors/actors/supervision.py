@@ -14,6 +14,7 @@ from presence_actors.actors.directory import (
     Role,
     Seat,
     WorkerEntry,
+    actor_of,
     seats_of,
     url_for_clients,
 )
@@ -89,6 +90,7 @@ class Supervision:
             link_address=None,
             url=None,
             trouble=reason,
+            actor=actor_of(self._config, seat),
         )
 
     def is_recovering(self, instant: Instant) -> bool:

@@ -11,7 +11,14 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ray.exceptions import ActorDiedError, RayActorError, RayError
 
-from presence_actors.actors.directory import Description, Directory, Fault, Seat, seats_of
+from presence_actors.actors.directory import (
+    Description,
+    Directory,
+    Fault,
+    Seat,
+    actor_of,
+    actors_of,
+)
 from presence_actors.actors.process import exit_on_failure, log_to_stderr
 from presence_actors.actors.ray_node import is_restarted
 from presence_actors.actors.settings import Settings
@@ -34,9 +41,9 @@ _CREATE_SECONDS: Final = 30.0
 
 
 class CreateActor(Protocol):
-    """Returns the actor at a seat, creating it if necessary."""
+    """Returns the actor with a name, creating it if necessary."""
 
-    def __call__(self, seat: Seat, settings: Settings, *, first: bool) -> "ActorHandle[Any]":
+    def __call__(self, name: str, settings: Settings, *, first: bool) -> "ActorHandle[Any]":
         """Block until Ray returns the actor's handle."""
         ...
 
@@ -46,7 +53,7 @@ class SupervisorActor:
 
     Args:
         settings: The cluster's configuration and secrets.
-        create_actor: Creates the actor at a seat.
+        create_actor: Creates an actor.
     """
 
     def __init__(self, settings: Settings, create_actor: CreateActor) -> None:
@@ -55,17 +62,16 @@ class SupervisorActor:
         self._create_actor = create_actor
         self._clock = SystemClock()
         self._supervision = Supervision(settings.config, started=self._clock.now().instant)
-        self._handles: dict[Seat, ActorHandle[Any]] = {}
-        #: Seats that have never had a running actor, so the next is their first incarnation.
-        self._never_filled: set[Seat] = set()
-        if not is_restarted():
-            self._never_filled.update(seats_of(settings.config))
+        self._actors = actors_of(settings.config)
+        self._handles: dict[str, ActorHandle[Any]] = {}
+        #: Actors that have never run, so the next incarnation is their first.
+        self._never_run: set[str] = set() if is_restarted() else set(self._actors)
         self._round_done = asyncio.Event()
         self._watching = asyncio.get_running_loop().create_task(self._watch())
         exit_on_failure(self._watching)
 
     async def describe(self) -> list[Description]:
-        """Return the latest description of every actor."""
+        """Return the latest description of every seat."""
         return self._supervision.describe()
 
     async def process_id(self) -> int:
@@ -117,13 +123,12 @@ class SupervisorActor:
     async def stop(self) -> None:
         """Stop re-creating actors, and have the gateways close their connections cleanly."""
         self._watching.cancel()
-        handles = [handle for seat, handle in self._handles.items() if seat.role == "gateway"]
-        calls = [self._call(handle, "stop") for handle in handles]
+        calls = [self._call(handle, "stop") for handle in self._handles.values()]
         await asyncio.gather(*calls, return_exceptions=True)
 
     async def _watch(self) -> None:
         while True:
-            await asyncio.gather(*(self._check_seat(seat) for seat in self._seats()))
+            await asyncio.gather(*map(self._check_actor, self._actors))
             await self._recover()
             now = self._clock.now()
             if self._supervision.renew_directory(instant=now.instant, wall=now.wall):
@@ -133,58 +138,64 @@ class SupervisorActor:
                 self._round_done.set()
             await asyncio.sleep(_CHECK_SECONDS)
 
-    def _seats(self) -> list[Seat]:
-        return seats_of(self._settings.config)
-
-    async def _check_seat(self, seat: Seat) -> None:
-        now = self._clock.now().instant
-        if not self._supervision.may_start(seat, now):
+    async def _check_actor(self, name: str) -> None:
+        now, seats = self._clock.now().instant, self._actors[name]
+        if not self._supervision.may_start(seats[0], now):
             return
         try:
-            if seat not in self._handles:
-                await self._fill_seat(seat)
-            self._supervision.learn(await self._call(self._handles[seat], "describe"))
-            self._never_filled.discard(seat)
+            if name not in self._handles:
+                await self._create(name)
+            for description in await self._call(self._handles[name], "describe"):
+                self._supervision.learn(description)
+            self._never_run.discard(name)
         except ActorDiedError as error:
             # Ray will not restart this actor: it was killed with `no_restart` or failed to start.
-            del self._handles[seat]
+            del self._handles[name]
             if error.actor_init_failed:
                 reason = str(error).strip().rpartition("\n")[2].strip()
-                _log.error("ActorFailed name=%s reason=%r", seat.actor_name, reason)
-                self._supervision.fail(seat, reason, now)
+                _log.error("ActorFailed name=%s reason=%r", name, reason)
+                for seat in seats:
+                    self._supervision.fail(seat, reason, now)
             else:
-                _log.warning("ActorGone name=%s", seat.actor_name)
+                _log.warning("ActorGone name=%s", name)
         except (TimeoutError, RayError, ValueError) as error:
             # The actor is restarting, partitioned or still starting. The next round retries.
-            _log.info("ActorSilent name=%s reason=%s", seat.actor_name, type(error).__name__)
+            _log.info("ActorSilent name=%s reason=%s", name, type(error).__name__)
 
-    async def _fill_seat(self, seat: Seat) -> None:
-        # The call to Ray blocks, and the event loop has other seats to check.
+    async def _create(self, name: str) -> None:
+        # The call to Ray blocks, and the event loop has other actors to check.
         create = asyncio.to_thread(
-            self._create_actor, seat, self._settings, first=seat in self._never_filled
+            self._create_actor, name, self._settings, first=name in self._never_run
         )
         async with asyncio.timeout(_CREATE_SECONDS):
-            self._handles[seat] = await create
+            self._handles[name] = await create
+
+    def _actors_at(self, seats: list[Seat]) -> list[str]:
+        """Return the existing actors that host these seats, each once."""
+        names = dict.fromkeys(actor_of(self._settings.config, seat) for seat in seats)
+        return [name for name in names if name in self._handles]
 
     async def _recover(self) -> None:
-        for seat in self._supervision.ahead():
+        for name in self._actors_at(self._supervision.ahead()):
             try:
-                self._supervision.recover(await self._call(self._handles[seat], "directory"))
+                self._supervision.recover(await self._call(self._handles[name], "directory"))
             except (TimeoutError, RayError, KeyError):
                 continue
 
     async def _publish_directory(self) -> list[str]:
-        seats = [seat for seat in self._supervision.behind() if seat in self._handles]
-        sent = await asyncio.gather(*(self._send_directory(seat) for seat in seats))
-        return [seat.actor_name for seat, done in zip(seats, sent, strict=True) if not done]
+        names = self._actors_at(self._supervision.behind())
+        sent = await asyncio.gather(*map(self._send_directory, names))
+        failed = [name for name, done in zip(names, sent, strict=True) if not done]
+        return [seat.actor_name for name in failed for seat in self._actors[name]]
 
-    async def _send_directory(self, seat: Seat) -> bool:
+    async def _send_directory(self, name: str) -> bool:
         try:
             directory = self._supervision.directory
-            version = await self._call(self._handles[seat], "set_directory", directory)
+            version = await self._call(self._handles[name], "set_directory", directory)
         except (TimeoutError, RayActorError, KeyError):
             return False
-        self._supervision.note_version(seat.node_name, version)
+        for seat in self._actors[name]:
+            self._supervision.note_version(seat.node_name, version)
         return True
 
     async def _call(self, handle: "ActorHandle[Any]", method: str, *arguments: object) -> Any:  # noqa: ANN401

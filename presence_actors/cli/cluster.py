@@ -26,14 +26,16 @@ def register(app: typer.Typer) -> None:
 
 
 def status(*, zone: Zone = "a", address: Address = None, as_json: AsJson = False) -> None:
-    """Show shards, replicas, lags, sessions and links.
+    """Show nodes, shards, replicas, lags, sessions and links.
 
     If there are problems, lists them first and exits with status 1.
     """
+    from presence_actors.actors.directory import actors_of
     from presence_actors.cli.diagnosis import find_problems, refusals
     from presence_actors.cli.tables import tables_of
 
     cluster = attach(zone, address)
+    nodes = actors_of(cluster.config) if cluster.config.nodes else {}
     retired = cluster.directory().retired
     inspections = cluster.inspect()
     refused = refusals(inspections)
@@ -41,13 +43,13 @@ def status(*, zone: Zone = "a", address: Address = None, as_json: AsJson = False
         # The counters never reset, so only a growing count indicates a problem.
         time.sleep(_RECHECK_SECONDS)
         inspections = cluster.inspect()
-    problems = find_problems(inspections, retired, refused_before=refused)
+    problems = find_problems(inspections, retired, refused_before=refused, nodes=nodes)
     for problem in problems:
         (_err if as_json else _out).print(f"trouble: {problem}", style="red")
     if as_json:
         print_json(inspections)
     else:
-        for table in tables_of(inspections, retired):
+        for table in tables_of(inspections, retired, nodes=nodes):
             _out.print(table)
     if problems:
         raise typer.Exit(1)
@@ -61,7 +63,10 @@ def drain(
     zone: Zone = "a",
     address: Address = None,
 ) -> None:
-    """Move a gateway's clients to other gateways, without presence events."""
+    """Move a gateway's clients to other gateways, without presence events.
+
+    The gateway's process keeps running. On a node, its worker keeps serving its replicas.
+    """
     from presence_actors.actors import drain as drain_module
     from presence_actors.actors.state_folder import command_for
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
-from presence_actors.actors.directory import Inspection
+from presence_actors.actors.directory import Inspection, Seat
 from presence_actors.core.ids import zone_of
 from presence_actors.core.views import GatewayView, WorkerView
 
@@ -24,7 +24,11 @@ def refusals(inspections: Inspections) -> dict[str, int]:
 
 
 def find_problems(
-    inspections: Inspections, retired: Iterable[str], *, refused_before: Mapping[str, int]
+    inspections: Inspections,
+    retired: Iterable[str],
+    *,
+    refused_before: Mapping[str, int],
+    nodes: Mapping[str, Sequence[Seat]] | None = None,
 ) -> list[str]:
     """Return one sentence for each problem that needs an operator's attention.
 
@@ -32,12 +36,22 @@ def find_problems(
         inspections: Each actor's inspection by name.
         retired: Retired zones, which are expected to be silent.
         refused_before: The result of `refusals` a moment earlier.
+        nodes: The seats of each node, unless workers and gateways are apart.
     """
     problems: list[str] = []
+    silent = [name for name, inspection in inspections.items() if inspection is None]
+    for node, seats in (nodes or {}).items():
+        names = [seat.actor_name for seat in seats]
+        if all(name in silent for name in names):
+            silent = [name for name in silent if name not in names]
+            problems.append(
+                f"{node} does not answer: a node's death takes {' and '.join(names)} together, "
+                "so its clients reconnect, and those back within the grace period cause no leave"
+            )
+    problems.extend(f"{name} does not answer" for name in silent)
     silent_zones: set[str] = set()
     for name, inspection in inspections.items():
         if inspection is None:
-            problems.append(f"{name} does not answer")
             continue
         view = inspection.view
         if isinstance(view, WorkerView) and not view.ready:

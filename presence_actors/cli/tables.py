@@ -1,13 +1,13 @@
 """Builds the tables of `presence status` and `presence webhooks`."""
 
 import datetime as dt
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 from rich.table import Table
 from rich.text import Text
 
-from presence_actors.actors.directory import Inspection
+from presence_actors.actors.directory import Inspection, Seat
 from presence_actors.cli.terminal import clean
 from presence_actors.cli.terminal import table as _table
 from presence_actors.core.ids import ZoneId, short_name, zone_of
@@ -15,14 +15,20 @@ from presence_actors.core.views import DeadNotice, GatewayView, PeerLag, WorkerV
 
 
 def tables_of(
-    inspections: Mapping[str, Inspection | None], retired: Iterable[str] = ()
+    inspections: Mapping[str, Inspection | None],
+    retired: Iterable[str] = (),
+    *,
+    nodes: Mapping[str, Sequence[Seat]] | None = None,
 ) -> Iterator[Table]:
-    """Yield tables of workers, gateways and links, and of other zones and faults if any.
+    """Yield tables of workers, gateways and links, and of nodes, other zones and faults if any.
 
     Args:
         inspections: Each actor's inspection by name.
         retired: Retired zones.
+        nodes: The seats of each node, unless workers and gateways are apart.
     """
+    if nodes:
+        yield _nodes(inspections, nodes)
     yield _workers(inspections)
     yield _gateways(inspections)
     zones = _zones(inspections, retired)
@@ -45,11 +51,23 @@ def tables_of(
         yield table
 
 
+def _nodes(
+    inspections: Mapping[str, Inspection | None], nodes: Mapping[str, Sequence[Seat]]
+) -> Table:
+    table = _table("nodes", "node", "in one process", "process id")
+    for node, seats in nodes.items():
+        names = [seat.actor_name for seat in seats]
+        found = [one for name in names if (one := inspections.get(name)) is not None]
+        process = str(found[0].description.process_id) if found else Text("no answer", style="red")
+        table.add_row(node, " and ".join(names), process)
+    return table
+
+
 def _workers(inspections: Mapping[str, Inspection | None]) -> Table:
     table = _table(
         "workers",
         "actor",
-        "node",
+        "id",
         "shards",
         "ready",
         "entries",
@@ -79,7 +97,7 @@ def _workers(inspections: Mapping[str, Inspection | None]) -> Table:
 
 
 def _gateways(inspections: Mapping[str, Inspection | None]) -> Table:
-    columns = ("actor", "node", "url", "ready", "connections", "sessions", "subscriptions")
+    columns = ("actor", "id", "url", "ready", "connections", "sessions", "subscriptions")
     table = _table("gateways", *columns, "attached")
     for name, inspection in inspections.items():
         if not name.startswith("gateway"):

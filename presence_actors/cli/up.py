@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
@@ -16,7 +16,7 @@ from presence_actors.cli.gateways import read_secret
 from presence_actors.cli.output import ENDING_SIGNALS, say, stages, warn
 from presence_actors.cli.times import parse_span
 from presence_actors.config import ClusterConfig, Knobs, SocketLibrary, load_knobs
-from presence_actors.errors import ConfigError, PresenceError
+from presence_actors.errors import ConfigError, PresenceError, UsageError
 
 if TYPE_CHECKING:
     from presence_actors.actors.cluster import Cluster
@@ -26,6 +26,21 @@ _KNOB_PREFIX: Final = "PRESENCE_KNOB_"
 #: How often `--foreground` checks that the cluster is alive.
 _POLL_SECONDS: Final = 0.2
 
+Nodes = Annotated[
+    int | None,
+    typer.Option(help="Number of processes that each serve clients and store replicas; default 2."),
+]
+Workers = Annotated[
+    int | None,
+    typer.Option(help="Instead of nodes: number of processes that only store replicas; default 2."),
+]
+Gateways = Annotated[
+    int | None,
+    typer.Option(help="Instead of nodes: number of processes that only serve clients; default 2."),
+]
+Replicas = Annotated[
+    int | None, typer.Option(help="Number of replicas per shard; default 2, or 1 on a single node.")
+]
 LinkPort = Annotated[
     int, typer.Option(help="First of the workers' consecutive link ports; 0 picks free ports.")
 ]
@@ -109,10 +124,11 @@ def knobs_of(texts: list[str]) -> Knobs:
 
 def up(  # noqa: PLR0913  # each is an option
     *,
-    workers: Annotated[int, typer.Option(help="Number of processes that store replicas.")] = 2,
+    nodes: Nodes = None,
+    workers: Workers = None,
+    gateways: Gateways = None,
     shards: Annotated[int, typer.Option(help="Number of shards; cannot be changed later.")] = 16,
-    replicas: Annotated[int, typer.Option(help="Number of replicas per shard.")] = 2,
-    gateways: Annotated[int, typer.Option(help="Number of processes that serve clients.")] = 2,
+    replicas: Replicas = None,
     port: Annotated[int, typer.Option(help="First of the gateways' consecutive ports.")] = 4000,
     host: Annotated[str, typer.Option(help="Host that gateways listen on.")] = "127.0.0.1",
     link_host: LinkHost = None,
@@ -143,11 +159,9 @@ def up(  # noqa: PLR0913  # each is an option
     If the cluster is already running, succeeds only if the options are the same.
     """
     config = ClusterConfig(
+        **_counts(nodes=nodes, workers=workers, gateways=gateways, replicas=replicas),
         zone=zone,
-        workers=workers,
         shards=shards,
-        replicas=replicas,
-        gateways=gateways,
         host=host,
         port=port,
         link_host=link_host or ("127.0.0.1" if address is None else "node"),
@@ -180,6 +194,24 @@ def up(  # noqa: PLR0913  # each is an option
         run_in_foreground(cluster, announce)
     else:
         announce()
+
+
+def _counts(**options: int | None) -> dict[str, Any]:
+    """Return the counts that were given. `ClusterConfig` derives the others.
+
+    Raises:
+        UsageError: The options ask for both nodes and separate processes.
+        ConfigError: `--nodes` is 0, which `ClusterConfig` would read as separate processes.
+    """
+    given = {name: count for name, count in options.items() if count is not None}
+    if "nodes" in given and given.keys() & {"workers", "gateways"}:
+        raise UsageError(
+            "--nodes cannot be combined with --workers or --gateways",
+            remedy="give --nodes for processes with both roles, or the others for separate ones",
+        )
+    if given.get("nodes") == 0:
+        raise ConfigError("nodes", 0, "must be at least 1")
+    return given
 
 
 def _start(

@@ -51,6 +51,9 @@ def demo(
     ] = None,
     table: Annotated[bool, typer.Option(help="Show a live table on a terminal.")] = True,
     drama: Annotated[bool, typer.Option(help="Partition the zones, then kill a gateway.")] = True,
+    apart: Annotated[
+        bool, typer.Option("--apart", help="Run workers and gateways apart instead of as nodes.")
+    ] = False,
 ) -> None:
     """Start two zones and watch users join, go idle, lose their connection and reconnect."""
     for_s: float | None = None
@@ -70,6 +73,7 @@ def demo(
         seed=secrets.randbelow(_SEEDS) if seed is None else seed,
         table=table and sys.stdout.isatty(),
         drama=drama,
+        apart=apart,
     )
     # The console keeps the real stdout, and other output is discarded. Otherwise Ray would print
     # its own message about the killed gateway.

@@ -78,6 +78,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     table: bool
     #: Whether to partition and heal the zones, then kill a gateway.
     drama: bool
+    #: Whether workers and gateways are separate processes instead of nodes.
+    apart: bool = False
 
     @property
     def fault_times_s(self) -> tuple[float, float, float] | None:
@@ -122,7 +124,12 @@ def _start(plan: Plan, console: Console, end: Interruption) -> Zones:
             line.update(f"Waiting for {stage}")
 
         return Zones.start(
-            plan.zones, states=states_folder(), port=plan.port, knobs=KNOBS, progress=progress
+            plan.zones,
+            states=states_folder(),
+            port=plan.port,
+            knobs=KNOBS,
+            apart=plan.apart,
+            progress=progress,
         )
 
 
@@ -291,7 +298,7 @@ class Show:
         losses, false_before = self._crowd.losses, self._false_leaves
         where = f" of zone {self._zones.names[0]}" if len(self.scenes) > 1 else ""
         self._note(
-            f"gateway-{self._zones.victim}{where} is killed (kill -9); {self._crowd.active} "
+            f"{self._zones.victim}{where} is killed (kill -9); {self._crowd.active} "
             "devices are online"
         )
         killed = time.monotonic()

@@ -18,7 +18,7 @@ import msgspec
 from presence_actors.actors import local_ray
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.cluster_process import ClusterProcess
-from presence_actors.actors.directory import Inspection
+from presence_actors.actors.directory import Inspection, Seat, actor_of, actors_of
 from presence_actors.actors.state_folder import StateFolder
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.ids import ZoneId
@@ -68,11 +68,18 @@ class Zones:
         self.names = [cluster.config.zone for cluster in self._all]
         self.urls = {cluster.config.zone: cluster.gateway_urls for cluster in self._all}
         #: The gateway that the demo kills: the last one of the first zone.
-        self.victim = first.config.gateways - 1
+        self._victim = Seat(first.config.zone, "gateway", first.config.gateways - 1)
 
     @classmethod
     def start(
-        cls, count: int, *, states: Path, port: int, knobs: Knobs, progress: Callable[[str], None]
+        cls,
+        count: int,
+        *,
+        states: Path,
+        port: int,
+        knobs: Knobs,
+        apart: bool = False,
+        progress: Callable[[str], None],
     ) -> Self:
         """Start the zones one after another. They all stop when this process exits.
 
@@ -81,15 +88,19 @@ class Zones:
             states: The folder in which this machine records its clusters.
             port: The port of the first gateway; the others use the following ports.
             knobs: The settings of all zones.
+            apart: Whether workers and gateways are separate processes instead of nodes.
             progress: Called with the stage being waited for. If it raises, the start is aborted.
 
         Raises:
             PresenceError: A zone could not start. No zone is left running.
         """
         names = free_names(states, count)
+        config_of = partial(
+            ClusterConfig, nodes=0 if apart else 2, shards=_SHARDS, faults=True, knobs=knobs
+        )
         with contextlib.ExitStack() as started:
             first = Cluster.start(
-                ClusterConfig(zone=names[0], port=port, shards=_SHARDS, faults=True, knobs=knobs),
+                config_of(zone=names[0], port=port),
                 state_dir=states / names[0],
                 tied=True,
                 progress=progress,
@@ -97,13 +108,10 @@ class Zones:
             started.callback(first.stop)
             others: list[ClusterProcess] = []
             for name in names[1:]:
-                config = ClusterConfig(
+                config = config_of(
                     zone=name,
                     port=port + first.config.gateways * (1 + len(others)),
                     join=first.link_addresses,
-                    shards=_SHARDS,
-                    faults=True,
-                    knobs=knobs,
                 )
                 other = ClusterProcess.start(
                     config,
@@ -123,9 +131,16 @@ class Zones:
             for other in self._others:
                 running.callback(other.stop)
 
+    @property
+    def victim(self) -> str:
+        """The name of the process that `kill_gateway` kills, with both seats if it is a node."""
+        actor = actor_of(self._first.config, self._victim)
+        names = [seat.actor_name for seat in actors_of(self._first.config)[actor]]
+        return actor if names == [actor] else f"{actor} ({' and '.join(names)})"
+
     def kill_gateway(self) -> None:
         """Kill a gateway's process with SIGKILL. Ray restarts it."""
-        self._first.kill_gateway(self.victim, hard=True)
+        self._first.kill_gateway(self._victim.index, hard=True)
 
     def cut(self) -> None:
         """Silently partition the first zone from the others."""

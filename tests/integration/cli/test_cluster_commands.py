@@ -59,15 +59,19 @@ def test_a_cluster_comes_up_answers_and_goes_down_without_a_trace(operator, unus
     assert table.returncode == 0, table.stderr
     for word in ("worker-0", "worker-1", "gateway-0", "gateway-1", "16/16", "0-15"):
         assert word in table.stdout
+    assert re.search(r"node-1 .* worker-1 and gateway-1 .* \d+", table.stdout)
     inspections = json.loads(operator.run("status", "--json").stdout)
     assert inspections["worker-0"]["view"]["ready"] is True
     assert inspections["gateway-1"]["description"]["url"] == f"ws://127.0.0.1:{port + 1}"
+    described = [inspection["description"] for inspection in inspections.values()]
+    assert [one["actor"] for one in described] == ["node-0", "node-1"] * 2
+    assert len({one["process_id"] for one in described}) == 2
 
     again = operator.run("up", *options, "--knob", "grace_connection=5s")
     assert (again.returncode, again.stdout) == (0, up.stdout)
     line = operator.is_refused("up", *options, "--gateways", "1")
     assert line == (
-        "presence: cluster a is already running with different --gateways, --knob "
+        "presence: cluster a is already running with different --nodes, --gateways, --knob "
         "(presence status); stop it with: presence down"
     )
     # The command finds the port and the key without options.
@@ -82,6 +86,8 @@ def test_a_cluster_comes_up_answers_and_goes_down_without_a_trace(operator, unus
     line = operator.is_refused("drain", "g1")
     assert "no gateway other than a/g1 accepts clients" in line
     assert "presence drain g0 --undo" in line
+    worker = json.loads(operator.run("status", "--json").stdout)["worker-0"]["view"]
+    assert (worker["node"], worker["ready"]) == (inspections["worker-0"]["view"]["node"], True)
     assert operator.run("drain", "g0", "--undo").returncode == 0
 
     down = operator.run("down")
@@ -146,7 +152,7 @@ def test_after_ray_crashes_status_names_the_remedy_and_a_new_start_works(
 ) -> None:
     """Stale state, as after a reboot, does not block a new start."""
     port = first_of_free_ports(1)
-    shape = ("--port", str(port), "--gateways", "1", "--workers", "1", "--replicas", "1")
+    shape = ("--port", str(port), "--nodes", "1")
     assert operator.run("up", *shape).returncode == 0
     state = json.loads((operator.state_dir / "a" / "state.json").read_text())
     processes = operator.processes()
@@ -282,7 +288,11 @@ def test_a_taken_port_is_named_and_nothing_is_started(operator: Operator) -> Non
         (("--knob", "patience=1s"), r"patience = '1s': is not a setting"),
         (("--knob", "grace_connection=soon"), r"grace_connection = 'soon': must be a duration"),
         (("--knob", "nonsense"), r"--knob = 'nonsense': must be name=value"),
-        (("--replicas", "3"), r"replicas = 3: must be at most workers = 2"),
+        (("--replicas", "3"), r"replicas = 3: must be at most nodes = 2"),
+        (("--replicas", "3", "--gateways", "3"), r"replicas = 3: must be at most workers = 2"),
+        (("--nodes", "0"), r"nodes = 0: must be at least 1"),
+        (("--nodes", "2", "--workers", "2", "--gateways", "2"), r"--nodes cannot be combined"),
+        (("--nodes", "3", "--gateways", "1"), r"--nodes cannot be combined with --workers or"),
         (("--shards", "0"), r"shards = 0: must be at least 1"),
         (("--port", "70000"), r"port = 70000: must leave room"),
         (("--link-port", "65535"), r"link_port = 65535: must be 0, or leave room for 2 workers"),

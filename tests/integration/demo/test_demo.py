@@ -48,7 +48,9 @@ def test_a_demo_of_twenty_seconds_ends_by_itself_and_leaves_nothing(newcomer: Ne
     assert net is not None, output
     assert min(int(net[1]), int(net[2])) > 0
     assert net[3] == "offline: none"
-    assert re.search(r"(?m)^ *13\.\d \* gateway-1 of zone a is killed", output)
+    assert re.search(
+        r"(?m)^ *13\.\d \* node-1 \(worker-1 and gateway-1\) of zone a is killed", output
+    )
     killed = re.search(r"(\d+) devices lost their connection and are back within", output)
     assert killed is not None, output
     assert int(killed[1]) > 0
@@ -62,7 +64,7 @@ def test_a_demo_of_twenty_seconds_ends_by_itself_and_leaves_nothing(newcomer: Ne
 
 def test_an_interrupted_demo_exits_cleanly(newcomer: Newcomer) -> None:
     """Ctrl-C is the usual end of a demo: a summary, status 0, no process left."""
-    demo = newcomer.begin("--people", "8", "--zones", "1")
+    demo = newcomer.begin("--people", "8", "--zones", "1", "--apart")
     until(lambda: newcomer.saw(" joins "), within_s=START_S, what="a user joins")
     demo.send_signal(signal.SIGINT)
     assert demo.wait(START_S) == 0
@@ -121,7 +123,7 @@ def tries_the_commands(newcomer: Newcomer, block: str) -> None:
 
 @pytest.mark.parametrize(
     "under_way",
-    ["ray.scripts", "GatewayActor", pytest.param("spawn_main", marks=pytest.mark.soak)],
+    ["ray.scripts", "NodeActor", pytest.param("spawn_main", marks=pytest.mark.soak)],
 )
 def test_a_demo_that_is_interrupted_at_its_start_leaves_nothing(
     newcomer: Newcomer, under_way: str

@@ -67,12 +67,12 @@ def js_package() -> None:
 @pytest.fixture(scope="session")
 def zones(node: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoZones]:
     """Two local Ray clusters, shared by the whole test run because they are slow to start."""
-    with two_zones(tmp_path_factory.mktemp("zones"), token_key=TOKEN_KEY) as zones:
+    with two_zones(tmp_path_factory.mktemp("zones"), token_key=TOKEN_KEY, apart=True) as zones:
         yield zones
 
 
 @pytest.fixture
 def cluster(zones: TwoZones) -> Cluster:
-    """Two workers and two gateways, all ready, with the short leases of `tests/stories`."""
+    """Two workers and two gateways apart, all ready, with the short leases of `tests/stories`."""
     zones.a.wait_ready()
     return zones.a

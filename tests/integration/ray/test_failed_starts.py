@@ -15,5 +15,5 @@ def test_a_start_reports_why_actors_cannot_start(
 ) -> None:
     """The actors fail in their constructors. The error gives that cause, not a timeout."""
     monkeypatch.setattr("presence_actors.actors.cluster.require_valid_edge", lambda *_: None)
-    with pytest.raises(UsageError, match=r"a/g\d cannot start: .*ConfigError.*at least"):
+    with pytest.raises(UsageError, match=r"a/[wg]\d cannot start: .*ConfigError.*at least"):
         start_cluster(tmp_path / "a", token_key=b"too short")

@@ -36,7 +36,10 @@ def newer_incarnation(cluster: Cluster, name: str, than: NodeId) -> Directory | 
 def test_a_killed_worker_restarts_and_all_actors_link_to_the_new_incarnation(
     cluster: Cluster, hard: bool
 ) -> None:
-    """Ray restarts the worker, the supervisor distributes its address, and all links reopen."""
+    """Ray restarts the worker, the supervisor distributes its address, and all links reopen.
+
+    The worker is part of a node, so its gateway restarts too.
+    """
     before = cluster.directory()
     old = node_at(before, "a/w0")
     cluster.kill_worker(0, hard=hard)
@@ -47,6 +50,11 @@ def test_a_killed_worker_restarts_and_all_actors_link_to_the_new_incarnation(
     )
     assert after.version > before.version
     assert node_at(after, "a/w1") == node_at(before, "a/w1")
+    until(
+        lambda: newer_incarnation(cluster, "a/g0", node_at(before, "a/g0")),
+        within_s=COMES_BACK_S,
+        what="a new incarnation of a/g0",
+    )
     wait_until_healthy(cluster)
     linked = {
         link.node
@@ -61,7 +69,7 @@ def test_a_killed_worker_restarts_and_all_actors_link_to_the_new_incarnation(
 def test_a_worker_killed_without_restart_is_recreated(cluster: Cluster) -> None:
     """The supervisor re-creates an actor that Ray does not restart."""
     old = node_at(cluster.directory(), "a/w1")
-    ray.kill(actor_factory.find_actor("worker-1", "a"), no_restart=True)
+    ray.kill(actor_factory.find_actor("node-1", "a"), no_restart=True)
     until(
         lambda: newer_incarnation(cluster, "a/w1", old),
         within_s=COMES_BACK_S,

@@ -1,6 +1,7 @@
 """A running cluster is reused only if it has the requested options."""
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -31,6 +32,18 @@ class Older(Cluster):
         return object()
 
 
+def test_the_actors_of_a_release_without_nodes_are_asked_directly(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They have no `ask`, and `presence status` must still inspect them."""
+    state = ClusterState(config=ClusterConfig(workers=1), address="", local_ray=None)
+    actor = SimpleNamespace(inspect=SimpleNamespace(remote=lambda: "inspection"))
+    monkeypatch.setattr(Cluster, "_find", lambda _self, _name: actor)
+    monkeypatch.setattr("ray.get", lambda call, **_: call)
+    inspections = Cluster(state, StateFolder(tmp_path)).inspect()
+    assert inspections == dict.fromkeys(("worker-0", "gateway-0", "gateway-1"), "inspection")
+
+
 def test_a_cluster_of_an_older_release_is_refused_with_a_remedy(tmp_path: Path) -> None:
     state = ClusterState(config=ClusterConfig(zone="b"), address="", local_ray=None)
     with pytest.raises(UsageError, match=r"older release.*; stop it with: presence down --zone b"):
@@ -43,6 +56,10 @@ def test_a_cluster_of_an_older_release_is_refused_with_a_remedy(tmp_path: Path) 
         (asked(), []),
         (asked(allowed_origins=("https://b.example", "https://a.example")), []),
         (asked(config=ClusterConfig()), ["--port"]),
+        (asked(config=ClusterConfig(port=5000, nodes=2)), []),
+        (asked(config=ClusterConfig(port=5000, nodes=3)), ["--nodes"]),
+        (asked(config=ClusterConfig(port=5000, workers=2)), ["--nodes"]),
+        (asked(config=ClusterConfig(port=5000, workers=3)), ["--nodes", "--workers"]),
         (
             asked(config=ClusterConfig(port=5000, knobs=Knobs(flush_ms=6), proxies=["::1"])),
             ["--proxy", "--knob"],

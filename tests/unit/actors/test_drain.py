@@ -49,6 +49,11 @@ def refusal_of(*others: Inspection | None) -> str:
     return ""
 
 
+def test_the_remedy_for_a_single_node_is_more_nodes() -> None:
+    with pytest.raises(UsageError, match=r"start more: presence up --nodes 2$"):
+        require_another(ClusterConfig(nodes=1), Seat("a", "gateway", 0), {})
+
+
 def test_a_gateway_can_be_drained_if_another_accepts_clients() -> None:
     assert refusal_of(gateway()) == ""
     assert refusal_of(gateway(draining="deploy"), None, gateway()) == ""

@@ -1,6 +1,8 @@
 """How an actor's `Process` applies a directory, tested without Ray or sockets."""
 
+import asyncio
 import logging
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -12,7 +14,7 @@ from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import Dial, Report
 from presence_actors.core.events import ClusterChanged, MessagesReceived, PeerLinked
 from presence_actors.core.ids import NodeId, NodeName, name_of
-from presence_actors.core.messages import BeatAck
+from presence_actors.core.messages import BeatAck, PeerMessage
 from presence_actors.links.connection import SeedInfo
 from presence_actors.links.faults import LinkFault
 from presence_actors.wire.peer import encode_frame
@@ -213,6 +215,53 @@ def test_a_frame_becomes_an_event_and_garbage_becomes_nothing() -> None:
     process._on_frame(sender, encode_frame(list(messages)))
     process._on_frame(sender, b"\xff garbage")
     assert host.events == [MessagesReceived(sender, list(messages))]
+
+
+def node_of(*faults: Fault) -> tuple[Process, ScriptedHost, Process, ScriptedHost]:
+    """Return the worker and the gateway of a node with their hosts, after the first directory."""
+    worker, worker_host = process_of(Seat("a", "worker", 0))
+    gateway, gateway_host = process_of(Seat("a", "gateway", 0))
+    for process, host, other in ((worker, worker_host, gateway), (gateway, gateway_host, worker)):
+        process.pair_with(other)
+        process.set_directory(directory_of(1, *faults))
+        host.events.clear()
+    return worker, worker_host, gateway, gateway_host
+
+
+def test_the_seats_of_a_node_exchange_the_same_objects_without_a_link() -> None:
+    """The gateway dials only the other worker."""
+    worker, _, gateway, gateway_host = node_of()
+    messages: list[PeerMessage] = [BeatAck(worker.node, [])]
+    worker.send(G0, messages)
+    (event,) = gateway_host.events
+    assert isinstance(event, MessagesReceived)
+    assert event == MessagesReceived(worker.node, messages)
+    assert event.messages is messages
+    for process in (worker, gateway):
+        assert [link.name for link in process.inspect().links] == [W1]
+
+
+@pytest.mark.parametrize("fault", [Fault("cut", W0, G0), Fault("loss", W0, G0, loss=1.0)])
+def test_a_fault_within_a_node_drops_messages_in_its_direction_until_healed(fault: Fault) -> None:
+    worker, worker_host, gateway, gateway_host = node_of(fault)
+    worker.send(G0, [])
+    gateway.send(W0, [])
+    assert (len(worker_host.events), len(gateway_host.events)) == (1, 0)
+    worker.set_directory(directory_of(2))
+    worker.send(G0, [])
+    assert len(gateway_host.events) == 1
+
+
+def test_a_delay_within_a_node_postpones_messages(monkeypatch: pytest.MonkeyPatch) -> None:
+    timers = []
+    loop = SimpleNamespace(call_later=lambda *timer: timers.append(timer))
+    monkeypatch.setattr(asyncio, "get_running_loop", lambda: loop)
+    worker, _, _, gateway_host = node_of(Fault("delay", W0, G0, delay_ms=50))
+    worker.send(G0, [])
+    ((delay_s, deliver, event),) = timers
+    assert (delay_s, gateway_host.events) == (0.05, [])
+    deliver(event)
+    assert gateway_host.events == [MessagesReceived(worker.node, [])]
 
 
 def test_a_secret_does_not_show() -> None:

@@ -71,12 +71,25 @@ def test_a_file_without_a_version_is_read_and_one_of_a_newer_release_is_refused(
     file.write_bytes(msgspec.json.encode(STATE))
     assert folder.read() == STATE
     folder.write(STATE)
-    assert msgspec.json.decode(file.read_bytes())["version"] == VERSION == 1
-    newer = b'{"version": 2, "config": "of another kind"}'
+    assert msgspec.json.decode(file.read_bytes())["version"] == VERSION == 2
+    newer = b'{"version": 3, "config": "of another kind"}'
     file.write_bytes(newer)
-    with pytest.raises(UsageError, match="has version 2, and this release reads up to 1"):
+    with pytest.raises(UsageError, match="has version 3, and this release reads up to 2"):
         folder.read()
     assert file.read_bytes() == newer
+
+
+@pytest.mark.parametrize("version", [{}, {"version": 1}])
+def test_a_file_of_a_release_without_nodes_describes_processes_apart(
+    tmp_path: Path, version: dict[str, int]
+) -> None:
+    """Its actors are named `worker-0` and so on, although both counts are the defaults."""
+    config = {"zone": "a", "workers": 2, "shards": 16, "replicas": 2, "gateways": 2}
+    content = {"config": config, "address": "127.0.0.1:1", "local_ray": None, **version}
+    (tmp_path / "state.json").write_bytes(msgspec.json.encode(content))
+    state = StateFolder(tmp_path).read()
+    assert state is not None
+    assert state.config == ClusterConfig(workers=2, gateways=2) != ClusterConfig()
 
 
 def test_a_cluster_without_a_key_does_not_keep_that_of_one_that_crashed(tmp_path: Path) -> None:

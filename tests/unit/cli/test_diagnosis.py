@@ -3,8 +3,10 @@
 import msgspec
 import pytest
 
-from presence_actors.actors.directory import Description, Inspection
+from presence_actors.actors.directory import Description, Inspection, actors_of
 from presence_actors.cli.diagnosis import find_problems, refusals
+from presence_actors.cli.tables import tables_of
+from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId
 from presence_actors.core.views import GatewayView, ReplicaView, WorkerView, ZoneView
 from presence_actors.links.connection import LinkInfo
@@ -99,3 +101,17 @@ def test_each_problem_is_one_sentence(
 ) -> None:
     found = find_problems({**WELL, **changes}, ["retired"], refused_before=refusals(WELL))
     assert found == troubles
+
+
+def test_a_silent_node_is_one_problem_that_says_what_its_death_is() -> None:
+    """The table names the same seats, and the process of the node that responds."""
+    nodes = actors_of(ClusterConfig())
+    inspections = {**WELL, "worker-1": None, "gateway-1": None}
+    (problem,) = find_problems(inspections, [], refused_before=refusals(WELL), nodes=nodes)
+    assert problem.startswith("node-1 does not answer: a node's death takes worker-1 and gateway-1")
+    table = next(tables_of(inspections, nodes=nodes))
+    assert [[str(cell) for cell in column.cells] for column in table.columns] == [
+        ["node-0", "node-1"],
+        ["worker-0 and gateway-0", "worker-1 and gateway-1"],
+        [str(WELL["worker-0"].description.process_id), "no answer"],
+    ]

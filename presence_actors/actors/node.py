@@ -1,0 +1,72 @@
+"""The actor that runs workers and gateways: both seats of a node, or one seat if they are apart."""
+
+import asyncio
+from collections.abc import Sequence
+from inspect import isawaitable
+
+from presence_actors.actors.directory import Description, Directory, Seat
+from presence_actors.actors.gateway import HostedGateway
+from presence_actors.actors.process import Process, exit_on_failure, log_to_stderr
+from presence_actors.actors.ray_node import is_restarted, link_host, ray_node
+from presence_actors.actors.settings import Settings
+from presence_actors.actors.worker import HostedWorker
+
+
+class NodeActor:
+    """Hosts one or two seats in one event loop. Starts itself, including after a restart by Ray.
+
+    Args:
+        seats: The seats of this process, the worker first.
+        settings: The cluster's configuration and secrets.
+        first: Whether this is the first incarnation, which has no earlier state to recover.
+    """
+
+    def __init__(self, seats: Sequence[Seat], settings: Settings, *, first: bool) -> None:
+        log_to_stderr()
+        self._hosted = _host(seats, settings, first=first and not is_restarted())
+        loop = asyncio.get_running_loop()
+        self._starting = [loop.create_task(one.start()) for one in self._hosted.values()]
+        for task in self._starting:
+            exit_on_failure(task)
+
+    async def describe(self) -> list[Description]:
+        """Return the identity, addresses and health of each seat."""
+        return [one.describe() for one in self._hosted.values()]
+
+    async def directory(self) -> Directory:
+        """Return the current directory, which all seats share."""
+        return next(iter(self._hosted.values())).directory()
+
+    async def set_directory(self, directory: Directory) -> int:
+        """Apply a directory to each seat if it is newer. Return the current version."""
+        return min(one.set_directory(directory) for one in self._hosted.values())
+
+    async def ask(self, seat: Seat, method: str, *arguments: object) -> object:
+        """Call a method of the worker or the gateway at a seat, and return the result."""
+        result: object = getattr(self._hosted[seat], method)(*arguments)
+        return await result if isawaitable(result) else result
+
+    async def stop(self) -> None:
+        """Ask the clients to reconnect elsewhere, and close their connections."""
+        for one in self._hosted.values():
+            if isinstance(one, HostedGateway):
+                await one.stop()
+
+
+def _host(
+    seats: Sequence[Seat], settings: Settings, *, first: bool
+) -> dict[Seat, HostedWorker | HostedGateway]:
+    """Create the machines of one process with their hosts, and connect them by reference."""
+    hosted: dict[Seat, HostedWorker | HostedGateway] = {}
+    for seat in seats:
+        process = Process(
+            seat=seat, settings=settings, ray_node=ray_node(), link_host=link_host(settings.config)
+        )
+        for other in hosted.values():
+            process.pair_with(other.process)
+            other.process.pair_with(process)
+        if seat.role == "worker":
+            hosted[seat] = HostedWorker(process, settings, first=first)
+        else:
+            hosted[seat] = HostedGateway(process, seat, settings)
+    return hosted
