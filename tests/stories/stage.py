@@ -82,6 +82,11 @@ class Stage(Protocol):
 
     knobs: Knobs
 
+    @property
+    def nodes(self) -> bool:
+        """Whether `wN` and `gN` share a process, so that `kill` and `pause` affect both."""
+        ...
+
     async def person(
         self,
         name: str,
@@ -106,6 +111,14 @@ class Stage(Protocol):
 
     async def kill(self, name: str, *, hard: bool) -> None:
         """Kill a process, with SIGKILL if `hard` and otherwise through Ray. It is restarted."""
+        ...
+
+    async def pause(self, name: str) -> None:
+        """Stop a process as SIGSTOP does. Its connections stay open, and its input waits."""
+        ...
+
+    async def resume(self, name: str) -> None:
+        """Let a paused process continue."""
         ...
 
     async def drain(self, gateway: str, *, spread_ms: int) -> None:

@@ -23,7 +23,7 @@ from tests.stories.telling import (
     until_true,
 )
 
-__all__ = ["STORIES"]
+__all__ = ["STORIES", "a_crowd_outlives_its_gateway"]
 
 
 async def people_meet(stage: Stage) -> None:
@@ -152,6 +152,8 @@ async def back_within_the_grace(stage: Stage) -> None:
 async def a_worker_is_killed(stage: Stage, *, hard: bool) -> None:
     """Gateways attach elsewhere without a lost session or a leave, and the worker resyncs.
 
+    On a node, the clients of `g0` reconnect as well.
+
     w0   serves --X          (restarts) unknown ... synced, ready
     w1   serves ----------------------------------------------->
     """
@@ -216,6 +218,11 @@ async def a_gateway_is_killed(stage: Stage) -> None:
 
     A client reconnects to the other gateway, or to its own if that has restarted in time.
     """
+    await a_crowd_outlives_its_gateway(stage, ["g0"])
+
+
+async def a_crowd_outlives_its_gateway(stage: Stage, victims: list[str]) -> None:
+    """Kill processes, one of which hosts `g0`, and check that a watcher at `g1` gets no event."""
     watcher = await stage.person("watcher", gateway=1, stays=True)
     crowd = [await stage.person(f"c{n:03}", gateway=0) for n in range(200)]
     names = {person.name for person in crowd}
@@ -228,7 +235,8 @@ async def a_gateway_is_killed(stage: Stage) -> None:
     await stage.until("all online", lambda: all_online(watcher, some), within_ms=SOON_MS)
     before = len(watcher.heard)
     old = await stage.incarnation("g0")
-    await stage.kill("g0", hard=True)
+    for name in victims:
+        await stage.kill(name, hard=True)
 
     async def are_back() -> bool:
         has_restarted = await stage.incarnation("g0") not in ("", old)

@@ -81,18 +81,20 @@ async def is_back(stage: Stage, worker: str, old: str) -> bool:
 async def at_home(stage: Stage) -> None:
     """Attach each gateway to the worker with the same number, as after startup.
 
-    A gateway that left its worker, in an earlier scenario or during a stall of the host, does not
-    move back. It is restarted, because a new incarnation begins at that worker.
+    A gateway that left its worker, in an earlier scenario or during a stall of the host, may stay
+    with the other one. A partition from that worker sends the gateway back.
     """
-    for gateway, worker in (("g0", "a/w0"), ("g1", "a/w1")):
-        if await stage.homes(gateway) == {worker}:
-            continue
-        await stage.kill(gateway, hard=True)
+    for gateway, worker, other in (("g0", "a/w0", "w1"), ("g1", "a/w1", "w0")):
 
         async def is_home(gateway: str = gateway, worker: str = worker) -> bool:
             return await stage.homes(gateway) == {worker}
 
+        if await is_home():
+            continue
+        await until_true(stage, f"{worker} is synced", partial(stage.is_ready, worker))
+        await stage.cut([gateway], [other])
         await until_true(stage, f"{gateway} is at {worker}", is_home)
+        await stage.heal()
 
 
 async def until_all(

@@ -112,11 +112,19 @@ class RayStage:
         self._token_key = token_key
         self._namespace = namespace
         self._people: list[RayPerson] = []
+        #: {name: process id}. A paused process cannot report its id.
+        self._paused: dict[str, int] = {}
+
+    @property
+    def nodes(self) -> bool:
+        return self._cluster.config.nodes > 0
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        for name in list(self._paused):
+            await self.resume(name)
         await asyncio.gather(*(person.end() for person in self._people))
         await self.heal()
 
@@ -170,6 +178,15 @@ class RayStage:
         cluster = self._zone(zone)
         end = cluster.kill_worker if short.startswith("w") else cluster.kill_gateway
         await asyncio.to_thread(end, int(short[1:]), hard=hard)
+
+    async def pause(self, name: str) -> None:
+        inspection = await self._inspect(name)
+        assert inspection is not None
+        self._paused[name] = inspection.description.process_id
+        os.kill(self._paused[name], signal.SIGSTOP)
+
+    async def resume(self, name: str) -> None:
+        os.kill(self._paused.pop(name), signal.SIGCONT)
 
     async def drain(self, gateway: str, *, spread_ms: int) -> None:
         await asyncio.to_thread(drain.drain, self._cluster, gateway, spread_ms=spread_ms)

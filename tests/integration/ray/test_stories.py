@@ -1,4 +1,4 @@
-"""Runs the scenarios of tests/stories on real Ray, with real processes and sockets."""
+"""Runs the scenarios of tests/stories on real Ray, with real processes, as nodes and apart."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Final
 
 import pytest
 
@@ -13,21 +14,45 @@ from presence_actors.actors.cluster import Cluster
 from presence_actors.client.events import Interrupted
 from presence_actors.config import ClusterConfig
 from tests.integration.free_ports import first_of_free_ports
+from tests.integration.ray.conftest import wait_until_healthy
 from tests.integration.ray.ray_stage import RayStage
+from tests.stories.node_stories import NODE_STORIES
 from tests.stories.stage import REAL_KNOBS
 from tests.stories.stories import STORIES
 
 pytestmark = [pytest.mark.ray]
 
 _TOKEN_KEY = b"thirty-two bytes that guard none"
+#: These inject no fault and mostly wait for leases, so they share a cluster at the same time.
+_SIDE_BY_SIDE: Final = (
+    "people_meet",
+    "many_devices",
+    "silence_is_not_leaving_at_once",
+    "back_within_the_grace",
+)
+_ALL: Final = {**STORIES, **NODE_STORIES}
+_ALONE: Final = [name for name in STORIES if name not in _SIDE_BY_SIDE]
+#: {form: the scenarios that run one after another}. On nodes, `a_node_is_killed` contains all of
+#: `a_gateway_is_killed`.
+_ALONE_BY_FORM: Final = {
+    "apart": _ALONE,
+    "nodes": [*(name for name in _ALONE if name != "a_gateway_is_killed"), *NODE_STORIES],
+}
 
 
 @pytest.fixture(scope="module")
-def scenario_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Yield a cluster that allows faults and uses the scenarios' short leases."""
+def scenario_cluster(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Cluster]:
+    """Yield a cluster of the requested form that allows faults and uses short leases."""
     state_dir: Path = tmp_path_factory.mktemp("stories")
-    port = first_of_free_ports(2)
-    config = ClusterConfig(shards=8, port=port, faults=True, knobs=REAL_KNOBS)
+    config = ClusterConfig(
+        nodes=2 if request.param == "nodes" else 0,
+        shards=8,
+        port=first_of_free_ports(2),
+        faults=True,
+        knobs=REAL_KNOBS,
+    )
     cluster = Cluster.start(config, state_dir=state_dir, token_key=_TOKEN_KEY, tied=True)
     try:
         yield cluster
@@ -35,17 +60,36 @@ def scenario_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clust
         cluster.stop()
 
 
-@pytest.mark.parametrize("name", STORIES)
-def test_the_story_holds(name: str, scenario_cluster: Cluster) -> None:
+def _run(cluster: Cluster, names: list[str]) -> None:
+    """Run scenarios concurrently, each in its own namespace."""
 
-    async def scenario() -> None:
-        async with RayStage(scenario_cluster, _TOKEN_KEY, namespace=name) as stage:
-            await STORIES[name](stage)
+    async def scenario(name: str) -> None:
+        async with RayStage(cluster, _TOKEN_KEY, namespace=name) as stage:
+            await _ALL[name](stage)
 
-    scenario_cluster.wait_ready()
-    asyncio.run(scenario())
+    async def scenarios() -> None:
+        await asyncio.gather(*map(scenario, names))
+
+    wait_until_healthy(cluster)
+    cluster.wait_ready()
+    asyncio.run(scenarios())
 
 
+@pytest.mark.parametrize(
+    ("scenario_cluster", "names"),
+    [
+        pytest.param(form, names, id=f"{form}-{'-'.join(names)}")
+        for form, alone in _ALONE_BY_FORM.items()
+        for names in [list(_SIDE_BY_SIDE), *([name] for name in alone)]
+    ],
+    indirect=["scenario_cluster"],
+    scope="module",
+)
+def test_the_story_holds(scenario_cluster: Cluster, names: list[str]) -> None:
+    _run(scenario_cluster, names)
+
+
+@pytest.mark.parametrize("scenario_cluster", ["apart"], indirect=True)
 def test_a_client_that_stalls_within_the_lease_keeps_its_connection(
     scenario_cluster: Cluster,
 ) -> None:
