@@ -43,7 +43,7 @@ from presence_actors.errors import PresenceError
 CHANGES_PER_CLIENT_MAX: Final = 4
 #: At higher rates the load generator in Python would measure itself.
 PYTHON_RATE_MAX: Final = 500.0
-SECONDS_QUICK_MAX: Final = 1.0
+SECONDS_QUICK_MAX: Final = 0.5
 
 Report = Callable[[str], None]
 
@@ -134,7 +134,7 @@ def parse_options(arguments: Sequence[str] | None = None) -> tuple[Plan, Path | 
     add("--only", choices=PARTS, action="append", help="measure only this part; can be repeated")
     add("--apart", action="store_true", help="ask for 2 workers and 2 gateways, not the defaults")
     add("--seed", type=int, default=usual.seed, help="determines which clients change")
-    add("--quick", action="store_true", help="one run with sections of a second")
+    add("--quick", action="store_true", help="one run with sections of half a second")
     add("--json", type=Path, help="write the figures to this file")
     options = parser.parse_args(arguments)
 

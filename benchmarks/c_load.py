@@ -82,5 +82,5 @@ class CLoad:
 @contextlib.contextmanager
 def running_c_load(program: list[str]) -> Iterator[CLoad]:
     """Run the compiled generator, and stop it on exit."""
-    with child_process(program) as process:
+    with child_process(program, own_session=True) as process:
         yield CLoad(process)

@@ -20,14 +20,23 @@ os.execv(sys.argv[1], sys.argv[1:])
 
 
 @contextlib.contextmanager
-def child_process(command: list[str]) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a program with pipes for its input and output, and kill it on exit."""
-    # A separate session keeps Ctrl-C from the program. Otherwise its peers would report errors.
+def child_process(
+    command: list[str], *, own_session: bool = False
+) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a program with pipes for its input and output, and kill it on exit.
+
+    Args:
+        command: The program's path and its arguments.
+        own_session: Whether to start a session. Linux can share busy cores equally among sessions.
+            The cluster has one, so a baseline with one for each process would have an advantage.
+    """
+    # A separate group keeps Ctrl-C from the program. Otherwise its peers would report errors.
     process = subprocess.Popen(
         [sys.executable, "-I", "-S", "-c", _LAUNCHER, *command],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
-        start_new_session=True,
+        start_new_session=own_session,
+        process_group=None if own_session else 0,
     )
     try:
         yield process

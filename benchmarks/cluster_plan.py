@@ -48,4 +48,4 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def heartbeat_s(self) -> float:
         """The duration of each heartbeat section."""
-        return max(0.5, self.seconds / 4)
+        return max(0.25, self.seconds / 4)

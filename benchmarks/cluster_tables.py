@@ -57,7 +57,7 @@ def print_results(found: Measured, console: Console) -> None:
 
 
 def _comparison(found: Measured, figures: dict[str, Figure]) -> Table:
-    table = Table("changes/s", "", title=f"Against {BASELINE}", title_justify="left")
+    table = Table("changes/s", "", title="Cost and latency", title_justify="left")
     for heading in _COLUMNS:
         table.add_column(heading, justify="right")
     if found.plan.idle:
