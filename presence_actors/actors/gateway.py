@@ -8,15 +8,24 @@ from presence_actors.actors.process import HostedSeat, Process, end_process
 from presence_actors.actors.ray_node import public_host
 from presence_actors.actors.settings import Settings
 from presence_actors.core.gateway import GatewayMachine
+from presence_actors.core.ids import NodeName
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.server import EdgeServer
+from presence_actors.runtime.ticker import Ticker
 
 
 class HostedGateway(HostedSeat):
-    """Hosts a `GatewayMachine` behind an `EdgeServer`."""
+    """Hosts a `GatewayMachine` behind an `EdgeServer`. `home` is the worker of the same node."""
 
-    def __init__(self, process: Process, seat: Seat, settings: Settings) -> None:
+    def __init__(
+        self,
+        process: Process,
+        seat: Seat,
+        settings: Settings,
+        ticker: Ticker,
+        home: NodeName | None,
+    ) -> None:
         super().__init__(process)
         config = settings.config
         port = config.port + seat.index
@@ -29,6 +38,7 @@ class HostedGateway(HostedSeat):
             rng=secrets.SystemRandom(),
             now=process.born,
             ended=settings.ended,
+            home=home,
         )
         key = settings.token_key
         self._driver = driver = GatewayDriver(
@@ -36,6 +46,7 @@ class HostedGateway(HostedSeat):
             verifier=TokenVerifier(None if key is None else key.value),
             send_peer=process.send,
             on_broken=end_process,
+            timer=ticker.timer_for("gateway"),
             name=process.node,
             rings=config.io_uring,
         )

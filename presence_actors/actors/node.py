@@ -10,6 +10,7 @@ from presence_actors.actors.process import Process, exit_on_failure, log_to_stde
 from presence_actors.actors.ray_node import is_restarted, link_host, ray_node
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.worker import HostedWorker
+from presence_actors.runtime.ticker import Ticker
 
 
 class NodeActor:
@@ -58,6 +59,8 @@ def _host(
 ) -> dict[Seat, HostedWorker | HostedGateway]:
     """Create the machines of one process with their hosts, and connect them by reference."""
     hosted: dict[Seat, HostedWorker | HostedGateway] = {}
+    ticker = Ticker(settings.config.knobs)
+    home = next((seat.node_name for seat in seats if seat.role == "worker"), None)
     for seat in seats:
         process = Process(
             seat=seat, settings=settings, ray_node=ray_node(), link_host=link_host(settings.config)
@@ -66,7 +69,7 @@ def _host(
             process.pair_with(other.process)
             other.process.pair_with(process)
         if seat.role == "worker":
-            hosted[seat] = HostedWorker(process, settings, first=first)
+            hosted[seat] = HostedWorker(process, settings, ticker, first=first)
         else:
-            hosted[seat] = HostedGateway(process, seat, settings)
+            hosted[seat] = HostedGateway(process, seat, settings, ticker, home)
     return hosted

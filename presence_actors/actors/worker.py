@@ -11,12 +11,15 @@ from presence_actors.core.events import DeadlineReached, WorkerEvent
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.edge.webhooks import WebhookSender
 from presence_actors.runtime.host import MachineHost
+from presence_actors.runtime.ticker import Ticker
 
 
 class HostedWorker(HostedSeat):
     """Hosts a `WorkerMachine`. With `first`, the worker has no earlier state to recover."""
 
-    def __init__(self, process: Process, settings: Settings, *, first: bool) -> None:
+    def __init__(
+        self, process: Process, settings: Settings, ticker: Ticker, *, first: bool
+    ) -> None:
         super().__init__(process)
         config = settings.config
         machine = WorkerMachine(
@@ -35,6 +38,7 @@ class HostedWorker(HostedSeat):
             carry_out=self._carry_out,
             deadline_reached=DeadlineReached(),
             on_broken=end_process,
+            timer=ticker.timer_for("worker"),
             name=process.node,
         )
         keys = [key.value for key in settings.webhook_keys]
