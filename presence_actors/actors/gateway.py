@@ -46,11 +46,11 @@ class HostedGateway(HostedSeat):
             verifier=TokenVerifier(None if key is None else key.value),
             send_peer=process.send,
             on_broken=end_process,
-            timer=ticker.timer_for("gateway"),
+            ticker=ticker,
             name=process.node,
             rings=config.io_uring,
         )
-        process.drive(driver.host, machine.inspect)
+        process.drive(driver.host, machine.inspect, ticker)
         self._server = EdgeServer(
             driver,
             host=config.host,

@@ -204,7 +204,7 @@ def pack_status(
     >>> entry_status(pack_status(EntryStatus.AWAY, choice="dnd"))
     <EntryStatus.AWAY: 1>
     """
-    number = _INTENT_STATUSES.index(IntentStatus.INVISIBLE if hidden else IntentStatus(choice))
+    number = _INTENT_STATUSES.index(IntentStatus.INVISIBLE if hidden else choice)
     return int(status) | number << _INTENT_SHIFT | (UNSURE if unsure else 0)
 
 

@@ -79,14 +79,17 @@ class ShardProgress:
         lapsed = [*self._lapsed.items(), *self.vectors[PRESENCE].without(kept.origins()).pairs()]
         self._lapsed = {origin: stamp for origin, stamp in lapsed if origin not in theirs}
 
+    @property
+    def has_lapsed(self) -> bool:
+        """Whether the replica lacks a dead incarnation that this gateway has seen."""
+        return bool(self._lapsed)
+
     def take_forgotten(self, before: WallMs) -> list[Origin]:
         """Return dead incarnations that the replica lacks and that wrote nothing after `before`.
 
         The replica has dropped them with all their rows, or will once it learns of them. It will
         therefore never report the removal of their entries.
         """
-        if not self._lapsed:
-            return []
         found = [origin for origin, stamp in self._lapsed.items() if stamp_wall(stamp) <= before]
         for origin in found:
             del self._lapsed[origin]

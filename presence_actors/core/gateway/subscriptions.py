@@ -42,6 +42,7 @@ from presence_actors.core.shared.cursors import (
     mark_of_range,
     with_forgotten,
     write_cursor,
+    write_shard_cursor,
 )
 from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.shared.lease import LeaseTable, earliest_deadline
@@ -213,16 +214,18 @@ class Subscriptions:
         Otherwise a client that resumes would receive the rows twice.
         """
         user_views: dict[Topic, TopicView] = {}
-        self._take_gone(upstream, changed, now)
-        dirty = self._withheld.pop(upstream.shard, {})
-        withheld = set(dirty)
-        self._update_visibility(now, upstream, changed.durable)
+        if changed.gone or changed.full_resync or upstream.progress.has_lapsed:
+            self._take_gone(upstream, changed, now)
+        if changed.durable:
+            self._update_visibility(now, upstream, changed.durable)
+        #: {changed topic: whether it had only joins and updates}.
+        dirty = self._withheld.pop(upstream.shard, None) or {}
         for which, rows in ((PRESENCE, changed.rows), (DURABLE, changed.durable)):
             for row in rows:
                 view = self._views.get(Topic(row.key[0]))
                 if view is None or not view.merge(which, row):
                     continue
-                dirty[view.topic] = row.live and dirty.get(view.topic, True)
+                self._hold_back(upstream, view, dirty, is_live=row.live)
                 if which == DURABLE or is_end_request(row):
                     user_views[view.topic] = view
                     self._intent_expiry.note(view, now)
@@ -234,15 +237,16 @@ class Subscriptions:
                 )
                 view.loaded = True
                 view.reach_changed = True
-                dirty[topic] = False
+                self._hold_back(upstream, view, dirty, is_live=False)
                 if view.user is not None:
                     user_views[topic] = view
-        self._hold_back(upstream, dirty.keys() - withheld)
         if changed.more:
             self._withheld[upstream.shard] = dirty
-        else:
-            self._touch_all(dirty, now)
-        self._touch_resumed(upstream.shard, now)
+        for topic, all_live in () if changed.more else dirty.items():
+            if topic in self._views:
+                self._schedule.add(topic, now.instant, soon=all_live)
+        for view in self._resumed.still_ahead(self._views, upstream.shard):
+            self._touch(view, now)
         if changed.reach is not None:
             before = upstream.reach
             upstream.note_reach(changed.reach)
@@ -269,28 +273,22 @@ class Subscriptions:
             in_shard = upstream is not None and view.shard == upstream.shard
             self._touch(view, now, upstream.progress.before if upstream and in_shard else None)
 
-    def _hold_back(self, upstream: Upstream, topics: Collection[Topic]) -> None:
-        """Keep the published vector of these topics at its previous value until their tick."""
-        for topic in topics:
-            if topic not in self._schedule:
-                self._views[topic].published.vector = upstream.progress.before
-
-    def _touch_all(self, dirty: dict[Topic, bool], now: Now) -> None:
-        for topic, all_live in dirty.items():
-            if topic in self._views:
-                self._schedule.add(topic, now.instant, soon=all_live)
-
-    def _touch_resumed(self, shard: ShardId, now: Now) -> None:
-        for view in self._resumed.still_ahead(self._views, shard):
-            self._touch(view, now)
+    def _hold_back(
+        self, upstream: Upstream, view: TopicView, dirty: dict[Topic, bool], *, is_live: bool
+    ) -> None:
+        """Add a topic to `dirty`, and keep its published vector as it was until its tick."""
+        if view.topic not in dirty and view.topic not in self._schedule:
+            view.published.vector = upstream.progress.before
+        dirty[view.topic] = is_live and dirty.get(view.topic, True)
 
     def _take_gone(self, upstream: Upstream, changed: Changed, now: Now) -> None:
         """Remove the rows that are gone without a tombstone."""
         forgotten = upstream.progress.take_forgotten(WallMs(now.wall - self._knobs.horizon_ms))
-        views = [
-            view for view in self._views.values() if forgotten and view.shard == upstream.shard
+        affected = [
+            view
+            for view in (self._views.values() if forgotten else ())
+            if view.shard == upstream.shard and view.forget_origins(forgotten)
         ]
-        affected = [view for view in views if view.forget_origins(forgotten)]
         for row in changed.gone:
             view = self._views.get(Topic(row.key[0]))
             if view is not None and view.forget(row):
@@ -400,20 +398,22 @@ class Subscriptions:
         view.enter(fresh)
 
     def _tick_room(self, view: TopicView, now: Now) -> Iterator[Deliver]:
-        live = list(view.subscribers.live)
+        live, upstream = list(view.subscribers.live), self._upstream(view)
         diff = view.take_diff()
-        if live and diff is not None:
-            churn = len(diff.joins) + len(diff.leaves)
+        if live and diff is not None and (churn := len(diff.joins) + len(diff.leaves)):
             self._schedule.note_published(view.topic, churn, now.instant)
         # Every diff carries a cursor. With an older cursor, a client that resumes would receive
         # entries again, and from a lagging replica in an older state.
-        ours = self._upstream(view).progress.vectors[PRESENCE]
+        ours = upstream.progress.vectors[PRESENCE]
+        if diff is not None and view.has_only_diffs and not upstream.has_unreachable:
+            if live:
+                cursor = write_shard_cursor(view.shard, ours)
+                yield Deliver(live, msgspec.structs.replace(diff, cursor=cursor))
+            return
         for group, theirs, part in [] if diff is None else diffs_by_cursor(view, live, diff, ours):
             cursor = self._cursor(view, theirs, view.subscribers.ranges.get(group[0]))
             yield Deliver(group, msgspec.structs.replace(part, cursor=cursor))
-        yield from frames_for_resumed(
-            view, self._upstream(view), now, self._knobs.unreachable_ms_max
-        )
+        yield from frames_for_resumed(view, upstream, now, self._knobs.unreachable_ms_max)
         if view.reach_changed or diff is not None or view.published.view is None:
             frame = self.view_frame(view)
             if frame != view.published.view:
@@ -555,7 +555,7 @@ class Subscriptions:
         return None if row.holder == self._node else upstream.unreachable_since(row)
 
     def _upstream(self, view: TopicView) -> Upstream:
-        return self._upstreams.of(view.topic)
+        return self._upstreams.by_shard[view.shard]
 
     def _cursor(self, view: TopicView, theirs: VersionVector | None, keys: KeyRange | None) -> str:
         """Return a cursor for a range of users that covers both our vector and `theirs`."""

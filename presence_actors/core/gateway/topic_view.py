@@ -43,6 +43,7 @@ from presence_actors.core.vocabulary import (
 __all__ = ["Published", "TopicView"]
 
 UnreachableSince = Callable[[Row], WallMs | None]
+_USER: Final = "user:"
 _LAST: Final = Stamp(STAMP_MAX)
 #: A shared empty vector, which most topics never replace.
 _NOTHING: Final = VersionVector()
@@ -85,6 +86,7 @@ class TopicView:
         "shard",
         "subscribers",
         "topic",
+        "user",
     )
 
     def __init__(
@@ -92,6 +94,8 @@ class TopicView:
     ) -> None:
         self.topic = topic
         self.name = topic.partition("/")[2]
+        #: The user, if this is a user's topic.
+        self.user = UserId(self.name[len(_USER) :]) if self.name.startswith(_USER) else None
         self.shard = shard
         #: Invisible users. Their entries are never published, whichever gateway holds them.
         self._invisible = invisible
@@ -115,10 +119,17 @@ class TopicView:
         self.resumed = ResumedSubscribers(self.name, outlasts_ms)
 
     @property
-    def user(self) -> UserId | None:
-        """The user, if this is a user's topic."""
-        kind, _, rest = self.name.partition(":")
-        return UserId(rest) if kind == "user" else None
+    def has_only_diffs(self) -> bool:
+        """Whether a tick sends nothing but one diff for all subscribers, as most ticks do."""
+        subscribers = self.subscribers
+        return not (
+            self.reach_changed
+            or self.published.view is None
+            or subscribers.pending
+            or subscribers.ranges
+            or subscribers.counts_only
+            or self.resumed.is_ahead
+        )
 
     @property
     def is_wanted(self) -> bool:

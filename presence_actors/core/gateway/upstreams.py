@@ -86,7 +86,7 @@ class Upstreams:
         self.clock = ClusterClock()
         #: The upstreams with operations to send, in the order in which they take turns.
         self._queued: dict[ShardId, Upstream] = {}
-        self._by_shard = [Upstream(ShardId(index), now, self._queued) for index in range(shards)]
+        self.by_shard = [Upstream(ShardId(index), now, self._queued) for index in range(shards)]
         #: The number of the newest stream.
         self._streams = 0
         self._workers: dict[NodeName, _WorkerState] = {}
@@ -98,20 +98,20 @@ class Upstreams:
         self._await_preferred_until = now.instant
 
     def __iter__(self) -> Iterator[Upstream]:
-        return iter(self._by_shard)
+        return iter(self.by_shard)
 
     def of(self, topic: Topic) -> Upstream:
         """Return the upstream of the shard that owns the topic."""
-        return self._by_shard[shard_of(topic, shards=len(self._by_shard))]
+        return self.by_shard[shard_of(topic, shards=len(self.by_shard))]
 
     def at(self, shard: ShardId) -> Upstream | None:
         """Return the upstream of a shard, or None if there is no such shard."""
-        return self._by_shard[shard] if 0 <= shard < len(self._by_shard) else None
+        return self.by_shard[shard] if 0 <= shard < len(self.by_shard) else None
 
     @property
     def is_ready(self) -> bool:
         """Whether every shard is attached to a synced replica."""
-        return all(upstream.lost_at is None and upstream.reach.ready for upstream in self._by_shard)
+        return all(upstream.lost_at is None and upstream.reach.ready for upstream in self.by_shard)
 
     def inspect(self) -> list[AttachmentView]:
         """Return a summary of each attachment for operators and metrics."""
@@ -125,7 +125,7 @@ class Upstreams:
                 ready=upstream.reach.ready,
                 since=upstream.reach_received_at,
             )
-            for upstream in self._by_shard
+            for upstream in self.by_shard
         ]
 
     def zones(self, now: Now) -> list[ZoneView]:
@@ -156,7 +156,7 @@ class Upstreams:
         """Update the workers, and the candidates of each shard."""
         hosts = {worker.name: worker.host for worker in event.workers}
         ranks = self._rank_workers(event)
-        for upstream in self._by_shard:
+        for upstream in self.by_shard:
             names = replicas_of(upstream.shard, event.workers, replicas=self._replicas)
             upstream.candidates = sorted(
                 names,
@@ -217,12 +217,10 @@ class Upstreams:
         done = [
             request
             for body in stream.take_acknowledged(segment.ack, now.instant)
-            for request in self._by_shard[body.shard].take_acknowledged()
+            for request in self.by_shard[body.shard].take_acknowledged()
         ]
         bodies = stream.receive(segment, now.instant)
-        return [
-            (self._by_shard[one.shard], one) for one in bodies if isinstance(one, Changed)
-        ], done
+        return [(self.by_shard[one.shard], one) for one in bodies if isinstance(one, Changed)], done
 
     # Ticks.
 
@@ -240,7 +238,7 @@ class Upstreams:
         silent, recheck = self._check_silence(now) if may_leave else (set(), False)
         span_ms = self._knobs.gateway_beat_ms // (_CHECKS_PER_BEAT if recheck else 1)
         self.next_beat = Instant(now.instant + span_ms)
-        for upstream in self._by_shard if may_leave else ():
+        for upstream in self.by_shard if may_leave else ():
             name = upstream.worker
             if name is not None and (name in silent or self._is_worse(upstream, name, now)):
                 self._leave(name, now)
@@ -248,7 +246,7 @@ class Upstreams:
             name: [
                 Beat(
                     0 if state.stream is None else state.stream.number,
-                    [one.shard for one in self._by_shard if one.worker == name and one.attached],
+                    [one.shard for one in self.by_shard if one.worker == name and one.attached],
                     now.instant,
                 )
             ]
@@ -260,7 +258,7 @@ class Upstreams:
         silent: set[NodeName] = set()
         recheck = False
         for name in {
-            upstream.worker: None for upstream in self._by_shard if upstream.worker is not None
+            upstream.worker: None for upstream in self.by_shard if upstream.worker is not None
         }:
             state = self._workers[name]
             was_silent, state.silent_before = state.silent_before, self._is_silent(name, now)
@@ -272,7 +270,7 @@ class Upstreams:
     def take_lost(self, now: Now) -> list[Upstream]:
         """Choose a replica for each upstream without one, and return those that got one."""
         chosen: list[Upstream] = []
-        for upstream in self._by_shard:
+        for upstream in self.by_shard:
             if upstream.worker is not None:
                 self._note_contact(upstream, now)
                 continue
@@ -287,7 +285,7 @@ class Upstreams:
     def take_reach_changes(self, now: Now) -> list[Upstream]:
         """Update `cut_off` and `in_restart_grace`, and return the upstreams that changed."""
         changed: list[Upstream] = []
-        for upstream in self._by_shard:
+        for upstream in self.by_shard:
             lost = (
                 upstream.lost_at is not None
                 and now.instant - upstream.lost_at >= self._knobs.unreachable_after_ms
@@ -358,7 +356,7 @@ class Upstreams:
     def _leave(self, name: NodeName, now: Now) -> None:
         """End the stream to a worker, and with it all attachments there."""
         self._workers[name].stream = None
-        for upstream in self._by_shard:
+        for upstream in self.by_shard:
             if upstream.worker == name:
                 self._note_contact(upstream, now)
                 upstream.detach(now)

@@ -214,9 +214,10 @@ class ReplicaMachine:
     @property
     def is_sending(self) -> bool:
         """Whether a gateway has changes left that wait for room in its stream."""
-        return any(
-            one.is_dirty and (not one.stream or one.stream.is_open) for one in self._attached
-        )
+        for one in self._attached:  # runs for each message, and `any` is slower
+            if one.is_dirty and (one.stream is None or one.stream.is_open):
+                return True
+        return False
 
     def may_stamp(self, now: Now) -> bool:
         """Return whether the clock allows this replica to take a gateway's writes."""
@@ -266,7 +267,7 @@ class ReplicaMachine:
             now: The current time.
             stream: The stream of the gateway that sent the message. Changes go back in it.
         """
-        self._now, self._due = now, now.instant
+        self._now = now
         match message:
             case GossipDelta() | GossipPromise():
                 self._on_gossip(sender, message)
@@ -278,13 +279,16 @@ class ReplicaMachine:
                 if isinstance(message, Operations):
                     self._apply_operations(attachment, message)
             case Attach():
-                return self._on_attach(message, stream)
+                if not self._on_attach(message, stream):
+                    return False
             case GossipAck():
                 self._gossip.note_ack(sender, message, now)
             case Broadcasts():
                 self._on_broadcasts(sender, message)
             case _:
                 pass  # Meant for a gateway, and safe to ignore.
+        has_output = self._out or self._notifications is not None or self.is_sending
+        self._due = min(self._due, now.instant if has_output else self._gossip.next_round)
         return True
 
     # Gossip.

@@ -99,7 +99,7 @@ class WorkerMachine:
 
     def handle(self, event: WorkerEvent, now: Now) -> list[WorkerEffect]:
         """Handle one event and return its effects, with at most one `Send` per node."""
-        self._now, self._due = now, min(self._due or now.instant, now.instant)
+        self._now = now
         batch = _Batch()
         match event:
             case MessagesReceived():
@@ -197,6 +197,11 @@ class WorkerMachine:
         """Pass an event to one replica, which is then due."""
         self._replicas[shard].handle(event, self._now)
         self._deadlines[shard] = self._now.instant
+        self._tick_by(self._now.instant)
+
+    def _tick_by(self, due: Instant | None) -> None:
+        if due is not None and (self._due is None or due < self._due):
+            self._due = due
 
     def _receive(
         self, shard: ShardId, sender: NodeId, message: PeerMessage, stream: Stream | None = None
@@ -205,8 +210,10 @@ class WorkerMachine:
         replica = self._replicas.get(shard)
         if replica is None:
             return False
-        self._deadlines[shard] = self._now.instant
-        return replica.receive(sender, message, self._now, stream)
+        is_attached = replica.receive(sender, message, self._now, stream)
+        due = self._deadlines[shard] = replica.deadline()
+        self._tick_by(due)
+        return is_attached
 
     def _tick(self, batch: _Batch) -> None:
         now = self._now
@@ -262,6 +269,7 @@ class WorkerMachine:
         if stream is None or not stream.is_open:
             return
         stream.take_acknowledged(segment.ack, now.instant)
+        self._tick_by(now.instant if segment.bodies or self._sending else stream.deadline())
         for body in segment.bodies:
             replica = self._replicas.get(body.shard)
             if replica is not None and not replica.may_stamp(now):
@@ -274,6 +282,8 @@ class WorkerMachine:
 
     def _on_beat(self, sender: NodeId, beat: Beat, batch: _Batch) -> None:
         stream = self._streams.note_message(sender, beat.stream, self._now.instant)
+        if stream is not None and stream.is_open:
+            self._tick_by(stream.deadline())  # Retransmissions stop while a gateway is silent.
         for shard in beat.shards:
             if stream is not None and stream.is_open:
                 stream.is_open = self._receive(shard, sender, beat, stream)

@@ -46,6 +46,7 @@ __all__ = [
     "with_forgotten",
     "without_dead",
     "write_cursor",
+    "write_shard_cursor",
 ]
 
 #: The origins, the newest stamp of each, and per vector its shards and (index, offset) pairs.
@@ -102,8 +103,23 @@ def write_cursor(vectors: Mapping[ShardId, VersionVector], *, mark: str = "") ->
         for vector, shards in groups.items()
     ]
     plain: _Plain = [_packed(origin) for origin in newest], list(newest.values()), encoded
-    text = base64.urlsafe_b64encode(_ENCODER.encode(plain)).rstrip(b"=").decode()
-    return f"{text}{_MARK}{mark}" if mark else text
+    return f"{_text_of(plain)}{_MARK}{mark}" if mark else _text_of(plain)
+
+
+def write_shard_cursor(shard: ShardId, vector: VersionVector) -> str:
+    """Return `write_cursor` for one shard without a mark, as nearly every diff needs it.
+
+    >>> vector = VersionVector({"a/w1/1": 7, "a/w0/1": 5})
+    >>> write_shard_cursor(ShardId(3), vector) == write_cursor({ShardId(3): vector})
+    True
+    """
+    origins, stamps = zip(*vector.items(), strict=True) if vector else ((), ())
+    ages = [(index, 0) for index in range(len(origins))]
+    return _text_of(([*map(_packed, origins)], [*stamps], [([shard], ages)]))
+
+
+def _text_of(plain: _Plain) -> str:
+    return base64.urlsafe_b64encode(_ENCODER.encode(plain)).rstrip(b"=").decode()
 
 
 def read_cursor(cursor: str | None, keys: KeyRange | None = None) -> dict[ShardId, VersionVector]:

@@ -67,7 +67,12 @@ class TickSchedule:
         """Record that a tick starts."""
         self._ticked_at = now
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether the input since the last tick, and shortly before, was more than a burst."""
+        return self._drained_at - self._ticked_at > _BURST_INPUTS * self._cost_ms
+
     def next_tick(self, due: Instant) -> Instant:
         """Return when to tick, given the earliest deadline of the machines."""
-        is_busy = self._drained_at - self._ticked_at > _BURST_INPUTS * self._cost_ms
-        return Instant(max(due, self._ticked_at + (self._busy_ms if is_busy else self._quiet_ms)))
+        gap_ms = self._busy_ms if self.is_busy else self._quiet_ms
+        return Instant(max(due, self._ticked_at + gap_ms))

@@ -71,7 +71,7 @@ from presence_actors.edge.driver.unauthenticated import UnauthenticatedClients
 from presence_actors.edge.driver.write_queue import WriteQueue
 from presence_actors.runtime.clock import Clock
 from presence_actors.runtime.host import MachineHost
-from presence_actors.runtime.ticker import TimerFactory
+from presence_actors.runtime.ticker import Ticker
 from presence_actors.wire.dialog_output import Introduction, Turn
 from presence_actors.wire.event_stream import mark_event
 from presence_actors.wire.native import closing_code
@@ -92,7 +92,7 @@ class GatewayDriver:
         on_broken: Called once if the machine fails. The driver is unusable by then.
         limits: The limits of the edge.
         clock: The machine's clock.
-        timer: The machine's timer; see `MachineHost`.
+        ticker: Runs the ticks of the process. By default, the machine runs at each deadline.
         name: The machine's name in the log.
         rings: Whether to batch sends through io_uring where it is available.
     """
@@ -106,11 +106,12 @@ class GatewayDriver:
         on_broken: Callable[[Exception], None],
         limits: EdgeLimits | None = None,
         clock: Clock | None = None,
-        timer: TimerFactory | None = None,
+        ticker: Ticker | None = None,
         name: str = "gateway",
         rings: bool = True,
     ) -> None:
         self._machine = machine
+        self._ticker = ticker
         self._verifier = verifier
         self._send_peer = send_peer
         self.limits = limits if limits is not None else EdgeLimits()
@@ -121,7 +122,7 @@ class GatewayDriver:
             deadline_reached=DeadlineReached(),
             on_broken=on_broken,
             clock=clock,
-            timer=timer,
+            timer=None if ticker is None else ticker.timer_for("gateway"),
             name=name,
         )
         self._clients: dict[ConnectionId, Client] = {}
@@ -247,10 +248,17 @@ class GatewayDriver:
             self._heartbeats.add(connection)
             return
         self.counts["frames_in"] += 1
-        if client.registered:
+        if not client.registered:
+            self._unauthenticated.received(client, frame)
+        elif self._ticker is None:
             self._handle_frame(client, frame)
         else:
-            self._unauthenticated.received(client, frame)
+            self._ticker.submit(partial(self._handle_frame, client, frame))
+
+    def _catch_up(self) -> None:
+        """Handle the frames that wait for a tick, so that no later event overtakes them."""
+        if self._ticker is not None:
+            self._ticker.catch_up()
 
     def _handle_frame(self, client: Client, frame: str | bytes) -> None:
         if client.closing:
@@ -268,12 +276,14 @@ class GatewayDriver:
 
     def refused(self, connection: ConnectionId, refused: FrameRefused) -> None:
         """Refuse a frame that the connection could not read, such as an oversized one."""
+        self._catch_up()
         client = self._clients.get(connection)
         if client is not None and not client.closing:
             self._refuse(client, refused)
 
     def closed(self, connection: ConnectionId, *, orderly: bool = False) -> None:
         """Remove a connection that either side closed. `orderly` means a deliberate leave."""
+        self._catch_up()
         client = self._clients.pop(connection, None)
         if client is None:
             return
@@ -326,6 +336,7 @@ class GatewayDriver:
             Unavailable: Too many requests are pending, or the command timed out. After a timeout it
                 may still take effect.
         """
+        self._catch_up()
         return await self._requests.ask(
             CommandResult,
             lambda request: self.host.post(ActRequested(request, namespace, command)),
@@ -335,6 +346,7 @@ class GatewayDriver:
 
     def drain(self, reason: str, *, spread_ms: int = 0) -> None:
         """Refuse new clients, and send the connected ones elsewhere evenly over `spread_ms`."""
+        self._catch_up()
         self._drained = True
         self.host.post(DrainRequested(reason, spread_ms))
 
@@ -519,31 +531,33 @@ class GatewayDriver:
 
     def _deliver(self, effect: Deliver) -> None:
         """Deliver a message, encoded once per protocol. This is the hot path of a fan-out."""
-        clients, encoded = self._clients, dict[Adapter, bytes]()
-        if isinstance(effect.message, Snap):
+        clients = self._clients
+        encoded: dict[Adapter, bytes] = {}
+        message, enqueue = effect.message, self._write_queue.add
+        if isinstance(message, Snap):
             recipients = (clients.get(connection) for connection in effect.connections)
             self._slow_readers.excuse(recipients, self.limits)
         last, data, binary = None, b"", False
-        for connection in effect.connections:
-            client = clients.get(connection)
+        for client in map(clients.get, effect.connections):
             if client is None or client.closing:
                 continue
             adapter = client.adapter
-            if adapter is None or client.dialog is not None:
-                self._write(client, effect.message)
+            if adapter is None:
+                self._write(client, message)
                 continue
             if adapter is not last:
                 cached = encoded.get(adapter)
                 if cached is None:
-                    cached = encoded[adapter] = adapter.encode(effect.message)
+                    cached = encoded[adapter] = adapter.encode(message)
                 data, binary, last = cached, adapter.binary, adapter
-            if client.dirty or (client.backlog_min is None and not client.conn.is_backed_up):
-                if not client.dirty:
-                    self._write_queue.add(client)
+            if client.dirty:
+                client.conn.write(data, binary=binary)
+            elif client.backlog_min is None and not client.conn.is_backed_up:
+                enqueue(client)
                 client.conn.write(data, binary=binary)
             else:
                 self._buffer(client, data, binary=binary)
-        if isinstance(effect.message, Snap) and not effect.message.last:
+        if isinstance(message, Snap) and not message.last:
             # Send this part of a large snapshot while the next parts are encoded.
             for connection in effect.connections:
                 if connection in clients:

@@ -1,8 +1,9 @@
 """Batches many sends into one system call with io_uring.
 
 The overhead of a `send` call is paid once for up to `SENDS_MAX` sends. The ring is two memory
-regions shared with the kernel (io_uring(7), io_uring_setup(2), io_uring_enter(2)). numpy writes the
-requests column by column, so a fan-out to 250 clients is three assignments and one call.
+regions shared with the kernel (io_uring(7), io_uring_setup(2), io_uring_enter(2)). The requests are
+written column by column, so a fan-out to 250 clients is three assignments and one call. numpy only
+describes the layout: a tick that sends a few frames would spend more in numpy than in the kernel.
 
 Nothing is in flight between two calls. Every send is non-blocking, so the kernel has copied the
 bytes or refused the send before `io_uring_enter` returns. The caller sends the usual way whatever a
@@ -18,6 +19,7 @@ import mmap
 import os
 import platform
 import socket
+from array import array
 from typing import Final, Self
 
 import numpy as np
@@ -27,6 +29,7 @@ __all__ = ["ARENA_BYTES", "SENDS_MAX", "RingUnavailable", "SendRing", "find_ring
 
 _log = logging.getLogger(__name__)
 
+#: A power of two, so that the kernel makes the submission queue exactly this long.
 SENDS_MAX: Final = 256
 #: The maximum total size of the frames of one call.
 ARENA_BYTES: Final = 256 * 1024
@@ -40,6 +43,8 @@ _ENTER_GETEVENTS: Final = 1
 _FEATURE_SINGLE_MMAP: Final = 1
 #: One thread submits and collects the completions, so the kernel need not interrupt it.
 _SETUP_FLAGS: Final = (1 << 12 | 1 << 13, 0)  # SINGLE_ISSUER | DEFER_TASKRUN, from Linux 6.1 on
+#: The heads and tails of the queues wrap around here.
+_COUNTER_END: Final = 1 << 32
 _OFFSET_SQES: Final = 0x1000_0000
 
 _OFFSETS: Final = [
@@ -100,14 +105,18 @@ class SendRing:
         except BaseException:
             os.close(self._fd)
             raise
-        self._order = np.arange(SENDS_MAX, dtype=np.uint32)
+        #: The numbers of the requests, twice, so that any rotation of them is a slice.
+        self._order = memoryview(array("I", [*range(SENDS_MAX)] * 2))
         self._requests["opcode"] = _OP_SEND
         self._requests["msg_flags"] = socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL
-        self._requests["user_data"] = self._order
+        self._requests["user_data"] = range(SENDS_MAX)
+        self._descriptors = self._requests["fd"].data
+        self._addresses = self._requests["address"].data
+        self._lengths = self._requests["length"].data
         self._arena = np.zeros(ARENA_BYTES, dtype=np.uint8)
         #: The buffer for the frames of the next `send`.
         self.arena = self._arena.data
-        self._base = np.uint64(self._arena.ctypes.data)
+        self._base = self._arena.ctypes.data
         #: Set if the kernel refuses a whole call. The ring must not be used after that.
         self.broken: OSError | None = None
 
@@ -133,29 +142,30 @@ class SendRing:
             The bytes that each socket accepted; 0 or a negative error number if none. If the kernel
             unexpectedly refuses the whole call, `broken` holds the error.
         """
-        count = len(descriptors)
-        order = self._order[:count]
-        self._requests["fd"][:count] = descriptors
-        addresses = self._requests["address"][:count]
-        addresses[:] = offsets
-        addresses += self._base
-        self._requests["length"][:count] = lengths
-        tail = self._sq_tail[0]
-        self._sq_slots[(tail + order) & self._sq_mask] = order
-        self._sq_tail[0] = tail + np.uint32(count)
+        count, base = len(descriptors), self._base
+        self._descriptors[:count] = array(self._descriptors.format, descriptors)
+        self._addresses[:count] = array(self._addresses.format, [base + at for at in offsets])
+        self._lengths[:count] = array(self._lengths.format, lengths)
+        first = -self._sq_tail[0] % SENDS_MAX
+        self._sq_slots[:] = self._order[first : first + SENDS_MAX]
+        self._sq_tail[0] = (self._sq_tail[0] + count) % _COUNTER_END
         self._enter(count)
-        head = self._cq_head[0]
-        ended = order[: int(self._cq_tail[0] - head)]
-        done = self._completions.take((head + ended) & self._cq_mask)
-        self._cq_head[0] = head + np.uint32(len(ended))
-        results = np.zeros(count, dtype=np.int32)
-        results[done["user_data"]] = done["result"]
-        return results.tolist()
+        start, ended = self._cq_head[0] % len(self._results), self._completed
+        numbers, taken = (_read_ring(ring, start, ended) for ring in (self._numbers, self._results))
+        self._cq_head[0] = (self._cq_head[0] + ended) % _COUNTER_END
+        results = [0] * count
+        for number, result in zip(numbers, taken, strict=True):
+            results[number] = result
+        return results
+
+    @property
+    def _completed(self) -> int:
+        return (self._cq_tail[0] - self._cq_head[0]) % _COUNTER_END
 
     def _enter(self, count: int) -> None:
         """Submit the sends. With `MSG_DONTWAIT` one call completes all, unless interrupted."""
         submitted = 0
-        while (missing := count - int(self._cq_tail[0] - self._cq_head[0])) > 0:
+        while (missing := count - self._completed) > 0:
             result = _library.syscall(
                 _ENTER, self._fd, count - submitted, missing, _ENTER_GETEVENTS, None, 0
             )
@@ -169,7 +179,7 @@ class SendRing:
                 return
 
     def _map(self, params: NDArray[np.void]) -> None:
-        """Map the memory shared with the kernel as numpy arrays."""
+        """Map the memory shared with the kernel as arrays."""
         (found,) = params
         if not found["features"] & _FEATURE_SINGLE_MMAP:
             raise RingUnavailable(errno.ENOSYS, "this io_uring is too old")
@@ -185,17 +195,20 @@ class SendRing:
             offset=_OFFSET_SQES,
         )
 
-        def word(offset: int, count: int = 1) -> NDArray[np.uint32]:
-            return np.frombuffer(rings, dtype=np.uint32, count=count, offset=offset)
+        def words(offset: int, count: int = 1) -> memoryview:
+            return memoryview(rings)[offset : offset + 4 * count].cast("I")
 
-        self._sq_tail = word(int(sq["tail"]))
-        self._sq_mask = word(int(sq["ring_mask"]))[0]
-        self._sq_slots = word(int(sq["array"]), entries)
-        self._cq_head = word(int(cq["head"]))
-        self._cq_tail = word(int(cq["tail"]))
-        self._cq_mask = word(int(cq["ring_mask"]))[0]
-        self._completions = np.frombuffer(rings, _COMPLETION, count=completions, offset=cqes)
+        self._sq_tail = words(int(sq["tail"]))
+        self._sq_slots = words(int(sq["array"]), entries)
+        self._cq_head = words(int(cq["head"]))
+        self._cq_tail = words(int(cq["tail"]))
+        completed = np.frombuffer(rings, _COMPLETION, count=completions, offset=cqes)
+        self._numbers, self._results = completed["user_data"].data, completed["result"].data
         self._requests = np.frombuffer(requests, dtype=_REQUEST, count=entries)
+
+
+def _read_ring(ring: memoryview, start: int, count: int) -> list[int]:
+    return ring[start : start + count].tolist() + ring[: max(0, start + count - len(ring))].tolist()
 
 
 def _set_up(params: NDArray[np.void]) -> int:

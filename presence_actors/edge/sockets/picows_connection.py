@@ -132,21 +132,27 @@ class PicowsConn(WSListener):
 
     def take(self) -> bytes | None:
         """Remove and return the buffered frames, if they can be sent directly to the socket."""
-        data, more, wire = self._buffered, self._more or (), self._wire
+        data, more, wire = self._buffered, self._more, self._wire
         if (
             data is None
             or self._closing is not None
-            or len(data) + sum(len(one) for _, one in more) > _COPIED_BYTES_MAX
             or self.descriptor < 0
             or wire.get_write_buffer_size()
             or wire.is_closing()
         ):
             return None
+        if more is not None:
+            return self._take_several([(self._binary, data), *more])
+        if len(data) > _COPIED_BYTES_MAX:
+            return None
+        self._buffered = None
+        return self._sockets.framed(data, binary=self._binary)
+
+    def _take_several(self, buffered: list[tuple[bool, bytes]]) -> bytes | None:
+        if sum(len(data) for _, data in buffered) > _COPIED_BYTES_MAX:
+            return None
         self._buffered = self._more = None
-        first = self._sockets.framed(data, binary=self._binary)
-        if not more:
-            return first
-        return b"".join([first, *(data_frame(BINARY if of else TEXT, one) for of, one in more)])
+        return b"".join([data_frame(BINARY if binary else TEXT, one) for binary, one in buffered])
 
     def send_rest(self, data: bytes) -> None:
         """Send the bytes that a direct send left over."""
