@@ -305,6 +305,9 @@ class LWWMap:
         Raises:
             CrdtError: As in `apply`, or a number does not fit its column.
         """
+        if not rows:
+            self.columns.take_promise(base, new, Stamp(0), wall_ms)
+            return []
         greatest = 0
         for row in rows:
             greatest = max(greatest, row.stamp)

@@ -75,16 +75,19 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     unreachable_after_ms: int = 3_000
     #: A gateway's entries are removed after this much silence from the gateway.
     unreachable_ms_max: int = 120_000
-    #: The shortest and longest interval between gossip rounds. An idle round sends a promise.
+    #: The shortest and longest interval between gossip rounds of a shard.
+    #: An idle round sends a promise.
     gossip_interval_ms: int = 20
     gossip_idle_ms: int = 250
     #: An unacknowledged gossip delta or segment is resent after this time.
     resend_ms: int = 500
-    #: The minimum interval between frames of one topic to its subscribers, and between frames of a
-    #: busy gateway to its replicas. Changes in between are batched.
+    #: The minimum interval between frames of one topic to its subscribers.
     gateway_tick_ms: int = 20
-    #: Batching delay for writes to replicas, and for changes sent to gateways and clients.
+    #: The minimum interval between two ticks of a process, on which it sends its changes.
     flush_ms: int = 5
+    #: The interval at which a busy gateway reads the frames of its clients. A longer one costs less
+    #: CPU per change, and adds half its length to the median delay.
+    batch_ms: int = 40
     #: How long a gateway keeps following a topic after its last subscriber has left.
     interest_linger_ms: int = 10_000
     #: How long a new subscriber or a query waits for a topic before it gets a `starting` view.

@@ -50,7 +50,7 @@ class HostedGateway(HostedSeat):
             name=process.node,
             rings=config.io_uring,
         )
-        process.drive(driver.host, machine.inspect, ticker)
+        process.drive(driver.host, machine.inspect)
         self._server = EdgeServer(
             driver,
             host=config.host,

@@ -14,7 +14,6 @@ import secrets
 import sys
 import time
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
 from presence_actors.actors.directory import (
@@ -41,7 +40,6 @@ from presence_actors.links.hub import LinkHub
 from presence_actors.links.limits import LinkLimits
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.gc_tuning import tune_collector
-from presence_actors.runtime.ticker import Ticker
 from presence_actors.wire.peer import decode_frame, encode_frame
 
 _log = logging.getLogger(__name__)
@@ -106,7 +104,6 @@ class Process:
         self._ray_node = ray_node
         self._link_host = link_host
         self._host: Host | None = None
-        self._ticker: Ticker | None = None
         self._inspect: Callable[[], object] = lambda: None
         self._faults = LinkFaults() if settings.config.faults else None
         config = settings.config
@@ -138,11 +135,8 @@ class Process:
         #: Incarnations that sent an undecodable frame, so that each is logged only once.
         self._garbled: set[NodeId] = set()
 
-    def drive(
-        self, host: Host, inspect: Callable[[], object], ticker: Ticker | None = None
-    ) -> None:
-        """Set the machine's host, the function that inspects the machine, and its ticker."""
-        self._ticker = ticker
+    def drive(self, host: Host, inspect: Callable[[], object]) -> None:
+        """Set the machine's host, and the function that inspects the machine."""
         self._host = host
         self._inspect = inspect
 
@@ -254,12 +248,6 @@ class Process:
                 return result
 
     def _on_frame(self, sender: NodeId, payload: bytes) -> None:
-        if self._ticker is None:
-            self._read_frame(sender, payload)
-        else:
-            self._ticker.submit(partial(self._read_frame, sender, payload))
-
-    def _read_frame(self, sender: NodeId, payload: bytes) -> None:
         try:
             messages = decode_frame(payload, peer=sender)
         except RemoteProtocolError as error:

@@ -43,7 +43,7 @@ class HostedWorker(HostedSeat):
         )
         keys = [key.value for key in settings.webhook_keys]
         self._webhooks = WebhookSender(config.webhook, keys, answered=host.post) if keys else None
-        process.drive(host, machine.inspect, ticker)
+        process.drive(host, machine.inspect)
         self._machine = machine
 
     def _carry_out(self, effect: WorkerEffect) -> None:

@@ -13,7 +13,7 @@ from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, name_of
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.replica.worker import WorkerMachine
-from presence_actors.core.shared.ticks import TickSchedule, tick_order
+from presence_actors.core.shared.ticks import TickSchedule
 from presence_actors.sim.client import Client
 
 __all__ = ["Process", "Ticker", "Zombies", "new_machine", "seats_of"]
@@ -27,7 +27,7 @@ _LINK_SECRET: Final = bytes(range(32))
 class Ticker:
     """The ticks of an operating system process, which hosts a worker, a gateway or both."""
 
-    schedule: TickSchedule
+    schedule: TickSchedule[None]
     #: The hosted incarnations, the gateway first.
     seats: list[Process] = field(default_factory=list)
     wake_at: Instant | None = None
@@ -36,16 +36,17 @@ class Ticker:
     def next_tick(self) -> Instant | None:
         """Return when to tick, or None if no machine has a deadline."""
         due = [at for seat in self.seats if (at := seat.machine.deadline()) is not None]
-        return self.schedule.next_tick(min(due)) if due else None
+        return self.schedule.next_tick(min(due, default=None))
 
     def note_input(self, seat: Process, now: Instant) -> None:
         """Record that a machine has handled an event outside a tick."""
         if seat.is_due(now):
             self.schedule.note_input(now)
 
-    def steps(self) -> list[Process]:
-        """Return the machines in the order of a tick."""
-        return tick_order(self.seats[0], self.seats[1] if len(self.seats) > 1 else None)
+    def steps(self, now: Instant) -> list[Process]:
+        """Start a tick, and return the machines in its order."""
+        _, roles = self.schedule.start_tick(now)
+        return [seat for role in roles for seat in self.seats if f"/{role[0]}" in seat.name]
 
 
 @dataclass(slots=True, eq=False)

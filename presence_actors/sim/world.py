@@ -383,9 +383,8 @@ class World(NetworkControls):
             return
         tick = ticker.next_tick()
         if tick is not None and tick <= self.instant:
-            ticker.schedule.note_tick(self.instant)
             ticker.is_ticking = True
-            for seat in ticker.steps():
+            for seat in ticker.steps(self.instant):
                 if seat.is_due(self.instant):
                     self._post(seat, DeadlineReached())
             ticker.is_ticking = False

@@ -2,16 +2,19 @@
 
 Joins and updates are published on the next tick of the process. Other changes, such as leaves, wait
 for `gateway_tick_ms`, because a change that undoes them may be in flight: the user's next device,
-or a message from a gateway that was presumed dead. After many joins or leaves at once, a room waits
-for `BURST_DELAY_MS`.
+or a message from a gateway that was presumed dead.
+
+After a diff, a room rests for `gateway_tick_ms`, so a busy room costs each subscriber a bounded
+number of frames. After many joins or leaves at once, it rests for `BURST_DELAY_MS`.
 """
 
 from __future__ import annotations
 
+from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import BURST_DELAY_MS, BURST_ENTRIES
-from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.vocabulary import Diff
 
 __all__ = ["PublishSchedule"]
 
@@ -25,22 +28,19 @@ class PublishSchedule:
         self._due: dict[Topic, tuple[Instant, bool]] = {}
         #: The earliest time at which a topic may be due, or None if no topic waits.
         self.at: Instant | None = None
-        #: The rooms that just had a burst, and until when they wait.
-        self._bursts: LeaseTable[Topic] = LeaseTable()
 
     def __contains__(self, topic: Topic) -> bool:
         return topic in self._due
 
-    def add(self, topic: Topic, now: Instant, *, soon: bool = False) -> None:
+    def add(self, view: TopicView, now: Instant, *, soon: bool = False) -> None:
         """Schedule a changed topic. Pass `soon` if the change is unlikely to be undone.
 
         A topic is delayed only once. Otherwise a room with constant leaves would never be due.
         """
-        scheduled = self._due.get(topic)
+        scheduled = self._due.get(view.topic)
         if scheduled is None or not (soon or scheduled[1]):
-            due = now if soon else Instant(now + self._delay_ms)
-            due = max(due, self._bursts.expiry_of(topic) or due)
-            self._due[topic] = due, not soon
+            due = Instant(max(now if soon else now + self._delay_ms, view.published.rests_until))
+            self._due[view.topic] = due, not soon
             self.at = min(self.at or due, due)
 
     def hurry(self, topic: Topic, now: Instant) -> None:
@@ -52,11 +52,10 @@ class PublishSchedule:
         """Remove a topic from the schedule."""
         self._due.pop(topic, None)
 
-    def note_published(self, topic: Topic, entries: int, now: Instant) -> None:
-        """Make the room wait if many joins and leaves were just published."""
-        if entries >= BURST_ENTRIES:
-            self._bursts.take_expired(now)
-            self._bursts.renew(topic, Instant(now + BURST_DELAY_MS))
+    def note_published(self, view: TopicView, diff: Diff, now: Instant) -> None:
+        """Let a room rest after a diff was sent to its subscribers."""
+        is_burst = len(diff.joins) + len(diff.leaves) >= BURST_ENTRIES
+        view.published.rests_until = now + (BURST_DELAY_MS if is_burst else self._delay_ms)
 
     def take(self, now: Instant) -> list[Topic]:
         """Return the topics that are due, in the order in which they changed."""

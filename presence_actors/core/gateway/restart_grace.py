@@ -45,6 +45,10 @@ class RestartGrace:
         if started is not None and (self._oldest is None or started < self._oldest):
             self._oldest = started
 
+    def is_possible(self, now: Now) -> bool:
+        """Return whether `are_expected` can be true for any replica."""
+        return self._oldest is not None and now.instant < self._until
+
     def are_expected(self, began: WallMs, now: Now) -> bool:
         """Return whether clients that predate the replicas may still reconnect.
 

@@ -16,30 +16,30 @@ __all__ = ["ResumedTopics"]
 class ResumedTopics:
     """Polls replicas for their vectors, which they otherwise send only with changes."""
 
-    __slots__ = ("_knobs", "_topics", "_upstreams", "due")
+    __slots__ = ("_knobs", "_upstreams", "due", "topics")
 
     def __init__(self, upstreams: Upstreams, knobs: Knobs) -> None:
         self._upstreams = upstreams
         self._knobs = knobs
-        self._topics: dict[Topic, None] = {}
+        self.topics: dict[Topic, None] = {}
         #: The time of the next poll.
         self.due: Instant | None = None
 
     def note(self, topic: Topic, now: Now) -> None:
         """Record that a subscriber of the topic has resumed."""
-        self._topics[topic] = None
+        self.topics[topic] = None
         self.due = self.due or self._next(now)
 
     def drop(self, topic: Topic) -> None:
         """Stop tracking a topic."""
-        self._topics.pop(topic, None)
+        self.topics.pop(topic, None)
 
     def still_ahead(self, views: Mapping[Topic, TopicView], shard: ShardId) -> Iterator[TopicView]:
         """Yield the shard's topics in which a subscriber still counts as ahead."""
-        for topic in list(self._topics):
+        for topic in list(self.topics):
             view = views[topic]
             if not view.resumed.is_ahead:
-                del self._topics[topic]
+                del self.topics[topic]
             elif view.shard == shard:
                 yield view
 
@@ -47,7 +47,7 @@ class ResumedTopics:
         """Request the vectors of the replicas, if a poll is due."""
         if self.due is None or now.instant < self.due:
             return
-        ahead = [topic for topic in self._topics if views[topic].resumed.is_ahead]
+        ahead = [topic for topic in self.topics if views[topic].resumed.is_ahead]
         for topic in ahead:
             self._upstreams.of(topic).request_vectors()
         self.due = self._next(now) if ahead else None

@@ -36,7 +36,7 @@ from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ConnectionId, NodeId, ShardId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.messages import DURABLE, PRESENCE, Changed
+from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
 from presence_actors.core.shared.cursors import (
     is_stale,
     mark_of_range,
@@ -229,36 +229,47 @@ class Subscriptions:
                 if which == DURABLE or is_end_request(row):
                     user_views[view.topic] = view
                     self._intent_expiry.note(view, now)
-        for topic in changed.loaded:
-            view = self._views.get(topic)
-            if view is not None:
-                upstream.progress.note_loaded(
-                    topic, incremental=view.loaded and topic not in changed.full_resync
-                )
-                view.loaded = True
-                view.reach_changed = True
-                self._hold_back(upstream, view, dirty, is_live=False)
-                if view.user is not None:
-                    user_views[topic] = view
-        if changed.more:
-            self._withheld[upstream.shard] = dirty
-        for topic, all_live in () if changed.more else dirty.items():
-            if topic in self._views:
-                self._schedule.add(topic, now.instant, soon=all_live)
-        for view in self._resumed.still_ahead(self._views, upstream.shard):
-            self._touch(view, now)
+        for view in self._take_loaded(upstream, changed) if changed.loaded else ():
+            self._hold_back(upstream, view, dirty, is_live=False)
+            if view.user is not None:
+                user_views[view.topic] = view
+        self._schedule_all(upstream.shard, dirty, now, is_complete=not changed.more)
         if changed.reach is not None:
-            before = upstream.reach
-            upstream.note_reach(changed.reach)
-            if upstream.reach != before:
-                self.note_reach_changed(upstream.shard, now)
-            if upstream.reach.ready and not before.ready:
-                user_views.update(
-                    (topic, view)
-                    for topic, view in self._views.items()
-                    if view.shard == upstream.shard and view.user is not None and view.pins
-                )
+            user_views.update(self._take_reach(upstream, changed.reach, now))
         return list(user_views.values())
+
+    def _take_loaded(self, upstream: Upstream, changed: Changed) -> Iterator[TopicView]:
+        for view in filter(None, map(self._views.get, changed.loaded)):
+            incremental = view.loaded and view.topic not in changed.full_resync
+            upstream.progress.note_loaded(view.topic, incremental=incremental)
+            view.loaded = view.reach_changed = True
+            yield view
+
+    def _schedule_all(
+        self, shard: ShardId, dirty: dict[Topic, bool], now: Now, *, is_complete: bool
+    ) -> None:
+        if not is_complete:
+            self._withheld[shard] = dirty
+        for topic, all_live in dirty.items() if is_complete else ():
+            if topic in self._views:
+                self._schedule.add(self._views[topic], now.instant, soon=all_live)
+        if self._resumed.topics:
+            for view in self._resumed.still_ahead(self._views, shard):
+                self._touch(view, now)
+
+    def _take_reach(self, upstream: Upstream, reach: Reach, now: Now) -> dict[Topic, TopicView]:
+        """Record a replica's reach. If it has just synced, return the user topics in use."""
+        before = upstream.reach
+        upstream.note_reach(reach)
+        if reach != before:
+            self.note_reach_changed(upstream.shard, now)
+        if before.ready or not reach.ready:
+            return {}
+        return {
+            topic: view
+            for topic, view in self._views.items()
+            if view.shard == upstream.shard and view.user is not None and view.pins
+        }
 
     def _update_visibility(
         self, now: Now, upstream: Upstream | None = None, records: Iterable[Row] = ()
@@ -330,7 +341,7 @@ class Subscriptions:
     def _touch(self, view: TopicView, now: Now, vector: VersionVector | None = None) -> None:
         if not self._awaits_tick(view):
             view.published.vector = self.published_vector(view) if vector is None else vector
-        self._schedule.add(view.topic, now.instant)
+        self._schedule.add(view, now.instant)
 
     # Ticks.
 
@@ -400,8 +411,8 @@ class Subscriptions:
     def _tick_room(self, view: TopicView, now: Now) -> Iterator[Deliver]:
         live, upstream = list(view.subscribers.live), self._upstream(view)
         diff = view.take_diff()
-        if live and diff is not None and (churn := len(diff.joins) + len(diff.leaves)):
-            self._schedule.note_published(view.topic, churn, now.instant)
+        if live and diff is not None:
+            self._schedule.note_published(view, diff, now.instant)
         # Every diff carries a cursor. With an older cursor, a client that resumes would receive
         # entries again, and from a lagging replica in an older state.
         ours = upstream.progress.vectors[PRESENCE]

@@ -54,12 +54,14 @@ _NO_USERS: Final[Users] = MappingProxyType({})
 class Published:
     """What subscribers have been sent of one topic."""
 
-    __slots__ = ("count", "entries", "status", "vector", "version", "view")
+    __slots__ = ("count", "entries", "rests_until", "status", "vector", "version", "view")
 
     def __init__(self) -> None:
         self.entries: dict[Key, Entry] = {}
         #: The number of diffs so far.
         self.version = 0
+        #: The instant before which no further diff is sent.
+        self.rests_until = 0
         #: The shard's vector without the changes that wait for a tick. Stale while none wait.
         self.vector = _NOTHING
         self.count: Count | None = None

@@ -89,6 +89,9 @@ class Upstreams:
         self.by_shard = [Upstream(ShardId(index), now, self._queued) for index in range(shards)]
         #: The number of the newest stream.
         self._streams = 0
+        #: Set when the gateway leaves a worker. Cleared by `take_reach_changes` once every shard
+        #: has a replica again.
+        self._is_unsettled = True
         self._workers: dict[NodeName, _WorkerState] = {}
         #: When the next beats are due.
         self.next_beat = now.instant
@@ -270,7 +273,7 @@ class Upstreams:
     def take_lost(self, now: Now) -> list[Upstream]:
         """Choose a replica for each upstream without one, and return those that got one."""
         chosen: list[Upstream] = []
-        for upstream in self.by_shard:
+        for upstream in self.by_shard if self._is_unsettled else ():
             if upstream.worker is not None:
                 self._note_contact(upstream, now)
                 continue
@@ -285,12 +288,16 @@ class Upstreams:
     def take_reach_changes(self, now: Now) -> list[Upstream]:
         """Update `cut_off` and `in_restart_grace`, and return the upstreams that changed."""
         changed: list[Upstream] = []
+        if not (self._is_unsettled or self.restart_grace.is_possible(now)):
+            return changed
+        self._is_unsettled = False
         for upstream in self.by_shard:
             lost = (
                 upstream.lost_at is not None
                 and now.instant - upstream.lost_at >= self._knobs.unreachable_after_ms
             )
             in_grace = self.restart_grace.are_expected(upstream.began, now)
+            self._is_unsettled |= in_grace or upstream.lost_at is not None
             if (lost, in_grace) != (upstream.cut_off, upstream.in_restart_grace):
                 upstream.cut_off, upstream.in_restart_grace = lost, in_grace
                 changed.append(upstream)
@@ -355,7 +362,7 @@ class Upstreams:
 
     def _leave(self, name: NodeName, now: Now) -> None:
         """End the stream to a worker, and with it all attachments there."""
-        self._workers[name].stream = None
+        self._workers[name].stream, self._is_unsettled = None, True
         for upstream in self.by_shard:
             if upstream.worker == name:
                 self._note_contact(upstream, now)

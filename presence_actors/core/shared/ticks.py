@@ -1,78 +1,95 @@
-"""Decides when a process ticks.
+"""Decides when a process ticks, and what a tick does.
 
-A machine answers input at once, but sends its changes on only when it gets `DeadlineReached`. A
-*tick* gives that event to each machine of a process that is due, in the order of `tick_order`. In a
-node, one tick thus carries a change from the gateway to the store, to the peers and to subscribers.
+A machine sends its changes on only when it gets `DeadlineReached`. A *tick* gives that event to the
+machines of a process that are due. Ticks are at least `flush_ms` apart.
 
-A quiet process ticks at once, so that a change is not delayed. A busy process ticks every
-`gateway_tick_ms`, so that all changes in between share the cost of a tick and its frames.
+A quiet process reads each frame at once, and one tick carries the change from the gateway to the
+store, the peers and the subscribers.
+
+A busy process reads its clients' frames in batches, because code that runs once per wake-up finds
+cold caches and is several times slower than in a loop. A batch is read when the wall clock reaches
+a multiple of `batch_ms`, so all processes write at the same moment. The next tick publishes the
+changes of all of them together. A change thus waits for one batch, not for one in each process.
+Clocks that differ only cost additional ticks.
 """
 
 from __future__ import annotations
 
-from typing import Final, TypeVar
+from collections import deque
+from typing import Final, Generic, Literal, TypeVar
 
 from presence_actors.config import Knobs
-from presence_actors.core.instants import Instant
+from presence_actors.core.instants import Instant, Now
 
-__all__ = ["TickSchedule", "tick_order"]
+__all__ = ["Role", "TickSchedule"]
 
-Seat = TypeVar("Seat")
+Frame = TypeVar("Frame")
+Role = Literal["gateway", "worker"]
 
-#: A process is busy if it gets more inputs than this per `gateway_tick_ms`, beyond a burst.
-_QUIET_INPUTS: Final = 2
+#: A process is busy if it gets more inputs than this per `batch_ms`, beyond a burst.
+_QUIET_INPUTS: Final = 3
 _BURST_INPUTS: Final = 16
 
 
-def tick_order(gateway: Seat | None, worker: Seat | None) -> list[Seat]:
-    """Return the steps of a tick: the gateway writes, the worker stores, the gateway publishes.
+class TickSchedule(Generic[Frame]):
+    """Measures the input of a process with a leaky bucket, and holds frames while it is busy.
 
-    >>> tick_order("g0", "w0"), tick_order(None, "w0")
-    (['g0', 'w0', 'g0'], ['w0'])
-    """
-    if gateway is None or worker is None:
-        return [seat for seat in (gateway, worker) if seat is not None]
-    return [gateway, worker, gateway]
-
-
-class TickSchedule:
-    """Measures the input of a process with a leaky bucket, and spaces its ticks accordingly.
-
-    >>> ticks = TickSchedule(Knobs())
-    >>> ticks.note_tick(Instant(100))
-    >>> ticks.next_tick(Instant(101)), ticks.next_tick(Instant(110))
-    (105, 110)
+    >>> ticks: TickSchedule[str] = TickSchedule(Knobs(batch_ms=40))
+    >>> now = Now(Instant(100), 7_010)
+    >>> ticks.holds("first", now), ticks.next_tick(now.instant)
+    (False, 100)
     >>> for _ in range(20):
-    ...     ticks.note_input(Instant(101))
-    >>> ticks.next_tick(Instant(101))
-    120
+    ...     ticks.note_input(now.instant)
+    >>> ticks.holds("later", now), ticks.next_tick(None)
+    (True, 130)
+    >>> ticks.start_tick(Instant(130)), list(ticks.frames)
+    ((True, ('gateway', 'worker')), ['later'])
     """
-
-    __slots__ = ("_busy_ms", "_cost_ms", "_drained_at", "_quiet_ms", "_ticked_at")
 
     def __init__(self, knobs: Knobs) -> None:
-        self._quiet_ms = min(knobs.flush_ms, knobs.gateway_tick_ms)
-        self._busy_ms = knobs.gateway_tick_ms
-        self._cost_ms = knobs.gateway_tick_ms / _QUIET_INPUTS
+        self._gap_ms = knobs.flush_ms
+        self._batch_ms = knobs.batch_ms
+        self._cost_ms = knobs.batch_ms / _QUIET_INPUTS
         #: When the bucket is empty again.
         self._drained_at = 0.0
-        self._ticked_at = -self._busy_ms
+        self._ticked_at = self._read_at = -knobs.batch_ms
+        #: The frames of the next batch in order of arrival. The driver removes them as it reads.
+        self.frames: deque[Frame] = deque()
+        self._batch_at = Instant(0)
 
     def note_input(self, now: Instant) -> None:
         """Record an input from outside the process that needs a tick."""
         full = now + 2 * _BURST_INPUTS * self._cost_ms
         self._drained_at = min(max(self._drained_at, now) + self._cost_ms, full)
 
-    def note_tick(self, now: Instant) -> None:
-        """Record that a tick starts."""
+    def _is_busy(self, now: Instant) -> bool:
+        return self._drained_at - now > _BURST_INPUTS * self._cost_ms
+
+    def holds(self, frame: Frame, now: Now) -> bool:
+        """Add a client's frame to the next batch, or return False if it is to be read at once."""
+        if not self.frames:
+            if not self._is_busy(now.instant):
+                return False
+            # The clocks round differently, so the last batch may have been read a moment early.
+            earliest = max(now.instant, self._read_at + self._batch_ms // 2)
+            wait_ms = -(now.wall + earliest - now.instant) % self._batch_ms
+            self._batch_at = Instant(earliest + wait_ms)
+        self.frames.append(frame)
+        return True
+
+    def next_tick(self, due: Instant | None) -> Instant | None:
+        """Return when to tick, given the earliest deadline. A tick waits for a near batch."""
+        at = None if due is None else Instant(max(due, self._ticked_at + self._gap_ms))
+        if self.frames and (at is None or self._batch_at <= at + self._gap_ms):
+            return self._batch_at
+        return at
+
+    def start_tick(self, now: Instant) -> tuple[bool, tuple[Role, ...]]:
+        """Return whether this tick first reads `frames`, and the order in which machines run."""
         self._ticked_at = now
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether the input since the last tick, and shortly before, was more than a burst."""
-        return self._drained_at - self._ticked_at > _BURST_INPUTS * self._cost_ms
-
-    def next_tick(self, due: Instant) -> Instant:
-        """Return when to tick, given the earliest deadline of the machines."""
-        gap_ms = self._busy_ms if self.is_busy else self._quiet_ms
-        return Instant(max(due, self._ticked_at + gap_ms))
+        if self.frames and now >= self._batch_at:
+            self._read_at = now
+            return True, ("gateway", "worker")
+        if now - self._read_at < self._batch_ms // 2:
+            return False, ("worker", "gateway")
+        return False, ("gateway", "worker", "gateway")
