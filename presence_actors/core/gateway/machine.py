@@ -373,6 +373,7 @@ class GatewayMachine:
                 self._queries.drop_query(event.request, self._context.now)
             case ActRequested():
                 self._commands.note_command(event, self._context.now)
+                self._context.effects.extend(self._commands.run_due(self._context.now))
             case BroadcastPosted():
                 self._context.effects.extend(self._broadcaster.post(event, self._context.now))
 

@@ -6,7 +6,7 @@ import random
 from collections.abc import Iterable
 from typing import Final
 
-from crdt import Origin, Row, Rows, Stamp, VersionVector
+from crdt import Origin, Row, Stamp, VersionVector
 from crdt.hlc import pack_stamp
 from presence_actors.config import Knobs
 from presence_actors.core.effects import CloseClient, Deliver, GatewayEffect, Send
@@ -26,7 +26,6 @@ from presence_actors.core.ids import ConnectionId, Namespace, NodeId, SessionId,
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import (
     Attach,
-    Attached,
     Beat,
     BeatAck,
     Changed,
@@ -61,12 +60,13 @@ class Replica:
         self.node = node
         #: Whether the replica is reachable.
         self.is_there = True
-        #: Whether it answers an announcement and loads the topics that are asked for.
-        self.attaches = True
+        #: Whether it loads the topics that are asked for.
         self.loads = True
         #: Whether it is synced.
         self.ready = True
-        self.number = 0
+        #: The number of the gateway's current stream, and all segments that it sent.
+        self.stream = 0
+        self.segments: list[Segment] = []
         self.rows: dict[tuple[str, str, str], Row] = {}
         self.durable: dict[tuple[str, str, str], Row] = {}
         #: The newest row of each key as received, and all stored rows in order.
@@ -95,32 +95,36 @@ class Replica:
                 case Beat():
                     self.beats.append(message)
                     answers.append(BeatAck(self.node, [SHARD] if self.ready else []))
-                case Attach():
-                    self.attachments.append(message)
-                    answers.extend(self._attach(message) if self.attaches else [])
-                case Segment(body=Operations() as body, sequence=sequence):
-                    self._received = sequence
-                    self.acknowledged = message.ack
-                    answers.append(self._operate(body))
-                case Segment(ack=ack):
-                    self.acknowledged = ack
+                case Segment() if message.receiver == self.node:
+                    answers.extend(self._take_segment(message))
                 case _:
                     pass
         return answers
 
-    def _attach(self, message: Attach) -> list[PeerMessage]:
-        self.number = message.number
-        self._sent = self._received = 0
+    def _take_segment(self, segment: Segment) -> list[Segment]:
+        self.segments.append(segment)
+        if segment.stream != self.stream:
+            self.stream, self._sent, self._received = segment.stream, 0, 0
+        self.acknowledged = segment.ack
+        if not segment.bodies or segment.sequence != self._received + 1:
+            return []
+        self._received = segment.sequence
+        answers = [
+            self._attach(body) if isinstance(body, Attach) else self._operate(body)
+            for body in segment.bodies
+        ]
+        return [answer for answer in answers if answer is not None] or [self._segment()]
+
+    def _attach(self, message: Attach) -> Segment:
+        self.attachments.append(message)
         self.topics = dict.fromkeys(message.topics)
         self.heard.update((row.key, row) for row in message.rows)
         rows = [self.stamped(row) for row in self._settled(message.rows)]
         self.written.extend(rows)
-        reach = ALL_REACHABLE if self.ready else NOT_READY
-        attached = Attached(SHARD, self.node, G0, self.number)
         told = [row for row in self.rows.values() if row.key[0] in self.topics]
-        return [attached, self.says(*told, reach=reach)]
+        return self.says(*told, reach=ALL_REACHABLE if self.ready else NOT_READY)
 
-    def _operate(self, body: Operations) -> Segment:
+    def _operate(self, body: Operations) -> Segment | None:
         self.heard.update((row.key, row) for row in body.rows)
         rows = [self.stamped(row) for row in self._settled((*body.rows, *body.end_requests))]
         durable = [self.stamped(row, durable=True) for row in body.durable]
@@ -135,8 +139,12 @@ class Replica:
         rows += [row for row in self.rows.values() if row.key[0] in loaded]
         durable += [row for row in self.durable.values() if row.key[0] in loaded]
         if not (rows or durable or loaded):
-            return Segment(SHARD, self.node, G0, self.number, self._sent, self._received, None)
+            return None
         return self.says(*rows, durable=durable, loaded=loaded)
+
+    def _segment(self, *bodies: Changed) -> Segment:
+        self._sent += bool(bodies)
+        return Segment(G0, self.stream, self._sent, self._received, list(bodies))
 
     def _settled(self, rows: Iterable[Row]) -> list[Row]:
         found = (resolve_unsure(row, self.rows.get(row.key)) for row in rows)
@@ -160,21 +168,24 @@ class Replica:
         more: bool = False,
     ) -> Segment:
         """Return the next segment of the replica's stream."""
-        self._sent += 1
         body = Changed(
-            Rows.of({row.key: row for row in rows}.values()),
-            Rows.of(durable),
-            (self.vector, self.vector),
-            [Topic(topic) for topic in loaded],
-            Rows.of(defeats),
-            reach,
+            shard=SHARD,
+            vectors=(self.vector, self.vector),
+            rows=list({row.key: row for row in rows}.values()),
+            durable=list(durable),
+            loaded=[Topic(topic) for topic in loaded],
+            superseding=list(defeats),
+            reach=reach,
             more=more,
         )
-        return Segment(SHARD, self.node, G0, self.number, self._sent, self._received, body)
+        return self._segment(body)
 
 
 class Stage:
-    """Runs one gateway against one shard with two replicas, which answer at once."""
+    """Runs one gateway against one shard with two replicas, which answer at once.
+
+    Only `passes` and `ticks` tick. They do so at each deadline, like a quiet process.
+    """
 
     def __init__(self, knobs: Knobs = KNOBS, *, ready: bool = True, cluster: bool = True) -> None:
         self.knobs = knobs
