@@ -71,7 +71,7 @@ def test_a_client_that_does_not_listen_receives_no_broadcast() -> None:
     assert stage.says(alice, WORD) == []
 
 
-def test_broadcasts_within_one_flush_are_batched() -> None:
+def test_broadcasts_within_one_tick_are_batched() -> None:
     """They go to the attached replica, in order."""
     stage = Stage()
     alice = listening(stage, "alice")

@@ -49,7 +49,7 @@ from presence_actors.core.vocabulary import (
     Welcome,
 )
 from presence_actors.errors import InvariantBroken
-from tests.unit.core.builders import G0, LOBBY, NOTHING, SHARD, W0, WALL, entry, incarnation
+from tests.unit.core.builders import G0, LOBBY, NOTHING, SHARD, WALL, entry, incarnation
 from tests.unit.core.gateway.gateway_stage import KNOBS, Stage, closed, only, told
 
 OWN = "default/user:alice"
@@ -498,7 +498,7 @@ def test_the_subscriptions_of_a_connection_are_limited() -> None:
 
 
 def test_a_segment_that_is_not_for_this_attachment_is_ignored() -> None:
-    """The shard, the gateway's incarnation, the attempt or the sender differs."""
+    """The gateway's incarnation, the stream or the sender differs."""
     stage = Stage()
     bob = stage.enters("bob")
     stage.says(bob, Sub(topics=["room:lobby"]))
@@ -509,10 +509,8 @@ def test_a_segment_that_is_not_for_this_attachment_is_ignored() -> None:
         return Segment(**{field: getattr(good, field) for field in good.__struct_fields__} | fields)
 
     strange = [
-        changed_in(shard=SHARD + 1),
-        changed_in(shard=-1),
         changed_in(receiver=incarnation("a/g0", 7)),
-        changed_in(number=good.number + 1),
+        changed_in(stream=good.stream + 1),
     ]
     assert stage.hears(*strange) == []
     assert stage.happens(MessagesReceived(stage.other.node, [good])) == []
@@ -525,7 +523,8 @@ def test_what_is_meant_for_a_worker_is_ignored() -> None:
     """A gateway has no replicas."""
     stage = Stage()
     attach = Attach(SHARD, incarnation("a/g1"), 1, Rows.empty(), [], (NOTHING, NOTHING))
-    assert stage.hears(attach, Beat(incarnation("a/g1"), W0, {})) == []
+    assert stage.hears(attach, Beat(1, [SHARD])) == []
+    assert stage.hears(Segment(G0, stage.replica.stream, 2, 1, [attach])) == []
 
 
 def test_a_gateway_is_ready_when_its_replica_is_synced() -> None:

@@ -1,4 +1,4 @@
-"""Batching of changes into ticks, and the cooldown of busy rooms."""
+"""When the changes of a topic are published, and the delay after a burst."""
 
 from __future__ import annotations
 
@@ -14,63 +14,73 @@ from tests.unit.core.builders import G1, LOBBY, entry
 from tests.unit.core.gateway.gateway_stage import Stage, only
 
 OFFICE = Topic("default/room:office")
-BATCH_MS = 5
-COOLDOWN_MS = 20
+DELAY_MS = 20
 
 
 def new_schedule() -> PublishSchedule:
     """Return a schedule with the default settings."""
-    return PublishSchedule(batch_ms=BATCH_MS, cooldown_ms=COOLDOWN_MS)
+    return PublishSchedule(delay_ms=DELAY_MS)
 
 
-def test_changed_topics_tick_together() -> None:
-    """The first change sets the time."""
+def test_joins_and_updates_are_published_together_on_the_next_tick() -> None:
+    """Each topic appears once, in the order of its first change."""
     schedule = new_schedule()
     assert schedule.take(Instant(0)) == []
-    schedule.add(OFFICE, Instant(0), soon=True)
+    schedule.add(OFFICE, Instant(1), soon=True)
     schedule.add(LOBBY, Instant(3), soon=True)
     schedule.add(OFFICE, Instant(4), soon=True)
-    assert (schedule.at, schedule.take(Instant(BATCH_MS - 1))) == (BATCH_MS, [])
-    assert (schedule.take(Instant(BATCH_MS)), schedule.at) == ([OFFICE, LOBBY], None)
+    assert (schedule.at, OFFICE in schedule) == (1, True)
+    assert (schedule.take(Instant(4)), schedule.at) == ([OFFICE, LOBBY], None)
+    assert OFFICE not in schedule
 
 
-def test_a_busy_topic_is_batched_without_delaying_a_quiet_one() -> None:
-    """Each frame goes to all subscribers, however many changes it contains."""
+def test_a_delayed_topic_does_not_delay_another_one() -> None:
     schedule = new_schedule()
-    told: list[tuple[int, Topic]] = []
-    for now in range(3 * COOLDOWN_MS):
-        told += [(now, topic) for topic in schedule.take(Instant(now))]
-        schedule.add(LOBBY, Instant(now), soon=True)
-        if now == COOLDOWN_MS + BATCH_MS + 2:
-            schedule.add(OFFICE, Instant(now), soon=True)
-    assert [now for now, topic in told if topic == LOBBY] == [5, 25, 45]
-    assert [now for now, topic in told if topic == OFFICE] == [COOLDOWN_MS + 2 * BATCH_MS + 2]
+    schedule.add(LOBBY, Instant(1))
+    schedule.add(OFFICE, Instant(2), soon=True)
+    assert (schedule.take(Instant(2)), schedule.at) == ([OFFICE], 1 + DELAY_MS)
 
 
-@pytest.mark.parametrize("told_at", [None, 0, 990])
-def test_a_leave_waits_for_the_cooldown(told_at: int | None) -> None:
+@pytest.mark.parametrize("join_at", [None, 1_000, 1_002])
+def test_a_leave_waits_even_with_a_join_before_or_after_it(join_at: int | None) -> None:
     """A change that undoes it may be in flight, and then neither is published."""
     schedule = new_schedule()
-    if told_at is not None:
-        schedule.add(LOBBY, Instant(told_at - BATCH_MS), soon=True)
-        assert schedule.take(Instant(told_at)) == [LOBBY]
-    schedule.add(LOBBY, Instant(1_000), soon=True)
-    schedule.add(LOBBY, Instant(1_001))
-    due = 1_001 + COOLDOWN_MS if told_at != 990 else 990 + COOLDOWN_MS
-    assert schedule.take(Instant(due - 1)) == []
-    assert schedule.take(Instant(due)) == [LOBBY]
+    for instant in sorted({1_001, join_at or 1_001}):
+        schedule.add(LOBBY, Instant(instant), soon=instant == join_at)
+    assert schedule.take(Instant(1_000 + DELAY_MS)) == []
+    assert schedule.take(Instant(1_001 + DELAY_MS)) == [LOBBY]
 
 
-def test_a_late_gateway_batches_for_longer() -> None:
-    """Topics cost less when they tick together."""
+def test_a_room_with_constant_leaves_is_still_published() -> None:
+    """Only the first leave after a publication delays the room."""
     schedule = new_schedule()
-    schedule.add(LOBBY, Instant(0), soon=True)
-    assert schedule.take(Instant(2 * BATCH_MS)) == [LOBBY]
-    schedule.add(OFFICE, Instant(100), soon=True)
-    assert schedule.at == 100 + COOLDOWN_MS
-    assert schedule.take(Instant(100 + COOLDOWN_MS)) == [OFFICE]
-    schedule.add(OFFICE, Instant(200), soon=True)
-    assert schedule.at == 200 + BATCH_MS
+    published: list[int] = []
+    for now in range(3 * DELAY_MS + 1):
+        published += [now for _ in schedule.take(Instant(now))]
+        schedule.add(LOBBY, Instant(now))
+    assert published == [DELAY_MS, 2 * DELAY_MS, 3 * DELAY_MS]
+
+
+@pytest.mark.parametrize(
+    ("entries", "changed_at", "due"),
+    [
+        (BURST_ENTRIES - 1, 1, 1),
+        (BURST_ENTRIES, 1, BURST_DELAY_MS),
+        (BURST_ENTRIES, BURST_DELAY_MS + 1, BURST_DELAY_MS + 1),
+    ],
+)
+def test_a_room_waits_only_just_after_a_burst(entries: int, changed_at: int, due: int) -> None:
+    schedule = new_schedule()
+    schedule.note_published(LOBBY, entries, Instant(0))
+    schedule.add(LOBBY, Instant(changed_at), soon=True)
+    assert (schedule.take(Instant(due - 1)), schedule.take(Instant(due))) == ([], [LOBBY])
+
+
+def test_a_dropped_topic_is_not_published_and_leaves_no_deadline() -> None:
+    schedule = new_schedule()
+    schedule.add(LOBBY, Instant(1))
+    schedule.drop(LOBBY)
+    assert (schedule.take(Instant(1 + DELAY_MS)), schedule.at) == ([], None)
 
 
 def test_an_overdue_subscriber_does_not_wait_for_the_cooldown() -> None:
@@ -78,8 +88,9 @@ def test_an_overdue_subscriber_does_not_wait_for_the_cooldown() -> None:
     schedule = new_schedule()
     schedule.note_published(LOBBY, BURST_ENTRIES, Instant(0))
     schedule.add(LOBBY, Instant(1))
-    assert (schedule.take(Instant(BATCH_MS + 1)), schedule.at) == ([], BURST_DELAY_MS)
+    assert (schedule.take(Instant(1 + DELAY_MS)), schedule.at) == ([], BURST_DELAY_MS)
     schedule.hurry(LOBBY, Instant(50))
+    schedule.add(LOBBY, Instant(50))
     assert schedule.take(Instant(50)) == [LOBBY]
 
 
@@ -113,7 +124,7 @@ def test_many_joins_start_a_long_cooldown() -> None:
     stage = Stage()
     carol = watcher(stage, "lobby")
     come(stage, *crowd(BURST_ENTRIES))
-    assert joined(only(stage.ticks(), carol)) == BURST_ENTRIES
+    assert joined(only(stage.passes(0), carol)) == BURST_ENTRIES
     come(stage, *crowd(1, first=100))
     assert stage.passes(BURST_DELAY_MS // 2) == []
     come(stage, *crowd(1, first=101))
@@ -142,7 +153,7 @@ def test_other_rooms_do_not_wait_for_a_busy_one() -> None:
     stage = Stage()
     carol = watcher(stage, "lobby", "office")
     come(stage, *crowd(BURST_ENTRIES))
-    stage.ticks()
+    stage.passes(0)
     come(stage, *crowd(1, first=100))
     come(stage, entry("bob", topic=OFFICE, holder=G1))
     told = only(stage.ticks(), carol)

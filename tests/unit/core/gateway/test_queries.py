@@ -10,7 +10,7 @@ import pytest
 from crdt import Origin, Stamp, VersionVector
 from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.effects import Answer, GatewayEffect, TopicAnswer
-from presence_actors.core.events import QueryDropped, QueryReceived
+from presence_actors.core.events import DeadlineReached, QueryDropped, QueryReceived
 from presence_actors.core.ids import RequestId, SessionId, UserId, ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Reach
@@ -111,7 +111,7 @@ def test_a_query_waits_for_unpublished_changes() -> None:
     alice = stage.enters()
     stage.ticks()
     stage.says(alice, Set(topic="room:lobby"))
-    stage.passes(KNOBS.flush_ms)
+    stage.happens(DeadlineReached())  # The replica answers, and the next tick publishes.
     assert answers(asks(stage, request=2)) == []
     (answer,) = answers(stage.ticks())
     assert [entry.key for entry in answer.topics[0].entries] == ["alice"]

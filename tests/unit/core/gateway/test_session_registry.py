@@ -552,7 +552,7 @@ def test_an_announcement_has_only_the_entries_of_its_shard() -> None:
     registry = SessionRegistry(G0, upstreams, Subscriptions(G0, upstreams, KNOBS), KNOBS)
     identity = Identity(Namespace("default"), UserId("alice"))
     session = registry.admit(identity, Hello(), S1, EntryStatus.ONLINE, at(0))
-    registry.set_entry(session, LOBBY, WallMs(WALL), {}, at(0))
+    registry.set_entry(session, LOBBY, WallMs(WALL), {})
     registry.run_due(at(KNOBS.snapshot_wait_ms))
     rows = registry.rows_of(list(upstreams))
     found = {row.key[0]: upstream.shard for upstream in upstreams for row in rows[upstream.shard]}

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from crdt import Origin, Row, Rows, VersionVector
+from crdt import Origin, Row, VersionVector
 from crdt.hlc import stamp_wall
 from presence_actors.core.gateway.shard_progress import ShardProgress
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Changed
 from presence_actors.core.vocabulary import Quality, Snap, Sub, ViewFrame
-from tests.unit.core.builders import LOBBY, W0, entry, stamp
+from tests.unit.core.builders import LOBBY, SHARD, W0, entry, stamp
 from tests.unit.core.gateway.gateway_stage import KNOBS, Stage, told
 
 OTHER = Topic("default/room:other")
-EMPTY = Rows.empty()
 WRITTEN = WallMs(stamp_wall(stamp(5)))
 
 
@@ -27,9 +26,7 @@ def changes(
     """Return a message with vectors that cover these origins up to `upto`."""
     progress = VersionVector(dict.fromkeys(origins or (Origin(W0),), stamp(upto)))
     topics = [LOBBY] if full_resync else []
-    return Changed(
-        Rows.of(rows), EMPTY, (progress, progress), [], EMPTY, None, full_resync=topics, more=more
-    )
+    return Changed(SHARD, (progress, progress), list(rows), full_resync=topics, more=more)
 
 
 def taken(*messages: Changed) -> ShardProgress:

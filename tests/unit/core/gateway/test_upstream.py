@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from crdt import Origin, Rows, Stamp, VersionVector
-from presence_actors.core.ids import NodeId, RequestId, ShardId, Topic, ZoneId
-from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.limits import (
-    ROWS_PER_SEGMENT_MAX,
-    SEGMENTS_UNACKNOWLEDGED_MAX,
-)
+from presence_actors.core.epochs import attachment_of, refuting_epoch
+from presence_actors.core.gateway.upstream import Upstream
+from presence_actors.core.ids import NodeId, RequestId, Topic, ZoneId
+from presence_actors.core.instants import WallMs
+from presence_actors.core.limits import ROWS_PER_SEGMENT_MAX, SEGMENTS_UNACKNOWLEDGED_MAX
 from presence_actors.core.messages import Attach, Operations, Reach, Segment
 from tests.unit.core.builders import (
     G0,
@@ -21,131 +20,119 @@ from tests.unit.core.builders import (
     entry,
     intent,
     name,
-    stamp,
     unstamped,
 )
 from tests.unit.core.gateway.gateway_stage import NOT_READY
 from tests.unit.core.gateway.upstream_stage import (
     RESEND,
-    attached_upstream,
-    attaching_upstream,
-    bodies,
+    Trial,
     changed,
-    lost_upstream,
+    crowd,
     moved,
     operations,
-    received,
-    sent,
+    standing,
 )
 
 OTHER = Topic("default/room:other")
 ALICE, BOB = unstamped(entry("alice")), unstamped(entry("bob"))
+GONE = unstamped(end(ALICE, written=0))
 INTENT = unstamped(intent("alice", status="dnd"))
 NEWER_INTENT = unstamped(intent("alice", status="away"))
-EMPTY = Rows.empty()
+
+
+def lost_upstream() -> Upstream:
+    """Return a new upstream without a replica."""
+    return Upstream(SHARD, at(0), {})
+
+
+def fill_window(trial: Trial) -> None:
+    """Send as many segments as may be unacknowledged."""
+    for number in range(SEGMENTS_UNACKNOWLEDGED_MAX):
+        trial.upstream.write(ALICE._replace(value=b"%d" % number))
+        assert len(trial.sent()) == 1
 
 
 # ----------------------------------------------------------------------------------------- queueing
 
 
-def test_only_the_newest_version_of_each_row_goes_out_when_its_time_has_come() -> None:
-    """Rows are ordered by their last change, and the first change sets the time."""
-    upstream = attached_upstream()
-    upstream.write(ALICE, Instant(5))
-    upstream.write(BOB, Instant(9))
-    upstream.write(ALICE._replace(status=3), Instant(9))
-    assert upstream.deadline() == 5
-    assert sent(upstream, 4) == []
-    assert sent(upstream, 5) == [
-        Segment(SHARD, G0, W0, 1, 1, 0, operations(BOB, ALICE._replace(status=3)))
-    ]
-    assert sent(upstream, 5) == []
+def test_only_the_newest_version_of_each_row_goes_out_on_the_next_tick() -> None:
+    """Rows are ordered by their last change."""
+    trial = standing()
+    for row in (ALICE, BOB, ALICE._replace(status=3)):
+        trial.upstream.write(row)
+    assert trial.segments() == [Segment(W0, 1, 2, 1, [operations(BOB, ALICE._replace(status=3))])]
+    assert trial.segments() == []
 
 
-def test_the_last_watch_or_unwatch_within_a_flush_wins() -> None:
-    upstream = attached_upstream()
-    upstream.watch(LOBBY, Instant(5))
-    upstream.unwatch(LOBBY, Instant(5))
-    upstream.unwatch(OTHER, Instant(5))
-    upstream.watch(OTHER, Instant(5))
-    assert bodies(sent(upstream, 5)) == [Operations(EMPTY, EMPTY, [OTHER], [LOBBY])]
+def test_the_last_watch_or_unwatch_within_a_tick_wins() -> None:
+    trial = standing()
+    trial.upstream.watch(LOBBY)
+    trial.upstream.unwatch(LOBBY)
+    trial.upstream.unwatch(OTHER)
+    trial.upstream.watch(OTHER)
+    assert trial.sent() == [Operations(SHARD, watch=[OTHER], unwatch=[LOBBY])]
 
 
 def test_vectors_are_requested_once() -> None:
     """The request is sent even if nothing else is queued."""
-    upstream = attached_upstream()
-    upstream.request_vectors(Instant(5))
-    assert bodies(sent(upstream, 5)) == [Operations(EMPTY, EMPTY, [], [], wants_vectors=True)]
-    assert sent(upstream, 9) == []
+    trial = standing()
+    trial.upstream.request_vectors()
+    assert trial.sent() == [Operations(SHARD, wants_vectors=True)]
+    trial.upstream.write(ALICE)
+    assert trial.sent() == [operations(ALICE)]
 
 
 def test_an_end_request_is_answered_when_a_replica_has_it() -> None:
     """It does not replace a row with the same key."""
-    upstream = attached_upstream()
-    upstream.write(ALICE, Instant(5))
-    upstream.request_end(unstamped(end(entry("alice"), written=2)), RequestId(7), Instant(5))
-    (body,) = bodies(sent(upstream, 5))
-    assert body.rows == Rows.of([ALICE])
-    assert body.end_requests == Rows.of([unstamped(end(entry("alice"), written=2))])
-    assert received(upstream, ack=0)[1] == []
-    assert received(upstream, ack=1)[1] == [7]
+    trial = standing()
+    trial.upstream.write(ALICE)
+    trial.upstream.request_end(GONE, RequestId(7))
+    assert trial.sent() == [Operations(SHARD, rows=[ALICE], end_requests=[GONE])]
+    assert trial.receives(ack=1)[1] == []
+    assert trial.receives(ack=2)[1] == [7]
 
 
 def test_an_unacknowledged_end_request_goes_to_the_next_replica() -> None:
     """Its answer waits for that replica."""
-    upstream = attached_upstream()
-    upstream.request_end(unstamped(end(entry("alice"), written=2)), RequestId(7), Instant(5))
-    assert len(bodies(sent(upstream, 5))) == 1
-    upstream.detach(at(10))
-    upstream.choose(name(W1), W1)
-    upstream.attach(G0, [], [], [], Instant(RESEND))
-    upstream.note_attached(at(20))
-    (body,) = bodies(sent(upstream, 20))
-    assert body.end_requests == Rows.of([unstamped(end(entry("alice"), written=2))])
+    trial = standing()
+    trial.upstream.request_end(GONE, RequestId(7))
+    assert len(trial.sent()) == 1
+    assert trial.moves()[1] == Operations(SHARD, end_requests=[GONE])
+    assert trial.confirms(W0) == []
+    assert trial.confirms(W1) == [7]
 
 
-def test_what_is_only_in_the_announcement_is_confirmed_by_a_segment_behind_it() -> None:
+def test_what_is_only_in_the_announcement_is_confirmed_by_operations_behind_it() -> None:
     """Otherwise the answer would wait for an unrelated write."""
-    upstream = attached_upstream()
-    upstream.write(ALICE, Instant(5))
-    upstream.confirm(RequestId(7), Instant(5))
-    assert len(bodies(sent(upstream, 5))) == 1
-    upstream.detach(at(10))
-    upstream.choose(name(W1), W1)
-    upstream.attach(G0, [ALICE], [], [], Instant(RESEND))
-    upstream.note_attached(at(20))
-    (behind,) = sent(upstream, 20)
-    assert behind.sequence == 1
-    answer = Segment(ShardId(0), W1, G0, upstream.number, 0, 1, None)
-    assert upstream.receive(answer, Instant(2 * RESEND))[1] == [7]
-    assert sent(upstream, 30) == []
+    trial = standing()
+    trial.upstream.write(ALICE)
+    trial.upstream.confirm(RequestId(7))
+    assert len(trial.sent()) == 1
+    attach, behind = trial.moves(ALICE)
+    assert (attach.rows, behind) == (Rows.of([ALICE]), operations())
+    assert trial.confirms() == [7]
+    assert trial.segments() == []
 
 
-def test_nothing_goes_out_while_no_replica_is_attached() -> None:
-    """Writes are queued, and only the announcement can be due."""
-    upstream = lost_upstream()
-    upstream.write(ALICE, Instant(5))
-    assert upstream.deadline() is None
-    assert sent(upstream, 100) == []
-    waiting = attaching_upstream()
-    waiting.write(ALICE, Instant(5))
-    assert waiting.deadline() == RESEND
-    assert sent(waiting, 100) == []
+def test_nothing_goes_out_while_no_replica_is_chosen() -> None:
+    """The writes stay queued for the first replica."""
+    trial = Trial()
+    trial.upstream.write_durable(INTENT)
+    assert trial.segments() == []
+    trial.acks(W0)
+    trial.runs(100)
+    assert trial.sent()[1:] == [operations(durable=[INTENT])]
 
 
 def test_a_full_window_queues_rows_until_the_replica_has_caught_up() -> None:
     """Then the newest version of each row goes in one segment."""
-    upstream = attached_upstream()
-    for number in range(SEGMENTS_UNACKNOWLEDGED_MAX):
-        upstream.write(ALICE._replace(value=b"%d" % number), Instant(number))
-        assert len(sent(upstream, number)) == 1
+    trial = standing()
+    fill_window(trial)
     for value in (b"a", b"b"):
-        upstream.write(ALICE._replace(value=value), Instant(20))
-        assert sent(upstream, 20) == []
-    assert upstream.deadline() == RESEND  # Only the resend is due.
-    received(upstream, ack=3)
-    assert upstream.deadline() == 20
-    assert bodies(sent(upstream, 21)) == [operations(ALICE._replace(value=b"b"))]
+        trial.upstream.write(ALICE._replace(value=value))
+        assert trial.segments(20) == []
+    trial.receives(ack=3)
+    assert trial.sent(21) == [operations(ALICE._replace(value=b"b"))]
 
 
 # -------------------------------------------------------------------------------------- the stream
@@ -153,66 +140,53 @@ def test_a_full_window_queues_rows_until_the_replica_has_caught_up() -> None:
 
 def test_what_is_not_acknowledged_is_sent_again_under_its_number() -> None:
     """All such segments are resent, oldest first."""
-    upstream = attached_upstream()
-    upstream.write(ALICE, Instant(5))
-    first = sent(upstream, 5)
-    upstream.write(BOB, Instant(6))
-    second = sent(upstream, 6)
-    assert upstream.deadline() == 5 + RESEND
-    assert sent(upstream, 4 + RESEND) == []
-    assert sent(upstream, 5 + RESEND) == [*first, *second]
-    received(upstream, ack=2)
-    assert upstream.deadline() is None
+    trial = standing()
+    for instant, row in ((5, ALICE), (6, BOB)):
+        trial.upstream.write(row)
+        trial.segments(instant)
+    assert trial.segments(4 + RESEND) == []
+    assert [(one.sequence, one.bodies) for one in trial.segments(5 + RESEND)] == [
+        (2, [operations(ALICE)]),
+        (3, [operations(BOB)]),
+    ]
+    trial.confirms()
+    assert trial.segments(10 * RESEND) == []
 
 
 def test_changes_are_accepted_in_order_and_once() -> None:
     """A gap waits for the resend, and a duplicate is ignored."""
-    upstream = attached_upstream()
+    trial = standing()
     first, second = changed(entry("alice"), upto=1), changed(entry("bob"), upto=2)
-    assert received(upstream, sequence=2, body=second) == (None, [])
-    assert upstream.progress.vectors[0].get(Origin(W0)) == 0
-    assert received(upstream, sequence=1, body=first) == (first, [])
-    assert received(upstream, sequence=2, body=second) == (second, [])
-    assert received(upstream, sequence=1, body=first) == (None, [])
-    assert (
-        upstream.progress.vectors[0]
-        == upstream.progress.vectors[1]
-        == VersionVector({Origin(W0): stamp(2)})
-    )
+    assert trial.receives(second, sequence=3) == ([], [])
+    assert trial.receives(first, sequence=2) == ([first], [])
+    assert trial.receives(second, sequence=3) == ([second], [])
+    assert trial.receives(first, sequence=2) == ([], [])
 
 
 def test_a_segment_is_acknowledged_even_if_nothing_is_queued() -> None:
     """The acknowledgement is sent once, with our last sequence number."""
-    upstream = attached_upstream()
-    received(upstream, sequence=1, body=changed())
-    upstream.want_acknowledgement(Instant(5))
-    assert sent(upstream, 5) == [Segment(SHARD, G0, W0, 1, 0, 1, None)]
-    assert upstream.deadline() is None
-    upstream.want_acknowledgement(Instant(9))
-    assert sent(upstream, 9) == []
+    trial = standing()
+    assert trial.segments(RESEND // 5) == [Segment(W0, 1, 1, 1)]
+    assert trial.segments(RESEND) == []
 
 
 def test_an_acknowledgement_is_piggybacked_on_operations() -> None:
     """Traffic in both directions thus needs no extra frames."""
-    upstream = attached_upstream()
-    received(upstream, sequence=1, body=changed())
-    upstream.want_acknowledgement(Instant(5))
-    upstream.write(ALICE, Instant(5))
-    assert [segment.ack for segment in sent(upstream, 5)] == [1]
+    trial = standing()
+    trial.upstream.write(ALICE)
+    assert [segment.ack for segment in trial.segments(5)] == [1]
+    assert trial.segments(RESEND // 5) == []
 
 
 def test_a_full_window_does_not_keep_an_acknowledgement_back() -> None:
-    """It is sent alone, and the queued rows stay due."""
-    upstream = attached_upstream()
-    for number in range(SEGMENTS_UNACKNOWLEDGED_MAX):
-        upstream.write(ALICE._replace(value=b"%d" % number), Instant(number))
-        sent(upstream, number)
-    upstream.write(BOB, Instant(20))
-    received(upstream, sequence=1, body=changed())
-    full = SEGMENTS_UNACKNOWLEDGED_MAX
-    assert sent(upstream, 20) == [Segment(SHARD, G0, W0, 1, full, 1, None)]
-    received(upstream, ack=full)
-    assert bodies(sent(upstream, 21)) == [operations(BOB)]
+    """It is sent alone, and the rows stay queued."""
+    trial = standing()
+    fill_window(trial)
+    trial.upstream.write(BOB)
+    trial.receives(changed(), sequence=2)
+    assert trial.segments(RESEND // 5) == [Segment(W0, 1, 1 + SEGMENTS_UNACKNOWLEDGED_MAX, 2)]
+    trial.confirms()
+    assert trial.sent() == [operations(BOB)]
 
 
 # ------------------------------------------------------------------------------------------ intents
@@ -220,36 +194,44 @@ def test_a_full_window_does_not_keep_an_acknowledgement_back() -> None:
 
 def test_a_request_is_done_when_the_replica_has_its_record() -> None:
     """It is done once, on the acknowledgement rather than on sending."""
-    upstream = attached_upstream()
-    upstream.write_durable(INTENT, Instant(5))
-    upstream.confirm(RequestId(1), Instant(5))
-    upstream.write_durable(NEWER_INTENT, Instant(5))
-    upstream.confirm(RequestId(2), Instant(5))
-    assert received(upstream, ack=9) == (None, [])
-    assert bodies(sent(upstream, 7)) == [operations(durable=[NEWER_INTENT])]
-    upstream.write_durable(INTENT, Instant(9))
-    upstream.confirm(RequestId(3), Instant(9))
-    upstream.write_durable(INTENT, Instant(9))
-    sent(upstream, 9)
-    assert received(upstream, ack=1) == (None, [RequestId(1), RequestId(2)])
-    assert received(upstream, ack=1) == (None, [])
-    assert received(upstream, ack=2) == (None, [RequestId(3)])
+    trial = standing()
+    upstream = trial.upstream
+    upstream.write_durable(INTENT)
+    upstream.confirm(RequestId(1))
+    upstream.write_durable(NEWER_INTENT)
+    upstream.confirm(RequestId(2))
+    assert trial.receives(ack=9) == ([], [])
+    assert trial.sent() == [operations(durable=[NEWER_INTENT])]
+    upstream.write_durable(INTENT)
+    upstream.confirm(RequestId(3))
+    upstream.write_durable(INTENT)
+    trial.sent()
+    assert [trial.receives(ack=ack)[1] for ack in (2, 2, 3)] == [[1, 2], [], [3]]
+
+
+def test_only_a_segment_with_a_waiting_request_is_urgent() -> None:
+    """Otherwise the answer would wait for a lazy acknowledgement."""
+    trial = standing()
+    trial.upstream.write_durable(INTENT)
+    assert [segment.urgent for segment in trial.segments()] == [False]
+    trial.upstream.confirm(RequestId(1))
+    assert [segment.urgent for segment in trial.segments()] == [True]
 
 
 def test_the_newest_record_that_no_replica_has_confirmed_can_be_asked_for() -> None:
-    """The record may be queued or in flight."""
-    upstream = attached_upstream()
+    """The record may be queued or in flight, also behind an announcement."""
+    trial = standing()
+    upstream = trial.upstream
     assert upstream.unacknowledged(INTENT.key) is None
-    upstream.write_durable(INTENT, Instant(5))
-    assert upstream.unacknowledged(INTENT.key) == INTENT
-    sent(upstream, 5)
-    assert upstream.unacknowledged(INTENT.key) == INTENT
-    upstream.write_durable(NEWER_INTENT, Instant(6))
-    assert upstream.unacknowledged(INTENT.key) == NEWER_INTENT
-    sent(upstream, 6)
+    for record in (INTENT, NEWER_INTENT):
+        upstream.write_durable(record)
+        assert upstream.unacknowledged(INTENT.key) == record
+        trial.sent()
+        assert upstream.unacknowledged(INTENT.key) == record
+    trial.moves()
     assert upstream.unacknowledged(INTENT.key) == NEWER_INTENT
     assert upstream.unacknowledged(intent("bob").key) is None
-    received(upstream, ack=2)
+    trial.confirms()
     assert upstream.unacknowledged(INTENT.key) is None
 
 
@@ -257,20 +239,20 @@ def test_the_newest_record_that_no_replica_has_confirmed_can_be_asked_for() -> N
 
 
 def test_an_announcement_has_all_entries_and_the_unacknowledged_tombstones() -> None:
-    """A queued live row is replaced by the announced entry."""
-    upstream = lost_upstream()
-    upstream.write(ALICE, Instant(5))
-    gone = end(BOB, written=0)._replace(stamp=BOB.stamp)
-    upstream.write(gone, Instant(5))
-    upstream.watch(LOBBY, Instant(5))
-    upstream.choose(name(W0), W0)
-    held = ALICE._replace(epoch=99)
-    attach = upstream.attach(G0, [held], [OTHER], [LOBBY], Instant(RESEND))
+    """A queued live row is replaced by the announced entry. An unloaded topic follows."""
+    trial = Trial()
+    trial.upstream.write(BOB)
+    trial.upstream.write(GONE)
+    trial.upstream.watch(LOBBY)
+    current = BOB._replace(epoch=99)
+    trial.entries, trial.topics = [current], ([OTHER], [LOBBY])
+    trial.acks(W0)
+    trial.runs(0)
     none = VersionVector()
-    assert attach == Attach(SHARD, G0, 1, Rows.of([held, gone]), [OTHER], (none, none))
-    upstream.note_attached(at(7))
-    # The rows were in the announcement. The unloaded topic is requested after it.
-    assert bodies(sent(upstream, 7)) == [Operations(EMPTY, EMPTY, [LOBBY], [])]
+    assert trial.sent() == [
+        Attach(SHARD, G0, 1, Rows.of([current, GONE]), [OTHER], (none, none)),
+        Operations(SHARD, watch=[LOBBY]),
+    ]
 
 
 def test_an_announcement_has_the_rows_that_superseded_our_entries() -> None:
@@ -280,14 +262,13 @@ def test_an_announcement_has_the_rows_that_superseded_our_entries() -> None:
     upstream.note_superseded(elsewhere)
     upstream.note_superseded(elsewhere._replace(key=BOB.key))
     upstream.choose(name(W0), W0)
-    attach = upstream.attach(G0, [BOB], [], [], Instant(RESEND))
-    assert list(attach.beaten) == [elsewhere]
+    assert list(upstream.attach(G0, [BOB], [], []).beaten) == [elsewhere]
     # Remembered for the next replica, too, until the entry is ours again.
     upstream.choose(name(W1), W1)
-    assert list(upstream.attach(G0, [BOB], [], [], Instant(RESEND)).beaten) == [elsewhere]
-    upstream.write(ALICE, Instant(5))
+    assert list(upstream.attach(G0, [BOB], [], []).beaten) == [elsewhere]
+    upstream.write(ALICE)
     upstream.choose(name(W0), W0)
-    assert not list(upstream.attach(G0, [BOB], [], [], Instant(RESEND)).beaten)
+    assert not list(upstream.attach(G0, [BOB], [], []).beaten)
 
 
 def test_of_entries_given_up_a_bounded_number_is_remembered() -> None:
@@ -296,105 +277,108 @@ def test_of_entries_given_up_a_bounded_number_is_remembered() -> None:
     for number in range(4_100):
         upstream.note_superseded(ALICE._replace(key=(*ALICE.key[:2], f"s{number}")))
     upstream.choose(name(W0), W0)
-    kept = list(upstream.attach(G0, [], [], [], Instant(RESEND)).beaten)
+    kept = list(upstream.attach(G0, [], [], []).beaten)
     assert [row.key[2] for row in (kept[0], kept[-1])] == ["s4", "s4099"]
 
 
-def test_an_announcement_is_repeated_unchanged_until_it_is_answered() -> None:
+def test_an_announcement_is_repeated_unchanged_until_it_is_acknowledged() -> None:
     """Later changes follow it, because the replica may have accepted the first copy."""
-    upstream = attaching_upstream(ALICE)
-    upstream.write(BOB, Instant(5))
-    repeated = upstream.take_repeated_attach(Instant(RESEND), repeat_at=Instant(2 * RESEND))
-    assert repeated is not None
-    assert repeated.rows == Rows.of([ALICE])
-    assert upstream.take_repeated_attach(Instant(RESEND), repeat_at=Instant(9_999)) is None
-    upstream.note_attached(at(RESEND))
-    assert upstream.take_repeated_attach(Instant(9_999), repeat_at=Instant(9_999)) is None
-    assert bodies(sent(upstream, RESEND)) == [operations(BOB)]
+    trial = standing()
+    first = trial.moves(ALICE)
+    trial.upstream.write(BOB)
+    assert trial.sent(5) == [operations(BOB)]
+    assert trial.sent(RESEND) == [*first, operations(BOB)]
+    trial.confirms()
+    assert trial.sent(10 * RESEND) == []
 
 
-def test_each_attempt_has_a_greater_number_and_fresh_streams() -> None:
+def test_each_attempt_has_a_greater_number_and_a_fresh_stream() -> None:
     """No message of an older attempt can be mistaken for a current one."""
-    upstream = attached_upstream()
-    upstream.write(ALICE, Instant(5))
-    sent(upstream, 5)
-    received(upstream, sequence=1, body=changed(upto=3))
-    upstream.detach(at(10))
-    upstream.choose(name(W1), W1)
-    attach = upstream.attach(G0, [ALICE], [], [], Instant(RESEND))
-    assert (attach.number, attach.cursors) == (2, upstream.progress.vectors)
-    upstream.note_attached(at(11))
-    upstream.write(BOB, Instant(12))
-    assert [
-        (segment.receiver, segment.sequence, segment.ack) for segment in sent(upstream, 12)
-    ] == [(W1, 1, 0)]
+    trial = standing()
+    trial.upstream.progress.take(changed(upto=3))
+    attach, _ = trial.moves(ALICE, to=W0)
+    assert (attach.number, attach.cursors) == (2, changed(upto=3).vectors)
+    segment = trial.newest[W0]
+    assert (segment.stream, segment.sequence, segment.ack) == (2, 1, 0)
 
 
-def test_unacknowledged_writes_are_requeued_when_the_replica_is_lost() -> None:
+def test_the_next_attachment_number_exceeds_those_in_refuted_epochs() -> None:
+    """Otherwise the replica would conclude from our own rows that the announcement is outdated."""
+    trial = standing()
+    theirs = entry(attachment=7)
+    trial.upstream.note_superseded(theirs)
+    trial.upstream.note_superseded(entry("bob", attachment=3))
+    assert attachment_of(refuting_epoch(ALICE.epoch, superseded_by=theirs.epoch)) == 7
+    assert [trial.moves()[0].number for _ in range(2)] == [8, 9]
+
+
+def test_unacknowledged_writes_are_requeued_when_the_stream_ends() -> None:
     """The newest versions are kept. Tombstones go in the next announcement, records after it."""
-    upstream = attached_upstream()
-    gone = end(ALICE, written=0)._replace(stamp=ALICE.stamp)
-    upstream.write(ALICE, Instant(1))
-    upstream.write_durable(INTENT, Instant(1))
-    upstream.confirm(RequestId(1), Instant(1))
-    sent(upstream, 1)
-    upstream.write(gone, Instant(2))
-    sent(upstream, 2)
-    upstream.write_durable(NEWER_INTENT, Instant(3))
-    upstream.confirm(RequestId(2), Instant(3))
-    upstream.detach(at(10))
-    assert (upstream.worker, upstream.node, upstream.attached, upstream.lost_at) == (
-        None,
-        None,
-        False,
-        10,
-    )
-    upstream.choose(name(W1), W1)
-    announced = upstream.attach(G0, [BOB], [], [], Instant(RESEND)).rows
-    assert announced == Rows.of([BOB, moved(gone, 2)])
-    upstream.note_attached(at(11))
-    assert bodies(sent(upstream, 11)) == [operations(durable=[NEWER_INTENT])]
-    assert received(upstream, ack=1)[1] == [RequestId(1), RequestId(2)]
+    trial = standing()
+    upstream = trial.upstream
+    upstream.write(ALICE)
+    upstream.write_durable(INTENT)
+    upstream.confirm(RequestId(1))
+    trial.sent()
+    upstream.write(GONE)
+    upstream.confirm(RequestId(2))
+    trial.sent()
+    upstream.write_durable(NEWER_INTENT)
+    upstream.confirm(RequestId(3))
+    attach, behind = trial.moves(BOB)
+    assert attach.rows == Rows.of([BOB, moved(GONE, 2)])
+    assert behind == operations(durable=[NEWER_INTENT])
+    assert trial.confirms() == [1, 2, 3]
+
+
+def test_a_requeued_tombstone_does_not_end_an_entry_that_has_returned() -> None:
+    trial = standing()
+    for row in (GONE, ALICE):
+        trial.upstream.write(row)
+        trial.sent()
+    attach, behind = trial.moves(ALICE)
+    assert (attach.rows, behind) == (Rows.of([ALICE]), operations())
 
 
 def test_an_acknowledged_tombstone_is_not_announced_again() -> None:
     """A replica stored it, and the complete announcement implies it."""
-    upstream = attached_upstream()
-    upstream.write(end(ALICE, written=0), Instant(1))
-    sent(upstream, 1)
-    received(upstream, ack=1)
-    upstream.detach(at(10))
-    upstream.choose(name(W1), W1)
-    assert upstream.attach(G0, [BOB], [], [], Instant(RESEND)).rows == Rows.of([BOB])
+    trial = standing()
+    trial.upstream.write(GONE)
+    trial.sent()
+    trial.confirms()
+    assert trial.moves(BOB)[0].rows == Rows.of([BOB])
 
 
-def test_the_tombstones_of_an_unanswered_announcement_go_into_the_next_one() -> None:
+def test_the_tombstones_of_an_unacknowledged_announcement_go_into_the_next_one() -> None:
     """They may not have arrived. Its live rows are announced anyway, or have ended since."""
-    upstream = lost_upstream()
-    gone = end(ALICE, written=0)._replace(stamp=ALICE.stamp)
-    upstream.write(gone, Instant(1))
-    upstream.choose(name(W0), W0)
-    upstream.attach(G0, [BOB], [], [], Instant(RESEND))
-    upstream.detach(at(10))
-    upstream.choose(name(W1), W1)
-    assert upstream.attach(G0, [], [], [], Instant(RESEND)).rows == Rows.of([moved(gone, 2)])
+    trial = standing()
+    trial.upstream.write(GONE)
+    trial.moves(BOB)
+    assert trial.moves(to=W0)[0].rows == Rows.of([moved(GONE, 3)])
 
 
 def test_an_upstream_is_lost_since_its_first_failure() -> None:
     """A failed attempt does not reset the time."""
-    upstream = attached_upstream()
-    upstream.detach(at(10))
-    upstream.choose(name(W1), W1)
-    upstream.detach(at(900))
+    trial = standing()
+    upstream = trial.upstream
+    upstream.note_reach(NOT_READY)
+    for instant in (10, 900):
+        trial.at = instant
+        trial.ends_stream()
+        assert (upstream.worker, upstream.node, upstream.attached) == (None, None, False)
+        trial.runs(instant)
+        trial.segments()
     assert upstream.lost_at == 10
 
 
 def test_an_upstream_is_lost_until_its_replica_has_sent_its_reach() -> None:
     """The previous replica's report does not apply to this one."""
-    upstream = attached_upstream()
-    upstream.detach(at(10))
-    upstream.choose(name(W1), W1)
-    upstream.note_attached(at(20))
+    trial = standing()
+    upstream = trial.upstream
+    upstream.note_reach(NOT_READY)
+    trial.at = 10
+    trial.moves()
+    trial.attached()
     assert (upstream.attached, upstream.lost_at) == (True, 10)
     upstream.note_reach(NOT_READY)
     assert (upstream.reach, upstream.lost_at) == (NOT_READY, None)
@@ -402,7 +386,7 @@ def test_an_upstream_is_lost_until_its_replica_has_sent_its_reach() -> None:
 
 def test_silent_lists_zones_replicas_and_all_candidates_while_cut_off() -> None:
     """The replicas of a silent zone are not listed separately."""
-    upstream = attached_upstream()
+    upstream = standing().upstream
     far, near = NodeId("b/w0/1"), NodeId("a/w9/1")
     silent = WallMs(7)
     origins = {far: silent, near: silent}
@@ -413,7 +397,7 @@ def test_silent_lists_zones_replicas_and_all_candidates_while_cut_off() -> None:
 
 
 def test_a_row_is_unreachable_since_the_last_contact_with_its_origin_holder_or_replica() -> None:
-    upstream = attached_upstream()
+    upstream = standing().upstream
     row = entry("alice")
     assert upstream.unreachable_since(row) is None
     upstream.note_reach(
@@ -430,14 +414,22 @@ def test_a_row_is_unreachable_since_the_last_contact_with_its_origin_holder_or_r
 
 def test_many_rows_go_in_several_segments_and_are_confirmed_by_the_last() -> None:
     """The replica can do other work in between. A request waits until all rows are stored."""
-    upstream = attached_upstream()
-    rows = [unstamped(entry(f"user-{number}")) for number in range(ROWS_PER_SEGMENT_MAX + 1)]
+    trial = standing()
+    rows = crowd(ROWS_PER_SEGMENT_MAX + 1)
     for row in rows:
-        upstream.write(row, Instant(5))
-    upstream.waiting_requests = [(0, RequestId(7))]
-    (first,) = sent(upstream, 5)
-    assert (upstream.waiting_requests, upstream.deadline()) == ([(0, RequestId(7))], 5)
-    (second,) = sent(upstream, 5)
-    assert upstream.waiting_requests == [(second.sequence, RequestId(7))]
-    bodies = [segment.body for segment in (first, second)]
-    assert [row for body in bodies if isinstance(body, Operations) for row in body.rows] == rows
+        trial.upstream.write(row)
+    trial.upstream.confirm(RequestId(7))
+    assert (trial.sent(), trial.confirms()) == ([operations(*rows[:-1])], [])
+    assert (trial.sent(), trial.confirms()) == ([operations(rows[-1])], [7])
+
+
+def test_a_large_announcement_goes_in_parts_with_its_tombstones_last() -> None:
+    """Only the last part lets the replica end the entries that the announcement omits."""
+    trial = standing()
+    trial.upstream.write(GONE)
+    rows = crowd(2 * ROWS_PER_SEGMENT_MAX + 1)
+    attach, second = trial.moves(*rows)
+    (last,) = trial.sent()
+    assert [*attach.rows, *second.rows, *last.rows] == [*rows, moved(GONE, 2)]
+    assert (attach.more, second.whole, last.whole) == (True, False, True)
+    assert trial.sent() == []

@@ -4,23 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from crdt import Rows
-from presence_actors.core.effects import Send
-from presence_actors.core.events import ClusterChanged, Worker
-from presence_actors.core.gateway.upstream import Upstream
-from presence_actors.core.gateway.upstreams import Upstreams
-from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId
-from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.messages import (
-    Attach,
-    Attached,
-    Beat,
-    BeatAck,
-    Detached,
-    Operations,
-    PeerMessage,
-    Segment,
-)
+from presence_actors.core.ids import NodeId, ShardId, Topic, ZoneId
+from presence_actors.core.instants import WallMs
+from presence_actors.core.messages import Beat, BeatAck, Segment
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.views import AttachmentView, ZoneView
 from tests.unit.core.builders import (
@@ -30,6 +16,7 @@ from tests.unit.core.builders import (
     SHARD,
     W0,
     W1,
+    W2,
     WALL,
     at,
     entry,
@@ -37,116 +24,40 @@ from tests.unit.core.builders import (
     name,
 )
 from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE, KNOBS, NOT_READY, Stage
+from tests.unit.core.gateway.upstream_stage import BEAT, RESEND, Trial, changed, standing
 
-BEAT = KNOBS.gateway_beat_ms
 SILENCE = KNOBS.peer_silence_ms
-NO_NODE = NodeId("")
-
-
-class Trial:
-    """Drives `Upstreams` as the gateway machine does."""
-
-    def __init__(self, gateway: NodeId = G0, *, host: str = "", shards: int = 1) -> None:
-        self.gateway = gateway
-        self.at = 0
-        self.upstreams = Upstreams(
-            gateway, host=host, shards=shards, replicas=2, knobs=KNOBS, now=at(0)
-        )
-        self.cluster({"a/w0": "h0", "a/w1": "h1"})
-
-    def cluster(self, hosts: dict[str, str]) -> None:
-        """Set the cluster to these workers and hosts, with the gateways g0 and g1."""
-        workers = [Worker(NodeName(worker), host) for worker, host in hosts.items()]
-        gateways = {name(G0): "ws://g0", name(G1): "ws://g1"}
-        self.upstreams.note_cluster(ClusterChanged(workers, gateways), at(self.at))
-
-    def runs(self, instant: int, *, may_leave: bool = True) -> list[Send]:
-        """Return the due beats, and announce each lost upstream to its chosen replica."""
-        self.at = instant
-        beats = self.upstreams.take_beats(at(instant), may_leave=may_leave)
-        for upstream in self.upstreams.take_lost(at(instant)):
-            upstream.attach(self.gateway, [], [], [], Instant(instant + KNOBS.resend_ms))
-        return beats
-
-    def looks_twice(self, instant: int) -> list[Send]:
-        """Call `runs` at this instant, and again at the second check for silence."""
-        self.runs(instant)
-        return self.runs(instant + BEAT // 4)
-
-    def acks(self, *nodes: NodeId, ready: tuple[NodeId, ...] = (W0, W1)) -> None:
-        """Deliver a `BeatAck` from each worker. Those in `ready` are synced."""
-        for node in nodes:
-            shards = [ShardId(0), ShardId(1)] if node in ready else []
-            self.upstreams.note_beat_ack(BeatAck(node, shards), at(self.at))
-
-    def attached(self, **fields: object) -> Upstream | None:
-        """Deliver the chosen replica's `Attached`, with these fields overridden."""
-        upstream = self.upstream
-        true = {
-            "shard": SHARD,
-            "worker": upstream.node,
-            "gateway": self.gateway,
-            "number": upstream.number,
-        }
-        message = Attached(**(true | fields))  # type: ignore[arg-type]
-        return self.upstreams.note_attached(message, at(self.at))
-
-    def messages(self, instant: int) -> dict[NodeName, list[PeerMessage]]:
-        """Return the messages for workers, other than beats."""
-        self.at = instant
-        return self.upstreams.take_messages(at(instant))
-
-    @property
-    def upstream(self) -> Upstream:
-        """The upstream of the first shard."""
-        return next(iter(self.upstreams))
-
-    def chosen(self) -> NodeId | None:
-        """Return the replica chosen for the first shard."""
-        return self.upstream.node
-
-
 B = ZoneId("b")
-
-
-def standing(node: NodeId = W0) -> Trial:
-    """Return a gateway that is attached since instant 0, with both workers answering."""
-    trial = Trial()
-    trial.runs(0)
-    trial.acks(W0, W1, ready=(node,))
-    trial.runs(0)
-    assert trial.attached() is trial.upstream
-    assert trial.chosen() == node
-    return trial
 
 
 # -------------------------------------------------------------------------------------------- beats
 
 
 def test_beats_go_to_all_workers_at_once_and_then_at_intervals() -> None:
-    """A worker with no known incarnation is addressed by name only."""
+    """A beat names no stream until a shard uses the worker."""
     trial = Trial()
-    beat = Beat(G0, NO_NODE, {})
-    assert trial.runs(0) == [Send(name(W0), [beat]), Send(name(W1), [beat])]
-    assert trial.runs(BEAT - 1) == []
+    assert trial.runs(0) == {name(W0): [Beat(0, [])], name(W1): [Beat(0, [])]}
+    assert trial.runs(BEAT - 1) == {}
     assert len(trial.runs(BEAT)) == 2
     assert trial.upstreams.deadline() == 2 * BEAT
 
 
-def test_a_beat_names_the_incarnation_and_its_attachments() -> None:
-    """Either side thus detects when the other has lost an attachment."""
+def test_a_beat_names_the_stream_and_its_confirmed_attachments() -> None:
+    """The worker thus detects a lost attachment. An unconfirmed one may still be in flight."""
     trial = standing()
-    assert trial.runs(BEAT) == [
-        Send(name(W0), [Beat(G0, W0, {SHARD: 1}, 500)]),
-        Send(name(W1), [Beat(G0, W1, {}, 500)]),
-    ]
+    assert trial.runs(BEAT) == {name(W0): [Beat(1, [SHARD], BEAT)], name(W1): [Beat(0, [], BEAT)]}
+    trial.moves()
+    assert trial.runs(2 * BEAT) == {
+        name(W0): [Beat(0, [], 2 * BEAT)],
+        name(W1): [Beat(2, [], 2 * BEAT)],
+    }
 
 
 def test_a_change_of_the_cluster_is_followed_by_beats_at_once() -> None:
     """A new worker is contacted without delay."""
     trial = standing()
     trial.cluster({"a/w0": "h0", "a/w1": "h1", "a/w2": "h2"})
-    assert [beat.to for beat in trial.runs(1)] == ["a/w0", "a/w1", "a/w2"]
+    assert list(trial.runs(1)) == ["a/w0", "a/w1", "a/w2"]
 
 
 # ----------------------------------------------------------------------------------------- choosing
@@ -157,7 +68,7 @@ def test_no_worker_is_chosen_before_it_has_answered() -> None:
     trial = Trial()
     trial.runs(0)
     assert trial.chosen() is None
-    assert trial.messages(10) == {}
+    assert trial.segments(10) == []
 
 
 @pytest.mark.parametrize(("gateway", "first", "second"), [(G0, W0, W1), (G1, W1, W0)])
@@ -237,7 +148,7 @@ def test_no_worker_is_left_while_the_stall_guard_is_active() -> None:
     trial = standing()
     beats = trial.runs(10 * SILENCE, may_leave=False)
     assert trial.chosen() == W0
-    assert beats[0] == Send(name(W0), [Beat(G0, W0, {SHARD: 1}, 10_000)])
+    assert beats[name(W0)] == [Beat(1, [SHARD], 10_000)]
 
 
 def test_no_replica_is_chosen_while_all_are_silent() -> None:
@@ -254,17 +165,17 @@ def test_any_message_from_a_worker_counts_as_contact() -> None:
     """Messages from another incarnation or an unknown worker do not count."""
     trial = standing()
     trial.at = SILENCE - 1
-    trial.upstreams.note_message(W0, at(trial.at))
-    trial.runs(SILENCE)
+    trial.receives()
+    trial.looks_twice(SILENCE)
     assert trial.chosen() == W0
     for other in (incarnation("a/w0", 9), incarnation("a/w7")):
-        trial.upstreams.note_message(other, at(2 * SILENCE - 1))
+        trial.upstreams.receive(other, Segment(G0, 1, 0, 0), at(2 * SILENCE - 1))
     trial.looks_twice(2 * SILENCE)
     assert trial.chosen() is None
 
 
 def test_a_replica_that_sends_changes_is_kept_although_its_beat_acks_are_lost() -> None:
-    """Its segments are acknowledged within a flush."""
+    """Its segments are acknowledged within a fifth of the resend interval."""
     stage = Stage()
     replica = stage.replica
     replica.is_there = False
@@ -274,7 +185,7 @@ def test_a_replica_that_sends_changes_is_kept_although_its_beat_acks_are_lost() 
     assert stage.replica is replica
     replica.is_there = True
     stage.hears(replica.says())
-    stage.passes(KNOBS.flush_ms)
+    stage.passes(RESEND // 5)
     assert replica.acknowledged == 7
 
 
@@ -289,17 +200,15 @@ def test_an_unsynced_replica_is_left_for_a_synced_one() -> None:
     assert trial.chosen() == W0
 
 
-@pytest.mark.parametrize("denies", [False, True])
-def test_a_restarted_worker_is_attached_to_again(*, denies: bool) -> None:
-    """It has lost the attachment, even if it first sends `Detached` for an earlier one."""
+def test_a_restarted_worker_is_attached_to_again() -> None:
+    """It has lost the attachment and the stream."""
     trial = standing()
     newer = incarnation("a/w0", 2)
-    if denies:
-        trial.upstreams.note_detached(Detached(SHARD, newer, G0, 0), at(1))
     trial.acks(newer, ready=(newer,))
     assert trial.chosen() is None
     trial.runs(1)
     assert (trial.chosen(), trial.upstream.number) == (newer, 2)
+    assert [(one.receiver, one.stream, one.sequence) for one in trial.segments()] == [(newer, 2, 1)]
 
 
 def test_an_older_incarnation_is_ignored_unless_the_newer_one_is_silent() -> None:
@@ -337,43 +246,112 @@ def test_a_worker_that_leaves_the_cluster_is_left_at_once() -> None:
     assert trial.chosen() is None
     trial.cluster({})
     assert trial.upstream.candidates == []
-    assert trial.runs(2) == []
+    assert trial.runs(2) == {}
+
+
+# --------------------------------------------------------------------------------------------- home
+
+
+def nodes_of(trial: Trial) -> list[NodeId | None]:
+    """Return the replica chosen for each shard."""
+    return [upstream.node for upstream in trial.upstreams]
+
+
+def streams_after(trial: Trial, beats: int, ready: dict[NodeId, list[int]]) -> set[int]:
+    """Let workers with these synced shards answer some beats. Return the streams at the end."""
+    for _ in range(beats):
+        for node, shards in ready.items():
+            trial.upstreams.note_beat_ack(BeatAck(node, shards), at(trial.at))
+        sent = trial.runs(trial.at + BEAT)
+    return {beat.stream for (beat,) in sent.values()} - {0}
+
+
+def test_the_worker_of_the_same_node_is_preferred() -> None:
+    """This overrides the ranking and the host."""
+    trial = Trial(host="h0", shards=2, home=W1)
+    trial.runs(0)
+    trial.acks(W0, W1)
+    trial.runs(0)
+    assert nodes_of(trial) == [W1, W1]
+
+
+def test_a_gateway_returns_home_once_its_worker_is_synced_and_stays() -> None:
+    trial = standing(W0, home=W1)
+    assert streams_after(trial, 5, {W0: [0], W1: []}) == {1}
+    streams_after(trial, 1, {W0: [0], W1: [0]})
+    assert trial.chosen() == W1
+    assert streams_after(trial, 20, {W0: [0], W1: [0]}) == {2}
+    assert (trial.chosen(), trial.upstream.number) == (W1, 2)
+
+
+def test_a_gateway_does_not_return_to_a_silent_home() -> None:
+    """The last answer of that worker still says that it is synced."""
+    trial = standing(W1, home=W1)
+    assert streams_after(trial, 20, {W0: [0]}) == {2}
+    assert (trial.chosen(), trial.upstream.number) == (W0, 2)
+
+
+def test_an_unsynced_home_is_left_only_for_a_synced_replica() -> None:
+    trial = standing(W1, home=W1)
+    assert streams_after(trial, 5, {W0: [], W1: []}) == {1}
+    assert streams_after(trial, 5, {W0: [0], W1: []}) == {2}
+    assert trial.chosen() == W0
+
+
+def test_a_home_that_is_synced_in_some_shards_causes_one_move() -> None:
+    """The other shards attach again where they were, and then stay."""
+    trial = standing(W0, shards=3, home=W1)
+    assert streams_after(trial, 20, {W0: [0, 1, 2], W1: [1]}) == {2, 3}
+    assert nodes_of(trial) == [W0, W1, W0]
+    assert [upstream.number for upstream in trial.upstreams] == [2, 2, 2]
+
+
+def test_a_shard_without_a_replica_at_home_stays_where_it_is() -> None:
+    trial = Trial(shards=8, home=W2)
+    trial.cluster({"a/w0": "h0", "a/w1": "h1", "a/w2": "h2"})
+    streams_after(trial, 20, {node: list(range(8)) for node in (W0, W1, W2)})
+    at_home = [name(W2) in upstream.candidates for upstream in trial.upstreams]
+    assert set(at_home) == {True, False}
+    assert [node == W2 for node in nodes_of(trial)] == at_home
+    assert {upstream.number for upstream in trial.upstreams} == {1}
 
 
 # -------------------------------------------------------------------------------------- the answers
 
 
 @pytest.mark.parametrize(
-    "strange",
-    [{"shard": 5}, {"shard": -1}, {"worker": W1}, {"gateway": G1}, {"number": 2}],
+    ("sender", "receiver", "stream"),
+    [(W1, G0, 1), (incarnation("a/w0", 9), G0, 1), (W0, G1, 1), (W0, G0, 2)],
 )
-def test_an_answer_that_is_not_for_this_attempt_attaches_nothing(
-    strange: dict[str, object],
+def test_an_answer_that_is_not_for_this_stream_is_ignored(
+    sender: NodeId, receiver: NodeId, stream: int
 ) -> None:
-    """The shard, the replica, the gateway or the attempt differs."""
+    """The worker, its incarnation, the gateway or the stream differs."""
     trial = Trial()
+    trial.acks(W0, W1)
+    trial.upstream.confirm(7)
     trial.runs(0)
-    trial.acks(W0)
-    trial.runs(0)
-    assert trial.attached(**strange) is None
-    assert not trial.upstream.attached
-    assert trial.attached() is trial.upstream
-    assert trial.upstream.attached
+    trial.segments()
+    strange = Segment(receiver, stream, 1, 1, [changed()])
+    assert trial.upstreams.receive(sender, strange, at(0)) == ([], [])
+    assert trial.receives(changed(), sequence=1, ack=1) == ([changed()], [7])
 
 
-@pytest.mark.parametrize("strange", [{"shard": 5}, {"gateway": G1}, {"number": 9}])
-def test_an_attachment_ends_when_its_replica_does_not_know_it(strange: dict[str, object]) -> None:
-    """The gateway attaches again. A `Detached` for another attachment changes nothing."""
+@pytest.mark.parametrize(("worker", "lost"), [(W1, (G0, 1)), (W0, (G1, 1)), (W0, (G0, 9))])
+def test_a_stream_ends_when_its_worker_has_lost_an_attachment(
+    worker: NodeId, lost: tuple[NodeId, int]
+) -> None:
+    """The gateway attaches again. A report on another stream changes nothing."""
     trial = standing()
-    true: dict[str, object] = {"shard": SHARD, "worker": W0, "gateway": G0, "number": 1}
-    off = Detached(**(true | strange))  # type: ignore[arg-type]
-    trial.upstreams.note_detached(off, at(1))
+    trial.upstreams.note_beat_ack(BeatAck(worker, [SHARD], lost=lost), at(1))
     assert trial.upstream.attached
-    trial.upstreams.note_detached(Detached(SHARD, W0, G0, 1), at(1))
+    report = BeatAck(W0, [SHARD], lost=(G0, 1))
+    trial.upstreams.note_beat_ack(report, at(1))
     assert trial.chosen() is None
-    trial.upstreams.note_detached(Detached(SHARD, W0, G0, 1), at(1))
-    trial.runs(2)
-    assert (trial.chosen(), trial.upstream.number) == (W0, 2)
+    for _ in range(2):
+        trial.upstreams.note_beat_ack(report, at(2))
+        trial.runs(2)
+        assert (trial.chosen(), trial.upstream.number) == (W0, 2)
 
 
 def test_a_gateway_that_its_replica_does_not_know_attaches_again() -> None:
@@ -381,33 +359,12 @@ def test_a_gateway_that_its_replica_does_not_know_attaches_again() -> None:
     stage = Stage()
     stage.enters()
     replica = stage.replica
-    assert stage.hears(Detached(SHARD, replica.node, G0, replica.number)) == []
+    assert stage.hears(BeatAck(replica.node, [SHARD], lost=(G0, replica.stream))) == []
+    assert not stage.machine.ready
+    assert stage.passes(0) == []
     again = stage.replica.attachments[-1]
     assert (again.number, len(again.rows)) == (2, 1)
     assert stage.machine.ready
-
-
-def test_an_unanswered_announcement_is_repeated_and_a_segment_sent_when_it_is_answered() -> None:
-    """Both go to the chosen worker. A segment soon after another message waits for the tick."""
-    trial = Trial()
-    trial.runs(0)
-    trial.acks(W0)
-    trial.runs(0)
-    assert trial.messages(KNOBS.resend_ms - 1) == {}
-    (repeated,) = trial.messages(KNOBS.resend_ms)[name(W0)]
-    assert isinstance(repeated, Attach)
-    assert repeated.number == 1
-    assert trial.messages(KNOBS.resend_ms + 1) == {}
-    trial.attached()
-    for user in ("alice", "bob"):
-        trial.upstream.write(entry(user), Instant(trial.at + KNOBS.flush_ms))
-    tick = Instant(KNOBS.resend_ms + KNOBS.gateway_tick_ms)
-    assert trial.messages(tick - 1) == {}
-    sent = trial.messages(tick)
-    body = Operations(Rows.of([entry(), entry("bob")]), Rows.empty(), [], [])
-    assert sent == {name(W0): [Segment(SHARD, G0, W0, 1, 1, 0, body)]}
-    trial.upstream.write(entry(), Instant(tick + 100))
-    assert trial.messages(Instant(tick + 100))
 
 
 # --------------------------------------------------------------------------------------- inspection
@@ -473,7 +430,6 @@ def test_all_shards_must_be_attached_to_ready_replicas_for_the_gateway_to_be_rea
     trial.attached()
     first, second = trial.upstreams
     first.note_reach(ALL_REACHABLE)
-    trial.attached(shard=ShardId(1), number=second.number)
     before = trial.upstreams.is_ready
     second.note_reach(ALL_REACHABLE)
     assert [before, trial.upstreams.is_ready] == [False, True]
@@ -483,12 +439,14 @@ def test_all_shards_must_be_attached_to_ready_replicas_for_the_gateway_to_be_rea
     ]
 
 
-def test_the_deadline_is_the_next_beat_or_flush() -> None:
+def test_the_deadline_is_the_next_beat_acknowledgement_or_retransmission() -> None:
     trial = standing()
-    assert trial.messages(0) == {}
+    assert trial.upstreams.deadline() == RESEND // 5
+    trial.upstream.write(entry())
+    trial.segments(7)
     assert trial.upstreams.deadline() == BEAT
-    trial.upstream.write(entry(), Instant(7))
-    assert trial.upstreams.deadline() == 7
+    trial.runs(BEAT)
+    assert trial.upstreams.deadline() == 7 + RESEND
 
 
 # ---------------------------------------------------------------------------------- other zones
@@ -523,14 +481,3 @@ def test_the_zone_lags_of_a_silent_worker_are_ignored() -> None:
     trial.upstreams.note_beat_ack(BeatAck(W1, [], {B: 100}), at(5_000))
     (view,) = trial.upstreams.zones(at(5_000))
     assert view.lag_ms == 100
-
-
-def test_upstreams_are_settled_only_while_none_is_lost() -> None:
-    """A lost upstream is checked after each event, since any event may make a replica available."""
-    trial = standing()
-    settled = [trial.upstreams.is_settled]
-    trial.upstream.note_reach(ALL_REACHABLE)
-    settled.append(trial.upstreams.is_settled)
-    trial.looks_twice(BEAT + SILENCE)
-    settled.append(trial.upstreams.is_settled)
-    assert settled == [False, True, False]

@@ -1,81 +1,172 @@
-"""Helpers for testing one `Upstream`, with the test in the role of the replica at W0."""
+"""Drives the upstreams of a gateway, with the test in the role of the workers."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
-from crdt import Origin, Row, Rows, VersionVector, epoch_resume
+from crdt import Origin, Row, VersionVector, epoch_resume
 from presence_actors.core.epochs import entry_epoch
+from presence_actors.core.events import ClusterChanged, Worker
 from presence_actors.core.gateway.upstream import Upstream
-from presence_actors.core.ids import RequestId
-from presence_actors.core.instants import Instant
-from presence_actors.core.messages import Changed, Operations, Segment
-from tests.unit.core.builders import G0, SHARD, W0, at, name, stamp
-from tests.unit.core.gateway.gateway_stage import NOT_READY
+from presence_actors.core.gateway.upstreams import Upstreams
+from presence_actors.core.ids import NodeId, NodeName, RequestId, ShardId, Topic
+from presence_actors.core.messages import (
+    Attach,
+    BeatAck,
+    Body,
+    Changed,
+    Operations,
+    PeerMessage,
+    Segment,
+)
+from tests.unit.core.builders import G0, G1, SHARD, W0, W1, at, entry, name, stamp, unstamped
+from tests.unit.core.gateway.gateway_stage import KNOBS
 
-__all__ = [
-    "RESEND",
-    "attached_upstream",
-    "attaching_upstream",
-    "bodies",
-    "changed",
-    "lost_upstream",
-    "moved",
-    "operations",
-    "received",
-    "sent",
-]
+__all__ = ["BEAT", "RESEND", "Trial", "changed", "crowd", "moved", "operations", "standing"]
 
-#: The resend interval in milliseconds.
-RESEND: Final = 500
+BEAT: Final = KNOBS.gateway_beat_ms
+RESEND: Final = KNOBS.resend_ms
 
 
-def lost_upstream() -> Upstream:
-    """Return a new upstream without a replica."""
-    return Upstream(SHARD, at(0))
+class Trial:
+    """Drives `Upstreams` as the gateway machine does."""
+
+    def __init__(
+        self,
+        gateway: NodeId = G0,
+        *,
+        host: str = "",
+        shards: int = 1,
+        home: NodeId | None = None,
+    ) -> None:
+        self.gateway = gateway
+        self.at = 0
+        self.upstreams = Upstreams(
+            gateway,
+            host=host,
+            shards=shards,
+            replicas=2,
+            knobs=KNOBS,
+            now=at(0),
+            home=home and name(home),
+        )
+        #: What each announcement contains: live entries, loaded topics and unloaded topics.
+        self.entries: list[Row] = []
+        self.topics: tuple[list[Topic], list[Topic]] = ([], [])
+        #: The newest segment that each worker was sent.
+        self.newest: dict[NodeId, Segment] = {}
+        self.cluster({"a/w0": "h0", "a/w1": "h1"})
+
+    @property
+    def upstream(self) -> Upstream:
+        """The upstream of the first shard."""
+        return next(iter(self.upstreams))
+
+    def chosen(self) -> NodeId | None:
+        """Return the replica chosen for the first shard."""
+        return self.upstream.node
+
+    def cluster(self, hosts: dict[str, str]) -> None:
+        """Set the cluster to these workers and hosts, with the gateways g0 and g1."""
+        workers = [Worker(NodeName(worker), host) for worker, host in hosts.items()]
+        gateways = {name(G0): "ws://g0", name(G1): "ws://g1"}
+        self.upstreams.note_cluster(ClusterChanged(workers, gateways), at(self.at))
+
+    # The gateway's ticks.
+
+    def runs(self, instant: int, *, may_leave: bool = True) -> dict[NodeName, list[PeerMessage]]:
+        """Return the due beats, and queue an announcement for each lost upstream."""
+        self.at = instant
+        beats = self.upstreams.take_beats(at(instant), may_leave=may_leave)
+        for upstream in self.upstreams.take_lost(at(instant)):
+            attach = upstream.attach(self.gateway, self.entries, *self.topics)
+            self.upstreams.announce(upstream, attach)
+        return beats
+
+    def looks_twice(self, instant: int) -> None:
+        """Call `runs` at this instant, and again at the second check for silence."""
+        self.runs(instant)
+        self.runs(instant + BEAT // 4)
+
+    def segments(self, instant: int | None = None) -> list[Segment]:
+        """Return the segments of a tick, for all workers."""
+        self.at = self.at if instant is None else instant
+        found = [one for _, some in self.upstreams.take_segments(at(self.at)) for one in some]
+        self.newest.update((one.receiver, one) for one in found)
+        return found
+
+    def sent(self, instant: int | None = None) -> list[Body]:
+        """Return the bodies of a tick, for all workers."""
+        return [body for segment in self.segments(instant) for body in segment.bodies]
+
+    # The workers' answers.
+
+    def acks(self, *nodes: NodeId, ready: tuple[NodeId, ...] = (W0, W1)) -> None:
+        """Deliver a `BeatAck` from each worker. Those in `ready` are synced in all shards."""
+        for node in nodes:
+            shards = [upstream.shard for upstream in self.upstreams] if node in ready else []
+            self.upstreams.note_beat_ack(BeatAck(node, shards), at(self.at))
+
+    def receives(
+        self, *bodies: Changed, sequence: int = 0, ack: int = 0, sender: NodeId | None = None
+    ) -> tuple[list[Changed], list[RequestId]]:
+        """Deliver a segment. Return the accepted changes and the finished requests."""
+        newest = self.newest[sender or self.chosen()]
+        segment = Segment(self.gateway, newest.stream, sequence, ack, list(bodies))
+        changes, done = self.upstreams.receive(newest.receiver, segment, at(self.at))
+        for upstream, _ in changes:
+            upstream.attached = True
+        return [one for _, one in changes], done
+
+    def confirms(self, sender: NodeId | None = None) -> list[RequestId]:
+        """Acknowledge all segments so far, and return the finished requests."""
+        return self.receives(ack=self.newest[sender or self.chosen()].sequence, sender=sender)[1]
+
+    def attached(self, sender: NodeId | None = None) -> None:
+        """Send the announcements, and deliver a worker's first changes for each of its shards."""
+        self.segments()
+        node = sender or self.chosen()
+        first = [changed(shard=one.shard) for one in self.upstreams if one.node == node]
+        self.receives(*first, sequence=1, ack=self.newest[node].sequence, sender=node)
+
+    def ends_stream(self, *, ready: tuple[NodeId, ...] = (W1,)) -> None:
+        """Let the chosen worker report the stream as lost. Those in `ready` are synced."""
+        node = self.chosen()
+        lost = (self.gateway, self.newest[node].stream)
+        self.upstreams.note_beat_ack(BeatAck(node, [], lost=lost), at(self.at))
+        self.acks(W0, W1, ready=ready)
+
+    def moves(self, *entries: Row, to: NodeId = W1) -> tuple[Attach, Operations]:
+        """End the stream of the only shard, and return the first bodies of the next stream."""
+        self.entries = list(entries)
+        self.ends_stream(ready=(to,))
+        self.runs(self.at)
+        attach, behind = self.sent()
+        assert self.chosen() == to
+        return attach, behind
 
 
-def attaching_upstream(*entries: Row) -> Upstream:
-    """Return an upstream that has sent its announcement to W0 and waits for the answer."""
-    upstream = lost_upstream()
-    upstream.choose(name(W0), W0)
-    upstream.attach(G0, entries, [], [], Instant(RESEND))
-    return upstream
+def standing(node: NodeId = W0, *, shards: int = 1, home: NodeId | None = None) -> Trial:
+    """Return a gateway that is attached since instant 0, with one segment sent each way."""
+    trial = Trial(shards=shards, home=home)
+    trial.runs(0)
+    trial.acks(W0, W1, ready=(node,))
+    trial.runs(0)
+    trial.attached()
+    assert all(one.attached and one.node == node for one in trial.upstreams)
+    return trial
 
 
-def attached_upstream() -> Upstream:
-    """Return an upstream that is attached to W0 since instant 0, with nothing queued."""
-    upstream = attaching_upstream()
-    upstream.note_attached(at(0))
-    upstream.note_reach(NOT_READY)
-    assert sent(upstream, 0) == []
-    return upstream
-
-
-def sent(upstream: Upstream, instant: int) -> list[Segment]:
-    """Return the segments that are due at an instant."""
-    return upstream.take_segments(G0, Instant(instant), repeat_ms=RESEND)
-
-
-def bodies(segments: list[Segment]) -> list[Operations]:
-    """Return the operations in these segments."""
-    return [segment.body for segment in segments if isinstance(segment.body, Operations)]
-
-
-def operations(*rows: Row, durable: list[Row] | None = None) -> Operations:
+def operations(*rows: Row, durable: Iterable[Row] = (), shard: int = SHARD) -> Operations:
     """Return operations with these rows."""
-    return Operations(
-        rows=Rows.of(rows),
-        durable=Rows.of(durable or []),
-        watch=[],
-        unwatch=[],
-    )
+    return Operations(ShardId(shard), rows=list(rows), durable=list(durable))
 
 
-def changed(*rows: Row, upto: int = 0) -> Changed:
+def changed(*rows: Row, upto: int = 0, shard: ShardId = SHARD) -> Changed:
     """Return a replica's message with these changed rows."""
     seen = VersionVector({Origin(W0): stamp(upto)})
-    return Changed(Rows.of(rows), Rows.empty(), (seen, seen), [], Rows.empty(), None)
+    return Changed(shard, (seen, seen), list(rows))
 
 
 def moved(row: Row, attachment: int) -> Row:
@@ -83,9 +174,7 @@ def moved(row: Row, attachment: int) -> Row:
     return row._replace(epoch=entry_epoch(resume=epoch_resume(row.epoch), attachment=attachment))
 
 
-def received(
-    upstream: Upstream, *, sequence: int = 0, ack: int = 0, body: Changed | None = None
-) -> tuple[Changed | None, list[RequestId]]:
-    """Deliver a segment from the replica, and return its changes and the finished requests."""
-    segment = Segment(SHARD, W0, G0, upstream.number, sequence, ack, body)
-    return upstream.receive(segment, Instant(2 * RESEND))
+def crowd(count: int) -> list[Row]:
+    """Return the entries of this many users, as a gateway sends them."""
+    row = unstamped(entry())
+    return [row._replace(key=(row.key[0], f"user-{number}", "s1")) for number in range(count)]

@@ -1,52 +1,91 @@
-"""Tests the ordered, exactly-once delivery in one direction of an attachment."""
+"""Tests the ordered, exactly-once delivery between the two ends of a stream."""
 
 from __future__ import annotations
 
-import pytest
-from hypothesis import given
-from hypothesis import strategies as st
+import random
 
+import pytest
+
+from presence_actors.core.ids import ShardId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import PARTS_UNACKNOWLEDGED_MAX, SEGMENTS_UNACKNOWLEDGED_MAX
-from presence_actors.core.shared.reliable_stream import ReceiveStream, SendStream
+from presence_actors.core.messages import Body, Operations, Segment
+from presence_actors.core.shared.reliable_stream import Stream
+from tests.unit.core.builders import G0, W0
+
+RESEND = 500
+#: How long an acknowledgement waits for a segment in its direction.
+LAZY = 100
+START = Instant(0)
 
 
-def sent(*bodies: str, repeat_at: int = 500) -> SendStream[str]:
-    """Return a stream that has sent these bodies."""
-    stream: SendStream[str] = SendStream()
-    for body in bodies:
-        stream.push(body, repeat_at=Instant(repeat_at))
+def body(number: int) -> Body:
+    """Return a body that differs from those with other numbers."""
+    return Operations(ShardId(number))
+
+
+def sent(segments: int = 0, *, is_part: bool = False) -> Stream:
+    """Return a stream that has sent this many segments at instant 0, each with its own number."""
+    stream = Stream(W0, 1, resend_ms=RESEND)
+    for number in range(1, segments + 1):
+        stream.queue(body(number), is_part=is_part)
+        stream.take_segments(START)
     return stream
 
 
-def test_bodies_are_numbered_from_one() -> None:
-    """0 means that nothing was sent."""
+def incoming(sequence: int, *, urgent: bool = False) -> Segment:
+    """Return a segment from the peer."""
+    return Segment(G0, 1, sequence, 0, [body(sequence)], urgent)
+
+
+def due(stream: Stream, instant: int) -> list[int]:
+    """Return the sequence numbers of the segments that go out at an instant."""
+    return [segment.sequence for segment in stream.take_segments(Instant(instant))]
+
+
+# ------------------------------------------------------------------------------------------ sending
+
+
+def test_the_bodies_of_a_tick_form_one_segment_numbered_from_one() -> None:
     stream = sent()
-    assert stream.last == 0
-    assert stream.push("a", repeat_at=Instant(5)) == 1
-    assert stream.push("b", repeat_at=Instant(6)) == 2
+    assert (stream.take_segments(START), stream.deadline()) == ([], None)
+    stream.queue(body(1))
+    stream.queue(body(2))
+    assert stream.take_segments(START) == [Segment(W0, 1, 1, 0, [body(1), body(2)])]
+    stream.queue(body(3))
+    assert stream.take_segments(START) == [Segment(W0, 1, 2, 0, [body(3)])]
 
 
-def test_unacknowledged_bodies_are_resent_in_order() -> None:
-    """All are resent once per interval, starting when the oldest is due."""
-    stream = sent("a", "b")
-    assert stream.deadline() == 500
-    assert stream.take_due(Instant(499), repeat_at=Instant(999)) == []
-    assert stream.take_due(Instant(500), repeat_at=Instant(1_000)) == [(1, "a"), (2, "b")]
-    assert stream.take_due(Instant(501), repeat_at=Instant(1_001)) == []
-    assert stream.deadline() == 1_000
+def test_unacknowledged_segments_are_resent_in_order() -> None:
+    """All are resent once per interval, starting when the oldest is due, and before a new one."""
+    stream = sent(1)
+    stream.queue(body(2))
+    assert (due(stream, RESEND - 1), stream.deadline()) == ([2], RESEND)
+    stream.queue(body(3))
+    assert stream.take_segments(Instant(RESEND)) == [
+        Segment(W0, 1, number, 0, [body(number)], urgent=number < 3) for number in (1, 2, 3)
+    ]
+    assert (due(stream, RESEND + 1), stream.deadline()) == ([], 2 * RESEND)
+
+
+def test_a_retransmission_can_be_postponed() -> None:
+    """New bodies still go out."""
+    stream = sent(1)
+    stream.queue(body(2))
+    assert [one.sequence for one in stream.take_segments(Instant(RESEND), repeats=False)] == [2]
+    assert due(stream, RESEND + 1) == [1, 2]
 
 
 @pytest.mark.parametrize("period", [250, 490, 500, 510, 750, 1_000])
 @pytest.mark.parametrize("begins", range(0, 1_000, 50))
 def test_a_resend_soon_gets_through_a_flapping_network(period: int, begins: int) -> None:
     """With even intervals, the network could be down at every retransmission."""
-    stream = sent("a")
+    stream = sent(1)
     tries = []
     for _ in range(8):
         now = stream.deadline()
         assert now is not None
-        assert stream.take_due(now, repeat_at=Instant(now + 500)) == [(1, "a")]
+        assert due(stream, now) == [1]
         tries.append(now)
     assert tries[-1] <= 4_000
     assert any((at + begins) % period >= period // 2 for at in tries)
@@ -54,94 +93,181 @@ def test_a_resend_soon_gets_through_a_flapping_network(period: int, begins: int)
 
 def test_an_acknowledgement_counts_for_everything_before_it() -> None:
     """The rest waits for a new interval."""
-    stream = sent("a", "b", "c")
-    assert stream.acknowledge(2, repeat_at=Instant(700))
-    assert stream.deadline() == 700
-    assert stream.take_due(Instant(700), repeat_at=Instant(1_200)) == [(3, "c")]
+    stream = sent(3)
+    assert stream.take_acknowledged(2, Instant(200)) == [body(1), body(2)]
+    assert stream.deadline() == 200 + RESEND
+    assert due(stream, 200 + RESEND) == [3]
 
 
 def test_an_old_acknowledgement_does_not_delay_the_resend() -> None:
-    stream = sent("a", "b")
-    stream.acknowledge(1, repeat_at=Instant(600))
-    assert not stream.acknowledge(1, repeat_at=Instant(9_000))
-    assert not stream.acknowledge(0, repeat_at=Instant(9_000))
-    assert stream.deadline() == 600
+    stream = sent(2)
+    stream.take_acknowledged(1, Instant(100))
+    assert [stream.take_acknowledged(ack, Instant(400)) for ack in (1, 0)] == [[], []]
+    assert stream.deadline() == 100 + RESEND
 
 
 def test_a_fully_acknowledged_stream_is_idle() -> None:
-    """Nothing is due, and the next body gets an interval of its own."""
-    stream = sent("a")
-    idle = [stream.is_idle]
-    assert stream.acknowledge(1, repeat_at=Instant(700))
-    idle.append(stream.is_idle)
-    assert idle == [False, True]
-    assert stream.deadline() is None
-    assert stream.take_due(Instant(9_000), repeat_at=Instant(9_500)) == []
-    stream.push("b", repeat_at=Instant(800))
-    assert stream.deadline() == 800
+    """Nothing is due, and the next segment gets an interval of its own."""
+    stream = sent(1)
+    stream.take_acknowledged(1, Instant(200))
+    assert (stream.deadline(), due(stream, 9_000)) == (None, [])
+    stream.queue(body(2))
+    assert (due(stream, 9_000), stream.deadline()) == ([2], 9_000 + RESEND)
 
 
-def test_a_window_is_full_at_its_limit_and_opens_with_an_acknowledgement() -> None:
-    """With a full window, the owner buffers instead of sending."""
-    stream = sent(*map(str, range(SEGMENTS_UNACKNOWLEDGED_MAX - 1)))
-    full = [stream.is_full]
-    stream.push("last", repeat_at=Instant(1))
-    full.append(stream.is_full)
-    stream.acknowledge(1, repeat_at=Instant(1))
-    full.append(stream.is_full)
-    assert full == [False, True, False]
+# ------------------------------------------------------------------------------------------ windows
+
+
+@pytest.mark.parametrize("for_part", [False, True])
+def test_a_window_is_full_at_its_limit_and_opens_with_an_acknowledgement(*, for_part: bool) -> None:
+    """The last segment takes any number of bodies."""
+    stream = sent(SEGMENTS_UNACKNOWLEDGED_MAX - 1)
+    stream.queue(body(0))
+    room = [stream.has_room(for_part=for_part)]
+    stream.take_segments(START)
+    room.append(stream.has_room(for_part=for_part))
+    stream.take_acknowledged(1, START)
+    room.append(stream.has_room(for_part=for_part))
+    assert room == [True, False, True]
+
+
+def test_parts_of_a_large_update_have_a_smaller_window() -> None:
+    """Parts count from when they are queued until they are acknowledged."""
+    stream = sent(PARTS_UNACKNOWLEDGED_MAX - 1, is_part=True)
+    assert stream.has_room(for_part=True)
+    stream.queue(body(0), is_part=True)
+    for _ in range(2):
+        assert (stream.has_room(for_part=True), stream.has_room(for_part=False)) == (False, True)
+        stream.take_segments(START)
+    stream.take_acknowledged(1, START)
+    assert stream.has_room(for_part=True)
+
+
+@pytest.mark.parametrize("reason", ["is_part", "urgent"])
+def test_a_part_or_an_urgent_body_makes_only_its_own_segment_urgent(reason: str) -> None:
+    stream = sent()
+    stream.queue(body(1), **{reason: True})
+    for urgent in (True, False):
+        stream.queue(body(2))
+        assert [segment.urgent for segment in stream.take_segments(START)] == [urgent]
+
+
+def test_segments_are_urgent_once_half_the_window_is_used() -> None:
+    """Otherwise frequent ticks would fill the window before the lazy acknowledgement comes."""
+    stream = sent(SEGMENTS_UNACKNOWLEDGED_MAX // 2 - 1)
+    for urgent in (False, True):
+        stream.queue(body(0))
+        assert [segment.urgent for segment in stream.take_segments(START)] == [urgent]
+
+
+# ---------------------------------------------------------------------------------------- receiving
 
 
 def test_only_the_next_number_is_accepted() -> None:
     """A number after a gap is not acknowledged, and must be resent."""
-    stream = ReceiveStream()
-    assert not stream.accept(2)
-    assert not stream.owes_acknowledgement
-    assert stream.accept(1)
-    assert stream.accept(2)
-    assert stream.last == 2
+    stream = sent()
+    assert (stream.receive(incoming(2), START), stream.deadline()) == ([], None)
+    assert [stream.receive(incoming(number), START) for number in (1, 2)] == [[body(1)], [body(2)]]
 
 
 def test_a_repeated_number_is_not_accepted_but_acknowledged_again() -> None:
     """The peer repeats because our acknowledgement was lost."""
-    stream = ReceiveStream()
-    stream.accept(1)
-    assert stream.take_acknowledgement() == 1
-    assert not stream.owes_acknowledgement
-    assert not stream.accept(1)
-    assert stream.owes_acknowledgement
+    stream = sent()
+    for instant, bodies in ((0, [body(1)]), (RESEND, [])):
+        assert stream.receive(incoming(1), Instant(instant)) == bodies
+        assert stream.take_segments(Instant(instant + LAZY)) == [Segment(W0, 1, 0, 1)]
 
 
-@given(st.lists(st.tuples(st.booleans(), st.booleans(), st.booleans()), max_size=60))
-def test_the_receiver_gets_a_prefix_of_the_bodies_despite_losses(
-    steps: list[tuple[bool, bool, bool]],
+def test_one_lazy_acknowledgement_covers_all_segments_since_the_first() -> None:
+    stream = sent(1)
+    stream.receive(incoming(1), START)
+    stream.receive(incoming(2), Instant(LAZY - 1))
+    assert (due(stream, LAZY - 1), stream.deadline()) == ([], LAZY)
+    assert stream.take_segments(Instant(LAZY)) == [Segment(W0, 1, 1, 2)]
+    assert stream.deadline() == RESEND
+
+
+def test_an_urgent_segment_is_acknowledged_at_once() -> None:
+    """Lazy segments before and after it cause no delay."""
+    stream = sent()
+    for number in (1, 2, 3):
+        stream.receive(incoming(number, urgent=number == 2), Instant(number))
+    assert stream.deadline() == 2
+    assert stream.take_segments(Instant(3)) == [Segment(W0, 1, 0, 3)]
+
+
+def test_an_acknowledgement_travels_with_the_next_segment() -> None:
+    stream = sent()
+    stream.receive(incoming(1), START)
+    stream.queue(body(7))
+    assert stream.take_segments(START) == [Segment(W0, 1, 1, 1, [body(7)])]
+    assert due(stream, LAZY) == []
+
+
+def test_a_bare_acknowledgement_is_neither_counted_nor_acknowledged() -> None:
+    """It repeats the number of a segment that may have been lost."""
+    stream = sent()
+    assert (stream.receive(Segment(G0, 1, 1, 0), START), stream.deadline()) == ([], None)
+    assert stream.receive(incoming(1), START) == [body(1)]
+
+
+# ---------------------------------------------------------------------------------------- both ends
+
+
+class End:
+    """One end of a stream, with what it has queued, received and had acknowledged."""
+
+    def __init__(self) -> None:
+        self.stream = sent()
+        self.queued: list[Body] = []
+        self.received: list[Body] = []
+        self.acknowledged: list[Body] = []
+        #: The segments on their way to this end, each with its time of arrival.
+        self.in_flight: list[tuple[int, Segment]] = []
+
+    def writes(self, rng: random.Random) -> None:
+        """Queue a few bodies, as far as the windows allow."""
+        for _ in range(rng.randrange(3)):
+            is_part = rng.random() < 0.2
+            if self.stream.has_room(for_part=is_part):
+                self.queued.append(body(len(self.queued)))
+                self.stream.queue(self.queued[-1], is_part=is_part, urgent=rng.random() < 0.1)
+
+    def reads(self, now: Instant) -> None:
+        """Handle the segments that have arrived."""
+        for arrival, segment in self.in_flight:
+            if arrival <= now:
+                self.acknowledged += self.stream.take_acknowledged(segment.ack, now)
+                self.received += self.stream.receive(segment, now)
+        self.in_flight = [one for one in self.in_flight if one[0] > now]
+
+
+@pytest.mark.parametrize("loss", [0, 0.05, 0.5])
+@pytest.mark.parametrize("seed", range(10))
+def test_bodies_arrive_once_and_in_order_despite_loss_duplication_and_reordering(
+    seed: int, loss: float
 ) -> None:
-    """Each arrives once and in order. After one round without loss, all have arrived."""
-    sender: SendStream[int] = SendStream()
-    receiver = ReceiveStream()
-    got: list[int] = []
-    now = 0
-
-    def exchange(*, forth: bool, back: bool) -> None:
-        for number, body in sender.take_due(Instant(now), repeat_at=Instant(now + 1)):
-            if forth and receiver.accept(number):
-                got.append(body)
-        if back:
-            sender.acknowledge(receiver.take_acknowledgement(), repeat_at=Instant(now + 1))
-
-    for push, forth, back in steps:
-        if push and not sender.is_full:
-            sender.push(sender.last + 1, repeat_at=Instant(now))
-        exchange(forth=forth, back=back)
-        now += 1
-        assert got == list(range(1, len(got) + 1))
-    exchange(forth=True, back=True)
-    assert got == list(range(1, sender.last + 1))
-    assert sender.is_idle
-
-
-def test_parts_of_a_large_update_have_a_smaller_window() -> None:
-    stream = sent(*"ab"[:PARTS_UNACKNOWLEDGED_MAX])
-    assert (stream.may_send_part, stream.is_full) == (False, False)
-    stream.acknowledge(1, repeat_at=Instant(700))
-    assert stream.may_send_part
+    """Only received bodies are acknowledged. On a healed network, both ends soon become idle."""
+    rng = random.Random(seed)
+    first, second = End(), End()
+    heals_at = 40 * RESEND
+    for now in map(Instant, range(0, heals_at + 5 * RESEND, 10)):
+        for end, other in ((first, second), (second, first)):
+            end.reads(now)
+            before = len(end.queued)
+            if now < heals_at:
+                end.writes(rng)
+            # An end ticks only after a write or at its deadline, so a missing deadline shows.
+            if len(end.queued) == before and (end.stream.deadline() or now + 1) > now:
+                continue
+            segments = end.stream.take_segments(now)
+            assert len(segments) <= SEGMENTS_UNACKNOWLEDGED_MAX + 1
+            for segment in segments:
+                delays = [rng.choice((0, 0, 0, rng.randrange(2 * RESEND))) for _ in range(2)]
+                copies = [ms for ms in delays if rng.random() >= loss] if now < heals_at else [0]
+                other.in_flight += [(now + ms, segment) for ms in copies]
+            assert len(end.acknowledged) <= len(other.received)
+    for end, other in ((first, second), (second, first)):
+        assert len(end.queued) > 2 * SEGMENTS_UNACKNOWLEDGED_MAX
+        assert end.queued == other.received == end.acknowledged
+        assert (end.stream.deadline(), end.in_flight) == (None, [])

@@ -1,0 +1,108 @@
+"""What a gateway does at once, and what waits for its next tick."""
+
+from __future__ import annotations
+
+from presence_actors.core.effects import Answer, Send
+from presence_actors.core.events import (
+    ClientSent,
+    DeadlineReached,
+    HeartbeatsReceived,
+    MessagesReceived,
+    QueryReceived,
+)
+from presence_actors.core.ids import RequestId
+from presence_actors.core.messages import Beat, Broadcasts, Segment
+from presence_actors.core.vocabulary import (
+    Broadcast,
+    Diff,
+    Hello,
+    Ok,
+    Ping,
+    Set,
+    Snap,
+    Sub,
+    Welcome,
+)
+from tests.unit.core.builders import G1, at, entry, name
+from tests.unit.core.gateway.gateway_stage import KNOBS, Stage, only, told
+
+
+def test_a_change_is_answered_at_once_and_sent_on_the_next_tick() -> None:
+    """The tick is due at once."""
+    stage = Stage()
+    alice = stage.enters()
+    change = ClientSent(alice, Set(id=1, topic="room:lobby"))
+    (answer,) = stage.machine.handle(change, at(stage.at))
+    assert isinstance(answer.message, Ok)
+    assert stage.machine.deadline() == stage.at
+    (send,) = stage.machine.handle(DeadlineReached(), at(stage.at))
+    assert [type(message) for message in send.messages] == [Segment]
+    assert stage.machine.deadline() > stage.at
+
+
+def test_more_input_does_not_postpone_the_tick() -> None:
+    stage = Stage()
+    alice, first = stage.enters(), stage.at
+    for _ in range(3):
+        stage.says(alice, Set(topic="room:lobby"))
+        stage.at += 1
+    assert stage.machine.deadline() == first
+
+
+def test_heartbeats_need_no_tick() -> None:
+    stage = Stage()
+    alice = stage.enters()
+    due = stage.machine.deadline()
+    stage.says(alice, Ping())
+    stage.happens(HeartbeatsReceived([alice]))
+    assert stage.machine.deadline() == due > stage.at
+
+
+def test_a_tick_sends_each_worker_one_frame() -> None:
+    """The frame has the beat, the segment and the broadcasts."""
+    stage = Stage()
+    alice = stage.enters()
+    stage.at = KNOBS.gateway_beat_ms
+    stage.says(alice, Set(topic="room:lobby"))
+    stage.says(alice, Broadcast(topic="room:lobby", event="wave", payload=b"{}"))
+    sends = stage.machine.handle(DeadlineReached(), at(stage.at))
+    assert [(send.to, [type(message) for message in send.messages]) for send in sends] == [
+        (name(stage.replica.node), [Beat, Segment, Broadcasts]),
+        (name(stage.other.node), [Beat]),
+    ]
+    assert all(isinstance(send, Send) for send in sends)
+
+
+def test_the_changes_between_two_ticks_reach_a_subscriber_in_one_frame() -> None:
+    stage = Stage()
+    carol, replica = stage.enters("carol"), stage.replica
+    stage.says(carol, Sub(topics=["room:lobby"]))
+    stage.ticks()
+    for user in ("alice", "bob"):
+        segment = replica.says(replica.stamped(entry(user, holder=G1)))
+        assert stage.machine.handle(MessagesReceived(replica.node, [segment]), at(stage.at)) == []
+    diff = only(stage.happens(DeadlineReached()), carol)
+    assert isinstance(diff, Diff)
+    assert [joined.key for joined in diff.joins] == ["alice", "bob"]
+
+
+def test_an_http_read_of_loaded_topics_is_answered_without_a_tick() -> None:
+    """Otherwise a client that reads in a loop would get one answer per tick."""
+    stage = Stage()
+    reads = [QueryReceived(RequestId(n), "default", ["room:lobby"], ["bob"]) for n in range(3)]
+    assert stage.happens(reads[0]) == []
+    stage.ticks()
+    for read in reads[1:]:
+        (answer,) = stage.machine.handle(read, at(stage.at))
+        assert isinstance(answer, Answer)
+        assert answer.request == read.request
+
+
+def test_a_sub_never_overtakes_its_hello() -> None:
+    """Both arrive before one tick, and the room is already loaded."""
+    stage = Stage()
+    stage.says(stage.enters("carol"), Sub(topics=["room:lobby"]))
+    stage.ticks()
+    alice = stage.connects()
+    effects = stage.says(alice, Hello()) + stage.says(alice, Sub(id=1, topics=["room:lobby"]))
+    assert [type(frame) for frame in told(effects + stage.ticks(), alice)] == [Welcome, Ok, Snap]
