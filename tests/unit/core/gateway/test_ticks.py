@@ -16,6 +16,7 @@ from presence_actors.core.vocabulary import (
     Broadcast,
     Diff,
     Hello,
+    Intent,
     Ok,
     Ping,
     Set,
@@ -96,6 +97,20 @@ def test_an_http_read_of_loaded_topics_is_answered_without_a_tick() -> None:
         (answer,) = stage.machine.handle(read, at(stage.at))
         assert isinstance(answer, Answer)
         assert answer.request == read.request
+
+
+def test_all_intents_that_arrived_during_a_stall_date_from_its_start() -> None:
+    """Otherwise all but the first would supersede newer intents from other gateways."""
+    stage = Stage()
+    alice, bob = stage.enters(), stage.enters("bob")
+    stage.at += 10 * KNOBS.stall_ms
+    for client in (alice, bob):
+        stage.says(client, Intent(status="dnd"))
+    stage.ticks()
+    first, second = (
+        row.epoch for replica in stage.replicas.values() for row in replica.chosen
+    )
+    assert first == second
 
 
 def test_a_sub_never_overtakes_its_hello() -> None:
