@@ -327,7 +327,9 @@ class Upstreams:
         state = None if upstream.worker is None else self._workers[upstream.worker]
         if state is None or state.stream is None:
             return False  # The next announcement queues the upstream again.
-        is_synced = upstream.shard in state.ready or (upstream.attached and upstream.reach.ready)
+        is_synced = upstream.shard in state.ready or (
+            upstream.lost_at is None and upstream.reach.ready
+        )
         is_young = now.instant - state.since < self._knobs.startup_grace_ms
         return upstream.send(state.stream, holds_intents=is_young and not is_synced)
 

@@ -145,6 +145,13 @@ def test_an_intent_waits_until_a_young_replica_reports_that_it_is_synced() -> No
     assert trial.sent() == [operations(durable=[INTENT])]
 
 
+def test_the_report_of_the_previous_replica_releases_no_intent() -> None:
+    """Large first changes come in parts, and only the last one has the replica's own report."""
+    trial = at_young_replica()
+    trial.attached()
+    assert trial.sent() == []
+
+
 def test_an_intent_waits_no_longer_than_the_startup_grace() -> None:
     """A replica without a synced peer would otherwise take no intent."""
     trial = at_young_replica()
