@@ -423,6 +423,16 @@ def test_many_rows_go_in_several_segments_and_are_confirmed_by_the_last() -> Non
     assert (trial.sent(), trial.confirms()) == ([operations(rows[-1])], [7])
 
 
+def test_a_request_waits_for_the_last_part_of_an_announcement() -> None:
+    """Its requeued row may be in any part."""
+    trial = standing()
+    trial.upstream.write(ALICE)
+    trial.upstream.confirm(RequestId(7))
+    trial.moves(*crowd(2 * ROWS_PER_SEGMENT_MAX), ALICE)
+    assert trial.confirms() == []
+    assert (trial.sent()[0].rows, trial.confirms()) == ([ALICE], [7])
+
+
 def test_a_large_announcement_goes_in_parts_with_its_tombstones_last() -> None:
     """Only the last part lets the replica end the entries that the announcement omits."""
     trial = standing()
