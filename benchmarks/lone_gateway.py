@@ -29,6 +29,7 @@ from presence_actors.edge.driver.connection import Conn
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.server import EdgeServer
 from presence_actors.runtime.gc_tuning import tune_collector
+from presence_actors.runtime.ticker import Ticker
 
 __all__ = ["LoneGateway"]
 
@@ -55,6 +56,7 @@ class _Gateway:
             verifier=TokenVerifier(None),
             send_peer=self.process.send,
             on_broken=broken,
+            timer=Ticker(config.knobs).timer_for("gateway"),
             name=self.process.node,
         )
         self.process.drive(self.driver.host, self.machine.inspect)

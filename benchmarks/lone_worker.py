@@ -27,6 +27,7 @@ from presence_actors.core.events import DeadlineReached, WorkerEvent
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.runtime.gc_tuning import tune_collector
 from presence_actors.runtime.host import MachineHost
+from presence_actors.runtime.ticker import Ticker
 
 __all__ = ["LoneWorker", "broken", "directory_of", "process_at", "settings"]
 
@@ -93,6 +94,7 @@ def _serve(pipe: Connection, *, first: bool) -> None:
             carry_out=carry_out,
             deadline_reached=DeadlineReached(),
             on_broken=broken,
+            timer=Ticker(config.knobs).timer_for("worker"),
             name=process.node,
         )
         process.drive(host, machine.inspect)

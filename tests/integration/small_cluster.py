@@ -1,6 +1,7 @@
 """A whole cluster in one process: real machines and client sockets, without Ray or peer links.
 
-The machines exchange the same bytes as over links, in the next iteration of the event loop.
+The machines exchange the same bytes as over links, in the next iteration of the event loop. Each
+has its own `Ticker`, like workers and gateways in separate processes.
 
 Run as a program, it serves clients in other languages until standard input closes. It prints the
 gateway URLs as one line of JSON, then reads one command per line and replies ``done`` to each:
@@ -38,6 +39,7 @@ from presence_actors.edge.server import EdgeServer
 from presence_actors.edge.webhooks import WebhookSender
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.host import MachineHost
+from presence_actors.runtime.ticker import Ticker
 from presence_actors.wire.peer import decode_frame, encode_frame
 
 __all__ = ["SmallCluster"]
@@ -161,6 +163,7 @@ class SmallCluster:
             carry_out=carry_out,
             deadline_reached=DeadlineReached(),
             on_broken=self._broken.append,
+            timer=Ticker(self._knobs).timer_for("worker"),
             name=node,
         )
         self._posts[name] = (node, host)
@@ -185,6 +188,7 @@ class SmallCluster:
             send_peer=lambda to, messages: self._send(node, to, messages),
             on_broken=self._broken.append,
             limits=self._limits,
+            timer=Ticker(self._knobs).timer_for("gateway"),
             name=node,
         )
         self._posts[name] = (node, driver.host)

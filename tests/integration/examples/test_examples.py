@@ -24,7 +24,7 @@ ALONE = {
         "replicas agree: yes",
         "carol sees in the lobby {'alice': 'left', 'carol': 'right'}",
     ],
-    "write_a_driver.py": ["a/w0 tells a/g0: Attached", "a/w1 holds the entry: True"],
+    "write_a_driver.py": ["a/w0 tells a/g0: Changed", "a/w1 holds the entry: True"],
 }
 #: Expected output lines of the examples that connect to a cluster.
 CLIENTS = {
