@@ -107,9 +107,7 @@ def test_all_intents_that_arrived_during_a_stall_date_from_its_start() -> None:
     for client in (alice, bob):
         stage.says(client, Intent(status="dnd"))
     stage.ticks()
-    first, second = (
-        row.epoch for replica in stage.replicas.values() for row in replica.chosen
-    )
+    first, second = (row.epoch for replica in stage.replicas.values() for row in replica.chosen)
     assert first == second
 
 

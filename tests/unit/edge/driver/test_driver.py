@@ -17,7 +17,7 @@ from presence_actors.core.events import (
 from presence_actors.core.ids import ConnectionId, Namespace, UserId
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import Said
-from presence_actors.core.vocabulary import Identity, Ok, Ping, ServerMessage, Snap
+from presence_actors.core.vocabulary import Hello, Identity, Ok, Ping, ServerMessage, Snap, Sub
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.driver import write_queue
 from presence_actors.edge.driver.connection import FlushOnlyConn
@@ -217,6 +217,27 @@ def test_heartbeats_of_one_iteration_are_one_event() -> None:
         ]
         assert driver.counts["frames_in"] == 6
         assert "c close 4401 send hello first" in log
+        driver.stop("end of the story")
+
+    asyncio.run(story())
+
+
+def test_a_sub_never_overtakes_a_hello_that_waits_for_its_turn() -> None:
+    """Only one client is admitted per iteration, so the other hellos are queued."""
+
+    async def story() -> None:
+        machine, log = Machine(), list[str]()
+        driver = driver_of(machine, log, arrivals_per_turn=1)
+        clients = [greeted(driver, FakeConn(log, name), NativeAdapter()) for name in "abc"]
+        for connection in clients:
+            driver.received(connection, '{"type":"sub","topics":["room:lobby"]}')
+        assert clients[-1] not in [event.connection for event in machine.events]
+        for _ in range(10):
+            await asyncio.sleep(0)
+        frames = [event for event in machine.events if isinstance(event, ClientSent)]
+        for connection in clients:
+            own = [type(frame.message) for frame in frames if frame.connection == connection]
+            assert own == [Hello, Sub]
         driver.stop("end of the story")
 
     asyncio.run(story())
