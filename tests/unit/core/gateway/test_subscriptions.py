@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdt import Origin, Row, VersionVector
+from presence_actors.config import Knobs
 from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.effects import Deliver, GatewayEffect
 from presence_actors.core.events import ClientCaughtUp, ClientLagging
@@ -285,6 +286,16 @@ def test_resuming_from_a_cursor_sends_the_missing_changes() -> None:
     assert isinstance(diff, Diff)
     assert (diff.resumed, keys(diff)) == (True, ([], ["bob"], []))
     assert read_cursor(diff.cursor) == {SHARD: stage.replica.vector}
+
+
+@pytest.mark.parametrize(("age_ms", "first"), [(899_000, Diff), (901_000, Snap)])
+def test_only_a_cursor_from_before_the_horizon_gets_a_snapshot(age_ms: int, first: type) -> None:
+    """The tombstones that a diff would need may have been dropped."""
+    stage = Stage(Knobs(horizon_ms=900_000))
+    carol = stage.enters("carol")
+    old = VersionVector({Origin(stage.replica.node): stamp(-age_ms)})
+    stage.says(carol, Sub(topics=["room:lobby"], cursor=write_cursor({SHARD: old})))
+    assert isinstance(only(stage.ticks(), carol), first)
 
 
 @pytest.mark.parametrize("cursor", ["nonsense", write_cursor({}), cursor_of(0)[:-1]])
