@@ -40,8 +40,8 @@ from crdt import (
     Stamp,
     StampTooFar,
     VersionVector,
+    aligned_records,
     pack_stamp,
-    records,
 )
 from crdt.leases import TICK_MS
 from tests.long_runs import parts_of
@@ -94,7 +94,7 @@ class MapsInStep(RuleBasedStateMachine):
     def start(self, capacity: int, pass_rows: int) -> None:
         """Create empty maps, optionally with preallocated rows and short passes."""
         self.patches = pytest.MonkeyPatch()
-        self.patches.setattr(records, "_PASS", pass_rows)
+        self.patches.setattr(aligned_records, "_PASS", pass_rows)
         self.written: dict[tuple[Origin, Stamp], Row] = {}
         self.naive = NaiveMap(drift_ms_max=DRIFT_MS_MAX)
         self.capacity = capacity
@@ -403,6 +403,8 @@ class MapsInStep(RuleBasedStateMachine):
         """Check that all maps return the same changes since a position, read in parts."""
         after = self.positions[which % len(self.positions)]
         expected = self.naive.missing(seen, after=after)
+        assert self.by_row.missing_list(seen, after=after) == expected
+        assert self.by_batch.missing_list(seen, after=after) == expected
         for read in (self.by_row.missing, self.packed_missing):
             taken: list[Row] = []
             position, complete = after, False
