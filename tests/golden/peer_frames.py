@@ -2,25 +2,24 @@
 
 from typing import Final
 
-from crdt import Delta, KeyHasher, LWWMap, Origin, PackedDelta, Row, Rows, Stamp, VersionVector
+from crdt import KeyHasher, Origin, PackedRows, Row, Rows, Stamp, VersionVector
 from presence_actors.core.ids import NodeId, ShardId, Topic, UserId, ZoneId, name_of
-from presence_actors.core.instants import WallMs
+from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
     Attach,
-    Attached,
     Beat,
     BeatAck,
     Broadcasts,
     Changed,
-    Detached,
     GatewayReport,
     GossipAck,
     GossipDelta,
     GossipPromise,
     Operations,
     PeerMessage,
+    Position,
     Reach,
     Said,
     Segment,
@@ -53,7 +52,7 @@ BOB_GONE: Final = ALICE._replace(
 UNSTAMPED: Final = ALICE._replace(stamp=Stamp(0), origin=Origin(""))
 
 #: Hashes keys as the cluster does.
-HASHED: Final = LWWMap(drift_ms_max=0, hasher=KeyHasher(b"of the golden frames"))
+HASHER: Final = KeyHasher(b"of the golden frames")
 
 #: One frame for each kind of message, and one with several.
 PEER: Final[dict[str, list[PeerMessage]]] = {
@@ -61,125 +60,139 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
     "gossip-delta": [
         GossipDelta(
             shard=SHARD,
-            sender=WORKER,
             receiver=OTHER,
             map=PRESENCE,
-            delta=HASHED.pack(
-                Delta(VersionVector(), SEEN, Rows.of([ALICE, BOB_GONE]), SEEN[ORIGIN])
-            ),
-            transfer=3,
+            base=VersionVector(),
             seen=SEEN,
+            clock=SEEN[ORIGIN],
+            stretch=(4, 6),
+            ready=True,
+            transfer=3,
+            follows=2,
+            accepted=8,
+            rows=[ALICE, BOB_GONE],
+        )
+    ],
+    "gossip-part": [
+        GossipDelta(
+            shard=SHARD,
+            receiver=OTHER,
+            map=DURABLE,
+            base=VersionVector(),
+            seen=SEEN,
+            clock=SEEN[ORIGIN],
+            stretch=(0, 2),
+            ready=False,
+            transfer=1,
+            packed=PackedRows.of(Rows.of([ALICE, BOB_GONE]), HASHER),
+            more=True,
+            urgent=True,
+        )
+    ],
+    "gossip-greeting": [
+        GossipPromise(
+            receiver=None,
+            clock=SEEN[ORIGIN],
+            bases=(VersionVector(), VersionVector()),
+            seen=(SEEN, SEEN),
+            ready=False,
+            holders=[],
+            bridges=(),
+            shards={SHARD: (Position(0), Position(0))},
+        )
+    ],
+    "gossip-promise": [
+        GossipPromise(
+            receiver=OTHER,
+            clock=SEEN[ORIGIN],
+            bases=(SEEN, VersionVector()),
+            seen=(SEEN, SEEN),
             ready=True,
             holders=[
                 GatewayReport(GATEWAY, None),
                 GatewayReport(NodeId("a/g1/00"), WallMs(1_764_000_000_000)),
             ],
+            bridges=(ZoneId("b"),),
+            shards={
+                SHARD: (Position(8, 3, (4, 5)), Position(0, 0, (0, 0))),
+                ShardId(8): (Position(2), Position(1, 0, (7, 7))),
+            },
         )
     ],
-    "gossip-greeting": [
-        GossipDelta(
-            shard=SHARD,
-            sender=WORKER,
-            receiver=None,
-            map=DURABLE,
-            delta=PackedDelta.nothing(SEEN[ORIGIN]),
-            transfer=1,
-            seen=VersionVector(),
-            ready=False,
-            holders=[],
+    "gossip-ack": [GossipAck(SHARD, WORKER, PRESENCE, transfer=3, accepted=True, seen=SEEN)],
+    "gossip-loss": [
+        GossipAck(SHARD, WORKER, PRESENCE, transfer=3, accepted=False, seen=SEEN, lost=True)
+    ],
+    "beat": [Beat(stream=2, shards=[SHARD, ShardId(8)], sent=Instant(5))],
+    "beat-ack": [
+        BeatAck(
+            worker=WORKER,
+            ready=[SHARD],
+            lags={ZoneId("b"): 40, ZoneId("c"): None},
+            beat_sent=Instant(5),
+            wall=WallMs(1_764_000_000_000),
         )
     ],
-    "gossip-promise": [
-        GossipPromise(
-            shard=SHARD,
-            sender=WORKER,
-            receiver=OTHER,
-            clock=SEEN[ORIGIN],
-            bases=(SEEN, VersionVector()),
-            seen=(SEEN, SEEN),
-            stretches=((4, 5), (0, 0)),
-            ready=True,
-            holders=[GatewayReport(GATEWAY, None)],
-        )
-    ],
-    "gossip-ack": [
-        GossipAck(
-            shard=SHARD,
-            sender=OTHER,
+    "beat-ack-lost": [BeatAck(worker=WORKER, ready=[], lost=(GATEWAY, 2))],
+    "segment-attach": [
+        Segment(
             receiver=WORKER,
-            map=PRESENCE,
-            transfer=3,
-            accepted=True,
-            seen=SEEN,
+            stream=2,
+            sequence=1,
+            ack=0,
+            bodies=[
+                Attach(
+                    shard=SHARD,
+                    gateway=GATEWAY,
+                    number=1,
+                    rows=Rows.of([UNSTAMPED]),
+                    topics=[LOBBY],
+                    cursors=(SEEN, VersionVector()),
+                    beaten=Rows.of([ALICE]),
+                ),
+                Attach(
+                    shard=ShardId(8),
+                    gateway=GATEWAY,
+                    number=3,
+                    rows=Rows.of([UNSTAMPED]),
+                    topics=[],
+                    cursors=(SEEN, VersionVector()),
+                    more=True,
+                ),
+            ],
+            urgent=True,
         )
     ],
-    "beat": [Beat(gateway=GATEWAY, worker=WORKER, attachments={SHARD: 1, ShardId(8): 2}, sent=5)],
-    "beat-ack": [BeatAck(worker=WORKER, ready=[SHARD], beat_sent=5, wall=1_764_000_000_000)],
-    "attach": [
-        Attach(
-            shard=SHARD,
-            gateway=GATEWAY,
-            number=1,
-            rows=Rows.of([UNSTAMPED]),
-            topics=[LOBBY],
-            cursors=(SEEN, VersionVector()),
-            beaten=Rows.of([ALICE]),
-        )
-    ],
-    "attach-part": [
-        Attach(
-            shard=SHARD,
-            gateway=GATEWAY,
-            number=1,
-            rows=Rows.of([UNSTAMPED]),
-            topics=[],
-            cursors=(SEEN, VersionVector()),
-            more=True,
-        )
-    ],
-    "attached": [Attached(shard=SHARD, worker=WORKER, gateway=GATEWAY, number=1)],
-    "detached": [Detached(shard=SHARD, worker=WORKER, gateway=GATEWAY, number=1)],
     "segment-operations": [
         Segment(
-            shard=SHARD,
-            sender=GATEWAY,
             receiver=WORKER,
-            number=1,
+            stream=2,
             sequence=5,
             ack=4,
-            body=Operations(
-                rows=Rows.of([UNSTAMPED]), durable=Rows.empty(), watch=[LOBBY], unwatch=[]
-            ),
+            bodies=[
+                Operations(SHARD, rows=[UNSTAMPED], watch=[LOBBY]),
+                Operations(
+                    shard=ShardId(8),
+                    durable=[UNSTAMPED],
+                    unwatch=[LOBBY],
+                    forwarded=[BOB_GONE],
+                    forwarded_durable=[ALICE],
+                    wants_vectors=True,
+                    whole=True,
+                ),
+            ],
         )
     ],
-    "segment-whole": [
+    "segment-end-requests": [
         Segment(
-            shard=SHARD,
-            sender=GATEWAY,
             receiver=WORKER,
-            number=1,
-            sequence=5,
-            ack=4,
-            body=Operations(
-                rows=Rows.of([UNSTAMPED]), durable=Rows.empty(), watch=[], unwatch=[], whole=True
-            ),
-        )
-    ],
-    "segment-dismissals": [
-        Segment(
-            shard=SHARD,
-            sender=GATEWAY,
-            receiver=WORKER,
-            number=1,
+            stream=2,
             sequence=6,
             ack=4,
-            body=Operations(
-                rows=Rows.empty(),
-                durable=Rows.empty(),
-                watch=[],
-                unwatch=[],
-                end_requests=Rows.of(
-                    [
+            bodies=[
+                Operations(
+                    shard=SHARD,
+                    end_requests=[
                         end_request_row(
                             Topic("default/user:alice"),
                             UserId("alice"),
@@ -187,64 +200,38 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
                             until=WallMs(1_764_000_000_000),
                             text="spam",
                         )
-                    ]
-                ),
-            ),
+                    ],
+                )
+            ],
         )
     ],
     "segment-changed": [
         Segment(
-            shard=SHARD,
-            sender=WORKER,
             receiver=GATEWAY,
-            number=1,
+            stream=2,
             sequence=9,
             ack=5,
-            body=Changed(
-                rows=Rows.of([ALICE]),
-                durable=Rows.empty(),
-                vectors=(SEEN, VersionVector()),
-                loaded=[LOBBY],
-                superseding=Rows.empty(),
-                reach=Reach(
-                    ready=True,
-                    origins={OTHER: WallMs(1_764_000_000_000)},
-                    holders={},
-                    zones={ZoneId("b"): WallMs(1_764_000_000_000)},
+            bodies=[
+                Changed(
+                    shard=SHARD,
+                    vectors=(SEEN, VersionVector()),
+                    rows=[ALICE],
+                    loaded=[LOBBY],
+                    superseding=[BOB_GONE],
+                    reach=Reach(
+                        ready=True,
+                        origins={OTHER: WallMs(1_764_000_000_000)},
+                        holders={},
+                        zones={ZoneId("b"): WallMs(1_764_000_000_000)},
+                    ),
+                    gone=[ALICE],
+                    full_resync=[LOBBY],
                 ),
-            ),
+                Changed(ShardId(8), (SEEN, SEEN), durable=[ALICE], more=True),
+            ],
         )
     ],
-    "segment-part": [
-        Segment(
-            shard=SHARD,
-            sender=WORKER,
-            receiver=GATEWAY,
-            number=1,
-            sequence=9,
-            ack=5,
-            body=Changed(
-                rows=Rows.of([ALICE]),
-                durable=Rows.empty(),
-                vectors=(SEEN, VersionVector()),
-                loaded=[],
-                superseding=Rows.empty(),
-                reach=None,
-                more=True,
-            ),
-        )
-    ],
-    "segment-ack": [
-        Segment(
-            shard=SHARD,
-            sender=WORKER,
-            receiver=GATEWAY,
-            number=1,
-            sequence=9,
-            ack=6,
-            body=None,
-        )
-    ],
+    "segment-ack": [Segment(receiver=GATEWAY, stream=2, sequence=9, ack=6)],
     "broadcasts": [
         Broadcasts(
             shard=SHARD,
@@ -266,6 +253,6 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
     ],
     "several": [
         BeatAck(worker=WORKER, ready=[]),
-        Attached(shard=SHARD, worker=WORKER, gateway=GATEWAY, number=1),
+        Segment(receiver=GATEWAY, stream=2, sequence=9, ack=6),
     ],
 }

@@ -9,7 +9,7 @@ from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Instant
 from presence_actors.errors import LocalProtocolError
 from presence_actors.links.frames import DATA, HELLO, KEEP_ALIVE, PROOF, frame, frame_header
-from presence_actors.links.handshake import LinkIdentity, Side
+from presence_actors.links.handshake import Hello, LinkIdentity, Side
 from presence_actors.links.limits import LinkLimits
 from presence_actors.links.link import (
     FrameArrived,
@@ -141,6 +141,72 @@ def test_a_version_refusal_names_the_supported_version() -> None:
     assert refused.code == "version"
     assert "version 2" in refused.reason
     assert f"speaks {VERSION}" in refused.reason
+
+
+class OtherRelease(LinkIdentity):
+    """The identity of a gateway that speaks another range of versions."""
+
+    def __init__(self, lowest: int, highest: int) -> None:
+        self.versions = {"protocol_min": lowest, "protocol": highest}
+        super().__init__(cluster="demo", node=DIALER_NODE, role="gateway", secret=SECRET)
+
+    def hello(self, nonce: bytes) -> Hello:
+        """Return a hello with that range."""
+        return msgspec.structs.replace(super().hello(nonce), **self.versions)
+
+
+def other_release(lowest: int, highest: int) -> LinkMachine:
+    """Return the gateway's end of a link, which claims to speak these versions."""
+    return LinkMachine(
+        identity=OtherRelease(lowest, highest),
+        side=Side.DIALER,
+        expected=NodeName("a/w0"),
+        nonce=b"d" * 32,
+        limits=LIMITS,
+    )
+
+
+@pytest.mark.parametrize(("lowest", "highest"), [(9, 11), (7, 9)])
+def test_a_release_with_a_wider_range_links_at_our_version(lowest: int, highest: int) -> None:
+    _, ours = shake_hands(other_release(lowest, highest), listener())
+    assert ours == [LinkOpened(LinkPeer(DIALER_NODE, "gateway", version=9))]
+
+
+@pytest.mark.parametrize(
+    ("versions", "named"),
+    [({"protocol": 8}, 8), ({"protocol_min": 10, "protocol": 11}, 10), ({"protocol": 10}, 10)],
+    ids=["the released hello of version 8", "10 to 11", "only 10"],
+)
+def test_a_release_without_a_common_version_is_refused_by_name(
+    versions: dict[str, int], named: int
+) -> None:
+    """The reason has the peer's version that is nearest to ours, and ours."""
+    machine = listener()
+    machine.start(START)
+    hello = {
+        **versions,
+        "cluster": "demo",
+        "node": DIALER_NODE,
+        "role": "gateway",
+        "nonce": b"d" * 32,
+        "shards": 16,
+    }
+    refused = closing(machine.receive_bytes(frame(HELLO, msgspec.msgpack.encode(hello)), START))
+    assert refused.code == "version"
+    assert f"version {named}" in refused.reason
+    assert "speaks 9" in refused.reason
+
+
+@pytest.mark.parametrize(("lowest", "highest"), [(9, 9), (8, 11)])
+def test_a_range_of_versions_that_was_altered_in_transit_breaks_the_proof(
+    lowest: int, highest: int
+) -> None:
+    """Otherwise two releases could be held to an older version than both speak."""
+    one, other = other_release(9, 11), listener()
+    one.start(START)
+    proof = written(one.receive_bytes(written(other.start(START)), START))
+    altered = written(other_release(lowest, highest).start(START))
+    assert closing(other.receive_bytes(altered + proof, START)).code == "proof"
 
 
 def test_a_dialer_refuses_a_peer_with_an_unexpected_name() -> None:

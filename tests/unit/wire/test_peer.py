@@ -9,13 +9,13 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from crdt import Delta, Rows, VersionVector
-from presence_actors.core.messages import GossipDelta, Operations, PeerMessage, Segment
+from crdt import PackedRows, Rows, VersionVector
+from presence_actors.core.messages import Attach, GossipDelta, PeerMessage, Segment
 from presence_actors.errors import RemoteProtocolError, VersionRefused
-from presence_actors.wire.peer import LISTED_ROWS_MAX, VERSION, decode_frame, encode_frame
-from tests.golden.peer_frames import ALICE, HASHED, LOBBY, ORIGIN, PEER, SEEN, UNSTAMPED
+from presence_actors.wire.peer import VERSION, decode_frame, encode_frame
+from tests.golden.peer_frames import ALICE, HASHER, LOBBY, PEER, UNSTAMPED
 
-GOLDEN = Path(__file__).parents[2] / "golden" / "peer-v8"
+GOLDEN = Path(__file__).parents[2] / "golden" / "peer-v9"
 FRAMES = [encode_frame(messages) for messages in PEER.values()]
 
 
@@ -37,8 +37,37 @@ def test_each_golden_peer_file_is_checked() -> None:
 
 
 def test_each_kind_of_message_has_a_golden_frame() -> None:
-    kinds = {type(message) for messages in PEER.values() for message in messages}
-    assert kinds == set(get_args(PeerMessage))
+    messages = [message for messages in PEER.values() for message in messages]
+    bodies = [body for one in messages if isinstance(one, Segment) for body in one.bodies]
+    assert set(map(type, [*messages, *bodies])) == set(get_args(PeerMessage))
+
+
+def with_unknown_fields(value: object) -> object:
+    """Return plain data with one more field in every message, body and record, at any depth."""
+    match value:
+        case msgspec.Struct():
+            fields = {
+                name: with_unknown_fields(getattr(value, name)) for name in value.__struct_fields__
+            }
+            config, unknown = value.__struct_config__, {"of a later release": [1, b"2", None]}
+            if config.array_like:
+                return [*fields.values(), unknown]
+            return {config.tag_field: config.tag, "first": unknown, **fields, "last": 7}
+        case VersionVector() | PackedRows():
+            return value.to_wire()
+        case list() | tuple() | Rows():
+            return [with_unknown_fields(one) for one in value]
+        case dict():
+            return {key: with_unknown_fields(one) for key, one in value.items()}
+        case _:
+            return value
+
+
+@pytest.mark.parametrize("name", PEER)
+def test_unknown_fields_are_skipped_in_every_kind_of_message(name: str) -> None:
+    """A later release can add a field and keep the version."""
+    body = msgspec.msgpack.encode(with_unknown_fields(PEER[name]))
+    assert decode_frame(summed(body)) == PEER[name]
 
 
 def test_another_version_is_refused_by_name() -> None:
@@ -50,11 +79,12 @@ def test_another_version_is_refused_by_name() -> None:
     assert "a/w1/00" in str(refused.value)
 
 
-def test_a_peer_that_hides_users_by_a_flag_in_their_entries_is_refused() -> None:
-    """Version 6 has messages of the same form. Read here, they would show invisible users."""
+@pytest.mark.parametrize("version", [6, 8])
+def test_a_frame_of_an_earlier_version_is_refused_even_if_it_can_be_read(version: int) -> None:
+    """Its fields may mean something else. Rows of version 6 would show invisible users."""
     _version, checked = msgspec.msgpack.decode(encode_frame([]))
     with pytest.raises(VersionRefused):
-        decode_frame(msgspec.msgpack.encode([6, checked]))
+        decode_frame(msgspec.msgpack.encode([version, checked]))
 
 
 @pytest.mark.parametrize(
@@ -62,9 +92,9 @@ def test_a_peer_that_hides_users_by_a_flag_in_their_entries_is_refused() -> None
     [
         pytest.param(b"", id="nothing"),
         pytest.param(b"\x02", id="a number"),
-        pytest.param(b"\x92\x08", id="cut off"),
-        pytest.param(b"\x92\x08\x90", id="without a checksum"),
-        pytest.param(b"\x92\x08\x92\x00\x90", id="with another checksum"),
+        pytest.param(b"\x92\x09", id="cut off"),
+        pytest.param(b"\x92\x09\x90", id="without a checksum"),
+        pytest.param(b"\x92\x09\x92\x00\x90", id="with another checksum"),
         pytest.param(summed(b"\x90") + b"\x00", id="more behind"),
         pytest.param(summed(b"\xdd\xff\xff\xff\xff"), id="a list that claims 4 billion members"),
         pytest.param(summed(b"\x91\x80"), id="a message without a type"),
@@ -99,24 +129,26 @@ def test_one_wrong_byte_is_refused_or_changes_nothing(
     assert encode_frame(messages) == frame
 
 
-@pytest.mark.parametrize("count", [0, 1, LISTED_ROWS_MAX, LISTED_ROWS_MAX + 1])
+@pytest.mark.parametrize("count", [1, 100])
 def test_a_delta_is_the_same_whether_its_rows_go_one_by_one_or_in_columns(count: int) -> None:
     (gossip,) = PEER["gossip-delta"]
     assert isinstance(gossip, GossipDelta)
     rows = [ALICE._replace(key=(LOBBY, f"user{number}", "0")) for number in range(count)]
-    delta = HASHED.pack(Delta(VersionVector(), SEEN, Rows.of(rows), SEEN[ORIGIN]))
-    message = msgspec.structs.replace(gossip, delta=delta)
-    assert decode_frame(encode_frame([message])) == [message]
+    messages = [
+        msgspec.structs.replace(gossip, rows=rows),
+        msgspec.structs.replace(gossip, rows=[], packed=PackedRows.of(Rows.of(rows), HASHER)),
+    ]
+    assert decode_frame(encode_frame(messages)) == messages
 
 
-def test_rows_of_which_two_have_one_key_are_refused() -> None:
+def test_an_announcement_with_two_rows_of_one_key_is_refused() -> None:
     """It would be ambiguous which row applies."""
-    (segment,) = PEER["segment-operations"]
+    (segment,) = PEER["segment-attach"]
     assert isinstance(segment, Segment)
-    assert isinstance(segment.body, Operations)
-    body = msgspec.structs.replace(segment.body, rows=Rows.of([UNSTAMPED, UNSTAMPED]))
+    assert isinstance(segment.bodies[0], Attach)
+    body = msgspec.structs.replace(segment.bodies[0], rows=Rows.of([UNSTAMPED, UNSTAMPED]))
     with pytest.raises(RemoteProtocolError, match="a key appears twice"):
-        decode_frame(encode_frame([msgspec.structs.replace(segment, body=body)]))
+        decode_frame(encode_frame([msgspec.structs.replace(segment, bodies=[body])]))
 
 
 def test_an_unsupported_type_cannot_be_encoded() -> None:
