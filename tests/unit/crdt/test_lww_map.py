@@ -388,3 +388,49 @@ def test_take_promise_agrees_with_apply() -> None:
     early = short.pack(delta_of(new=pack_stamp(NOW_MS + 101, 0)))
     with pytest.raises(StampTooFar):
         short.take_promise(early, wall_ms=NOW_MS)
+
+
+# Plain lists of rows.
+
+
+def test_apply_rows_returns_each_change_with_the_version_that_it_replaced() -> None:
+    """A covered row and a row that loses are no changes."""
+    old, home = row_of(ALICE, 1), row_of(HOME, 2, epoch=1)
+    presences = map_of(old, home, new=2)
+    rows = [row_of(BOB, 2), row_of(ALICE, 3), row_of(HOME, 4), row_of(BOB, 5)]
+    new = VersionVector({A: Stamp(5)})
+    changed = presences.apply_rows(rows, base=presences.vector, new=new, wall_ms=NOW_MS)
+    assert (changed, presences.vector) == ([(rows[1], old), (rows[3], None)], new)
+
+
+@pytest.mark.parametrize(
+    ("row", "base", "error"),
+    [
+        (row_of(BOB, 2), 1, BaseNotSeen),
+        (row_of(BOB, pack_stamp(NOW_MS + 101, 0)), 0, StampTooFar),
+        (row_of(BOB, 0), 0, CrdtError),
+        (row_of(BOB, -1), 0, CrdtError),
+        (row_of(BOB, 2, epoch=-1), 0, CrdtError),
+        (row_of(BOB, 2, epoch=1 << 64), 0, CrdtError),
+        (row_of(BOB, 2, status=256), 0, CrdtError),
+    ],
+)
+def test_apply_rows_refuses_a_whole_list_for_one_fault(
+    row: Row, base: int, error: type[CrdtError]
+) -> None:
+    """A list comes straight from the wire, without the checks of columns."""
+    presences, rows = new_map(), [row_of(ALICE, 1), row]
+    seen, new = VersionVector({B: Stamp(base)}), VersionVector({A: Stamp(2)})
+    with pytest.raises(error):
+        presences.apply_rows(rows, base=seen, new=new, wall_ms=NOW_MS)
+    assert (presences.rows_total, presences.vector) == (0, VersionVector())
+
+
+def test_missing_list_equals_missing_across_a_compaction_of_the_log() -> None:
+    presences = map_of(row_of(BOB, 1), row_of(HOME, 2))
+    for stamp in range(3, 600):
+        presences.apply(delta_of(row_of(ALICE, stamp)), wall_ms=NOW_MS)
+    for seen in (VersionVector(), VersionVector({A: Stamp(1)})):
+        for after in (0, 1, 2, presences.log_position - 1, presences.log_position):
+            expected = presences.missing(seen, after=after)[0]
+            assert presences.missing_list(seen, after=after) == list(expected)
