@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 
 import msgspec
 import numpy as np
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdt import Changes, KeyHasher, LWWMap, PackedDelta, Row, Rows, VersionVector
-from crdt.delta import Delta
+from crdt import KeyHasher, PackedRows, Row, Rows, VersionVector
 from presence_actors.config import Knobs
-from presence_actors.core.messages import PRESENCE, GossipDelta
-from presence_actors.core.replica import store as module
-from presence_actors.core.replica.merge_result import Interest, MergedBatch, merge_result_of
+from presence_actors.core.messages import GossipDelta
+from presence_actors.core.replica.merge_result import Interest, MergeResult
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.errors import RemoteProtocolError
 from presence_actors.wire.peer import VERSION, decode_frame, encode_frame
@@ -26,7 +23,6 @@ from tests.unit.core.builders import (
     HASHER,
     LOBBY,
     NOTHING,
-    SHARD,
     W0,
     W1,
     W2,
@@ -35,6 +31,7 @@ from tests.unit.core.builders import (
     entry,
     stamp,
 )
+from tests.unit.core.replica.replica_stage import gossip, merge
 
 HALL = "default/room:hall"
 #: The watched topics and the attached gateways.
@@ -58,27 +55,16 @@ def histories(draw: st.DrawFn) -> list[Row]:
     return rows
 
 
-@contextmanager
-def plain_up_to(count: int) -> Iterator[None]:
-    """Use the packed merge for deltas of more than ``count`` rows."""
-    before, module.PLAIN_ROWS_MAX = module.PLAIN_ROWS_MAX, count  # type: ignore[misc]
-    try:
-        yield
-    finally:
-        module.PLAIN_ROWS_MAX = before  # type: ignore[misc]
-
-
 def new_store() -> ShardStore:
     """Return an empty store for W0."""
     return ShardStore(W0, horizon=Knobs().horizon, hasher=HASHER)
 
 
-def published(changes: Changes | MergedBatch) -> tuple[int, list[tuple[Row, str]]]:
-    """Return the number of changes, and each row of interest with the holder that lost it."""
-    news = merge_result_of(changes, INTEREST)
-    return news.count, [
+def published(result: MergeResult) -> tuple[bool, list[tuple[Row, str]]]:
+    """Return whether anything changed, and each row of interest with the holder that lost it."""
+    return result.has_changed, [
         (row, loser)
-        for row, loser in zip(news.rows, news.previous_holders, strict=True)
+        for row, loser in result.rows
         if row.key[0] == LOBBY or loser == G0 or (row.live and row.holder == G0)
     ]
 
@@ -87,7 +73,7 @@ def published(changes: Changes | MergedBatch) -> tuple[int, list[tuple[Row, str]
 def test_packed_and_plain_merges_agree(history: list[Row], data: st.DataObject) -> None:
     """Rows, vectors, counters, published changes and rejections agree after every step.
 
-    Deltas may be duplicated, reordered or stale, leave gaps, or lack full keys.
+    Deltas may be duplicated, reordered or stale, leave gaps, or lack the keys of stored entries.
     """
     plain, batch = new_store(), new_store()
     for _ in range(data.draw(st.integers(1, 5))):
@@ -96,18 +82,17 @@ def test_packed_and_plain_merges_agree(history: list[Row], data: st.DataObject) 
         for row in rows:
             new = new.with_component(row.origin, row.stamp)
         base = data.draw(st.sampled_from([NOTHING, plain.presence.vector, new]))
-        claimed = data.draw(st.sampled_from([base, base.merge(new)]))
+        more = data.draw(st.booleans())
         clock = stamp(data.draw(st.sampled_from([0, 100, 100_000])))
-        delta = plain.presence.pack(Delta(base, claimed, Rows.of(rows), clock))
-        if delta.rows.ids is not None:
-            left_out = data.draw(st.sets(st.sampled_from(rows).map(lambda row: row.key)))
-            for place, row in enumerate(rows):
-                if row.key in left_out:
-                    delta.rows.ids[place] = None
-        with plain_up_to(1 << 20):
-            left = plain.merge(PRESENCE, delta, at(0))
-        with plain_up_to(0):
-            right = batch.merge(PRESENCE, delta, at(0))
+        listed, packed = (
+            gossip(*rows, base=base, clock=clock, more=more, packed=form) for form in (False, True)
+        )
+        left_out = data.draw(st.sets(st.sampled_from(rows).map(lambda row: row.key)))
+        for place, row in enumerate(rows):
+            if row.key in left_out and row.key in batch.presence:
+                packed.packed.ids[place] = None
+        left = merge(plain, listed, at(0), interest=INTEREST)
+        right = merge(batch, packed, at(0), interest=INTEREST)
         assert (left is None) == (right is None)
         assert left is None or right is None or published(left) == published(right)
         assert plain.presence.canonical_bytes() == batch.presence.canonical_bytes()
@@ -119,19 +104,8 @@ def test_packed_and_plain_merges_agree(history: list[Row], data: st.DataObject) 
         batch.check()
 
 
-def frame_of(delta: PackedDelta) -> bytes:
+def frame_of(message: GossipDelta) -> bytes:
     """Return the body of a frame that carries this delta."""
-    message = GossipDelta(
-        shard=SHARD,
-        sender=W1,
-        receiver=W0,
-        map=PRESENCE,
-        delta=delta,
-        transfer=1,
-        seen=delta.new,
-        ready=True,
-        holders=[],
-    )
     frame: tuple[int, tuple[int, msgspec.Raw]] = msgspec.msgpack.decode(
         encode_frame([message]), type=tuple[int, tuple[int, msgspec.Raw]]
     )
@@ -146,9 +120,7 @@ def receive(body: bytes, receiver: ShardStore) -> None:
             if not isinstance(message, GossipDelta) or message.map not in (0, 1):
                 continue
             held, vectors = receiver.presence.canonical_bytes(), receiver.vectors
-            changes = receiver.merge(
-                message.map, message.delta, at(0), sender_seen=message.seen, stretch=message.stretch
-            )
+            changes = merge(receiver, message, at(0))
             if changes is None:
                 assert receiver.presence.canonical_bytes() == held
                 assert receiver.vectors == vectors
@@ -158,22 +130,16 @@ def receive(body: bytes, receiver: ShardStore) -> None:
 @given(
     history=histories(),
     edits=st.lists(st.tuples(st.integers(0, 1 << 16), st.integers(0, 255)), min_size=1, max_size=4),
-    few=st.sampled_from([0, 1 << 20]),
+    packed=st.booleans(),
 )
 def test_a_damaged_frame_is_refused_or_merged_and_never_half(
-    history: list[Row], edits: list[tuple[int, int]], few: int
+    history: list[Row], edits: list[tuple[int, int]], *, packed: bool
 ) -> None:
     """A length, stamp, hash or origin is corrupted, but the checksum is valid."""
-    receiver = new_store()
-    new = VersionVector()
-    for row in history:
-        new = new.with_component(row.origin, row.stamp)
-    delta = receiver.presence.pack(Delta(VersionVector(), new, Rows.of(history), stamp(50)))
-    body = bytearray(frame_of(delta))
+    body = bytearray(frame_of(gossip(*history, clock=stamp(50), packed=packed)))
     for place, byte in edits:
         body[place % len(body)] = byte
-    with plain_up_to(few):
-        receive(bytes(body), receiver)
+    receive(bytes(body), new_store())
 
 
 @given(body=st.binary(max_size=200))
@@ -191,15 +157,15 @@ def test_two_keys_with_one_hash_are_refused_and_counted() -> None:
         def words_of(self, key: tuple[str, str, str]) -> tuple[int, int]:
             return (self.topic_word(key[0]), 7)
 
-    for few in (0, 1 << 20):
+    for packed in (False, True):
         mine = ShardStore(W0, horizon=Knobs().horizon, hasher=Poor())
-        theirs = LWWMap(drift_ms_max=0, hasher=Poor())
         rows = [entry(user, origin=W1, written=number + 1) for number, user in enumerate("ab")]
-        nothing = VersionVector()
-        with plain_up_to(few):
-            for row in rows:
-                delta = theirs.pack(Delta(nothing, nothing, Rows.of([row]), stamp(9)))
-                mine.merge(PRESENCE, delta, at(9))
+        for row in rows:
+            delta = gossip(row, more=True)
+            if packed:
+                columns = PackedRows.of(Rows.of([row]), Poor())
+                delta = msgspec.structs.replace(delta, rows=[], packed=columns)
+            merge(mine, delta, at(9))
         assert list(mine.presence.live_rows()) == rows[:1]
         assert mine.deltas_refused == 1
         assert "have the same hash" in str(mine.refusal)

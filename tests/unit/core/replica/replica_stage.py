@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from crdt import Row, Rows, VersionVector
+from crdt import Row, Rows, Stamp, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Notify, Report, Send
 from presence_actors.core.events import (
@@ -15,31 +15,57 @@ from presence_actors.core.events import (
     ReplicaEvent,
     Worker,
 )
-from presence_actors.core.ids import NodeId, NodeName, Topic, name_of
+from presence_actors.core.ids import NodeId, NodeName, Topic, ZoneId, name_of
+from presence_actors.core.instants import Now
 from presence_actors.core.messages import (
     PRESENCE,
     Attach,
     Beat,
     Changed,
-    Detached,
     GatewayReport,
     GossipDelta,
+    GossipPromise,
     Operations,
     PeerMessage,
-    Segment,
+    Position,
 )
 from presence_actors.core.replica import ReplicaMachine
-from tests.unit.core.builders import G0, HASHER, NOTHING, SHARD, W0, W1, at, packed_of, unstamped
+from presence_actors.core.replica.merge_result import Interest, MergeResult
+from presence_actors.core.replica.origin_resync import OriginResync
+from presence_actors.core.replica.store import ShardStore
+from tests.unit.core.builders import (
+    G0,
+    HASHER,
+    NOTHING,
+    SHARD,
+    W0,
+    at,
+    delta_of,
+    packed_of,
+    unstamped,
+)
 
-__all__ = ["KNOBS", "Said", "Stage", "attach", "bodies", "detached", "gossip", "operations"]
+__all__ = [
+    "BEAT",
+    "KNOBS",
+    "Said",
+    "Stage",
+    "attach",
+    "bodies",
+    "gossip",
+    "merge",
+    "operations",
+    "promise",
+]
 
 KNOBS: Final = Knobs()
+BEAT: Final = Beat(1, [SHARD])
 #: The messages that a replica sends, each with its destination.
 Said = list[tuple[NodeName, PeerMessage]]
 
 
 class Stage:
-    """A replica of W0 with a manual clock and the sequence numbers of its gateways."""
+    """A replica of W0 with a manual clock. It has no worker, so bodies travel without a stream."""
 
     def __init__(
         self,
@@ -63,11 +89,11 @@ class Stage:
             now=at(0),
             speaks=speaks,
         )
-        self._sequences: dict[NodeId, int] = {}
         #: Notifications sent to app servers.
         self.told: list[Notify] = []
         names = [name_of(node), *map(name_of, peers)]
         self.happens(ClusterChanged([Worker(name, f"host of {name}") for name in names]))
+        self.ticks()
 
     def happens(self, event: ReplicaEvent, *, wall: int | None = None) -> Said:
         """Handle one event at the current time, and return the messages sent."""
@@ -78,27 +104,40 @@ class Stage:
         sends = [effect for effect in effects if isinstance(effect, Send)]
         return [(send.to, message) for send in sends for message in send.messages]
 
-    def hears(self, sender: NodeId, *messages: PeerMessage, wall: int | None = None) -> Said:
-        """Deliver one frame to the replica."""
-        return self.happens(MessagesReceived(sender, list(messages)), wall=wall)
+    def hears(self, sender: NodeId, *messages: PeerMessage, wall: int | None = None) -> None:
+        """Deliver one frame to the replica, which sends nothing before its next tick."""
+        assert self.happens(MessagesReceived(sender, list(messages)), wall=wall) == []
+
+    def accepts(self, sender: NodeId, message: PeerMessage, *, wall: int | None = None) -> bool:
+        """Deliver one message, and return whether the gateway's stream may go on."""
+        return self.machine.receive(sender, message, at(self.at, wall=wall))
+
+    def ticks(self) -> Said:
+        """Tick at the current time, and return the messages sent."""
+        return self.happens(DeadlineReached())
+
+    def replies(self, sender: NodeId, *messages: PeerMessage) -> Said:
+        """Deliver one frame, and return the messages of the next tick."""
+        self.hears(sender, *messages)
+        return self.ticks()
 
     def passes(self, instant: int, *, beating: Sequence[NodeId] = ()) -> Said:
         """Advance the clock to `instant`, waking the replica at each deadline.
 
-        Before each wake-up, the gateways in `beating` send a beat for attachment 1.
+        Before each wake-up, the gateways in `beating` send a beat.
         """
         said: Said = []
         while self.machine.deadline() <= instant:
             self.at = max(self.at, self.machine.deadline())
             for gateway in beating:
-                said += self.hears(gateway, Beat(gateway, self.node, {SHARD: 1}))
-            said += self.happens(DeadlineReached())
+                self.hears(gateway, BEAT)
+            said += self.ticks()
         self.at = instant
         return said
 
     def flushes(self) -> list[Changed]:
-        """Advance by one flush interval, and return the bodies sent to gateways."""
-        return bodies(self.passes(self.at + KNOBS.flush_ms))
+        """Tick, and return the bodies sent to gateways."""
+        return bodies(self.ticks())
 
     def operates(
         self,
@@ -108,11 +147,10 @@ class Stage:
         unwatch: Sequence[Topic] = (),
         gateway: NodeId = G0,
         whole: bool = False,
-    ) -> Said:
-        """Deliver the next segment of a gateway's first attachment, acknowledging everything."""
-        self._sequences[gateway] = sequence = self._sequences.get(gateway, 0) + 1
+    ) -> None:
+        """Deliver a gateway's next operations."""
         body = operations(*rows, durable=durable, watch=watch, unwatch=unwatch, whole=whole)
-        return self.hears(gateway, Segment(SHARD, gateway, self.node, 1, sequence, 99, body))
+        self.hears(gateway, body)
 
     def entry(self, row: Row) -> Row | None:
         """Return the presence map's row for the key of `row`."""
@@ -138,8 +176,9 @@ def operations(
 ) -> Operations:
     """Return a gateway's operations, with unstamped rows."""
     return Operations(
-        Rows.of(map(unstamped, rows)),
-        Rows.of(map(unstamped, durable)),
+        SHARD,
+        list(map(unstamped, rows)),
+        list(map(unstamped, durable)),
         list(watch),
         list(unwatch),
         whole=whole,
@@ -167,40 +206,80 @@ def attach(
     )
 
 
-def detached(gateway: NodeId = G0, *, number: int = 1) -> tuple[NodeName, PeerMessage]:
-    """Return the answer of W0 for an attachment that it does not have."""
-    return name_of(gateway), Detached(SHARD, W0, gateway, number)
-
-
-def gossip(
+def gossip(  # noqa: PLR0913 - one parameter per field, so that a test sets only those it needs
     *rows: Row,
     which: int = PRESENCE,
-    sender: NodeId = W1,
-    receiver: NodeId | None = W0,
+    receiver: NodeId = W0,
     base: VersionVector = NOTHING,
+    seen: VersionVector | None = None,
+    clock: Stamp | None = None,
+    stretch: tuple[int, int] = (0, 0),
     transfer: int = 1,
-    seen: VersionVector = NOTHING,
+    follows: int = 0,
+    accepted: int = 0,
     ready: bool = True,
-    holders: Sequence[GatewayReport] = (),
+    more: bool = False,
+    urgent: bool = False,
+    packed: bool = False,
 ) -> GossipDelta:
-    """Return a delta from a peer."""
+    """Return a delta from a peer. By default it leads from `base` to the stamps of the rows."""
+    delta = delta_of(*rows, base=base, new=seen, clock=clock)
     return GossipDelta(
         shard=SHARD,
-        sender=sender,
         receiver=receiver,
         map=which,
-        delta=packed_of(*rows, base=base),
-        transfer=transfer,
-        seen=seen,
+        base=base,
+        seen=delta.new,
+        clock=delta.clock,
+        stretch=stretch,
+        ready=ready,
+        transfer=transfer if rows else 0,
+        follows=follows,
+        accepted=accepted,
+        rows=[] if packed else list(rows),
+        packed=packed_of(*rows).rows if packed else None,
+        more=more,
+        urgent=urgent,
+    )
+
+
+def promise(
+    *,
+    receiver: NodeId | None = W0,
+    base: VersionVector = NOTHING,
+    seen: VersionVector = NOTHING,
+    accepted: int = 0,
+    follows: int = 0,
+    ready: bool = True,
+    holders: Sequence[GatewayReport] = (),
+    bridges: Sequence[str] = (),
+) -> GossipPromise:
+    """Return a peer's promise, or without a receiver its greeting. Its durable map is empty."""
+    stretch = None if receiver is None else (0, 0)
+    return GossipPromise(
+        receiver=receiver,
+        clock=max(seen.stamps(), default=Stamp(0)),
+        bases=(base, NOTHING),
+        seen=(seen, NOTHING),
         ready=ready,
         holders=list(holders),
+        bridges=tuple(map(ZoneId, bridges)),
+        shards={SHARD: (Position(accepted, follows, stretch), Position(0, 0, stretch))},
     )
 
 
 def bodies(said: Said) -> list[Changed]:
-    """Return the bodies that these messages carry to gateways."""
-    return [
-        message.body
-        for _, message in said
-        if isinstance(message, Segment) and isinstance(message.body, Changed)
-    ]
+    """Return the changes that these messages carry to gateways."""
+    return [message for _, message in said if isinstance(message, Changed)]
+
+
+def merge(
+    store: ShardStore,
+    delta: GossipDelta,
+    now: Now,
+    *,
+    resync: OriginResync | None = None,
+    interest: Interest | None = None,
+) -> MergeResult | None:
+    """Merge a delta into a store, by default as the first one from its sender."""
+    return store.merge(delta, now, resync=resync or OriginResync(), interest=lambda: interest)

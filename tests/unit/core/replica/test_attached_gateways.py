@@ -4,25 +4,24 @@ from __future__ import annotations
 
 import pytest
 
-from crdt import Row, Rows, VersionVector
+from crdt import Row, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, Topic, user_topic
 from presence_actors.core.instants import Instant
-from presence_actors.core.limits import SEGMENTS_UNACKNOWLEDGED_MAX
-from presence_actors.core.messages import DURABLE, PRESENCE, Changed, GatewayReport, Reach, Segment
+from presence_actors.core.limits import PARTS_UNACKNOWLEDGED_MAX, SEGMENTS_UNACKNOWLEDGED_MAX
+from presence_actors.core.messages import DURABLE, PRESENCE, Changed, GatewayReport, Reach
 from presence_actors.core.replica import attached_gateways
 from presence_actors.core.replica.attached_gateways import (
     AttachedGateway,
     AttachedGateways,
-    TopicWatchers,
 )
+from presence_actors.core.shared.reliable_stream import Stream
 from tests.unit.core.builders import (
     G0,
     G1,
     LOBBY,
     NOTHING,
     SHARD,
-    W0,
     WALL,
     at,
     end,
@@ -40,14 +39,15 @@ ALICE = user_topic("default", "alice")
 REACH = Reach(ready=True, origins={}, holders={}, zones={})
 
 
-def attachment() -> AttachedGateway:
+def attachment(stream: Stream | None = None) -> AttachedGateway:
     """Return attachment 3 of a gateway with its last message at instant 0."""
-    return AttachedGateway(G0, 3, Instant(0))
+    return AttachedGateway(G0, 3, stream, Instant(0))
 
 
-def take(attached: AttachedGateway, now: int) -> list[Segment]:
-    """Return the segments that are due, with a resend interval of 500 ms."""
-    return attached.take_segments(SHARD, W0, VECTORS, Instant(now), repeat_ms=500)
+def take(attached: AttachedGateway) -> Changed:
+    """Return the next part, which must be due."""
+    assert attached.is_dirty
+    return attached.take_changed(SHARD, VECTORS)
 
 
 def changed(
@@ -59,28 +59,22 @@ def changed(
 ) -> Changed:
     """Return a body with these contents."""
     return Changed(
-        Rows.of(rows), Rows.of(durable), VECTORS, list(loaded), Rows.of(superseding), reach
+        SHARD, VECTORS, list(rows), list(durable), list(loaded), list(superseding), reach
     )
 
 
-def segment(sequence: int, body: Changed | None, *, ack: int = 0) -> Segment:
-    """Return a segment of attachment 3."""
-    return Segment(SHARD, W0, G0, 3, sequence, ack, body)
+# --- one attachment: its changes
 
 
-# --- one attachment: its stream
-
-
-def test_changes_are_buffered_until_they_are_due() -> None:
-    """The first change sets the deadline, and all go in one segment."""
+def test_changes_are_buffered_until_they_are_taken() -> None:
+    """All go in one body."""
     attached = attachment()
+    assert not attached.is_dirty
     one, two = entry(session="s1"), entry(session="s2")
-    attached.gather(PRESENCE, one, Instant(5))
-    attached.gather(PRESENCE, two, Instant(9))
-    assert attached.deadline() == 5
-    assert take(attached, 4) == []
-    assert take(attached, 5) == [segment(1, changed(one, two))]
-    assert take(attached, 6) == []
+    attached.gather(PRESENCE, one)
+    attached.gather(PRESENCE, two)
+    assert take(attached) == changed(one, two)
+    assert not attached.is_dirty
 
 
 def test_only_the_newest_version_of_a_row_is_sent() -> None:
@@ -89,23 +83,23 @@ def test_only_the_newest_version_of_a_row_is_sent() -> None:
     one, two = entry(session="s1"), entry(session="s2")
     gone = end(one, written=2)
     for row in (one, two, gone):
-        attached.gather(PRESENCE, row, Instant(0))
-    assert take(attached, 0) == [segment(1, changed(two, gone))]
+        attached.gather(PRESENCE, row)
+    assert take(attached) == changed(two, gone)
 
 
-def test_one_segment_carries_everything_that_is_buffered() -> None:
-    """None of it is repeated in the next segment."""
+def test_one_body_carries_everything_that_is_buffered() -> None:
+    """None of it is repeated in the next body."""
     attached = attachment()
-    attached.gather(DURABLE, intent(), Instant(0))
-    attached.gather_superseding(entry(resume=2), Instant(0))
-    attached.gather_topic(LOBBY, (map_of(), map_of()), (NOTHING, NOTHING), Instant(0))
-    attached.gather_reach(REACH, Instant(0))
+    attached.gather(DURABLE, intent())
+    attached.gather_superseding(entry(resume=2))
+    attached.gather_topic(LOBBY, (map_of(), map_of()), (NOTHING, NOTHING))
+    attached.gather_reach(REACH)
     body = changed(
         durable=(intent(),), loaded=(LOBBY,), superseding=(entry(resume=2),), reach=REACH
     )
-    assert take(attached, 0) == [segment(1, body)]
-    attached.gather(PRESENCE, entry(), Instant(0))
-    assert take(attached, 0) == [segment(2, changed(entry()))]
+    assert take(attached) == body
+    attached.gather(PRESENCE, entry())
+    assert take(attached) == changed(entry())
 
 
 def test_only_rows_beyond_the_cursor_are_sent_for_a_topic() -> None:
@@ -114,77 +108,33 @@ def test_only_rows_beyond_the_cursor_are_sent_for_a_topic() -> None:
     gone = end(entry(session="s2"), written=2)
     maps = (map_of(old, gone), map_of(intent(written=1)))
     attached = attachment()
-    attached.gather_topic(
-        LOBBY, maps, (VersionVector({old.origin: old.stamp}), NOTHING), Instant(0)
-    )
-    attached.gather_topic(ALICE, maps, (NOTHING, NOTHING), Instant(0))
-    assert take(attached, 0) == [
-        segment(1, changed(gone, durable=(intent(),), loaded=(LOBBY, ALICE)))
-    ]
+    attached.gather_topic(LOBBY, maps, (VersionVector({old.origin: old.stamp}), NOTHING))
+    attached.gather_topic(ALICE, maps, (NOTHING, NOTHING))
+    assert take(attached) == changed(gone, durable=(intent(),), loaded=(LOBBY, ALICE))
 
 
-def test_an_acknowledgement_is_sent_alone_if_there_are_no_changes() -> None:
-    """It repeats the last sequence number instead of taking a new one."""
-    attached = attachment()
-    attached.incoming.accept(1)
-    attached.want_acknowledgement(Instant(5))
-    assert take(attached, 5) == [segment(0, None, ack=1)]
-    assert attached.deadline() is None
-
-
-def test_an_acknowledgement_is_piggybacked_on_changes() -> None:
-    """It is not sent again separately."""
-    attached = attachment()
-    attached.incoming.accept(1)
-    attached.want_acknowledgement(Instant(5))
-    attached.gather(PRESENCE, entry(), Instant(5))
-    assert take(attached, 5) == [segment(1, changed(entry()), ack=1)]
-    attached.want_acknowledgement(Instant(6))
-    assert take(attached, 6) == []
-
-
-def test_a_full_window_buffers_and_sets_no_deadline_before_the_resend() -> None:
-    """A slow gateway costs at most the rows of its topics, and receives the net change."""
-    attached = attachment()
-    for number in range(SEGMENTS_UNACKNOWLEDGED_MAX):
-        attached.gather(PRESENCE, entry(written=number + 1), Instant(0))
-        take(attached, 0)
-    latest = entry(session="s2", written=99)
-    attached.gather(PRESENCE, entry(session="s2", written=98), Instant(1))
-    attached.gather(PRESENCE, latest, Instant(2))
-    assert attached.deadline() == 500
-    assert take(attached, 1) == []
-    attached.incoming.accept(1)
-    assert take(attached, 2) == [segment(SEGMENTS_UNACKNOWLEDGED_MAX, None, ack=1)]
-    attached.outgoing.acknowledge(SEGMENTS_UNACKNOWLEDGED_MAX, repeat_at=Instant(600))
-    assert attached.deadline() == 1
-    assert take(attached, 3) == [segment(SEGMENTS_UNACKNOWLEDGED_MAX + 1, changed(latest), ack=1)]
-
-
-def test_unacknowledged_segments_are_resent_only_while_the_gateway_beats() -> None:
-    attached = attachment()
-    attached.gather(PRESENCE, entry(), Instant(0))
-    first = take(attached, 0)
-    assert attached.deadline() == 500
-    assert take(attached, 500) == first
-    attached.note_silence(at(LEASE_MS), lease_ms=LEASE_MS)
-    assert attached.deadline() is None
-    assert take(attached, LEASE_MS) == []
-    attached.renew(at(LEASE_MS + 1))
-    assert take(attached, LEASE_MS + 1) == first
+def test_an_attachment_may_send_only_while_its_stream_is_open_and_has_room() -> None:
+    stream = Stream(G0, 1, resend_ms=500)
+    attached = attachment(stream)
+    for _ in range(SEGMENTS_UNACKNOWLEDGED_MAX):
+        assert attached.may_send
+        stream.queue(changed())
+        stream.take_segments(Instant(0))
+    assert not attached.may_send
+    stream.take_acknowledged(1, Instant(1))
+    assert attached.may_send
+    stream.is_open = False
+    assert not attached.may_send
 
 
 # --- one attachment: large updates in parts
 
 
 def parts(attached: AttachedGateway) -> list[Changed]:
-    """Return all parts that are due, acknowledging each immediately."""
+    """Return all parts that are due."""
     found: list[Changed] = []
-    while (due := attached.deadline()) is not None and due <= 0:
-        for one in take(attached, 0):
-            assert isinstance(one.body, Changed)
-            found.append(one.body)
-            attached.outgoing.acknowledge(one.sequence, repeat_at=Instant(500))
+    while attached.is_dirty:
+        found.append(take(attached))
     return found
 
 
@@ -207,14 +157,13 @@ def test_changes_and_small_topics_overtake_a_large_topic() -> None:
     small, few = room("small", "x", "y")
     maps = (map_of(*crowd, *few), map_of())
     attached = attachment()
-    attached.gather_topic(large, maps, (NOTHING, NOTHING), Instant(0))
-    attached.gather_topic(small, maps, (NOTHING, NOTHING), Instant(0))
-    (first,) = (segment.body for segment in take(attached, 0))
-    assert isinstance(first, Changed)
+    attached.gather_topic(large, maps, (NOTHING, NOTHING))
+    attached.gather_topic(small, maps, (NOTHING, NOTHING))
+    first = take(attached)
     assert (list(first.rows), first.loaded) == ([*few, crowd[0]], [small])
-    attached.gather(PRESENCE, entry("bob"), Instant(0))
+    attached.gather(PRESENCE, entry("bob"))
     left = end(crowd[1], written=2)
-    attached.gather(PRESENCE, left, Instant(0))
+    attached.gather(PRESENCE, left)
     second, third, last = parts(attached)
     assert (list(second.rows), second.loaded) == ([entry("bob"), *crowd[2:4]], [])
     assert (list(third.rows), third.loaded) == (crowd[4:], [])
@@ -230,15 +179,28 @@ def test_fields_for_the_whole_update_go_with_the_last_part() -> None:
         topic,
         (map_of(*crowd), map_of()),
         (VersionVector({crowd[0].origin: stamp(0)}), NOTHING),
-        Instant(0),
     )
-    attached.gather_reach(REACH, Instant(0))
-    attached.gather_gone(entry("bob"), Instant(0))
+    attached.gather_reach(REACH)
+    attached.gather_gone(entry("bob"))
     first, second = parts(attached)
     assert (list(first.rows), first.more) == (crowd[:3], True)
     assert (first.loaded, first.reach, len(first.gone)) == ([], None, 0)
     assert (list(second.rows), second.more) == (crowd[3:], False)
     assert (second.loaded, second.reach, list(second.gone)) == ([topic], REACH, [entry("bob")])
+
+
+@pytest.mark.usefixtures("short")
+def test_only_the_rest_of_a_large_update_waits_for_the_window_of_parts() -> None:
+    """The parts of other shards do not delay a small update."""
+    stream = Stream(G0, 1, resend_ms=500)
+    for _ in range(PARTS_UNACKNOWLEDGED_MAX):
+        stream.queue(changed(), is_part=True)
+    attached = attachment(stream)
+    for row in room("lobby", *"abcd")[1]:
+        attached.gather(PRESENCE, row)
+    assert attached.may_send
+    assert take(attached).more
+    assert not attached.may_send
 
 
 # --- one attachment: its lease
@@ -270,23 +232,25 @@ def test_a_message_from_a_silent_gateway_renews_its_lease() -> None:
 
 
 def test_watchers_are_listed_once_in_insertion_order() -> None:
-    interest = TopicWatchers()
-    for gateway in (G1, G0, G1):
-        interest.add(LOBBY, gateway)
-    assert interest.of(LOBBY) == [G1, G0]
-    assert interest.of(ALICE) == []
+    attached = AttachedGateways(KNOBS)
+    first, second = attached.add(G0, 1, None, at(0)), attached.add(G1, 1, None, at(0))
+    for one in (second, first, second):
+        attached.watch(one, LOBBY)
+    assert list(attached.watchers_of(LOBBY)) == [second, first]
+    assert list(attached.watchers_of(ALICE)) == []
 
 
 def test_a_topic_without_watchers_is_forgotten() -> None:
-    """Discarding an unknown watcher is harmless."""
-    interest = TopicWatchers()
-    interest.add(LOBBY, G0)
-    interest.add(LOBBY, G1)
-    interest.discard(LOBBY, G0)
-    interest.discard(ALICE, G0)
-    assert len(interest) == 1
-    interest.discard(LOBBY, G1)
-    assert len(interest) == 0
+    """Unwatching an unknown topic is harmless."""
+    attached = AttachedGateways(KNOBS)
+    first, second = attached.add(G0, 1, None, at(0)), attached.add(G1, 1, None, at(0))
+    attached.watch(first, LOBBY)
+    attached.watch(second, LOBBY)
+    attached.unwatch(first, LOBBY)
+    attached.unwatch(first, ALICE)
+    assert attached.topics_watched == 1
+    attached.unwatch(second, LOBBY)
+    assert attached.topics_watched == 0
 
 
 # --- all attachments
@@ -294,33 +258,33 @@ def test_a_topic_without_watchers_is_forgotten() -> None:
 
 def test_the_watchers_of_a_topic_follow_watch_and_unwatch() -> None:
     attached = AttachedGateways(KNOBS)
-    first, second = attached.add(G0, 1, at(0)), attached.add(G1, 1, at(0))
+    first, second = attached.add(G0, 1, None, at(0)), attached.add(G1, 1, None, at(0))
     attached.watch(first, LOBBY)
     attached.watch(second, LOBBY)
     attached.watch(second, ALICE)
-    assert attached.watchers_of(LOBBY) == [first, second]
-    assert attached.watchers_of(ALICE) == [second]
+    assert list(attached.watchers_of(LOBBY)) == [first, second]
+    assert list(attached.watchers_of(ALICE)) == [second]
     assert attached.topics_watched == 2
     attached.unwatch(second, LOBBY)
-    assert attached.watchers_of(LOBBY) == [first]
+    assert list(attached.watchers_of(LOBBY)) == [first]
     assert list(second.topics) == [ALICE]
 
 
 def test_a_new_attachment_inherits_nothing_from_the_one_it_replaces() -> None:
     """The gateway announces its entries and topics again."""
     attached = AttachedGateways(KNOBS)
-    old = attached.add(G0, 1, at(0))
+    old = attached.add(G0, 1, None, at(0))
     attached.watch(old, LOBBY)
-    new = attached.add(G0, 2, at(5))
+    new = attached.add(G0, 2, None, at(5))
     assert attached.get(G0) is new
     assert list(attached) == [new]
-    assert attached.watchers_of(LOBBY) == []
+    assert list(attached.watchers_of(LOBBY)) == []
 
 
 def test_a_gateway_that_is_removed_watches_nothing() -> None:
     """Removing a gateway that is not attached is harmless."""
     attached = AttachedGateways(KNOBS)
-    attached.watch(attached.add(G0, 1, at(0)), LOBBY)
+    attached.watch(attached.add(G0, 1, None, at(0)), LOBBY)
     attached.remove(G0)
     attached.remove(G0)
     assert attached.get(G0) is None
@@ -330,8 +294,8 @@ def test_a_gateway_that_is_removed_watches_nothing() -> None:
 def test_reports_give_the_start_of_silence_for_each_gateway() -> None:
     """They are sorted, and have None for a gateway that beats."""
     attached = AttachedGateways(KNOBS)
-    attached.add(G1, 1, at(LEASE_MS))
-    attached.add(G0, 1, at(0))
+    attached.add(G1, 1, None, at(LEASE_MS))
+    attached.add(G0, 1, None, at(0))
     attached.take_timed_out(at(LEASE_MS), has_moved=_gone)
     assert attached.reports() == [GatewayReport(G0, at(0).wall), GatewayReport(G1, None)]
 
@@ -344,7 +308,7 @@ def _gone(_gateway: NodeId) -> bool:
 def test_the_timeout_restarts_for_a_silent_gateway_that_beats_elsewhere() -> None:
     """It does not restart once a newer incarnation is seen, since the report is then outdated."""
     attached = AttachedGateways(KNOBS)
-    attached.add(G0, 1, at(0))
+    attached.add(G0, 1, None, at(0))
     span, elsewhere = KNOBS.unreachable_ms_max, {G0}
     lives = elsewhere.__contains__
     for now in (LEASE_MS, LEASE_MS + span, LEASE_MS + 2 * span - 1):
@@ -359,7 +323,7 @@ def test_the_timeout_restarts_for_a_silent_gateway_that_beats_elsewhere() -> Non
 def test_a_silent_gateway_is_detached_after_the_unreachable_timeout() -> None:
     """The timeout starts when the lease expires, and the gateway is returned only once."""
     attached = AttachedGateways(KNOBS)
-    attached.add(G0, 1, at(0))
+    attached.add(G0, 1, None, at(0))
     until = LEASE_MS + KNOBS.unreachable_ms_max
     given_up = [
         attached.take_timed_out(at(now), has_moved=_gone)
@@ -371,7 +335,7 @@ def test_a_silent_gateway_is_detached_after_the_unreachable_timeout() -> None:
 
 def test_a_gateway_with_a_newer_incarnation_is_detached_after_its_grace_period() -> None:
     attached = AttachedGateways(KNOBS)
-    attached.add(G0, 1, at(0))
+    attached.add(G0, 1, None, at(0))
     attached.note_incarnation(G0, at(0))
     attached.note_incarnation(incarnation("a/g0", 2), at(0))
     until = LEASE_MS + KNOBS.grace_gateway_ms
@@ -388,7 +352,7 @@ def test_a_gateway_with_a_newer_incarnation_is_detached_after_its_grace_period()
 def test_a_beating_gateway_stays_attached_despite_a_newer_incarnation() -> None:
     """Its clock may be behind, so its beats outweigh the order of incarnations."""
     attached = AttachedGateways(KNOBS)
-    beating = attached.add(G0, 1, at(0))
+    beating = attached.add(G0, 1, None, at(0))
     attached.note_incarnation(incarnation("a/g0", 2), at(0))
     for now in range(0, 200_000, LEASE_MS - 1):
         beating.renew(at(now))
@@ -396,9 +360,9 @@ def test_a_beating_gateway_stays_attached_despite_a_newer_incarnation() -> None:
 
 
 def test_an_intent_for_all_gateways_is_sent_once_with_a_requested_topic() -> None:
-    """With a duplicate key the gateway could decode neither this segment nor a later one."""
+    """A body has one version of each key."""
     attached = attachment()
     choice = intent()
-    attached.gather(DURABLE, choice, Instant(0))
-    attached.gather_topic(ALICE, (map_of(), map_of(choice)), (NOTHING, NOTHING), Instant(0))
-    assert take(attached, 0) == [segment(1, changed(durable=(choice,), loaded=(ALICE,)))]
+    attached.gather(DURABLE, choice)
+    attached.gather_topic(ALICE, (map_of(), map_of(choice)), (NOTHING, NOTHING))
+    assert take(attached) == changed(durable=(choice,), loaded=(ALICE,))

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from crdt import Origin, Row, VersionVector
 from presence_actors.config import Knobs
-from presence_actors.core.ids import NodeId, NodeName, ZoneId
+from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import (
     PRESENCE,
@@ -17,16 +17,31 @@ from presence_actors.core.messages import (
 )
 from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.gossip_rounds import Gossip
-from tests.unit.core.builders import G0, G1, NOTHING, SHARD, W1, W2, at, entry, map_of, stamp
+from presence_actors.core.replica.store import ShardStore
+from tests.unit.core.builders import (
+    G0,
+    G1,
+    HASHER,
+    NOTHING,
+    SHARD,
+    W1,
+    W2,
+    at,
+    entry,
+    stamp,
+)
+from tests.unit.core.replica.replica_stage import promise
 
 KNOBS = Knobs()
-CLOCK = stamp(0)
 OF_THREE_ZONES = ("a/w0", "a/w1", "a/w2", "b/w0", "b/w1", "c/w0")
 
 
-def between_zones(own: str, *heard: str) -> Gossip:
+def between_zones(own: str, *heard: str, rows: Sequence[Row] = ()) -> Gossip:
     """Return the gossip of a replica in one of three zones, after a message from these peers."""
-    gossip = Gossip(NodeId(f"{own}/01"), SHARD, KNOBS, at(0))
+    node = NodeId(f"{own}/01")
+    store = ShardStore(node, horizon=KNOBS.horizon, hasher=HASHER)
+    store.merge_forwarded(PRESENCE, rows, at(0))
+    gossip = Gossip(node, SHARD, store, KNOBS, at(0))
     gossip.note_peers((NodeName(peer) for peer in OF_THREE_ZONES if peer != own), at(0))
     for peer in heard:
         hear(gossip, peer, 0)
@@ -35,34 +50,19 @@ def between_zones(own: str, *heard: str) -> Gossip:
 
 def hear(gossip: Gossip, peer: str, ms: int, *bridges: str, greets: bool = False) -> None:
     """Deliver gossip from a peer that is a bridge to these zones."""
-    zones = tuple(ZoneId(zone) for zone in bridges)
-    heeded = gossip.note_message(
-        NodeId(f"{peer}/01"), at(ms), ready=True, greets=greets, bridges=zones
-    )
-    assert heeded is not None
+    message = promise(receiver=None if greets else NodeId("a/w0/01"), bridges=bridges)
+    assert gossip.note_message(NodeId(f"{peer}/01"), message, at(ms)) is not None
 
 
 def idle_round(
     gossip: Gossip,
     ms: int,
-    *rows: Row,
+    *,
     holders: Sequence[GatewayReport] = (),
     reports: GatewayReports | None = None,
-    idle: bool = True,
 ) -> list[tuple[NodeName, GossipDelta | GossipPromise]]:
-    """Return the messages of a round, by default an idle one."""
-    maps = (map_of(*rows), map_of())
-    known = reports or GatewayReports()
-    return gossip.round(
-        maps,
-        (VersionVector(), VersionVector()),
-        CLOCK,
-        list(holders),
-        known,
-        at(ms),
-        idle=idle,
-        ready=True,
-    )
+    """Return the messages of an idle round."""
+    return gossip.promises(list(holders), reports or GatewayReports(), at(ms), ready=True)
 
 
 def recipients(gossip: Gossip, ms: int = 0) -> list[str]:
@@ -95,22 +95,31 @@ def test_a_delta_refused_by_another_zone_is_rebuilt_immediately() -> None:
     After a rolling restart, another incarnation would lapse by the next idle round.
     """
     here, there = NodeId("a/w0/01"), NodeId("b/w0/01")
-    gossip = between_zones("a/w0", "b/w0")
+    gossip = between_zones("a/w0", "b/w0", rows=[entry(origin=W1, written=5)])
     (peer,) = [peer for _, peer in gossip if peer.node == there]
     for transfer in peer.transfers:
         transfer.note_seen(VersionVector.at(Origin(W2), stamp(3)), Origin(there))
-    news = entry(origin=W1, written=5)
-    first = next(delta for to, delta in idle_round(gossip, 0, news) if to == "b/w0")
+    first = next(delta for to, delta in idle_round(gossip, 0) if to == "b/w0")
     assert isinstance(first, GossipDelta)
     gossip.next_round = at(KNOBS.gossip_idle_ms).instant
     gossip.note_ack(
-        GossipAck(SHARD, there, here, PRESENCE, first.transfer, accepted=False, seen=NOTHING), at(5)
+        there, GossipAck(SHARD, here, PRESENCE, first.transfer, accepted=False, seen=NOTHING), at(5)
     )
     assert gossip.next_round <= 5 + KNOBS.gossip_interval_ms
-    again = [delta for to, delta in idle_round(gossip, 60, news, idle=False) if to == "b/w0"]
-    assert [(one.map, one.delta.base) for one in again if isinstance(one, GossipDelta)] == [
+    again = [delta for to, delta in gossip.deltas(at(60), ready=True) if to == "b/w0"]
+    assert [(one.map, one.base) for one in again if isinstance(one, GossipDelta)] == [
         (PRESENCE, NOTHING)
     ]
+
+
+def test_another_zone_gets_rows_in_idle_rounds_and_must_answer() -> None:
+    """A replica that is not a bridge sends no promises that could acknowledge them."""
+    gossip = between_zones("a/w0", "b/w0", rows=[entry(origin=W1)])
+    for transfer in dict(gossip)[NodeName("b/w0")].transfers:
+        transfer.note_seen(NOTHING, Origin("b/w0/01"))
+    assert gossip.deltas(at(0), ready=True) == []
+    (delta,) = [one for _, one in idle_round(gossip, 0) if isinstance(one, GossipDelta)]
+    assert (delta.receiver, delta.urgent) == ("b/w0/01", True)
 
 
 def test_the_live_replica_with_the_smallest_name_acts_for_its_zone() -> None:
@@ -160,14 +169,13 @@ def test_an_acknowledgement_does_not_request_gossip() -> None:
     hear(gossip, "a/w0", later, "b", "c")
     answer = GossipAck(
         shard=SHARD,
-        sender=NodeId("b/w1/01"),
         receiver=NodeId("a/w1/01"),
         map=PRESENCE,
         transfer=1,
         accepted=True,
         seen=NOTHING,
     )
-    gossip.note_ack(answer, at(later))
+    gossip.note_ack(NodeId("b/w1/01"), answer, at(later))
     assert "b/w1" not in gossip.silent_peers(at(later))
     assert recipients(gossip, later) == ["a/w0", "a/w2"]
 
@@ -195,5 +203,5 @@ def test_peers_of_other_zones_do_not_decide_whether_all_have_started_together() 
     gossip = between_zones("a/w0")
     assert not gossip.all_restarted()
     for peer in ("a/w1", "a/w2"):
-        assert gossip.note_message(NodeId(f"{peer}/01"), at(0), ready=False) is not None
+        assert gossip.note_message(NodeId(f"{peer}/01"), promise(ready=False), at(0)) is not None
     assert gossip.all_restarted()

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+import msgspec
 import pytest
 
-from crdt import Origin, PackedDelta, PackedRows, Stamp, VersionVector
+from crdt import Origin
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import Instant
@@ -15,10 +18,13 @@ from presence_actors.core.messages import (
     GossipDelta,
     GossipPromise,
     PeerMessage,
+    Position,
 )
 from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.gossip_rounds import Gossip, Peer
+from presence_actors.core.replica.store import ShardStore
 from tests.unit.core.builders import (
+    HASHER,
     NOTHING,
     SHARD,
     W0,
@@ -27,26 +33,59 @@ from tests.unit.core.builders import (
     at,
     entry,
     incarnation,
-    map_of,
     name,
-    stamp,
 )
+from tests.unit.core.replica.replica_stage import gossip, merge, promise
 
 KNOBS = Knobs()
-CLOCK = stamp(0)
 PEER = Origin(W1)
+W1_LATER = incarnation("a/w1", 2)
 USERS = [entry(f"user{number}", written=number + 1) for number in range(5)]
 
 
+class Replica:
+    """The gossip of a replica, with rows that all peers lack."""
+
+    def __init__(self, node: NodeId = W0, peers: Sequence[NodeId] = (W1, W2)) -> None:
+        self.store = ShardStore(node, horizon=KNOBS.horizon, hasher=HASHER)
+        merge(self.store, gossip(*USERS), at(0))
+        self.gossip = Gossip(node, SHARD, self.store, KNOBS, at(0))
+        self.gossip.note_peers(map(name, peers), at(0))
+
+    def round(self, now: int, *, idle: bool = False) -> list[tuple[str, PeerMessage]]:
+        """Run one round and return its messages."""
+        if idle:
+            return [*self.gossip.promises([], GatewayReports(), at(now), ready=True)]
+        return [*self.gossip.deltas(at(now), ready=True)]
+
+    def delta(self, now: int) -> GossipDelta:
+        """Run a round between two idle ones, and return its only message."""
+        ((_, message),) = self.round(now)
+        assert isinstance(message, GossipDelta)
+        return message
+
+    def note(self, node: NodeId, now: int, *, ready: bool = True) -> Peer | None:
+        """Record the arrival of gossip, but not its vectors."""
+        return self.gossip.note_message(node, promise(ready=ready), at(now))
+
+    def hear(self, node: NodeId, now: int) -> Peer:
+        """Deliver gossip from a peer with empty vectors."""
+        peer = self.note(node, now)
+        assert peer is not None
+        for transfer in peer.transfers:
+            transfer.note_seen(NOTHING, PEER)
+        return peer
+
+
 def test_a_new_incarnation_of_a_peer_starts_with_fresh_transfers() -> None:
-    """It lacks even the rows that its old incarnation wrote."""
-    peer = Peer()
-    peer.note(W1, Instant(5), ready=True)
-    peer.transfers[PRESENCE].note_seen(VersionVector({Origin(W1): Stamp(9)}), PEER)
-    peer.note(W1, Instant(6), ready=True)
+    """It lacks even the rows that its old incarnation wrote, and numbers its deltas from 1."""
+    replica = Replica()
+    peer = replica.hear(W1, 5)
+    peer.transfers[PRESENCE].accepted = 9
+    replica.note(W1, 6)
     assert peer.transfers[PRESENCE].acked is not None
-    peer.note(incarnation("a/w1", 2), Instant(7), ready=False)
-    assert peer.transfers[PRESENCE].acked is None
+    replica.note(W1_LATER, 7, ready=False)
+    assert (peer.transfers[PRESENCE].acked, peer.transfers[PRESENCE].accepted) == (None, 0)
     assert (peer.ready, peer.last_message_at) == (False, 7)
 
 
@@ -55,167 +94,86 @@ def test_a_late_answer_from_before_a_change_of_incarnation_is_ignored() -> None:
 
     Otherwise the answer would count for the second delta, and the peer could lack its rows forever.
     """
-    peer, source = Peer(), map_of(*USERS)
-
-    def tell() -> tuple[int, int]:
-        """Build a delta for the new incarnation, and return its number and row count."""
-        peer.note(incarnation("a/w1", 2), Instant(5), ready=True)
-        peer.transfers[PRESENCE].note_seen(VersionVector({PEER: Stamp(9)}), PEER)
-        told = peer.transfers[PRESENCE].next_delta(
-            source,
-            VersionVector(),
-            clock=CLOCK,
-            now=Instant(5),
-            repeat_at=Instant(9),
-            idle=False,
-            greet=False,
-        )
-        assert told is not None
-        delta, transfer, _ = told
-        return transfer, len(delta.rows)
-
-    first = tell()
-    peer.note(W1, Instant(6), ready=True)
-    again = tell()
-    assert first[1] == again[1] > 0
-    assert not peer.transfers[PRESENCE].note_answer(first[0], accepted=True)
-    assert peer.transfers[PRESENCE].note_answer(again[0], accepted=True)
+    replica, later = Replica(), KNOBS.peer_silence_ms
+    replica.hear(W1_LATER, 0)
+    first = replica.delta(0)
+    replica.hear(W1, later)
+    transfer = replica.hear(W1_LATER, later).transfers[PRESENCE]
+    again = replica.delta(later)
+    assert first.rows == again.rows == USERS
+    transfer.note_accepted(first.transfer, Instant(later))
+    assert transfer.note_loss(again.transfer)
+    assert replica.delta(later).rows == USERS
 
 
 def test_a_peer_is_silent_before_its_first_message_and_after_the_timeout() -> None:
-    peer = Peer()
-    silent = [peer.is_silent(Instant(0), 1_000)]
-    peer.note(W1, Instant(5), ready=True)
-    silent += [peer.is_silent(Instant(1_004), 1_000), peer.is_silent(Instant(1_005), 1_000)]
-    assert silent == [True, False, True]
+    assert Peer(KNOBS).is_silent(Instant(0), 1_000)
+    peer = Replica().hear(W1, 5)
+    assert [peer.is_silent(Instant(now), 1_000) for now in (1_004, 1_005)] == [False, True]
 
 
 # Rounds.
 
 
-class Replica:
-    """The gossip of W0, with rows that all peers lack."""
-
-    def __init__(self) -> None:
-        self.gossip = Gossip(W0, SHARD, KNOBS, at(0))
-        self.gossip.note_peers([name(W1), name(W2)], at(0))
-        self.maps = (map_of(*USERS), map_of())
-
-    def round(self, now: int, *, idle: bool = False) -> list[tuple[str, PeerMessage]]:
-        """Run one round and return its messages."""
-        return [
-            (str(to), message)
-            for to, message in self.gossip.round(
-                self.maps,
-                (NOTHING, NOTHING),
-                CLOCK,
-                [],
-                GatewayReports(),
-                at(now),
-                idle=idle,
-                ready=True,
-            )
-        ]
-
-    def hear(self, node: NodeId, now: int) -> Peer:
-        """Deliver gossip from a peer with empty vectors."""
-        peer = self.gossip.note_message(node, at(now), ready=True)
-        assert peer is not None
-        for transfer in peer.transfers:
-            transfer.note_seen(NOTHING, PEER)
-        return peer
-
-
 def test_silent_peers_are_only_greeted_and_only_when_idle() -> None:
-    """A greeting names no receiver and has no rows."""
+    """A greeting names no receiver and covers no range."""
     replica = Replica()
     assert replica.round(0) == []
     greeting = GossipPromise(
-        shard=SHARD,
-        sender=W0,
         receiver=None,
-        clock=CLOCK,
+        clock=replica.store.clock.last,
         bases=(NOTHING, NOTHING),
-        seen=(replica.maps[PRESENCE].vector, NOTHING),
-        stretches=((0, 0), (0, 0)),
+        seen=replica.store.vectors,
         ready=True,
         holders=[],
+        bridges=(),
+        shards={SHARD: (Position(0), Position(0))},
     )
     assert replica.round(0, idle=True) == [("a/w1", greeting), ("a/w2", greeting)]
-    assert [greeting.of(which).delta for which in (PRESENCE, DURABLE)] == [
-        PackedDelta.nothing(CLOCK)
-    ] * 2
 
 
 def test_promises_for_both_maps_share_one_message() -> None:
     """Each promise leads from the peer's vector to ours."""
-    replica = Replica()
-    vector = replica.maps[PRESENCE].vector
-    peer = replica.hear(W1, 0)
-    peer.transfers[PRESENCE].note_seen(vector, PEER)
-    ((_, promise),) = [one for one in replica.round(0, idle=True) if one[0] == "a/w1"]
-    assert isinstance(promise, GossipPromise)
-    assert (promise.receiver, promise.bases, promise.seen) == (
-        W1,
-        (vector, NOTHING),
-        (vector, NOTHING),
-    )
-    assert promise.of(PRESENCE) == GossipDelta(
-        shard=SHARD,
-        sender=W0,
-        receiver=W1,
-        map=PRESENCE,
-        delta=PackedDelta(vector, vector, PackedRows.empty(), CLOCK),
-        transfer=0,
-        seen=vector,
-        ready=True,
-        holders=[],
-        stretch=(0, replica.maps[PRESENCE].log_position),
-    )
-    assert promise.of(DURABLE).map == DURABLE
+    replica = Replica(peers=[W1])
+    vector = replica.store.presence.vector
+    replica.hear(W1, 0).transfers[PRESENCE].note_seen(vector, PEER)
+    ((_, both),) = replica.round(0, idle=True)
+    assert isinstance(both, GossipPromise)
+    assert (both.receiver, both.bases, both.seen) == (W1, (vector, NOTHING), (vector, NOTHING))
+    assert both.shards == {SHARD: (Position(0, 0, (0, len(USERS))), Position(0, 0, (0, 0)))}
 
 
 def test_a_map_with_rows_to_send_gets_its_own_message() -> None:
-    """Nothing more is sent for that map while the answer is outstanding."""
-    replica = Replica()
+    """A later promise for that map holds only after the unacknowledged delta."""
+    replica = Replica(peers=[W1])
     replica.hear(W1, 0)
-    first = [one for to, one in replica.round(0, idle=True) if to == "a/w1"]
-    assert [
-        (type(one), one.map, one.transfer) for one in first if isinstance(one, GossipDelta)
-    ] == [
-        (GossipDelta, PRESENCE, 1),
-        (GossipDelta, DURABLE, 0),
-    ]
-    second = [one for to, one in replica.round(1, idle=True) if to == "a/w1"]
-    assert [one.map for one in second if isinstance(one, GossipDelta)] == [DURABLE]
+    (_, delta), (_, first) = replica.round(0, idle=True)
+    ((_, second),) = replica.round(1, idle=True)
+    assert isinstance(delta, GossipDelta)
+    assert isinstance(first, GossipPromise)
+    assert isinstance(second, GossipPromise)
+    assert (delta.map, delta.transfer) == (PRESENCE, 1)
+    assert first.shards[SHARD] == (Position(0), Position(0, 0, (0, 0)))
+    assert second.shards[SHARD][PRESENCE] == Position(0, 1, (len(USERS), len(USERS)))
 
 
-def test_a_greeting_and_a_promise_are_sent_separately() -> None:
-    """The peer has reported its vector for only one map."""
-    replica = Replica()
-    peer = replica.gossip.note_message(W1, at(0), ready=True)
+def test_a_peer_is_greeted_until_it_has_reported_both_vectors() -> None:
+    replica = Replica(peers=[W1])
+    peer = replica.note(W1, 0)
     assert peer is not None
-    peer.transfers[PRESENCE].note_seen(replica.maps[PRESENCE].vector, PEER)
-    said = [one for to, one in replica.round(0, idle=True) if to == "a/w1"]
-    assert [(one.map, one.receiver) for one in said if isinstance(one, GossipDelta)] == [
-        (PRESENCE, W1),
-        (DURABLE, None),
-    ]
+    peer.transfers[PRESENCE].note_seen(replica.store.presence.vector, PEER)
+    ((_, greeting),) = replica.round(0, idle=True)
+    assert isinstance(greeting, GossipPromise)
+    assert (greeting.receiver, greeting.shards) == (None, {SHARD: (Position(0), Position(0))})
 
 
 def test_a_connected_peer_gets_missing_rows_immediately() -> None:
     """A map without missing rows waits for an idle round."""
     replica = Replica()
     replica.hear(W1, 0)
-    ((to, message),) = replica.round(0)
-    assert isinstance(message, GossipDelta)
-    assert (to, message.map, message.receiver, len(message.delta.rows)) == (
-        "a/w1",
-        PRESENCE,
-        W1,
-        5,
-    )
-    assert message.seen == replica.maps[PRESENCE].vector
+    delta = replica.delta(0)
+    assert (delta.map, delta.receiver, delta.rows, delta.urgent) == (PRESENCE, W1, USERS, False)
+    assert (delta.base, delta.seen) == (NOTHING, replica.store.presence.vector)
 
 
 def test_a_returning_peer_gets_rows_only_after_it_reports_its_vector() -> None:
@@ -224,73 +182,61 @@ def test_a_returning_peer_gets_rows_only_after_it_reports_its_vector() -> None:
     peer = replica.hear(W1, 0)
     silent = KNOBS.peer_silence_ms
     assert [to for to, _ in replica.round(silent, idle=True)] == ["a/w1", "a/w2"]
-    assert replica.gossip.note_message(W1, at(silent + 1), ready=True) is peer
+    assert replica.note(W1, silent + 1) is peer
     peer.transfers[DURABLE].note_seen(NOTHING, PEER)
     assert replica.round(silent + 1) == []
     peer.transfers[PRESENCE].note_seen(NOTHING, PEER)
-    ((_, message),) = replica.round(silent + 1)
-    assert isinstance(message, GossipDelta)
-    assert (message.map, len(message.delta.rows)) == (PRESENCE, 5)
+    assert replica.delta(silent + 1).rows == USERS
 
 
 def test_gossip_from_an_old_incarnation_or_an_unknown_node_is_ignored() -> None:
     """A late message must not reset the state of the current incarnation."""
     replica = Replica()
     replica.hear(incarnation("a/w1", 2), 0)
-    assert replica.gossip.note_message(W1, at(1), ready=True) is None
-    assert replica.gossip.note_message(incarnation("a/w9"), at(1), ready=True) is None
+    assert replica.note(W1, 1, ready=True) is None
+    assert replica.note(incarnation("a/w9"), 1, ready=True) is None
 
 
 def test_an_incarnation_that_sorts_before_a_silent_one_replaces_it() -> None:
     """The clock of its host is behind."""
     replica = Replica()
     replica.hear(incarnation("a/w1", 2), 0)
-    later = at(KNOBS.peer_silence_ms)
-    peer = replica.gossip.note_message(W1, later, ready=False)
+    peer = replica.note(W1, KNOBS.peer_silence_ms, ready=False)
     assert peer is not None
     assert peer.node == W1
 
 
-def ack(sender: NodeId, receiver: NodeId, *, accepted: bool = True) -> GossipAck:
-    """Return an answer to the first delta."""
-    return GossipAck(
-        shard=SHARD,
-        sender=sender,
-        receiver=receiver,
-        map=PRESENCE,
-        transfer=1,
-        accepted=accepted,
-        seen=NOTHING,
-    )
-
-
 @pytest.mark.parametrize(
-    "message",
-    [
-        ack(incarnation("a/w1", 9), W0),
-        ack(W1, incarnation("a/w0", 9)),
-        ack(incarnation("a/w9"), W0),
-    ],
+    ("sender", "receiver"),
+    [(incarnation("a/w1", 9), W0), (W1, incarnation("a/w0", 9)), (incarnation("a/w9"), W0)],
 )
-def test_answers_from_or_to_other_incarnations_are_ignored(message: GossipAck) -> None:
+def test_answers_from_or_to_other_incarnations_are_ignored(
+    sender: NodeId, receiver: NodeId
+) -> None:
     replica = Replica()
     replica.hear(W1, 0)
-    replica.round(0)
-    replica.gossip.note_ack(message, at(5))
+    number = replica.delta(0).transfer
+    loss = GossipAck(SHARD, W0, PRESENCE, number, accepted=False, seen=NOTHING, lost=True)
+    replica.gossip.note_ack(sender, msgspec.structs.replace(loss, receiver=receiver), at(5))
     assert replica.round(5) == []
-    replica.gossip.note_ack(ack(W1, W0), at(6))
-    assert replica.gossip.next_round <= 6 + KNOBS.gossip_interval_ms
+    replica.gossip.note_ack(W1, loss, at(6))
+    assert replica.delta(6).rows == USERS
 
 
 def test_rounds_come_soon_after_a_change_and_slowly_without() -> None:
-    """Each idle round schedules the next one."""
-    gossip = Gossip(W0, SHARD, KNOBS, at(0))
-    assert gossip.is_idle_round(at(0))
-    assert gossip.next_round == KNOBS.gossip_idle_ms
-    gossip.want_round(at(10))
-    assert gossip.next_round == 10 + KNOBS.gossip_interval_ms
-    assert not gossip.is_idle_round(at(30))
-    assert gossip.next_round == KNOBS.gossip_idle_ms
+    """Only a recent round with rows delays the next. Each idle round schedules the next one."""
+    replica = Replica()
+    replica.hear(W1, 0)
+    rounds = replica.gossip
+    assert rounds.is_idle_round(at(0))
+    assert rounds.next_round == KNOBS.gossip_idle_ms
+    rounds.want_round(at(10))
+    assert rounds.next_round == 10
+    assert not rounds.is_idle_round(at(10))
+    assert rounds.next_round == KNOBS.gossip_idle_ms
+    replica.delta(10)
+    rounds.want_round(at(11))
+    assert rounds.next_round == 10 + KNOBS.gossip_interval_ms
 
 
 def test_removed_peers_are_forgotten_and_the_others_keep_their_state() -> None:
@@ -304,10 +250,10 @@ def test_all_restarted_requires_every_peer_to_report_that_it_is_unsynced() -> No
     """It is also true without peers."""
     replica = Replica()
     assert not replica.gossip.all_restarted()
-    replica.gossip.note_message(W1, at(0), ready=False)
-    replica.gossip.note_message(W2, at(0), ready=False)
+    replica.note(W1, 0, ready=False)
+    replica.note(W2, 0, ready=False)
     anew = [replica.gossip.all_restarted()]
-    replica.gossip.note_message(W2, at(0), ready=True)
+    replica.note(W2, 0, ready=True)
     anew.append(replica.gossip.all_restarted())
     replica.gossip.note_peers([], at(0))
     anew.append(replica.gossip.all_restarted())
@@ -316,12 +262,11 @@ def test_all_restarted_requires_every_peer_to_report_that_it_is_unsynced() -> No
 
 def test_a_peer_that_does_not_receive_from_us_cannot_be_our_zone_leader() -> None:
     """Its greeting shows that the link from us may be down, even if the other direction works."""
-    gossip = Gossip(W1, SHARD, KNOBS, at(0))
-    gossip.note_peers([name(W0)], at(0))
-    speaks = [gossip.is_zone_leader(at(0))]
-    for greets in (False, True):
-        gossip.note_message(W0, at(0), ready=True, greets=greets)
-        speaks.append(gossip.is_zone_leader(at(0)))
+    rounds = Replica(W1, [W0]).gossip
+    speaks = [rounds.is_zone_leader(at(0))]
+    for receiver in (W1, None):
+        rounds.note_message(W0, promise(receiver=receiver), at(0))
+        speaks.append(rounds.is_zone_leader(at(0)))
     assert speaks == [True, False, True]
 
 

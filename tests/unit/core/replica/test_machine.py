@@ -6,23 +6,22 @@ from collections.abc import Sequence
 
 import pytest
 
-from crdt import Changes, Origin, Row, Rows, epoch_resume, pack_epoch
+from crdt import Origin, Row, epoch_resume, pack_epoch
 from presence_actors.core.events import DeadlineReached
-from presence_actors.core.ids import NodeId, name_of, user_topic
+from presence_actors.core.ids import name_of, user_topic
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
-    Attached,
-    Beat,
     BeatAck,
     Operations,
     PeerMessage,
     Reach,
-    Segment,
 )
+from presence_actors.core.replica.merge_result import MergeResult
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.shared.intent_order import made_at, turn_of
+from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.values import (
     LAST_SEEN_KEY,
     EntryStatus,
@@ -41,6 +40,7 @@ from tests.unit.core.builders import (
     W0,
     W1,
     WALL,
+    at,
     end,
     entry,
     incarnation,
@@ -49,12 +49,10 @@ from tests.unit.core.builders import (
     stamp,
 )
 from tests.unit.core.replica.replica_stage import (
+    BEAT,
     KNOBS,
-    Said,
     Stage,
     attach,
-    bodies,
-    detached,
     gossip,
     operations,
 )
@@ -62,16 +60,6 @@ from tests.unit.core.replica.replica_stage import (
 ALICE = user_topic("default", "alice")
 HOME = entry(topic=ALICE)
 G0_LATER = incarnation("a/g0", 2)
-
-
-def attached(gateway: NodeId = G0, number: int = 1) -> tuple[str, PeerMessage]:
-    """Return the confirmation of an attachment."""
-    return name_of(gateway), Attached(SHARD, W0, gateway, number)
-
-
-def segment(number: int, sequence: int, *, ack: int = 0) -> Segment:
-    """Return a segment of G0 without a body."""
-    return Segment(SHARD, G0, W0, number, sequence, ack, None)
 
 
 def reason_of(stage: Stage) -> str:
@@ -85,9 +73,9 @@ def reason_of(stage: Stage) -> str:
 
 
 def test_an_announcement_is_written_and_answered_with_the_requested_topics() -> None:
-    """The confirmation is immediate. The topics and the reachability follow with the flush."""
+    """The answer also confirms the attachment, and has the reachability."""
     stage = Stage()
-    assert stage.hears(G0, attach(entry(), topics=[LOBBY])) == [attached()]
+    assert stage.accepts(G0, attach(entry(), topics=[LOBBY]))
     stored = stage.entry(entry())
     assert stored is not None
     assert (stored.origin, stored.holder) == (Origin(W0), G0)
@@ -97,19 +85,25 @@ def test_an_announcement_is_written_and_answered_with_the_requested_topics() -> 
     assert told.vectors == tuple(source.vector for source in stage.machine.maps())
 
 
-def test_an_announcement_that_is_repeated_is_answered_again_and_changes_nothing() -> None:
-    """The first answer was lost. Operations since then stay in effect."""
+def test_an_announcement_without_topics_is_answered_too() -> None:
+    """Only the first `Changed` tells the gateway that it is attached."""
+    stage = Stage()
+    assert [to for to, _ in stage.replies(G0, attach())] == [name_of(G0)]
+
+
+def test_an_announcement_that_is_repeated_is_refused_and_changes_nothing() -> None:
+    """Operations since then stay in effect."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
-    stage.operates(end(HOME, written=2))
-    assert stage.hears(G0, attach(HOME)) == [attached()]
-    assert stage.ended(HOME)
+    stage.operates(entry(session="s2"))
+    assert not stage.accepts(G0, attach(HOME))
+    assert not stage.ended(entry(session="s2"))
 
 
-def test_an_announcement_older_than_the_attachment_is_ignored() -> None:
+def test_an_announcement_older_than_the_attachment_is_refused() -> None:
     stage = Stage()
     stage.hears(G0, attach(HOME, number=2))
-    assert stage.hears(G0, attach(number=1)) == []
+    assert not stage.accepts(G0, attach(number=1))
     assert not stage.ended(HOME)
 
 
@@ -136,55 +130,25 @@ def test_an_announcement_that_the_gateway_has_moved_on_from_is_refused() -> None
     """It is outdated, so the entries missing from it must not end."""
     stage = Stage(peers=[W1])
     stage.hears(W1, gossip(entry(attachment=2, origin=W1, topic=ALICE)))
-    assert stage.hears(G0, attach(number=1)) == [detached()]
+    assert not stage.accepts(G0, attach(number=1))
     assert not stage.ended(HOME)
 
 
-# --- the stream of a gateway
+# --- operations and changes
 
 
-def test_operations_are_written_in_order_once_and_acknowledged() -> None:
-    """A repeated segment is acknowledged again but not applied."""
-    stage = Stage()
-    stage.hears(G0, attach())
-    stage.flushes()
-    said = stage.operates(entry())
-    assert said == []
-    acknowledged = Segment(SHARD, W0, G0, 1, 1, 1, None)
-    assert stage.passes(stage.at + KNOBS.flush_ms) == [(name_of(G0), acknowledged)]
-    stored = stage.entry(entry())
-    again = Segment(SHARD, G0, W0, 1, 1, 0, operations(entry()))
-    stage.hears(G0, again)
-    assert (name_of(G0), acknowledged) in stage.passes(stage.at + KNOBS.flush_ms)
-    assert stage.entry(entry()) == stored
-
-
-def test_a_segment_after_a_gap_is_neither_applied_nor_acknowledged() -> None:
-    """The gateway resends it after the missing one."""
-    stage = Stage()
-    stage.hears(G0, attach())
-    stage.flushes()
-    stage.hears(G0, Segment(SHARD, G0, W0, 1, 2, 99, operations(HOME)))
-    assert stage.entry(HOME) is None
-    assert stage.passes(stage.at + KNOBS.flush_ms) == []
-
-
-def test_a_segment_of_an_unknown_attachment_is_answered_with_detached() -> None:
-    """A segment of an older attachment is merely late, and is ignored."""
-    stage = Stage()
-    assert stage.hears(G0, segment(1, 0)) == [detached()]
-    stage.hears(G0, attach(number=2))
-    assert stage.hears(G0, segment(1, 0)) == []
-    assert stage.hears(G0, segment(3, 0)) == [detached(number=3)]
-
-
-def test_a_bare_acknowledgement_stops_retransmission() -> None:
+def test_input_makes_a_tick_due_at_once_and_only_the_tick_sends() -> None:
+    """All changes until then share one `Changed`."""
     stage = Stage()
     stage.hears(G0, attach(topics=[LOBBY]))
-    later = KNOBS.flush_ms + 2 * KNOBS.resend_ms
-    assert len(bodies(stage.passes(later, beating=[G0]))) == 3
-    stage.hears(G0, segment(1, 0, ack=1))
-    assert bodies(stage.passes(stage.at + 2 * KNOBS.resend_ms)) == []
+    stage.passes(100)
+    assert stage.machine.deadline() > 100
+    stage.operates(entry("alice"))
+    stage.operates(entry("bob"))
+    assert stage.machine.deadline() == 100
+    (told,) = stage.flushes()
+    assert [row.key[1] for row in told.rows] == ["alice", "bob"]
+    assert stage.machine.deadline() > 100
 
 
 def test_changes_reach_a_gateway_while_it_watches_their_topic() -> None:
@@ -207,27 +171,21 @@ def test_changes_reach_a_gateway_while_it_watches_their_topic() -> None:
 # --- beats
 
 
-@pytest.mark.parametrize(
-    ("beat", "answer"),
-    [
-        (Beat(G0, W0, {SHARD: 2}), []),
-        (Beat(G0, W0, {}), []),
-        (Beat(G0, W0, {SHARD: 1}), []),
-        (Beat(G0, W0, {SHARD: 3}), [detached(number=3)]),
-        (Beat(G0, incarnation("a/w0", 9), {SHARD: 2}), [detached(number=2)]),
-        (Beat(G1, W0, {SHARD: 2}), [detached(G1, number=2)]),
-    ],
-    ids=["ours", "another shard", "late", "unknown number", "another life", "not attached"],
-)
-def test_a_replica_answers_a_beat_only_for_an_unknown_attachment(beat: Beat, answer: Said) -> None:
-    """The gateway thereby detects a lost attachment. The replica has attachment 2."""
+@pytest.mark.parametrize("message", [BEAT, operations(HOME)], ids=["beat", "operations"])
+def test_a_message_counts_only_in_the_stream_of_its_attachment(message: PeerMessage) -> None:
+    """The worker ends any other stream, so that the gateway attaches again."""
     stage = Stage()
-    stage.hears(G0, attach(number=2))
-    assert stage.hears(beat.gateway, beat) == answer
+    ours, other = (Stream(G0, number, resend_ms=KNOBS.resend_ms) for number in (1, 2))
+    assert not stage.machine.receive(G0, message, at(0), ours)
+    assert stage.machine.receive(G0, attach(), at(0), ours)
+    assert not stage.machine.receive(G0, message, at(0), other)
+    assert not stage.machine.receive(G1, message, at(0), ours)
+    assert stage.entry(HOME) is None
+    assert stage.machine.receive(G0, message, at(0), ours)
 
 
 def test_messages_for_a_gateway_do_no_harm() -> None:
-    assert Stage().hears(W1, BeatAck(W1, [])) == []
+    assert Stage().replies(W1, BeatAck(W1, [])) == []
 
 
 # --- ownership of keys
@@ -241,7 +199,7 @@ def test_an_outdated_row_is_refused_and_answered_with_the_superseding_row() -> N
     stage.hears(G0, attach(HOME))
     (told,) = stage.flushes()[-1:]
     assert [row.holder for row in told.superseding] == [G1]
-    assert stage.entry(HOME) == told.superseding.row(0)
+    assert stage.entry(HOME) == told.superseding[0]
 
 
 def test_a_row_of_the_same_epoch_does_not_revive_an_ended_entry() -> None:
@@ -355,7 +313,7 @@ def test_all_entries_of_a_lost_gateway_end_in_one_batch(
     written: list[int] = []
     write = ShardStore.write
 
-    def counted(self: ShardStore, which: int, rows: Sequence[Row], now: Now) -> Changes | None:
+    def counted(self: ShardStore, which: int, rows: Sequence[Row], now: Now) -> MergeResult | None:
         if which == PRESENCE:
             written.append(len(rows))
         return write(self, which, rows, now)
@@ -381,7 +339,7 @@ def test_an_entry_written_under_a_later_attachment_detaches_its_gateway() -> Non
     stage.hears(G0, attach())
     stage.hears(W1, gossip(entry(attachment=2, origin=W1, topic=ALICE)))
     assert not stage.ended(HOME)
-    assert stage.hears(G0, Beat(G0, W0, {SHARD: 1})) == [detached()]
+    assert not stage.accepts(G0, BEAT)
 
 
 def test_an_unsure_entry_only_replaces_a_live_one() -> None:
@@ -466,8 +424,7 @@ def test_a_gateway_receives_the_vectors_on_request() -> None:
     stage = Stage()
     stage.hears(G0, attach(HOME))
     stage.passes(100)
-    asked = Operations(Rows.empty(), Rows.empty(), [], [], wants_vectors=True)
-    stage.hears(G0, Segment(SHARD, G0, W0, 1, 1, 99, asked))
+    stage.hears(G0, Operations(SHARD, wants_vectors=True))
     (told,) = stage.flushes()
     assert len(told.rows) == 0
     assert told.vectors[PRESENCE] == stage.machine.maps()[PRESENCE].vector
@@ -495,7 +452,7 @@ def test_entries_of_a_restarted_gateway_end_after_its_grace_period() -> None:
     stage.hears(G0, attach(HOME, entry(session="s2")))
     stage.hears(G1, attach(gateway=G1))
     stage.operates(entry(session="s2", resume=1, holder=G1), gateway=G1)
-    stage.hears(G0_LATER, Beat(G0_LATER, W0, {}))
+    stage.hears(G0_LATER, attach(gateway=G0_LATER))
     until = KNOBS.gateway_lease_ms + KNOBS.grace_gateway_ms
     stage.passes(until - KNOBS.gossip_idle_ms, beating=[G1])
     assert not stage.ended(HOME)
@@ -531,6 +488,6 @@ def test_a_replica_expires_no_lease_right_after_a_stall() -> None:
     stage.at += 10 * KNOBS.unreachable_ms_max
     stage.happens(DeadlineReached())
     assert not stage.ended(HOME)
-    assert stage.hears(G0, Beat(G0, W0, {SHARD: 1})) == []
+    assert stage.accepts(G0, BEAT)
     stage.passes(stage.at + 1_000)
     assert not stage.ended(HOME)

@@ -11,18 +11,15 @@ from presence_actors.core.ids import NodeId, Topic, name_of, user_topic
 from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
-    Attached,
-    Beat,
     Broadcasts,
-    Changed,
     GatewayReport,
     GossipAck,
     GossipDelta,
+    GossipPromise,
     Reach,
-    Segment,
 )
 from presence_actors.core.messages import Said as Word
-from presence_actors.core.values import decode_end
+from presence_actors.core.values import LastSeenValue, decode_end, decode_last_seen
 from presence_actors.core.views import PeerLag
 from presence_actors.errors import InvariantBroken
 from tests.unit.core.builders import (
@@ -41,10 +38,18 @@ from tests.unit.core.builders import (
     entry,
     incarnation,
     intent,
-    keys_of,
+    last_seen,
     stamp,
 )
-from tests.unit.core.replica.replica_stage import KNOBS, Said, Stage, attach, gossip, operations
+from tests.unit.core.replica.replica_stage import (
+    KNOBS,
+    Said,
+    Stage,
+    attach,
+    bodies,
+    gossip,
+    promise,
+)
 
 ALICE = user_topic("default", "alice")
 HOME = entry(topic=ALICE)
@@ -64,40 +69,112 @@ def acks(said: Said) -> list[GossipAck]:
     return [message for _, message in said if isinstance(message, GossipAck)]
 
 
-def reaches(stage: Stage, instant: int) -> dict[int, Reach]:
-    """Advance to `instant`, and return each `Reach` sent to G0, by sequence number.
+def promises(said: Said) -> list[GossipPromise]:
+    """Return the promises and greetings sent to peers."""
+    return [message for _, message in said if isinstance(message, GossipPromise)]
 
-    G0 beats but acknowledges nothing, so earlier segments are resent.
-    """
-    return {
-        message.sequence: message.body.reach
-        for to, message in stage.passes(instant, beating=[G0])
-        if isinstance(message, Segment)
-        and isinstance(message.body, Changed)
-        and message.body.reach is not None
-        and to == name_of(G0)
-    }
+
+def reaches(stage: Stage, instant: int) -> list[Reach]:
+    """Advance to `instant` while G0 beats, and return each `Reach` sent to G0."""
+    said = [one for one in stage.passes(instant, beating=[G0]) if one[0] == name_of(G0)]
+    return [body.reach for body in bodies(said) if body.reach is not None]
 
 
 # --- gossip
 
 
-def test_a_delta_is_merged_and_acknowledged_with_the_vector() -> None:
+def test_an_urgent_delta_is_merged_and_acknowledged_with_the_vector() -> None:
     stage = Stage(peers=[W1])
     theirs = entry(origin=W1)
-    said = stage.hears(W1, gossip(theirs, transfer=4))
+    said = stage.replies(W1, gossip(theirs, transfer=4, urgent=True))
     seen = stage.machine.maps()[PRESENCE].vector
     assert seen.covers(Origin(W1), theirs.stamp)
-    assert said == [(name_of(W1), GossipAck(SHARD, W0, W1, PRESENCE, 4, accepted=True, seen=seen))]
+    assert said[0] == (name_of(W1), GossipAck(SHARD, W1, PRESENCE, 4, accepted=True, seen=seen))
     assert stage.entry(theirs) == theirs
+
+
+def test_an_ordinary_delta_is_acknowledged_only_by_our_own_gossip() -> None:
+    """Our next delta and our next promise both carry its number."""
+    stage = Stage(peers=[W1])
+    stage.replies(W1, promise())
+    stage.passes(100)
+    theirs = entry("bob", origin=W1, holder=G1)
+    assert stage.replies(W1, gossip(theirs, transfer=4)) == []
+    assert stage.entry(theirs) == theirs
+    (ours,) = deltas(stage.replies(G0, attach(HOME)))
+    assert ours.accepted == 4
+    later = stage.passes(KNOBS.gossip_idle_ms)
+    assert acks(later) == []
+    assert [one.shards[SHARD][PRESENCE].accepted for one in promises(later)] == [4]
+
+
+def test_deltas_do_not_wait_for_the_answer_to_earlier_ones() -> None:
+    """Each has only the new rows, and names the delta that it continues."""
+    stage = Stage(peers=[W1])
+    stage.hears(W1, promise())
+    stage.hears(G0, attach())
+    sent: list[GossipDelta] = []
+    for user in ("alice", "bob", "carol"):
+        stage.passes(stage.at + KNOBS.gossip_interval_ms)
+        stage.operates(entry(user))
+        sent += deltas(stage.ticks())
+    assert [(one.transfer, one.follows, one.urgent) for one in sent if one.rows] == [
+        (1, 0, False),
+        (2, 1, False),
+        (3, 2, False),
+    ]
+    assert [row.key[1] for one in sent for row in one.rows] == ["alice", "bob", "carol"]
+
+
+@pytest.mark.parametrize(
+    "later",
+    [
+        gossip(entry("carol", origin=W1, written=3), transfer=3, follows=2),
+        promise(seen=VersionVector({Origin(W1): stamp(3)}), follows=2),
+    ],
+    ids=["delta", "promise"],
+)
+def test_gossip_that_follows_a_lost_delta_is_not_merged_and_reports_the_loss(
+    later: GossipDelta | GossipPromise,
+) -> None:
+    """Otherwise our vector would cover the rows of the lost delta."""
+    stage = Stage(peers=[W1])
+    stage.hears(W1, gossip(entry(origin=W1, written=1)))
+    (answer,) = acks(stage.replies(W1, later))
+    assert (answer.transfer, answer.accepted, answer.lost) == (2, False, True)
+    presence = stage.machine.maps()[PRESENCE]
+    assert (len(presence), presence.vector[Origin(W1)]) == (1, stamp(1))
+
+
+def test_a_late_delta_neither_lowers_the_acknowledgement_nor_reports_a_loss() -> None:
+    """Otherwise each duplicate would make the peer send its rows again."""
+    stage = Stage(peers=[W1])
+    chain = [
+        gossip(entry(f"u{number}", origin=W1, written=number), transfer=number, follows=number - 1)
+        for number in (1, 2, 3, 4)
+    ]
+    assert acks(stage.replies(W1, *chain[:3], chain[1], chain[0], chain[3])) == []
+    assert len(stage.machine.maps()[PRESENCE]) == 4
+
+
+def test_a_reported_loss_is_repaired_without_waiting_for_the_resend() -> None:
+    """The repeated rows ask for an answer."""
+    stage = Stage(peers=[W1])
+    stage.replies(W1, promise())
+    stage.passes(100)
+    (first,) = deltas(stage.replies(G0, attach(HOME)))
+    loss = GossipAck(SHARD, W0, PRESENCE, first.transfer, accepted=False, seen=NOTHING, lost=True)
+    stage.hears(W1, loss)
+    (again,) = deltas(stage.passes(100 + KNOBS.gossip_interval_ms))
+    assert (again.rows, again.follows, again.urgent) == (first.rows, 0, True)
 
 
 def test_a_promise_is_answered_only_if_it_is_refused() -> None:
     """The peer must learn that our vector does not cover its base."""
     stage = Stage(peers=[W1])
-    assert acks(stage.hears(W1, gossip(transfer=0))) == []
+    assert acks(stage.replies(W1, promise())) == []
     base = VersionVector({Origin(W1): stamp(5)})
-    (answer,) = acks(stage.hears(W1, gossip(transfer=0, base=base)))
+    (answer,) = acks(stage.replies(W1, promise(base=base)))
     assert (answer.accepted, answer.transfer) == (False, 0)
     assert Origin(W1) not in answer.seen
 
@@ -105,39 +182,39 @@ def test_a_promise_is_answered_only_if_it_is_refused() -> None:
 def test_a_delta_for_another_incarnation_or_from_an_unknown_node_is_ignored() -> None:
     """An incarnation must not accept a late final part without the earlier parts."""
     stage = Stage(peers=[W1])
-    stranger = gossip(entry(origin=W2), sender=W2)
-    assert stage.hears(W2, stranger) == []
-    for_another = gossip(entry(origin=W1), receiver=incarnation("a/w0", 9))
-    assert acks(stage.hears(W1, for_another)) == []
+    stranger = gossip(entry(origin=W2), urgent=True)
+    assert stage.replies(W2, stranger) == []
+    for_another = gossip(entry(origin=W1), receiver=incarnation("a/w0", 9), urgent=True)
+    assert acks(stage.replies(W1, for_another)) == []
     assert len(stage.machine.maps()[PRESENCE]) == 0
 
 
-def test_a_write_reaches_the_peers_within_the_gossip_interval_and_once() -> None:
-    """No rows are sent after the acknowledgement."""
+def test_a_write_reaches_the_peers_on_the_next_tick_and_once() -> None:
+    """No rows are sent after the peer's promise has acknowledged them."""
     stage = Stage(peers=[W1])
-    stage.hears(W1, gossip(transfer=0))
+    stage.hears(W1, promise())
     stage.passes(100)
-    stage.hears(G0, attach(HOME))
-    (sent,) = deltas(stage.passes(100 + KNOBS.gossip_interval_ms))
-    assert keys_of(sent.delta) == [HOME.key]
+    (sent,) = deltas(stage.replies(G0, attach(HOME)))
+    assert [row.key for row in sent.rows] == [HOME.key]
     assert (sent.receiver, sent.ready) == (W1, True)
-    stage.hears(W1, GossipAck(SHARD, W1, W0, PRESENCE, sent.transfer, accepted=True, seen=NOTHING))
-    assert {len(one.delta.rows) for one in deltas(stage.passes(2_000))} == {0}
+    for _ in range(8):
+        stage.hears(W1, promise(accepted=sent.transfer))
+        assert deltas(stage.passes(stage.at + KNOBS.gossip_idle_ms)) == []
 
 
 def test_a_change_is_relayed_to_other_peers_but_not_back_to_its_sender() -> None:
     """The next delta covers the skipped range of our log, because a gap can force a restart."""
     stage = Stage(peers=[W1, W2])
-    stage.hears(W1, gossip(transfer=0))
-    stage.hears(W2, gossip(sender=W2, transfer=0))
-    ends = {to: one.stretch[1] for to, one in stage.passes(250) if isinstance(one, GossipDelta)}
+    stage.hears(W1, promise())
+    stage.hears(W2, promise())
+    stage.passes(250)
     theirs = entry("bob", origin=W1, holder=incarnation("a/g7"))
     seen = stage.machine.maps()[PRESENCE].vector.with_component(theirs.origin, theirs.stamp)
     stage.hears(W1, gossip(theirs, seen=seen))
     assert [to for to, _ in stage.passes(stage.at + KNOBS.gossip_interval_ms)] == [name_of(W2)]
-    stage.hears(G0, attach(HOME))
-    (sent,) = deltas(stage.passes(stage.at + KNOBS.gossip_interval_ms))
-    assert (sent.receiver, sent.stretch[0]) == (W1, ends.get(name_of(W1), 0))
+    sent, _ = deltas(stage.replies(G0, attach(HOME)))
+    assert (sent.receiver, sent.stretch) == (W1, (0, 2))
+    assert [row.key for row in sent.rows] == [HOME.key]
 
 
 def test_a_change_from_a_peer_reaches_the_watching_gateways() -> None:
@@ -153,7 +230,8 @@ def test_a_change_from_a_peer_reaches_the_watching_gateways() -> None:
 
 def without_keys(message: GossipDelta) -> GossipDelta:
     """Remove the full keys, as a peer does for entries that it expects us to have."""
-    message.delta.rows.ids = None
+    assert message.packed is not None
+    message.packed.ids = None
     return message
 
 
@@ -161,13 +239,13 @@ def test_an_unknown_entry_without_its_full_key_is_refused() -> None:
     """The sender then restarts with full keys. This is not reported as an error."""
     stage = Stage(peers=[W1])
     theirs = entry(origin=W1, holder=incarnation("a/g7"))
-    (answer,) = acks(stage.hears(W1, without_keys(gossip(theirs))))
+    (answer,) = acks(stage.replies(W1, without_keys(gossip(theirs, packed=True))))
     assert (answer.accepted, W1 in answer.seen) == (False, False)
     assert stage.machine.maps()[PRESENCE].rows_total == 0
-    (answer,) = acks(stage.hears(W1, gossip(theirs)))
+    (answer,) = acks(stage.replies(W1, gossip(theirs, packed=True, urgent=True)))
     assert answer.accepted
     newer = theirs._replace(stamp=stamp(5))
-    (answer,) = acks(stage.hears(W1, without_keys(gossip(newer))))
+    (answer,) = acks(stage.replies(W1, without_keys(gossip(newer, packed=True, urgent=True))))
     assert answer.accepted
     assert stage.entry(theirs) == newer
     assert (stage.reports, stage.machine.inspect().deltas_refused) == ([], 0)
@@ -190,7 +268,7 @@ def test_a_gateway_receives_only_its_topics_from_a_large_batch() -> None:
         holder=incarnation("a/g7"),
         epoch=HOME.epoch + (1 << 32),
     )
-    stage.hears(W1, gossip(*strangers, bob, resumed))
+    stage.hears(W1, gossip(*strangers, bob, resumed, packed=True))
     (told,) = stage.flushes()
     assert list(told.rows) == [bob]
     assert list(told.superseding) == [resumed]
@@ -204,7 +282,7 @@ def test_a_large_batch_of_entries_that_their_gateway_did_not_announce_is_ended()
         entry(f"user{number}", topic=f"default/room:{number}", origin=W1, written=2 + number)
         for number in range(50)
     ]
-    stage.hears(W1, gossip(*crowd))
+    stage.hears(W1, gossip(*crowd, packed=True))
     assert all(stage.ended(row) for row in crowd)
 
 
@@ -213,10 +291,10 @@ def test_hashes_under_another_secret_are_refused_and_reported_once() -> None:
     stage = Stage(peers=[W1])
     foreign = LWWMap(drift_ms_max=0, hasher=KeyHasher(b"of another cluster"))
     bad = msgspec.structs.replace(
-        gossip(entry(origin=W1)), delta=foreign.pack(delta_of(entry(origin=W1)))
+        gossip(entry(origin=W1), packed=True), packed=foreign.pack(delta_of(entry(origin=W1))).rows
     )
     for _ in range(3):
-        (answer,) = acks(stage.hears(W1, bad))
+        (answer,) = acks(stage.replies(W1, bad))
         assert not answer.accepted
     (report,) = stage.reports
     assert (report.event, report.peer) == ("DeltaRefused", W1)
@@ -224,18 +302,18 @@ def test_hashes_under_another_secret_are_refused_and_reported_once() -> None:
     assert stage.machine.inspect().deltas_refused == 3
     assert stage.machine.maps()[PRESENCE].rows_total == 0
     stage.hears(W1, gossip(entry(origin=W1, holder=incarnation("a/g7"))))
-    stage.hears(W1, bad)
+    stage.replies(W1, bad)
     assert len(stage.reports) == 2
 
 
 # --- readiness
 
 
-def ready_after(*messages: GossipDelta) -> bool:
+def ready_after(*messages: GossipDelta | GossipPromise) -> bool:
     """Return whether a new replica is synced after these messages."""
     stage = Stage(first=False, peers=[W1])
     for message in messages:
-        stage.hears(message.sender, message)
+        stage.hears(W1, message)
     return stage.machine.is_ready
 
 
@@ -251,15 +329,16 @@ def test_a_new_replica_is_ready_when_it_has_both_maps_of_a_ready_peer() -> None:
 @pytest.mark.parametrize(
     "entries",
     [
-        gossip(receiver=None),
+        promise(receiver=None),
         gossip(ready=False),
-        gossip(seen=VersionVector({Origin(W2): stamp(9)})),
+        gossip(entry(origin=W2), more=True),
+        gossip(follows=1),
         gossip(base=VersionVector({Origin(W1): stamp(9)})),
     ],
-    ids=["a greeting", "of an unready peer", "with parts to come", "refused"],
+    ids=["a greeting", "of an unready peer", "with parts to come", "after a loss", "refused"],
 )
 def test_an_incomplete_sync_does_not_make_a_new_replica_ready(
-    entries: GossipDelta,
+    entries: GossipDelta | GossipPromise,
 ) -> None:
     """Missing data must never appear as offline."""
     assert not ready_after(entries, gossip(which=DURABLE))
@@ -287,7 +366,7 @@ def test_gateways_are_notified_when_their_replica_is_synced() -> None:
     stage = Stage(first=False, peers=[W1])
     stage.hears(G0, attach())
     stage.hears(W1, gossip(), gossip(which=DURABLE))
-    assert [reach.ready for reach in reaches(stage, 600).values()] == [False, True]
+    assert [reach.ready for reach in reaches(stage, 600)] == [False, True]
 
 
 # --- entries of old incarnations
@@ -304,14 +383,14 @@ def hear_of(stage: Stage, instant: int, *, silent_since: int | None = None) -> N
     """Advance the clock while W1 reports every 500 ms that G0 is beating or silent."""
     report = GatewayReport(G0, None if silent_since is None else at(silent_since).wall)
     while stage.at < instant:
-        stage.hears(W1, gossip(receiver=W0_LATER, transfer=0, holders=[report]))
+        stage.hears(W1, promise(receiver=W0_LATER, holders=[report]))
         stage.passes(min(stage.at + 500, instant))
 
 
 def test_an_orphan_ends_after_the_grace_period_if_its_gateway_restarted() -> None:
     """Its client has had time to resume."""
     stage = left_behind()
-    stage.hears(G0_LATER, Beat(G0_LATER, W0_LATER, {}))
+    stage.hears(G0_LATER, attach(gateway=G0_LATER))
     stage.passes(KNOBS.grace_gateway_ms - 1)
     assert not stage.ended(HOME)
     stage.passes(KNOBS.grace_gateway_ms + KNOBS.gossip_idle_ms)
@@ -324,7 +403,7 @@ def test_an_orphan_ends_after_the_grace_period_if_its_gateway_restarted() -> Non
 def test_a_newer_gateway_incarnation_counts_if_only_a_peer_reports_it() -> None:
     stage = left_behind()
     report = GatewayReport(G0_LATER, None)
-    stage.hears(W1, gossip(receiver=W0_LATER, transfer=0, holders=[report]))
+    stage.hears(W1, promise(receiver=W0_LATER, holders=[report]))
     stage.passes(KNOBS.grace_gateway_ms + KNOBS.gossip_idle_ms)
     assert stage.ended(HOME)
 
@@ -362,10 +441,31 @@ def test_orphans_of_other_workers_are_not_ended() -> None:
 def test_an_unsynced_replica_ends_no_orphans() -> None:
     """It does not know yet what was announced elsewhere."""
     stage = left_behind(first=False)
-    stage.hears(G0_LATER, Beat(G0_LATER, W0_LATER, {}))
+    stage.hears(G0_LATER, attach(gateway=G0_LATER))
     stage.passes(KNOBS.grace_gateway_ms + 5_000)
     assert not stage.machine.is_ready
     assert not stage.ended(HOME)
+
+
+# --- a restarted node
+
+
+def test_a_user_of_a_restarted_node_is_never_unreachable_and_last_seen_at_its_death() -> None:
+    """The worker and its gateway died together at 1,000, and the client never returned."""
+    stage = Stage(node=W0_LATER, peers=[W1])
+    stage.passes(2_000)
+    stage.hears(
+        W1, gossip(HOME, receiver=W0_LATER, seen=VersionVector({HOME.origin: stamp(1_000)}))
+    )
+    stage.hears(G0_LATER, attach(gateway=G0_LATER))
+    said = stage.passes(2_000 + KNOBS.grace_gateway_ms - 1, beating=[G0_LATER])
+    assert not stage.ended(HOME)
+    assert {one for body in bodies(said) if body.reach for one in body.reach.origins} == {W1}
+    stage.passes(stage.at + KNOBS.gossip_idle_ms + 1, beating=[G0_LATER])
+    assert stage.ended(HOME)
+    record = stage.record(last_seen(when=0))
+    assert record is not None
+    assert decode_last_seen(record.value) == LastSeenValue(at(1_000).wall, "gateway_lost")
 
 
 # --- reachability
@@ -378,9 +478,9 @@ def test_gateways_are_notified_when_a_peer_falls_silent_and_returns() -> None:
     stage.hears(W1, gossip(entry(origin=W1, written=100)))
     found = reaches(stage, KNOBS.unreachable_after_ms + 500)
     stage.hears(W1, gossip(entry(origin=W1, written=stage.at, session="s2")))
-    found |= reaches(stage, stage.at + 500)
+    found += reaches(stage, stage.at + 500)
     silent = {W1: WALL + 100}
-    assert [reach.origins for reach in found.values()] == [{}, silent, {}]
+    assert [reach.origins for reach in found] == [{}, silent, {}]
 
 
 def test_gateways_are_notified_of_a_silent_gateway_after_lease_and_grace_period() -> None:
@@ -392,8 +492,8 @@ def test_gateways_are_notified_of_a_silent_gateway_after_lease_and_grace_period(
     until = KNOBS.gateway_lease_ms + KNOBS.grace_gateway_ms
     early = reaches(stage, until - 1)
     late = reaches(stage, until + 2 * KNOBS.gossip_idle_ms)
-    assert [reach.holders for reach in early.values() if reach.holders] == []
-    assert late[max(late)].holders == {other: WALL}
+    assert [reach.holders for reach in early if reach.holders] == []
+    assert late[-1].holders == {other: WALL}
 
 
 @pytest.mark.parametrize("leaves", [False, True], ids=["falls silent", "leaves the cluster"])
@@ -403,11 +503,11 @@ def test_the_report_of_an_absent_peer_keeps_no_gateway_alive(*, leaves: bool) ->
     other = incarnation("a/g1")
     stage.hears(G0, attach())
     stage.hears(other, attach(gateway=other))
-    stage.hears(W1, gossip(transfer=0, holders=[GatewayReport(other, None)]))
+    stage.hears(W1, promise(holders=[GatewayReport(other, None)]))
     if leaves:
         stage.happens(ClusterChanged([Worker(name_of(W0), "host")]))
     found = reaches(stage, KNOBS.gateway_lease_ms + KNOBS.grace_gateway_ms + 500)
-    assert found[max(found)].holders == {other: WALL}
+    assert found[-1].holders == {other: WALL}
 
 
 # --- a clock that is far behind
@@ -424,23 +524,9 @@ def test_a_replica_with_its_clock_far_behind_accepts_no_attachment() -> None:
     stage.hears(W1, clock_ahead(1_500))
     behind = WALL - 600
     assert not stage.machine.may_serve(at(0, wall=behind))
-    assert stage.hears(G0, attach(HOME), wall=behind) == []
+    assert not stage.accepts(G0, attach(HOME), wall=behind)
     assert stage.machine.may_serve(at(0))
-    assert stage.hears(G0, attach(HOME)) == [(name_of(G0), Attached(SHARD, W0, G0, 1))]
-
-
-def test_a_replica_with_its_clock_far_behind_acknowledges_no_operations() -> None:
-    """Otherwise they would be lost. They are applied when the gateway resends them."""
-    stage = Stage(peers=[W1])
-    stage.hears(W1, clock_ahead(1_500))
-    stage.hears(G0, attach())
-    stage.flushes()
-    segment = Segment(SHARD, G0, W0, 1, 1, 99, operations(HOME))
-    stage.hears(G0, segment, wall=WALL - 600)
-    assert stage.entry(HOME) is None
-    assert stage.passes(stage.at + KNOBS.flush_ms) == []
-    stage.hears(G0, segment)
-    assert not stage.ended(HOME)
+    assert stage.accepts(G0, attach(HOME))
 
 
 def test_a_replica_with_its_clock_far_behind_defers_tombstones() -> None:
@@ -463,7 +549,7 @@ def test_inspect_reports_rows_gateways_and_peers() -> None:
     stage = Stage(peers=[W1, W2])
     stage.hears(G0, attach(HOME, entry(session="s2"), topics=[LOBBY]))
     stage.operates(end(HOME, written=2))
-    stage.hears(W1, gossip(transfer=0, ready=False))
+    stage.hears(W1, promise(ready=False))
     stage.hears(W1, gossip(entry(session="s9", origin=W1, written=50_000)))
     stage.hears(W1, clock_ahead(100))
     stage.at = 300
@@ -483,7 +569,7 @@ def test_equal_histories_give_equal_digests_on_different_replicas() -> None:
     """Digests show whether replicas have converged."""
     one, other = Stage(peers=[W2]), Stage(node=W1, peers=[W2])
     for stage in (one, other):
-        stage.hears(W2, gossip(entry(origin=W2), sender=W2, receiver=stage.node))
+        stage.hears(W2, gossip(entry(origin=W2), receiver=stage.node))
     assert one.machine.inspect().digest == other.machine.inspect().digest
 
 
@@ -510,8 +596,9 @@ def test_broadcasts_from_a_gateway_go_to_all_peers_and_to_watching_gateways() ->
     stage = Stage(peers=[W1, W2])
     stage.hears(G0, attach(topics=[LOBBY]))
     stage.hears(G1, attach(gateway=G1, topics=[LOBBY]))
+    stage.ticks()
     before = stage.machine.maps()[PRESENCE].log_position
-    assert stage.hears(G0, BROADCASTS) == [
+    assert stage.replies(G0, BROADCASTS) == [
         (name_of(W1), BROADCASTS),
         (name_of(W2), BROADCASTS),
         (name_of(G1), Broadcasts(SHARD, BROADCASTS.said[:1])),
@@ -522,15 +609,15 @@ def test_broadcasts_from_a_gateway_go_to_all_peers_and_to_watching_gateways() ->
 def test_broadcasts_from_a_peer_go_only_to_gateways() -> None:
     """Otherwise they would circulate forever."""
     stage = Stage(peers=[W1, W2])
-    stage.hears(G0, attach(topics=[LOBBY]))
-    assert stage.hears(W1, BROADCASTS) == [(name_of(G0), Broadcasts(SHARD, BROADCASTS.said[:1]))]
+    stage.replies(G0, attach(topics=[LOBBY]))
+    assert stage.replies(W1, BROADCASTS) == [(name_of(G0), Broadcasts(SHARD, BROADCASTS.said[:1]))]
 
 
 def test_broadcasts_from_an_unattached_gateway_are_ignored() -> None:
     """Its own replica forwards them."""
     stage = Stage(peers=[W1])
-    stage.hears(G0, attach(topics=[LOBBY]))
-    assert stage.hears(G1, BROADCASTS) == []
+    stage.replies(G0, attach(topics=[LOBBY]))
+    assert stage.replies(G1, BROADCASTS) == []
 
 
 def test_broadcasts_are_not_sent_to_a_silent_gateway() -> None:
@@ -538,4 +625,4 @@ def test_broadcasts_are_not_sent_to_a_silent_gateway() -> None:
     stage = Stage(peers=[W1])
     stage.hears(G0, attach(topics=[LOBBY]))
     stage.passes(KNOBS.gateway_lease_ms + 500)
-    assert stage.hears(W1, BROADCASTS) == []
+    assert stage.replies(W1, BROADCASTS) == []

@@ -4,27 +4,30 @@ from __future__ import annotations
 
 import numpy as np
 
-from crdt import REMOVED, Changes, LWWMap, Origin, Row, Rows
+from crdt import REMOVED, LWWMap, Merged, Origin, PackedRows, Row
 from presence_actors.core.replica.merge_result import (
     Interest,
-    MergedBatch,
     MergeResult,
-    all_rows,
-    merge_result_of,
+    live_counts,
+    result_of_batch,
 )
+from presence_actors.core.replica.store import ShardStore
 from tests.unit.core.builders import (
     G0,
     G1,
     HASHER,
     LOBBY,
+    W0,
     W1,
     W2,
+    at,
     delta_of,
     end,
     entry,
     incarnation,
     map_of,
 )
+from tests.unit.core.replica.replica_stage import KNOBS, gossip, merge
 
 HALL = "default/room:hall"
 #: A gateway attached to another replica.
@@ -37,22 +40,21 @@ def in_hall(user: str, **fields: object) -> Row:
     return row._replace(key=(HALL, *row.key[1:]))
 
 
-def merged(stored: LWWMap, *rows: Row) -> MergedBatch:
+def merged(stored: LWWMap, *rows: Row) -> tuple[PackedRows, Merged]:
     """Merge these rows in columns."""
     delta = stored.pack(delta_of(*rows))
-    changes = stored.columns.apply(delta, wall_ms=1 << 40, tell_replaced=True)
-    return MergedBatch(stored, delta.rows, changes)
+    return delta.rows, stored.columns.apply(delta, wall_ms=1 << 40, tell_replaced=True)
+
+
+def result_of(stored: LWWMap, *rows: Row, wanted: Interest | None) -> MergeResult:
+    """Merge these rows in columns, and return the changes of interest."""
+    return result_of_batch(stored, *merged(stored, *rows), wanted)
 
 
 def interest(*topics: str, gateways: tuple[str, ...] = ()) -> Interest:
     """Return the interest in these topics and attached gateways."""
     words = np.array(sorted(map(HASHER.topic_word, topics)), dtype=np.uint64)
     return Interest(words, frozenset(gateways))
-
-
-def extracted(result: MergeResult) -> list[tuple[Row, str]]:
-    """Return each row with the holder of the live row that it replaced."""
-    return list(zip(result.rows, result.previous_holders, strict=True))
 
 
 def test_a_batch_is_filtered_by_interest() -> None:
@@ -65,12 +67,10 @@ def test_a_batch_is_filtered_by_interest() -> None:
         in_hall("dave", origin=W2, written=8, holder=G0),
         in_hall("erin", origin=W2, written=9, holder=ELSEWHERE),
     ]
-    changes = merged(map_of(*old), *batch)
-    result = merge_result_of(changes, interest(LOBBY, gateways=(G0,)))
-    assert result.count == 5
-    assert extracted(result) == [(batch[0], ""), (batch[1], G0), (batch[3], "")]
-    assert result.gone == []
-    assert extracted(merge_result_of(changes, interest())) == []
+    result = result_of(map_of(*old), *batch, wanted=interest(LOBBY, gateways=(G0,)))
+    assert result == ([(batch[0], ""), (batch[1], G0), (batch[3], "")], True, [])
+    assert result_of(map_of(*old), *batch, wanted=interest()) == ([], True, [])
+    assert result_of(map_of(*old), *old, wanted=interest(HALL)) == ((), False, [])
 
 
 def test_a_superseded_tombstone_has_no_previous_holder() -> None:
@@ -78,19 +78,18 @@ def test_a_superseded_tombstone_has_no_previous_holder() -> None:
     gone = in_hall("bob", holder=G0, origin=W1)
     stored = map_of(gone, end(gone, written=2))
     batch = [in_hall("bob", origin=W2, written=6, resume=1, holder=ELSEWHERE)]
-    assert extracted(merge_result_of(merged(stored, *batch), interest(gateways=(G0,)))) == []
-    assert extracted(merge_result_of(merged(stored, end(batch[0], written=9)), interest(HALL))) == [
+    assert result_of(stored, *batch, wanted=interest(gateways=(G0,))).rows == []
+    assert result_of(stored, end(batch[0], written=9), wanted=interest(HALL)).rows == [
         (end(batch[0], written=9), ELSEWHERE)
     ]
 
 
-def test_plain_changes_are_not_filtered() -> None:
+def test_the_changes_of_a_list_are_not_filtered() -> None:
     """There are only a few of them."""
-    old = entry("bob", holder=G0, origin=W1)
-    stored = map_of(old)
+    store = ShardStore(W0, horizon=KNOBS.horizon, hasher=HASHER)
+    merge(store, gossip(entry("bob", holder=G0, origin=W1)), at(0))
     new = entry("bob", origin=W2, written=6, resume=1, holder=G1)
-    result = merge_result_of(stored.apply(delta_of(new), wall_ms=1 << 40), None)
-    assert (result.count, extracted(result), result.gone) == (1, [(new, G0)], [])
+    assert merge(store, gossip(new), at(0), interest=interest()) == ([(new, G0)], True, ())
 
 
 def test_live_rows_are_counted_by_origin_whatever_they_replaced() -> None:
@@ -107,15 +106,11 @@ def test_live_rows_are_counted_by_origin_whatever_they_replaced() -> None:
         carol,
     ]
     assert batch[1].status == REMOVED
-    changes = merged(stored, *batch)
-    assert changes.live_counts() == {W2: 2, W1: -2}
-    assert merged(stored, carol).live_counts() == {}
+    assert live_counts(*merged(stored, *batch)) == {W2: 2, W1: -2}
+    assert live_counts(*merged(stored, carol)) == {}
 
 
-def test_all_rows_is_the_same_for_a_batch_and_for_plain_changes() -> None:
+def test_without_an_interest_every_change_of_a_batch_is_extracted() -> None:
+    """Webhooks need all of them."""
     rows = [in_hall("dave", origin=W2, written=8), entry("alice", origin=W2, written=9)]
-    batch = merged(map_of(), *rows)
-    few = Changes(Rows.of(rows), [None, None], Rows.empty(), Rows.empty(), Rows.empty())
-    by_key = sorted(rows, key=lambda row: row.key)
-    assert sorted(all_rows(batch), key=lambda row: row.key) == by_key
-    assert sorted(all_rows(few), key=lambda row: row.key) == by_key
+    assert result_of(map_of(), *rows, wanted=None).rows == [(row, "") for row in rows]

@@ -16,11 +16,10 @@ from presence_actors.core.limits import (
     NOTIFICATION_RETRY_MS_MAX,
     NOTIFICATION_SPAN_MS_MAX,
 )
-from presence_actors.core.messages import Beat
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.values import EntryStatus
 from tests.unit.core.builders import G0, SHARD, WALL, at, end, entry, intent, unstamped
-from tests.unit.core.replica.replica_stage import KNOBS, Said, Stage, attach
+from tests.unit.core.replica.replica_stage import BEAT, KNOBS, Said, Stage, attach
 
 OWN = "default/user:alice"
 DEBOUNCE = KNOBS.webhook_debounce_ms
@@ -50,7 +49,7 @@ class Notifier(Stage):
         before = len(self.told)
         end_at = self.at + span_ms
         while self.at < end_at:
-            self.hears(G0, Beat(G0, self.node, {SHARD: 1}))
+            self.hears(G0, BEAT)
             self.passes(min(end_at, self.at + KNOBS.gateway_beat_ms))
         return self.told[before:]
 

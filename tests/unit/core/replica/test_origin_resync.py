@@ -25,7 +25,8 @@ def note(
     """Record a part with these rows, of which `lost` lost the merge."""
     packed = PackedRows.of(Rows.of(rows), HASHER)
     places = np.array([rows.index(row) for row in lost], dtype=np.int64)
-    resync.note(after, reached, [ORIGIN], packed, places, Instant(at_ms))
+    resync.note_range((after, reached), [ORIGIN], Instant(at_ms))
+    resync.note_rows(after, packed, places)
 
 
 def kept(resync: OriginResync, after: int) -> list[Key]:

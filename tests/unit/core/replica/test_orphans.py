@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crdt import Row, Rows
+from crdt import Origin, Row, Rows, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, ZoneId, name_of
 from presence_actors.core.instants import WallMs
@@ -11,7 +11,8 @@ from presence_actors.core.replica.attached_gateways import AttachedGateways
 from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.replica.store import ShardStore
-from tests.unit.core.builders import G0, G1, HASHER, W0, W1, WALL, at, entry, incarnation, packed_of
+from tests.unit.core.builders import G0, G1, HASHER, W0, W1, WALL, at, entry, incarnation, stamp
+from tests.unit.core.replica.replica_stage import gossip, merge
 
 KNOBS = Knobs()
 LATER, FAR = incarnation("a/w0", 2), incarnation("b/w0")
@@ -28,7 +29,7 @@ class Scene:
 
     def __init__(self) -> None:
         self.store = ShardStore(LATER, horizon=KNOBS.horizon, hasher=HASHER)
-        self.store.merge(PRESENCE, packed_of(OURS, OLD, THEIRS, ABROAD), at(10))
+        merge(self.store, gossip(OURS, OLD, THEIRS, ABROAD), at(10))
         self.attached, self.holders = AttachedGateways(KNOBS), GatewayReports()
         self.orphans = Orphans(
             LATER,
@@ -72,7 +73,7 @@ def test_timeouts_for_a_later_incarnation_start_at_its_last_activity() -> None:
     """An old incarnation that keeps running has long been ready, so readiness is no measure."""
     scene = Scene()
     later = entry("erin", origin=incarnation("a/w0", 3), holder=G0, written=9)
-    scene.store.merge(PRESENCE, packed_of(later), at(10))
+    merge(scene.store, gossip(later), at(10))
 
     def ended(now: int) -> list[Row]:
         return scene.orphans.of_old_incarnations(at(now), ready_for_ms=KNOBS.horizon_ms)
@@ -128,3 +129,40 @@ def test_reach_lists_silent_origins_holders_and_zones() -> None:
     assert set(found.origins) == {W0, W1, FAR}
     assert set(found.holders) == {G1}
     assert set(found.zones) == {ZoneId("b")}
+
+
+# --- a restarted node
+
+W1_LATER = incarnation("a/w1", 2)
+SILENT = 10 + KNOBS.unreachable_after_ms
+
+
+def unreachable(scene: Scene, *active: NodeId) -> set[NodeId]:
+    """Return the unreachable origins, when only these origins have promised since instant 10."""
+    seen = VersionVector({Origin(node): stamp(SILENT) for node in active})
+    merge(scene.store, gossip(seen=seen), at(SILENT))
+    return set(scene.orphans.reach(at(SILENT), ready=True, peers=[W1_LATER], zones=[]).origins)
+
+
+def test_an_origin_that_restarted_with_all_its_holders_is_not_unreachable() -> None:
+    """The rule covers our own predecessor and that of a peer, but no origin without a successor."""
+    scene = Scene()
+    scene.attached.note_incarnation(incarnation("a/g0", 2), at(10))
+    assert unreachable(scene, LATER, W1_LATER) == {FAR}
+
+
+def test_a_restarted_origin_is_unreachable_while_one_of_its_holders_may_live() -> None:
+    """That gateway may be behind a partition, with changes that we lack."""
+    scene = Scene()
+    merge(scene.store, gossip(entry("erin", origin=W1, holder=G1, written=9)), at(10))
+    assert unreachable(scene, LATER, W1_LATER) == {W0, W1, FAR}
+    scene.attached.note_incarnation(incarnation("a/g0", 2), at(10))
+    assert unreachable(scene) == {W1, FAR}
+
+
+def test_a_restarted_origin_is_unreachable_while_its_successor_is_silent() -> None:
+    """Its clients may have resumed at the successor, behind a partition."""
+    scene = Scene()
+    scene.attached.note_incarnation(incarnation("a/g0", 2), at(10))
+    merge(scene.store, gossip(seen=VersionVector({Origin(W1_LATER): stamp(10)})), at(10))
+    assert unreachable(scene, LATER) == {W1, W1_LATER, FAR}

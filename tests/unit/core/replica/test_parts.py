@@ -2,28 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import pytest
 
 from crdt import Origin, Row, Rows
+from presence_actors.core.epochs import entry_epoch
 from presence_actors.core.gateway.upstream import Upstream
-from presence_actors.core.ids import Topic, name_of, user_topic
+from presence_actors.core.ids import NodeId, Topic, name_of, user_topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import PARTS_UNACKNOWLEDGED_MAX, ROWS_PER_SEGMENT_MAX
-from presence_actors.core.messages import Operations
+from presence_actors.core.messages import Attach, Changed, Operations, Segment
 from presence_actors.core.replica import attached_gateways
+from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.vocabulary import Diff, Sub
-from tests.unit.core.builders import G0, G1, W0, W1, at, end, entry, name, unstamped
+from tests.unit.core.builders import G0, G1, NOTHING, SHARD, W0, W1, at, end, entry, name, unstamped
 from tests.unit.core.gateway import gateway_stage
-from tests.unit.core.gateway.upstream_stage import (
-    RESEND,
-    attached_upstream,
-    changed,
-    lost_upstream,
-    moved,
-    received,
-    sent,
-)
-from tests.unit.core.gateway.upstream_stage import bodies as operations
 from tests.unit.core.replica.replica_stage import KNOBS, Stage, attach, bodies, gossip
 
 BOB = unstamped(entry("bob"))
@@ -37,74 +31,86 @@ def crowd(count: int) -> list[Row]:
     return [unstamped(entry(f"user-{number:04}")) for number in range(count)]
 
 
-def parts(link: Upstream, instant: int) -> list[Operations]:
+def announce(link: Upstream, entries: Iterable[Row], worker: NodeId = W0) -> Attach:
+    """Start an attachment at a worker, and return the announcement."""
+    link.choose(name(worker), worker)
+    return link.attach(G0, entries, [], [])
+
+
+def parts(link: Upstream) -> list[Operations]:
     """Return the parts that follow an announcement, acknowledging each immediately."""
+    stream = Stream(W0, 1, resend_ms=KNOBS.resend_ms)
     found: list[Operations] = []
-    while (due := link.deadline()) is not None and due <= instant:
-        segments = sent(link, instant)
-        found += operations(segments)
-        received(link, ack=segments[-1].sequence)
+    more = True
+    while more:
+        more = link.send(stream, holds_intents=False)
+        (segment,) = stream.take_segments(Instant(0))
+        found += [body for body in segment.bodies if isinstance(body, Operations)]
+        stream.take_acknowledged(segment.sequence, Instant(0))
     return found
+
+
+def moved(row: Row, attachment: int) -> Row:
+    """Return the row with the epoch of an attachment."""
+    return row._replace(epoch=entry_epoch(resume=0, attachment=attachment))
 
 
 def test_a_large_announcement_continues_in_segments() -> None:
     """Rows are built lazily, and the last segment marks the announcement as complete."""
-    link = lost_upstream()
-    link.choose(name(W0), W0)
+    link = Upstream(SHARD, at(0), {})
     held = iter(crowd(2 * ROWS_PER_SEGMENT_MAX + 1))
-    attach = link.attach(G0, held, [], [], Instant(RESEND))
+    attach = announce(link, held)
     assert (len(attach.rows), attach.more) == (ROWS_PER_SEGMENT_MAX, True)
     assert next(held).key[1] == f"user-{ROWS_PER_SEGMENT_MAX:04}"
-    link.note_attached(at(1))
-    second, third = parts(link, 1)
+    second, third = parts(link)
     assert [len(second.rows), len(third.rows)] == [ROWS_PER_SEGMENT_MAX, 0]
     assert [second.whole, third.whole] == [False, True]
 
 
 def test_changes_precede_the_rest_of_an_announcement_and_tombstones_follow_it() -> None:
     """A user that switched devices on this gateway never appears offline."""
-    link = lost_upstream()
+    link = Upstream(SHARD, at(0), {})
     people = crowd(2 * ROWS_PER_SEGMENT_MAX)
     left = end(unstamped(entry("alice")), written=0)
-    link.write(left, Instant(0))
-    link.choose(name(W0), W0)
-    attach = link.attach(G0, people, [], [], Instant(RESEND))
-    assert all(row.live for row in attach.rows)
-    link.write(BOB, Instant(0))
-    link.note_attached(at(1))
-    first, second = parts(link, 1)
-    assert (next(iter(first.rows)), first.whole) == (BOB, False)
-    assert (list(second.rows), second.whole) == ([people[-1], moved(left, 1)], True)
+    link.write(left)
+    assert all(row.live for row in announce(link, people).rows)
+    link.write(BOB)
+    first, second = parts(link)
+    assert (first.rows[0], first.whole) == (BOB, False)
+    assert (second.rows, second.whole) == ([people[-1], moved(left, 1)], True)
 
 
 def test_parts_wait_for_the_replica_and_acknowledgements_do_not() -> None:
     """The replica can do other work between two parts."""
-    link = attached_upstream()
-    for row in crowd(4 * ROWS_PER_SEGMENT_MAX):
-        link.write(row, Instant(5))
+    link, stream = Upstream(SHARD, at(0), {}), Stream(W0, 1, resend_ms=KNOBS.resend_ms)
+    for row in crowd((PARTS_UNACKNOWLEDGED_MAX + 2) * ROWS_PER_SEGMENT_MAX):
+        link.write(row)
+
+    def sent() -> list[tuple[int, int]]:
+        """Return the acknowledgement and the number of bodies of each segment of a tick."""
+        link.send(stream, holds_intents=False)
+        return [(one.ack, len(one.bodies)) for one in stream.take_segments(Instant(5))]
+
     for _ in range(PARTS_UNACKNOWLEDGED_MAX):
-        assert len(operations(sent(link, 5))) == 1
-    assert sent(link, 5) == []
-    assert link.deadline() == 5 + RESEND
-    received(link, sequence=1, body=changed())
-    assert link.deadline() == 5
-    (answer,) = sent(link, 5)
-    assert (answer.ack, answer.body) == (1, None)
-    received(link, ack=1)
-    assert len(operations(sent(link, 5))) == 1
+        assert sent() == [(0, 1)]
+    assert sent() == []
+    assert stream.deadline() == 5 + KNOBS.resend_ms
+    changed = Changed(SHARD, (NOTHING, NOTHING))
+    stream.receive(Segment(G0, 1, 1, 0, [changed], urgent=True), Instant(5))
+    assert sent() == [(1, 0)]
+    stream.take_acknowledged(1, Instant(5))
+    assert sent() == [(1, 1)]
 
 
 def test_an_interrupted_announcement_starts_again_at_the_next_replica() -> None:
     """That replica may have none of the entries. Buffered tombstones are kept."""
-    link = lost_upstream()
+    link = Upstream(SHARD, at(0), {})
     left = end(unstamped(entry("alice")), written=0)
-    link.write(left, Instant(0))
+    link.write(left)
     people = crowd(ROWS_PER_SEGMENT_MAX + 1)
-    link.choose(name(W0), W0)
-    link.attach(G0, people, [], [], Instant(RESEND))
+    announce(link, people)
     link.detach(at(5))
-    link.choose(name(W1), W1)
-    attach = link.attach(G0, people[:3], [], [], Instant(RESEND))
+    attach = announce(link, people[:3], W1)
     assert (attach.rows, attach.more) == (Rows.of([*people[:3], moved(left, 2)]), False)
 
 

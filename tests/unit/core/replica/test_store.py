@@ -6,10 +6,8 @@ import numpy as np
 import pytest
 
 from crdt import (
-    Changes,
     HybridClock,
     Origin,
-    PackedDelta,
     Row,
     Rows,
     Stamp,
@@ -20,12 +18,14 @@ from crdt.hlc import COUNTER_MAX
 from presence_actors.config import Knobs
 from presence_actors.core.ids import name_of
 from presence_actors.core.limits import DROPPED_ROWS_MAX
-from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.replica.merge_result import Interest, MergedBatch, merge_result_of
+from presence_actors.core.messages import DURABLE, PRESENCE, GossipDelta
+from presence_actors.core.replica.merge_result import Interest
 from presence_actors.core.replica.origin_resync import OriginResync
-from presence_actors.core.replica.store import PLAIN_ROWS_MAX, ShardStore
+from presence_actors.core.replica.store import ShardStore
 from presence_actors.errors import InvariantBroken
 from tests.unit.core.builders import (
+    G0,
+    G1,
     HASHER,
     NOTHING,
     W0,
@@ -37,10 +37,10 @@ from tests.unit.core.builders import (
     entry,
     incarnation,
     intent,
-    packed_of,
     stamp,
     unstamped,
 )
+from tests.unit.core.replica.replica_stage import gossip, merge
 
 HORIZON = Knobs().horizon
 DRIFT_MS = HORIZON.drift_ms_max
@@ -60,7 +60,7 @@ def test_written_rows_get_our_origin_and_ascending_stamps() -> None:
     rows = [unstamped(entry(session=session)) for session in ("s1", "s2")]
     changes = mine.write(PRESENCE, rows, at(100))
     assert changes is not None
-    assert [(row.origin, row.stamp) for row in changes.rows] == [
+    assert [(row.origin, row.stamp) for row, _ in changes.rows] == [
         (Origin(W0), stamp(100, 0)),
         (Origin(W0), stamp(100, 1)),
     ]
@@ -75,7 +75,7 @@ def test_of_rows_of_one_key_the_last_is_written() -> None:
     other = entry(session="s2")
     changes = mine.write(PRESENCE, [unstamped(row) for row in (early, other, late)], at(0))
     assert changes is not None
-    assert [(row.key[2], row.value) for row in changes.rows] == [
+    assert [(row.key[2], row.value) for row, _ in changes.rows] == [
         ("s2", other.value),
         ("s1", late.value),
     ]
@@ -100,7 +100,7 @@ def test_both_maps_are_stamped_by_one_clock() -> None:
 def test_a_clock_far_behind_what_was_seen_does_not_stamp() -> None:
     """Replicas with correct clocks would refuse its stamps. It stamps again once close enough."""
     mine = store()
-    mine.merge(PRESENCE, packed_of(entry(written=10_000, origin=W1)), at(10_000))
+    merge(mine, gossip(entry(written=10_000, origin=W1)), at(10_000))
     assert not mine.is_clock_usable(at(10_000, wall=WALL + 7_999))
     row = unstamped(entry(session="s2"))
     assert mine.write(PRESENCE, [row], at(10_001, wall=WALL + 7_999)) is None
@@ -113,7 +113,7 @@ def test_a_clock_at_the_edge_of_the_drift_bound_does_not_stamp() -> None:
     """Its next stamp could carry beyond the bound; a millisecond later there is room."""
     mine = store()
     edge = pack_stamp(WALL + DRIFT_MS, COUNTER_MAX)
-    mine.merge(PRESENCE, packed_of(clock=edge), at(0))
+    merge(mine, gossip(clock=edge), at(0))
     rows = [unstamped(entry(session=session)) for session in ("s1", "s2")]
     assert not mine.is_clock_usable(at(0))
     assert mine.write(PRESENCE, rows, at(0)) is None
@@ -128,9 +128,9 @@ def test_a_merged_delta_moves_vector_and_clock() -> None:
     """The next stamp is greater than every observed one."""
     mine = store()
     theirs = entry(origin=W1, written=500)
-    changes = mine.merge(PRESENCE, packed_of(theirs), at(0))
-    assert isinstance(changes, Changes)
-    assert list(changes.rows) == [theirs]
+    changes = merge(mine, gossip(theirs), at(0))
+    assert changes is not None
+    assert list(changes.rows) == [(theirs, "")]
     assert mine.clock.last == stamp(500)
     mine.check()
 
@@ -139,7 +139,7 @@ def test_a_delta_on_a_base_that_was_not_seen_changes_nothing() -> None:
     """The peer must retry from another base. This is not counted as a refusal."""
     mine = store()
     base = VersionVector({Origin(W1): stamp(3)})
-    assert mine.merge(PRESENCE, packed_of(entry(origin=W1, written=4), base=base), at(10)) is None
+    assert merge(mine, gossip(entry(origin=W1, written=4), base=base), at(10)) is None
     assert len(mine.presence) == 0
     assert mine.deltas_refused == 0
 
@@ -148,7 +148,7 @@ def test_a_delta_with_a_clock_too_far_ahead_is_refused_and_counted() -> None:
     """One clock far ahead would win every race, and drag all others along."""
     mine = store()
     ahead = pack_stamp(WALL + DRIFT_MS + 1, 0)
-    assert mine.merge(PRESENCE, packed_of(entry(origin=W1), clock=ahead), at(0)) is None
+    assert merge(mine, gossip(entry(origin=W1), clock=ahead), at(0)) is None
     assert len(mine.presence) == 0
     assert mine.clock.last == 0
     assert mine.deltas_refused == 1
@@ -161,25 +161,33 @@ def test_origins_are_those_of_live_entries_only() -> None:
     """They are sorted, and an origin is removed with its last live entry."""
     mine = store()
     first, second = entry(origin=W2, session="s1"), entry(origin=W1, session="s2")
-    mine.merge(PRESENCE, packed_of(first, second), at(10))
+    merge(mine, gossip(first, second), at(10))
     assert mine.origins() == [Origin(W1), Origin(W2)]
-    mine.merge(PRESENCE, packed_of(end(second, written=2)), at(10))
+    merge(mine, gossip(end(second, written=2)), at(10))
     assert mine.origins() == [Origin(W2)]
     mine.check()
+
+
+def test_the_holders_of_an_origin_are_those_of_its_live_entries() -> None:
+    mine = store()
+    ended = end(entry("carol", origin=W1, holder=G1), written=3)
+    rows = [entry(origin=W1), entry("bob", origin=W1, written=2), ended]
+    merge(mine, gossip(*rows, entry("dave", origin=W2, holder=G1)), at(10))
+    assert [mine.holders_of(Origin(one)) for one in (W0, W1, W2)] == [[], [G0], [G1]]
 
 
 def test_an_entry_that_another_origin_takes_over_counts_for_that_one() -> None:
     """A session that moved has only one origin."""
     mine = store()
-    mine.merge(PRESENCE, packed_of(entry(origin=W1)), at(10))
-    mine.merge(PRESENCE, packed_of(entry(origin=W2, written=2, resume=1)), at(10))
+    merge(mine, gossip(entry(origin=W1)), at(10))
+    merge(mine, gossip(entry(origin=W2, written=2, resume=1)), at(10))
     assert mine.origins() == [Origin(W2)]
 
 
 def test_silent_origins_have_their_last_activity_and_exclude_ours() -> None:
     """A peer counts even without entries here, because it may have accepted some since."""
     mine = store()
-    mine.merge(PRESENCE, packed_of(entry(origin=W1, written=100)), at(100))
+    merge(mine, gossip(entry(origin=W1, written=100)), at(100))
     mine.write(PRESENCE, [unstamped(entry(session="s2"))], at(100))
     assert mine.silent_origins([W2], at(3_099), after_ms=3_000) == {}
     assert mine.silent_origins([W2], at(3_100), after_ms=3_000) == {W1: WALL + 100}
@@ -195,7 +203,7 @@ def test_an_old_incarnation_of_a_peer_is_ignored_once_a_new_one_is_active() -> N
     old, new = incarnation("a/w2"), incarnation("a/w2", 9)
     mine.silent_origins([old], at(0), after_ms=3_000)
     assert mine.silent_origins([old], at(4_000), after_ms=3_000) == {old: 0}
-    mine.merge(PRESENCE, packed_of(entry(origin=new, written=4_000)), at(4_000))
+    merge(mine, gossip(entry(origin=new, written=4_000)), at(4_000))
     assert mine.silent_origins([old], at(4_000), after_ms=3_000) == {}
 
 
@@ -204,12 +212,12 @@ def test_the_origins_of_a_partitioned_zone_fall_silent_together() -> None:
     mine = store()
     first, second = incarnation("b/w0"), incarnation("b/w1")
     rows = [entry(origin=first, written=300), entry(origin=second, session="s2", written=100)]
-    mine.merge(PRESENCE, packed_of(rows[1]), at(100))
-    mine.merge(PRESENCE, packed_of(rows[0]), at(300))
+    merge(mine, gossip(rows[1]), at(100))
+    merge(mine, gossip(rows[0]), at(300))
     assert mine.silent_origins([], at(3_299), after_ms=3_000) == {}
     both = {first: WALL + 300, second: WALL + 100}
     assert mine.silent_origins([], at(3_300), after_ms=3_000) == both
-    mine.merge(PRESENCE, packed_of(entry(origin=first, written=3_350, session="s3")), at(3_350))
+    merge(mine, gossip(entry(origin=first, written=3_350, session="s3")), at(3_350))
     assert mine.silent_origins([], at(3_350), after_ms=3_000) == {second: WALL + 100}
 
 
@@ -218,9 +226,9 @@ def test_a_promise_keeps_an_idle_origin_active() -> None:
     theirs = ShardStore(W1, horizon=HORIZON, hasher=HASHER)
     theirs.promise(at(5_000))
     mine = store()
-    mine.merge(PRESENCE, packed_of(entry(origin=W1, written=100)), at(100))
+    merge(mine, gossip(entry(origin=W1, written=100)), at(100))
     assert mine.is_silent(Origin(W1), at(5_000), after_ms=3_000)
-    mine.merge(PRESENCE, theirs.presence.pack(theirs.presence.state()), at(5_000))
+    merge(mine, gossip(seen=theirs.presence.vector), at(5_000))
     assert not mine.is_silent(Origin(W1), at(5_000), after_ms=3_000)
     assert theirs.durable.vector == theirs.presence.vector
 
@@ -229,7 +237,7 @@ def test_the_age_of_the_last_message_uses_wall_clocks_and_is_never_negative() ->
     """It is None before the first message, and 0 for a clock ahead of ours."""
     mine = store()
     assert mine.last_message_age_ms(name_of(W1), at(0)) is None
-    mine.merge(PRESENCE, packed_of(entry(origin=W1, written=100)), at(0))
+    merge(mine, gossip(entry(origin=W1, written=100)), at(0))
     assert mine.last_message_age_ms(name_of(W1), at(0)) == 0
     assert mine.last_message_age_ms(name_of(W1), at(350)) == 250
 
@@ -275,7 +283,7 @@ def test_an_origin_beyond_the_horizon_is_not_reported_to_peers() -> None:
     """Its rows stay; our own component always counts."""
     mine = store()
     mine.write(PRESENCE, [unstamped(entry(session="s2"))], at(0))
-    mine.merge(PRESENCE, packed_of(entry(origin=W1, written=100)), at(100))
+    merge(mine, gossip(entry(origin=W1, written=100)), at(100))
     assert mine.trusted(PRESENCE, at(99 + HOUR)) == mine.presence.vector
     assert list(mine.trusted(PRESENCE, at(100 + HOUR)).to_wire()) == [W0]
     assert len(mine.presence) == 2
@@ -285,20 +293,20 @@ def test_a_delta_based_on_an_origin_beyond_the_horizon_is_refused() -> None:
     """Tombstones written since that base may have been dropped."""
     mine = store()
     row = entry(origin=W1, written=100)
-    mine.merge(PRESENCE, packed_of(row), at(100))
-    late = packed_of(entry(origin=W1, written=101 + HOUR), base=mine.presence.vector)
-    assert mine.merge(PRESENCE, late, at(101 + HOUR)) is None
+    merge(mine, gossip(row), at(100))
+    late = gossip(entry(origin=W1, written=101 + HOUR), base=mine.presence.vector)
+    assert merge(mine, late, at(101 + HOUR)) is None
     assert mine.presence.get(row.key) == row
 
 
 def test_the_rows_of_an_origin_beyond_the_horizon_are_replaced() -> None:
     """A peer that trusts the origin sends all its rows, so a missing row has ended."""
     mine = store()
-    mine.merge(PRESENCE, packed_of(entry(origin=W1, written=100)), at(100))
-    new = packed_of(entry("bob", origin=W1, written=101 + HOUR))
-    changes = mine.merge(PRESENCE, new, at(101 + HOUR), sender_seen=new.new)
-    assert isinstance(changes, Changes)
-    assert [row.key[1] for row in changes.dropped] == ["alice"]
+    merge(mine, gossip(entry(origin=W1, written=100)), at(100))
+    new = gossip(entry("bob", origin=W1, written=101 + HOUR))
+    changes = merge(mine, new, at(101 + HOUR))
+    assert changes is not None
+    assert [row.key[1] for row in changes.gone] == ["alice"]
     assert [row.key[1] for row in mine.presence.live_rows()] == ["bob"]
     mine.check()
 
@@ -306,16 +314,16 @@ def test_the_rows_of_an_origin_beyond_the_horizon_are_replaced() -> None:
 def test_a_dead_incarnation_is_dropped_with_its_rows_and_not_reintroduced() -> None:
     """It is dead once it is beyond the horizon and its worker has another incarnation."""
     mine = store()
-    old = packed_of(entry(origin=W1, written=100))
-    mine.merge(PRESENCE, old, at(100))
+    old = gossip(entry(origin=W1, written=100))
+    merge(mine, old, at(100))
     late = at(200 + HOUR)
     assert len(mine.forget(late, peers=[], retired=[])[0]) == 0
     newer = incarnation(name_of(W1), 9)
-    mine.merge(PRESENCE, packed_of(entry("bob", origin=newer, written=200 + HOUR)), late)
+    merge(mine, gossip(entry("bob", origin=newer, written=200 + HOUR)), late)
     gone, more = mine.forget(late, peers=[], retired=[])
     assert ([row.key[1] for row in gone], more) == (["alice"], False)
     assert Origin(W1) not in mine.presence.vector
-    mine.merge(PRESENCE, old, late, sender_seen=old.new)
+    merge(mine, old, late)
     assert Origin(W1) not in mine.presence.vector
     assert [row.key[1] for row in mine.presence.live_rows()] == ["bob"]
     mine.check()
@@ -324,10 +332,10 @@ def test_a_dead_incarnation_is_dropped_with_its_rows_and_not_reintroduced() -> N
 def test_a_forwarded_tombstone_of_a_dead_incarnation_ages_by_its_own_stamp() -> None:
     """A replica that was away for less than the horizon may still lack it."""
     mine, late = store(), 50
-    mine.merge(PRESENCE, packed_of(entry(origin=W1, written=0)), at(0))
+    merge(mine, gossip(entry(origin=W1, written=0)), at(0))
     mine.merge_forwarded(PRESENCE, Rows.of([end(entry(origin=W1), written=late)]), at(late))
-    newer = packed_of(entry("bob", origin=incarnation(name_of(W1), 9), written=900))
-    mine.merge(PRESENCE, newer, at(900))
+    newer = gossip(entry("bob", origin=incarnation(name_of(W1), 9), written=900))
+    merge(mine, newer, at(900))
     for after, rows in ((-1, 2), (0, 1)):
         mine.forget(at(late + after + HOUR), peers=[], retired=[])
         assert (mine.presence.rows_total, Origin(W1) in mine.presence.vector) == (rows, rows == 2)
@@ -336,14 +344,14 @@ def test_a_forwarded_tombstone_of_a_dead_incarnation_ages_by_its_own_stamp() -> 
 def test_a_delta_based_on_a_forgotten_incarnation_is_accepted() -> None:
     """We did see that incarnation. Our answer shows the peer that we have forgotten it."""
     mine = store()
-    old = packed_of(entry(origin=W1, written=100))
-    mine.merge(PRESENCE, old, at(100))
+    old = gossip(entry(origin=W1, written=100))
+    merge(mine, old, at(100))
     late, newer = at(200 + HOUR), incarnation(name_of(W1), 9)
-    mine.merge(PRESENCE, packed_of(entry("bob", origin=newer, written=200 + HOUR)), late)
+    merge(mine, gossip(entry("bob", origin=newer, written=200 + HOUR)), late)
     mine.forget(late, peers=[], retired=[])
     carol = entry("carol", origin=newer, written=201 + HOUR)
-    delta = packed_of(carol, base=old.new.merge(mine.presence.vector))
-    assert mine.merge(PRESENCE, delta, at(201 + HOUR)) is not None
+    delta = gossip(carol, base=old.seen.merge(mine.presence.vector))
+    assert merge(mine, delta, at(201 + HOUR)) is not None
     assert [row.key[1] for row in mine.presence.live_rows()] == ["bob", "carol"]
     assert Origin(W1) not in mine.presence.vector
 
@@ -364,7 +372,7 @@ def test_tombstones_are_dropped_in_bounded_batches() -> None:
 def test_intents_are_never_dropped() -> None:
     """The durable map has no horizon."""
     mine = store()
-    mine.merge(DURABLE, packed_of(intent()), at(0))
+    merge(mine, gossip(intent(), which=DURABLE), at(0))
     for number in (1, 2):
         mine.forget(at(number * 10 * HOUR), peers=[], retired=[])
     assert len(mine.durable) == 1
@@ -373,9 +381,9 @@ def test_intents_are_never_dropped() -> None:
 # --- bare origins: rows without a component
 
 
-def part_of(*rows: Row) -> PackedDelta:
-    """Return a non-final part, which does not advance the vector."""
-    return packed_of(*rows, new=NOTHING)
+def part_of(*rows: Row, active: int) -> GossipDelta:
+    """Return a non-final part from a peer that saw W1 at `active`. It advances no vector."""
+    return gossip(*rows, seen=VersionVector({ORIGIN: stamp(active)}), more=True)
 
 
 ORIGIN = Origin(W1)
@@ -385,7 +393,7 @@ OLD_ROW, NEW_ROW = entry("alice", origin=W1, written=0), entry("bob", origin=W1,
 def with_a_part() -> ShardStore:
     """Return a store with the first part from a peer that saw W1 active at 100."""
     mine = store()
-    mine.merge(PRESENCE, part_of(OLD_ROW), at(100), sender_seen=VersionVector({ORIGIN: stamp(100)}))
+    merge(mine, part_of(OLD_ROW, active=100), at(100))
     return mine
 
 
@@ -393,10 +401,10 @@ def test_a_bare_origin_is_dated_by_the_sender_of_its_first_rows() -> None:
     """Later parts do not refresh the first rows. With a component it is like any other origin."""
     mine = with_a_part()
     assert mine.bare_origins() == [ORIGIN]
-    mine.merge(PRESENCE, part_of(NEW_ROW), at(900), sender_seen=VersionVector({ORIGIN: stamp(900)}))
+    merge(mine, part_of(NEW_ROW, active=900), at(900))
     assert mine.beyond(PRESENCE, at(99 + HOUR)) == []
     assert mine.beyond(PRESENCE, at(100 + HOUR)) == [ORIGIN]
-    mine.merge(PRESENCE, packed_of(NEW_ROW, new=VersionVector({ORIGIN: stamp(1_000)})), at(1_000))
+    merge(mine, gossip(NEW_ROW, seen=VersionVector({ORIGIN: stamp(1_000)})), at(1_000))
     assert (mine.bare_origins(), mine.beyond(PRESENCE, at(999 + HOUR))) == ([], [])
 
 
@@ -423,8 +431,8 @@ def test_each_forwarded_row_of_a_dead_origin_ages_by_its_own_stamp() -> None:
     """A recent entry is not dropped because another entry is old."""
     mine = store()
     mine.merge_forwarded(PRESENCE, Rows.of([OLD_ROW, NEW_ROW]), at(50))
-    newer = packed_of(entry("carol", origin=incarnation(name_of(W1), 9), written=60))
-    mine.merge(PRESENCE, newer, at(60))
+    newer = gossip(entry("carol", origin=incarnation(name_of(W1), 9), written=60))
+    merge(mine, newer, at(60))
     for late, left in ((-1, ["alice", "bob", "carol"]), (0, ["bob", "carol"]), (5, ["carol"])):
         mine.forget(at(late + HOUR), peers=[], retired=[])
         assert [row.key[1] for row in mine.presence.live_rows()] == left
@@ -435,9 +443,9 @@ def test_rows_without_a_component_are_replaced_after_the_horizon_and_not_before(
     """Until then, the peer that sends the rest still has the tombstones."""
     for late, left in ((99 + HOUR, ["alice", "bob"]), (100 + HOUR, ["bob"])):
         mine = with_a_part()
-        new = packed_of(NEW_ROW, new=VersionVector({ORIGIN: stamp(late)}))
-        changes = mine.merge(PRESENCE, new, at(late), sender_seen=new.new)
-        assert isinstance(changes, Changes)
+        new = gossip(NEW_ROW, seen=VersionVector({ORIGIN: stamp(late)}))
+        changes = merge(mine, new, at(late))
+        assert changes is not None
         assert [row.key[1] for row in mine.presence.live_rows()] == left
         mine.check()
 
@@ -446,19 +454,14 @@ def test_the_first_part_of_a_full_resync_drops_nothing() -> None:
     """Missing rows may arrive in the next part."""
     mine = with_a_part()
     late = 100 + HOUR
-    told = VersionVector({ORIGIN: stamp(late)})
-    changes = mine.merge(
-        PRESENCE, part_of(NEW_ROW), at(late), sender_seen=told, resync=OriginResync()
-    )
-    assert isinstance(changes, Changes)
-    assert len(changes.dropped) == 0
+    changes = merge(mine, part_of(NEW_ROW, active=late), at(late))
+    assert changes is not None
+    assert len(changes.gone) == 0
     assert [row.key[1] for row in mine.presence.live_rows()] == ["alice", "bob"]
 
 
-@pytest.mark.parametrize("per_part", [5, 40])
-def test_a_full_resync_works_with_small_and_large_parts(
-    per_part: int,
-) -> None:
+@pytest.mark.parametrize(("per_part", "packed"), [(5, False), (5, True), (40, True)])
+def test_a_full_resync_works_with_small_and_large_parts(per_part: int, *, packed: bool) -> None:
     """The last part drops the ended entries and reports them as gone. The counts stay correct.
 
     W0 is partitioned from W1, which has 120 users. Of those, 109 leave and one moves to W2. Another
@@ -466,7 +469,7 @@ def test_a_full_resync_works_with_small_and_large_parts(
     """
     mine = store()
     people = [entry(f"user{number}", origin=W1, written=number) for number in range(120)]
-    mine.merge(PRESENCE, packed_of(*people), at(200))
+    merge(mine, gossip(*people), at(200))
     late = at(200 + HOUR)
     assert mine.beyond(PRESENCE, late) == [ORIGIN]
     theirs = [
@@ -477,18 +480,16 @@ def test_a_full_resync_works_with_small_and_large_parts(
     ]
     told = VersionVector({ORIGIN: stamp(HOUR), Origin(W2): stamp(HOUR)})
     resync = OriginResync()
+    no_interest = Interest(np.empty(0, dtype=np.uint64), frozenset())
     gone: list[str] = []
     for after in range(0, len(theirs), per_part):
         rows = theirs[after : after + per_part]
         is_last = after + per_part >= len(theirs)
-        part = packed_of(*rows, new=told if is_last else NOTHING)
+        stretch = (after, after + len(rows))
+        part = gossip(*rows, seen=told, stretch=stretch, more=not is_last, packed=packed)
         for _ in range(2):
-            stretch = (after, after + len(rows))
-            changes = mine.merge(
-                PRESENCE, part, late, sender_seen=told, stretch=stretch, resync=resync
-            )
-            assert isinstance(changes, MergedBatch if len(rows) > PLAIN_ROWS_MAX else Changes)
-            result = merge_result_of(changes, Interest(np.empty(0, dtype=np.uint64), frozenset()))
+            result = merge(mine, part, late, resync=resync, interest=no_interest)
+            assert result is not None
             gone += [row.key[1] for row in result.gone]
             assert is_last or not gone
             mine.check()
@@ -500,8 +501,8 @@ def test_a_full_resync_works_with_small_and_large_parts(
 def test_a_dead_origin_without_a_component_is_forgotten_after_the_horizon() -> None:
     """Its worker and its gateway died before the remaining parts were sent."""
     mine = with_a_part()
-    newer = packed_of(entry("bob", origin=incarnation(name_of(W1), 9), written=99 + HOUR))
-    mine.merge(PRESENCE, newer, at(99 + HOUR))
+    newer = gossip(entry("bob", origin=incarnation(name_of(W1), 9), written=99 + HOUR))
+    merge(mine, newer, at(99 + HOUR))
     assert len(mine.forget(at(99 + HOUR), peers=[], retired=[])[0]) == 0
     gone, _ = mine.forget(at(100 + HOUR), peers=[], retired=[])
     assert [row.key[1] for row in gone] == ["alice"]
@@ -513,12 +514,12 @@ def test_an_incarnation_mistaken_for_dead_is_resent_once_its_clock_is_correct() 
     """Its rows were skipped, and without a refusal no peer would send them again."""
     mine, resync, late = store(), OriginResync(), at(2 * HOUR)
     newer = VersionVector({Origin(incarnation(name_of(W1), 9)): stamp(2 * HOUR)})
-    mine.merge(PRESENCE, packed_of(new=newer), late)
+    merge(mine, gossip(seen=newer), late)
 
     def hears(told_ms: int, *rows: Row, after: int) -> bool:
         new = VersionVector({ORIGIN: stamp(told_ms)})
-        part = packed_of(*rows, new=new)
-        return mine.merge(PRESENCE, part, late, stretch=(after, 1), resync=resync) is not None
+        part = gossip(*rows, seen=new, stretch=(after, 1))
+        return merge(mine, part, late, resync=resync) is not None
 
     assert hears(6, NEW_ROW, after=0)
     assert len(mine.presence) == 0
