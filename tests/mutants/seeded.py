@@ -10,11 +10,14 @@ _MAP: Final = "crdt/lww_map.py"
 _ATTACHED: Final = "presence_actors/core/replica/attached_gateways.py"
 _TRANSFER: Final = "presence_actors/core/replica/repair.py"
 _REPLICA: Final = "presence_actors/core/replica/machine.py"
+_ROUNDS: Final = "presence_actors/core/replica/gossip_rounds.py"
+_WORKER: Final = "presence_actors/core/replica/worker.py"
 _LAWS: Final = "tests/unit/crdt/test_counterexamples.py"
 _SCENARIOS: Final = "tests/simulation/test_scenarios.py"
 _USERS: Final = "tests/simulation/test_scenarios_of_users.py"
 _KNOWN: Final = "tests/simulation/test_known_bugs.py"
 _RESUME: Final = "tests/simulation/test_resume_anywhere.py"
+_PIPELINE: Final = "tests/property/test_pipelined_gossip.py"
 _MACHINE: Final = "tests/unit/core/replica/test_machine.py"
 
 
@@ -42,11 +45,17 @@ MUTANTS: Final = (
     Mutant(
         "drop the tie-break",
         _MAP,
-        "return (row.origin > origin) - (row.origin < origin)",
-        "return 0",
+        "previous.order < row.order",
+        "previous.order[:2] < row.order[:2]",
         _LAWS,
     ),
-    Mutant("ignore the epoch", _MAP, "if row.epoch != epoch:", "if False:", _LAWS),
+    Mutant(
+        "ignore the epoch",
+        _MAP,
+        "previous.order < row.order",
+        "previous.order[1:] < row.order[1:]",
+        _LAWS,
+    ),
     Mutant(
         "advance the vector over a lost delta",
         _MAP,
@@ -77,19 +86,19 @@ MUTANTS: Final = (
     ),
     Mutant(
         "let parts advance the vector",
-        _TRANSFER,
-        "new = trusted_vector(source, withheld) if complete else self.acked",
-        "new = trusted_vector(source, withheld)",
-        _SCENARIOS,
-        "parts",
+        "presence_actors/core/replica/store.py",
+        "base if delta.more else seen",
+        "seen",
+        _PIPELINE,
+        "steady",
     ),
     Mutant(
         "do not relay tombstones",
-        _TRANSFER,
-        "delta = PackedDelta(self.acked, new, rows, clock)",
-        "delta = PackedDelta(self.acked, new, rows.take(rows.statuses.nonzero()[0]), clock)",
-        _SCENARIOS,
-        "agreement or third_replica",
+        _ROUNDS,
+        "rows=rows if isinstance(rows, list)",
+        "rows=[row for row in rows if row.live] if isinstance(rows, list)",
+        _PIPELINE,
+        "steady",
     ),
     Mutant(
         "reuse an origin after a restart",
@@ -110,7 +119,7 @@ MUTANTS: Final = (
     Mutant(
         "expire leases right after a stall",
         _REPLICA,
-        "if not self._stall_guard.is_active(self._now.instant):",
+        "if not self._stall_guard.is_active(now.instant):",
         "if True:",
         _SCENARIOS,
         "wakes_up",
@@ -139,7 +148,7 @@ MUTANTS: Final = (
     Mutant(
         "promise nothing when idle",
         _REPLICA,
-        "            self._store.promise(self._now)\n",
+        "        self._store.promise(now)\n",
         "",
         _SCENARIOS,
         "one_way or silence",
@@ -147,9 +156,39 @@ MUTANTS: Final = (
     Mutant(
         "apply a combined promise to the presence map only",
         _REPLICA,
-        "for which in (PRESENCE, DURABLE):\n                self._take_delta",
-        "for which in (PRESENCE,):\n                self._take_delta",
+        "enumerate(message.shards[self._shard])",
+        "enumerate(message.shards[self._shard][:1])",
         "tests/property/test_promises.py",
+    ),
+    Mutant(
+        "merge a delta that follows a lost one",
+        _REPLICA,
+        "if delta.follows and delta.follows != transfer.accepted:",
+        "if False:",
+        _PIPELINE,
+        "steady",
+    ),
+    Mutant(
+        "continue after a loss instead of going back",
+        _TRANSFER,
+        "self._awaits = self._after, 0, 0, False",
+        "self._awaits = self._sent, 0, 0, False",
+        _PIPELINE,
+        "steady",
+    ),
+    Mutant(
+        "acknowledge a body that has no attachment",
+        _WORKER,
+        "                stream.is_open = False\n",
+        "",
+        "tests/unit/core/replica/test_worker.py",
+    ),
+    Mutant(
+        "treat a restarted worker's entries as reachable while their gateway may live",
+        "presence_actors/core/replica/orphans.py",
+        ") and all(",
+        ") and any(",
+        "tests/unit/core/replica/test_orphans.py",
     ),
     Mutant(
         "let the later of two intents win over invisible",
@@ -191,8 +230,8 @@ MUTANTS: Final = (
     Mutant(
         "do not notify a holder that a batch superseded its entry",
         "presence_actors/core/replica/merge_result.py",
-        "wanted |= lost & (replaced.statuses > 0)",
-        "lost.any()",
+        "wanted | lost & (replaced.statuses > 0)",
+        "wanted",
         "tests/unit/core/replica/test_machine_among_peers.py",
     ),
     # Equivalent to stamping a tombstone with the time of expiry in a map without epochs.
@@ -250,8 +289,8 @@ MUTANTS: Final = (
     Mutant(
         "accept an outdated announcement",
         _REPLICA,
-        "if self._has_moved_on(message):",
-        "if False:",
+        " or self._has_moved_on(message)",
+        "",
         _MACHINE,
     ),
     Mutant(
@@ -273,7 +312,7 @@ MUTANTS: Final = (
     Mutant(
         "skip rows already sent when the peer may fully resync their origin",
         _TRANSFER,
-        "full_resync = source.vector.origins() - self.acked.origins()",
+        "full_resync = source.vector.origins() - acked.origins()",
         "full_resync = frozenset[Origin]()",
         "tests/simulation/test_horizon_model.py",
         "never_heard",
