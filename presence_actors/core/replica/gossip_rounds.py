@@ -121,7 +121,8 @@ class Gossip:
             zone = zone_of(name)
             group = self._local if zone == self._zone else self._remote.setdefault(zone, [])
             group.append((name, peer))
-        self.next_round = now.instant
+        # An overdue round stays overdue. Otherwise the replica would not notice its own stall.
+        self.next_round = min(self.next_round, now.instant)
 
     def want_round(self, now: Now) -> None:
         """Schedule a round as soon as `gossip_interval_ms` allows."""

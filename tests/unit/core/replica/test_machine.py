@@ -7,13 +7,14 @@ from collections.abc import Sequence
 import pytest
 
 from crdt import Origin, Row, epoch_resume, pack_epoch
-from presence_actors.core.events import DeadlineReached
+from presence_actors.core.events import ClusterChanged, Worker
 from presence_actors.core.ids import name_of, user_topic
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
     BeatAck,
+    GatewayReport,
     Operations,
     PeerMessage,
     Reach,
@@ -480,13 +481,17 @@ def test_a_gateway_that_beats_keeps_its_entries_for_ever() -> None:
     assert not stage.ended(HOME)
 
 
-def test_a_replica_expires_no_lease_right_after_a_stall() -> None:
-    """The beats of its gateways are still unread."""
+@pytest.mark.parametrize("cluster_changes", [False, True])
+def test_a_replica_expires_no_lease_right_after_a_stall(*, cluster_changes: bool) -> None:
+    """The beats of its gateways are still unread, even if other input comes before the tick."""
     stage = Stage()
     stage.hears(G0, attach(HOME))
     stage.passes(1_000, beating=[G0])
     stage.at += 10 * KNOBS.unreachable_ms_max
-    stage.happens(DeadlineReached())
+    if cluster_changes:
+        stage.happens(ClusterChanged([Worker(name_of(W0), "host")]))
+    assert stage.flushes() == []
+    assert stage.machine.inspect().gateways == [GatewayReport(G0, None)]
     assert not stage.ended(HOME)
     assert stage.accepts(G0, BEAT)
     stage.passes(stage.at + 1_000)
