@@ -90,6 +90,9 @@ class Gossip:
         self._knobs = knobs
         #: The other replicas of the shard, in all zones.
         self._peers: dict[NodeName, Peer] = {}
+        #: Peers outlive their removal. Otherwise the numbers of our deltas would start over, and a
+        #: restored zone would acknowledge a new delta with the number of an old one.
+        self._former: dict[NodeName, Peer] = {}
         self._zone = zone_of(node)
         #: The peers in our zone, and those in each other zone, sorted by name.
         self._local: list[tuple[NodeName, Peer]] = []
@@ -115,7 +118,8 @@ class Gossip:
 
     def note_peers(self, names: Iterable[NodeName], now: Now) -> None:
         """Set the other replicas of the shard, and schedule a round immediately."""
-        self._peers = {name: self._peers.get(name) or Peer(self._knobs) for name in sorted(names)}
+        self._former |= self._peers
+        self._peers = {name: self._former.get(name) or Peer(self._knobs) for name in sorted(names)}
         self._local, self._remote = [], {}
         for name, peer in self._peers.items():
             zone = zone_of(name)

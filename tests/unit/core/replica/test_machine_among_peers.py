@@ -7,7 +7,7 @@ import pytest
 
 from crdt import KeyHasher, LWWMap, Origin, VersionVector
 from presence_actors.core.events import ClusterChanged, DeadlineReached, Worker
-from presence_actors.core.ids import NodeId, Topic, name_of, user_topic
+from presence_actors.core.ids import NodeId, Topic, ZoneId, name_of, user_topic
 from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
@@ -215,6 +215,28 @@ def test_a_change_is_relayed_to_other_peers_but_not_back_to_its_sender() -> None
     sent, _ = deltas(stage.replies(G0, attach(HOME)))
     assert (sent.receiver, sent.stretch) == (W1, (0, 2))
     assert [row.key for row in sent.rows] == [HOME.key]
+
+
+def test_a_restored_zone_acknowledges_no_new_delta_with_a_number_from_before() -> None:
+    """Its replica kept running while the zone was retired, and still reports that number."""
+    far = incarnation("b/w0")
+    stage, ours = Stage(), [Worker(name_of(W0), "host")]
+    both = ClusterChanged(ours, zones={ZoneId("b"): [Worker(name_of(far), "far host")]})
+    stage.hears(G0, attach())
+
+    def next_round(accepted: int) -> list[GossipDelta]:
+        stage.hears(far, promise(accepted=accepted, bridges=["a"]))
+        return deltas(stage.passes(stage.at + KNOBS.gossip_idle_ms))
+
+    stage.happens(both)
+    stage.operates(entry("alice"))
+    (first,) = next_round(0)
+    stage.happens(ClusterChanged(ours, retired=[ZoneId("b")]))
+    stage.operates(entry("bob"))
+    stage.happens(both)
+    (lost,) = next_round(first.transfer)
+    again = [delta for _ in range(2) for delta in next_round(first.transfer)]
+    assert [delta.rows for delta in again] == [lost.rows]
 
 
 def test_a_change_from_a_peer_reaches_the_watching_gateways() -> None:
