@@ -328,6 +328,15 @@ def test_hashes_under_another_secret_are_refused_and_reported_once() -> None:
     assert len(stage.reports) == 2
 
 
+def test_a_greeting_advances_our_clock_unless_it_is_too_far_ahead() -> None:
+    """The operator learns of a wrong clock even before any rows are exchanged."""
+    stage = Stage(peers=[W1])
+    for ahead in (100, 1_000_000):
+        stage.replies(W1, promise(receiver=None, seen=VersionVector({Origin(W1): stamp(ahead)})))
+        assert stage.machine.latest_stamp() == stamp(100)
+    assert {(report.event, report.peer) for report in stage.reports} == {("DeltaRefused", W1)}
+
+
 # --- readiness
 
 
