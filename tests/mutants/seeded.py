@@ -121,8 +121,8 @@ MUTANTS: Final = (
         _REPLICA,
         "if not self._stall_guard.is_active(now.instant):",
         "if True:",
-        _SCENARIOS,
-        "wakes_up",
+        _MACHINE,
+        "stall",
     ),
     Mutant(
         "report an unsynced replica as ready",
@@ -283,8 +283,7 @@ MUTANTS: Final = (
         _REPLICA,
         "        if attachment.whole:",
         "        if True:",
-        "tests/simulation/test_parts.py",
-        "a_crowd",
+        "tests/unit/core/replica/test_parts.py",
     ),
     Mutant(
         "accept an outdated announcement",
