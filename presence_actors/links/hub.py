@@ -266,7 +266,8 @@ class LinkHub:
         traffic = self._traffic_of(peer.name)
         traffic.since = self._clock.now().wall
         traffic.failure = None
-        _log.info("LinkOpened peer=%s address=%s", peer.node, connection.remote_address)
+        address = connection.remote_address
+        _log.info("LinkOpened peer=%s address=%s version=%d", peer.node, address, peer.version)
         if self._on_link is not None:
             self._on_link(peer.node, True, "open")  # noqa: FBT003  # the caller's signature
 
