@@ -56,7 +56,7 @@ class _Gateway:
             verifier=TokenVerifier(None),
             send_peer=self.process.send,
             on_broken=broken,
-            timer=Ticker(config.knobs).timer_for("gateway"),
+            ticker=Ticker(config.knobs),
             name=self.process.node,
         )
         self.process.drive(self.driver.host, self.machine.inspect)

@@ -188,7 +188,7 @@ class SmallCluster:
             send_peer=lambda to, messages: self._send(node, to, messages),
             on_broken=self._broken.append,
             limits=self._limits,
-            timer=Ticker(self._knobs).timer_for("gateway"),
+            ticker=Ticker(self._knobs),
             name=node,
         )
         self._posts[name] = (node, driver.host)

@@ -98,7 +98,7 @@ class Process:
     def changes(self, count: int, *, every_ms: int) -> None:
         """Post changes that go from the gateway to the worker and back."""
         for _ in range(count):
-            self.gateway.host.post(["worker", "gateway"])
+            self.ticker.submit(lambda: self.gateway.host.post(["worker", "gateway"]))
             self.loop.passes(every_ms)
 
     def gaps(self) -> list[int]:
@@ -151,12 +151,32 @@ def test_heartbeats_do_not_make_a_process_busy(process: Process) -> None:
     assert process.gaps() == 2 * [KNOBS.flush_ms]
 
 
-def test_a_busy_process_ticks_once_per_interval_until_its_load_ends(process: Process) -> None:
+def test_a_busy_process_ticks_once_per_batch_until_its_load_ends(process: Process) -> None:
     process.changes(1_000, every_ms=2)
-    assert set(process.gaps()[-50:]) == {KNOBS.gateway_tick_ms}
+    assert set(process.gaps()[-20:]) == {KNOBS.batch_ms}
     process.loop.passes(500)
     process.changes(3, every_ms=KNOBS.flush_ms)
     assert process.gaps()[-2:] == 2 * [KNOBS.flush_ms]
+
+
+def test_waiting_frames_are_read_in_order_before_an_event_that_must_follow(
+    process: Process,
+) -> None:
+    process.changes(100, every_ms=2)
+    read: list[int] = []
+    for number in range(3):
+        process.ticker.submit(lambda number=number: read.append(number))
+    assert read == []
+    process.ticker.catch_up()
+    assert read == [0, 1, 2]
+
+
+def test_a_flood_of_frames_does_not_pile_up(process: Process) -> None:
+    process.changes(100, every_ms=2)
+    read: list[None] = []
+    for _ in range(10_000):
+        process.ticker.submit(lambda: read.append(None))
+    assert len(read) > 9_000
 
 
 def test_after_a_stall_waiting_input_goes_before_the_tick(process: Process) -> None:

@@ -6,10 +6,11 @@ import pytest
 
 from crdt import Row
 from presence_actors.core.gateway.publish_schedule import PublishSchedule
+from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import BURST_DELAY_MS, BURST_ENTRIES
-from presence_actors.core.vocabulary import Diff, Snap, Sub
+from presence_actors.core.vocabulary import Diff, Leave, Snap, Sub
 from tests.unit.core.builders import G1, LOBBY, entry
 from tests.unit.core.gateway.gateway_stage import Stage, only
 
@@ -17,80 +18,91 @@ OFFICE = Topic("default/room:office")
 DELAY_MS = 20
 
 
-def new_schedule() -> PublishSchedule:
-    """Return a schedule with the default settings."""
-    return PublishSchedule(delay_ms=DELAY_MS)
+class Schedule(PublishSchedule):
+    """A schedule with the default settings, and the views of two rooms."""
+
+    def __init__(self) -> None:
+        super().__init__(delay_ms=DELAY_MS)
+        self.lobby, self.office = TopicView(LOBBY, 0), TopicView(OFFICE, 0)
+
+
+def leaves(count: int) -> Diff:
+    """Return a diff with this many leaves."""
+    return Diff(topic="room:lobby", leaves=[Leave(ref="0", key="bob", reason="left")] * count)
 
 
 def test_joins_and_updates_are_published_together_on_the_next_tick() -> None:
     """Each topic appears once, in the order of its first change."""
-    schedule = new_schedule()
+    schedule = Schedule()
     assert schedule.take(Instant(0)) == []
-    schedule.add(OFFICE, Instant(1), soon=True)
-    schedule.add(LOBBY, Instant(3), soon=True)
-    schedule.add(OFFICE, Instant(4), soon=True)
+    schedule.add(schedule.office, Instant(1), soon=True)
+    schedule.add(schedule.lobby, Instant(3), soon=True)
+    schedule.add(schedule.office, Instant(4), soon=True)
     assert (schedule.at, OFFICE in schedule) == (1, True)
     assert (schedule.take(Instant(4)), schedule.at) == ([OFFICE, LOBBY], None)
     assert OFFICE not in schedule
 
 
 def test_a_delayed_topic_does_not_delay_another_one() -> None:
-    schedule = new_schedule()
-    schedule.add(LOBBY, Instant(1))
-    schedule.add(OFFICE, Instant(2), soon=True)
+    schedule = Schedule()
+    schedule.add(schedule.lobby, Instant(1))
+    schedule.add(schedule.office, Instant(2), soon=True)
     assert (schedule.take(Instant(2)), schedule.at) == ([OFFICE], 1 + DELAY_MS)
 
 
 @pytest.mark.parametrize("join_at", [None, 1_000, 1_002])
 def test_a_leave_waits_even_with_a_join_before_or_after_it(join_at: int | None) -> None:
     """A change that undoes it may be in flight, and then neither is published."""
-    schedule = new_schedule()
+    schedule = Schedule()
     for instant in sorted({1_001, join_at or 1_001}):
-        schedule.add(LOBBY, Instant(instant), soon=instant == join_at)
+        schedule.add(schedule.lobby, Instant(instant), soon=instant == join_at)
     assert schedule.take(Instant(1_000 + DELAY_MS)) == []
     assert schedule.take(Instant(1_001 + DELAY_MS)) == [LOBBY]
 
 
 def test_a_room_with_constant_leaves_is_still_published() -> None:
     """Only the first leave after a publication delays the room."""
-    schedule = new_schedule()
+    schedule = Schedule()
     published: list[int] = []
     for now in range(3 * DELAY_MS + 1):
         published += [now for _ in schedule.take(Instant(now))]
-        schedule.add(LOBBY, Instant(now))
+        schedule.add(schedule.lobby, Instant(now))
     assert published == [DELAY_MS, 2 * DELAY_MS, 3 * DELAY_MS]
 
 
 @pytest.mark.parametrize(
     ("entries", "changed_at", "due"),
     [
-        (BURST_ENTRIES - 1, 1, 1),
+        (BURST_ENTRIES - 1, 1, DELAY_MS),
+        (BURST_ENTRIES - 1, DELAY_MS + 1, DELAY_MS + 1),
         (BURST_ENTRIES, 1, BURST_DELAY_MS),
         (BURST_ENTRIES, BURST_DELAY_MS + 1, BURST_DELAY_MS + 1),
     ],
 )
-def test_a_room_waits_only_just_after_a_burst(entries: int, changed_at: int, due: int) -> None:
-    schedule = new_schedule()
-    schedule.note_published(LOBBY, entries, Instant(0))
-    schedule.add(LOBBY, Instant(changed_at), soon=True)
+def test_a_room_rests_after_a_diff_and_longer_after_a_burst(
+    entries: int, changed_at: int, due: int
+) -> None:
+    schedule = Schedule()
+    schedule.note_published(schedule.lobby, leaves(entries), Instant(0))
+    schedule.add(schedule.lobby, Instant(changed_at), soon=True)
     assert (schedule.take(Instant(due - 1)), schedule.take(Instant(due))) == ([], [LOBBY])
 
 
 def test_a_dropped_topic_is_not_published_and_leaves_no_deadline() -> None:
-    schedule = new_schedule()
-    schedule.add(LOBBY, Instant(1))
+    schedule = Schedule()
+    schedule.add(schedule.lobby, Instant(1))
     schedule.drop(LOBBY)
     assert (schedule.take(Instant(1 + DELAY_MS)), schedule.at) == ([], None)
 
 
 def test_an_overdue_subscriber_does_not_wait_for_the_cooldown() -> None:
     """Otherwise it would get no frame that explains the delay."""
-    schedule = new_schedule()
-    schedule.note_published(LOBBY, BURST_ENTRIES, Instant(0))
-    schedule.add(LOBBY, Instant(1))
+    schedule = Schedule()
+    schedule.note_published(schedule.lobby, leaves(BURST_ENTRIES), Instant(0))
+    schedule.add(schedule.lobby, Instant(1))
     assert (schedule.take(Instant(1 + DELAY_MS)), schedule.at) == ([], BURST_DELAY_MS)
     schedule.hurry(LOBBY, Instant(50))
-    schedule.add(LOBBY, Instant(50))
+    schedule.add(schedule.lobby, Instant(50))
     assert schedule.take(Instant(50)) == [LOBBY]
 
 

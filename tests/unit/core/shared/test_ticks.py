@@ -1,4 +1,4 @@
-"""Tests how a process spaces its ticks."""
+"""Tests how a process spaces its ticks, and when it reads its clients' frames in batches."""
 
 from __future__ import annotations
 
@@ -7,73 +7,107 @@ from itertools import pairwise
 import pytest
 
 from presence_actors.config import Knobs
-from presence_actors.core.instants import Instant
-from presence_actors.core.shared.ticks import TickSchedule, tick_order
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.shared.ticks import TickSchedule
 
 KNOBS = Knobs()
-QUIET_MS, BUSY_MS = KNOBS.flush_ms, KNOBS.gateway_tick_ms
 
 
 def evenly(per_second: int, *, start: int = 0, seconds: int = 5) -> list[int]:
-    """Return the instants of evenly spaced inputs."""
+    """Return the instants of evenly spaced frames."""
     return [start + number * 1_000 // per_second for number in range(per_second * seconds)]
 
 
-def served_at(inputs: list[int], knobs: Knobs = KNOBS) -> list[int]:
-    """Return, for each input, the instant of the tick that serves it."""
-    schedule = TickSchedule(knobs)
-    ticks: list[int] = []
-    for index, now in enumerate(inputs):
+def read_at(arrivals: list[int], *, wall_ahead_ms: int = 0) -> list[int]:
+    """Return, for each frame, the instant at which it is read."""
+    schedule: TickSchedule[int] = TickSchedule(KNOBS)
+    read: list[int] = []
+
+    def read_frames(count: int, now: int) -> None:
+        for _ in range(count):
+            schedule.note_input(Instant(now))
+            read.append(now)
+
+    for now in [*arrivals, None]:
+        tick = schedule.next_tick(None)
+        if tick is not None and (now is None or tick <= now):
+            assert schedule.start_tick(tick)[0]
+            read_frames(len(schedule.frames), tick)
+            schedule.frames.clear()
+        if now is not None and not schedule.holds(now, Now(now, WallMs(now + wall_ahead_ms))):
+            read_frames(1, now)
+    return read
+
+
+def busy_at(now: int) -> TickSchedule[str]:
+    """Return a schedule that holds one frame. Its wall clock equals its monotonic clock."""
+    schedule: TickSchedule[str] = TickSchedule(KNOBS)
+    for _ in range(100):
         schedule.note_input(Instant(now))
-        tick = max(now, schedule.next_tick(Instant(inputs[len(ticks)])))
-        if index + 1 == len(inputs) or tick < inputs[index + 1]:
-            schedule.note_tick(Instant(tick))
-            ticks += (index + 1 - len(ticks)) * [tick]
-    return ticks
+    assert schedule.holds("frame", Now(Instant(now), WallMs(now)))
+    return schedule
 
 
-def gaps(ticks: list[int]) -> set[int]:
-    """Return the intervals between consecutive ticks."""
-    return {later - earlier for earlier, later in pairwise(ticks)} - {0}
-
-
-def test_a_process_with_60_inputs_a_second_ticks_at_once() -> None:
-    assert served_at(evenly(60)) == evenly(60)
-
-
-@pytest.mark.parametrize("per_second", [200, 5_000])
-def test_a_busy_process_ticks_once_per_interval(per_second: int) -> None:
-    """It is busy within half a second, and no input waits for longer than the interval."""
-    inputs = evenly(per_second)
-    ticks = served_at(inputs)
-    assert gaps(ticks[per_second // 2 :]) == {BUSY_MS}
-    assert max(tick - now for now, tick in zip(inputs, ticks, strict=True)) <= BUSY_MS
+def test_a_process_with_60_inputs_a_second_reads_each_at_once() -> None:
+    assert read_at(evenly(60)) == evenly(60)
 
 
 def test_a_short_burst_leaves_a_process_quiet() -> None:
-    """Even a quiet process keeps a short distance between its ticks."""
-    assert gaps(served_at(list(range(1_000, 1_015)))) == {QUIET_MS}
+    assert read_at([1_000] * 15) == [1_000] * 15
+
+
+@pytest.mark.parametrize("per_second", [100, 5_000])
+def test_a_busy_process_reads_once_per_batch(per_second: int) -> None:
+    """It is busy within a second, and no frame waits for longer than a batch."""
+    arrivals = evenly(per_second)
+    read = read_at(arrivals)
+    gaps = {later - earlier for earlier, later in pairwise(read[per_second:])}
+    assert gaps == {0, KNOBS.batch_ms}
+    assert max(at - now for now, at in zip(arrivals, read, strict=True)) <= KNOBS.batch_ms
+
+
+@pytest.mark.parametrize("wall_ahead_ms", [0, 7, 1_700_000_000_013])
+def test_batches_are_read_at_the_same_wall_time_in_every_process(wall_ahead_ms: int) -> None:
+    read = read_at(evenly(500), wall_ahead_ms=wall_ahead_ms)[500:]
+    assert {(at + wall_ahead_ms) % KNOBS.batch_ms for at in read} == {0}
+
+
+def test_a_batch_that_was_read_a_moment_early_is_not_followed_by_another_at_once() -> None:
+    schedule = busy_at(KNOBS.batch_ms - 5)
+    schedule.start_tick(Instant(KNOBS.batch_ms))
+    schedule.frames.clear()
+    assert schedule.holds("next", Now(Instant(KNOBS.batch_ms), WallMs(KNOBS.batch_ms - 1)))
+    assert schedule.next_tick(None) == 2 * KNOBS.batch_ms + 1
 
 
 @pytest.mark.parametrize("per_second", [200, 5_000])
 def test_a_process_is_quiet_again_soon_after_any_load(per_second: int) -> None:
     """The bucket has a limit. Otherwise a long load would be followed by a long busy time."""
-    calm = evenly(60, start=5_000)
-    assert served_at(evenly(per_second) + calm)[-len(calm) + 30 :] == calm[30:]
+    calm = evenly(20, start=5_000)
+    assert read_at(evenly(per_second) + calm)[-len(calm) + 10 :] == calm[10:]
 
 
-def test_a_later_deadline_is_kept() -> None:
-    schedule = TickSchedule(KNOBS)
-    schedule.note_tick(Instant(0))
-    assert schedule.next_tick(Instant(700)) == 700
+def test_a_frame_never_overtakes_one_that_waits() -> None:
+    """The process may have become quiet in between."""
+    assert busy_at(1).holds("later", Now(Instant(9_000), WallMs(9_000)))
 
 
-def test_a_quiet_process_never_ticks_less_often_than_a_busy_one() -> None:
-    knobs = Knobs(flush_ms=10, gateway_tick_ms=4)
-    assert gaps(served_at(list(range(10)), knobs)) == {4}
+def test_ticks_keep_their_distance_and_a_later_deadline_is_kept() -> None:
+    schedule: TickSchedule[str] = TickSchedule(KNOBS)
+    schedule.start_tick(Instant(0))
+    assert [schedule.next_tick(due) for due in (1, 700, None)] == [KNOBS.flush_ms, 700, None]
 
 
-def test_a_node_ticks_its_gateway_before_and_after_its_worker() -> None:
-    """A process with one machine ticks that machine once."""
-    assert tick_order("g0", "w0") == ["g0", "w0", "g0"]
-    assert (tick_order("g0", None), tick_order(None, "w0")) == (["g0"], ["w0"])
+def test_a_peers_change_waits_only_for_a_batch_that_is_near() -> None:
+    schedule = busy_at(1)
+    assert schedule.next_tick(Instant(10)) == 10
+    assert schedule.next_tick(Instant(KNOBS.batch_ms - 2)) == KNOBS.batch_ms
+
+
+def test_a_batch_is_published_by_the_next_tick_together_with_the_peers_batches() -> None:
+    """Any other tick carries a change all the way."""
+    schedule = busy_at(1)
+    assert schedule.start_tick(Instant(10)) == (False, ("gateway", "worker", "gateway"))
+    assert schedule.start_tick(Instant(KNOBS.batch_ms)) == (True, ("gateway", "worker"))
+    schedule.frames.clear()
+    assert schedule.start_tick(Instant(KNOBS.batch_ms + 5)) == (False, ("worker", "gateway"))

@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
+from presence_actors.config import Knobs
 from presence_actors.core.effects import CloseClient, Deliver, GatewayEffect
 from presence_actors.core.events import (
     ClientCaughtUp,
@@ -23,6 +24,7 @@ from presence_actors.edge.driver import write_queue
 from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.runtime.ticker import Ticker
 from presence_actors.wire.dialog_output import Introduction, Turn
 from presence_actors.wire.native import NativeAdapter
 
@@ -364,5 +366,32 @@ def test_a_large_fan_out_is_written_in_slices(monkeypatch: pytest.MonkeyPatch) -
         for _ in range(10):
             await asyncio.sleep(0)
         assert flushed == list(range(1_500))
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("ends", ["closed", "drain"])
+def test_frames_that_wait_for_a_batch_are_read_before_their_connection_ends(ends: str) -> None:
+    """Otherwise a last change, or a `bye`, would be lost."""
+
+    async def run() -> None:
+        machine, log = Machine(), []
+        ticker = Ticker(Knobs(batch_ms=3_600_000))
+        driver = GatewayDriver(
+            machine,
+            verifier=TokenVerifier(None),
+            send_peer=lambda _to, _messages: None,
+            on_broken=log.append,
+            ticker=ticker,
+        )
+        connection = greeted(driver, FakeConn(log, "a"), NativeAdapter())
+        await asyncio.sleep(0)
+        for _ in range(100):
+            ticker.note(Instant(0))
+        machine.events.clear()
+        driver.received(connection, '{"type":"sub","topics":["room:a"]}')
+        assert machine.events == []
+        driver.closed(connection) if ends == "closed" else driver.drain("test")
+        assert machine.events[0] == ClientSent(connection, Sub(topics=["room:a"]))
 
     asyncio.run(run())
