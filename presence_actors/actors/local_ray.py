@@ -61,6 +61,8 @@ _SETTINGS: Final = {
     "RAY_memory_monitor_refresh_ms": "0",
     # Task events are unused, and reporting them costs 8 % of each call.
     "RAY_task_events_report_interval_ms": "0",
+    # Ray's statistics of its own event loops are unused, and add to the cost of each of its timers.
+    "RAY_event_stats": "0",
     # Otherwise the head reports to Ray's developers that usage statistics are disabled.
     "RAY_USAGE_STATS_REPORT_URL": "",
     "RAY_health_check_initial_delay_ms": "5000",

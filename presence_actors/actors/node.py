@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 from inspect import isawaitable
+from typing import Final
 
 from presence_actors.actors.directory import Description, Directory, Seat
 from presence_actors.actors.gateway import HostedGateway
@@ -10,6 +11,9 @@ from presence_actors.actors.process import Process, exit_on_failure, log_to_stde
 from presence_actors.actors.ray_node import is_restarted, link_host, ray_node
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.worker import HostedWorker
+
+#: How often `wait_for_change` compares the descriptions.
+_COMPARE_SECONDS: Final = 0.5
 
 
 class NodeActor:
@@ -32,6 +36,13 @@ class NodeActor:
     async def describe(self) -> list[Description]:
         """Return the identity, addresses and health of each seat."""
         return [one.describe() for one in self._hosted.values()]
+
+    async def wait_for_change(self, known: list[Description], timeout_s: float) -> None:
+        """Return when the descriptions differ from `known`, or after `timeout_s`."""
+        for _ in range(round(timeout_s / _COMPARE_SECONDS)):
+            if await self.describe() != known:
+                return
+            await asyncio.sleep(_COMPARE_SECONDS)
 
     async def directory(self) -> Directory:
         """Return the current directory, which all seats share."""

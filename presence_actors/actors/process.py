@@ -156,7 +156,14 @@ class Process:
         if open_edge is not None:
             self._url = await self._retry(open_edge)
         tune_collector()
-        _log.info("ActorStarted node=%s links=%s url=%s", self.node, self._link_address, self._url)
+        loop = type(asyncio.get_running_loop()).__module__.partition(".")[0]
+        _log.info(
+            "ActorStarted node=%s links=%s url=%s loop=%s",
+            self.node,
+            self._link_address,
+            self._url,
+            loop,
+        )
 
     def set_directory(self, directory: Directory) -> int:
         """Apply a directory if it is newer. Return the current version."""

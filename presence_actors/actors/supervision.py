@@ -97,6 +97,14 @@ class Supervision:
         """Return whether a newer directory awaits fetching; False after `STARTUP_WAIT_MS`."""
         return instant < self._started + STARTUP_WAIT_MS and bool(self.ahead())
 
+    def is_settled(self) -> bool:
+        """Return whether every seat listens and has the directory, so that nothing is pending."""
+        described = self.describe()
+        return len(described) == len(self._seats) and all(
+            one.link_address is not None and one.directory_version == self._directory.version > 0
+            for one in described
+        )
+
     def inject(self, faults: list[Fault]) -> None:
         """Add faults. Each replaces any fault with the same kind, source and target."""
         replaced = {(fault.kind, fault.source, fault.target) for fault in faults}

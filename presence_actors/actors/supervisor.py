@@ -2,9 +2,14 @@
 
 It is needed only when the cluster changes: running actors keep serving without it. It restarts from
 its constructor arguments alone.
+
+A call through Ray is expensive, so the supervisor polls only while the cluster is changing. In a
+settled cluster it keeps one call open at each actor. The call returns when the actor's description
+changes, and fails when the actor dies.
 """
 
 import asyncio
+import contextlib
 import logging
 import os
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -34,6 +39,8 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 _CHECK_SECONDS: Final = 0.5
+#: The longest pause between two rounds in a settled cluster.
+_SETTLED_SECONDS: Final = 15.0
 #: Timeout of each call to an actor. Ray itself takes a minute to detect a silent partition.
 _CALL_SECONDS: Final = 2.0
 #: Timeout for creating an actor through Ray's control service, which may start a process.
@@ -128,7 +135,7 @@ class SupervisorActor:
 
     async def _watch(self) -> None:
         while True:
-            await asyncio.gather(*map(self._check_actor, self._actors))
+            answered = await asyncio.gather(*map(self._check_actor, self._actors))
             await self._recover()
             now = self._clock.now()
             if self._supervision.renew_directory(instant=now.instant, wall=now.wall):
@@ -136,12 +143,33 @@ class SupervisorActor:
             await self._publish_directory()
             if not self._supervision.is_recovering(now.instant):
                 self._round_done.set()
-            await asyncio.sleep(_CHECK_SECONDS)
+            pause = [asyncio.sleep(_CHECK_SECONDS)]
+            if all(answered) and self._supervision.is_settled():
+                pause.append(self._wait_for_change())
+            await asyncio.gather(*pause)
 
-    async def _check_actor(self, name: str) -> None:
+    async def _wait_for_change(self) -> None:
+        """Wait until any actor changes or dies, for at most `_SETTLED_SECONDS`."""
+        described = self._supervision.describe()
+
+        async def wait_at(name: str) -> None:
+            known = [one for one in described if one.actor == name]
+            # The next round handles the failure.
+            with contextlib.suppress(RayError):
+                await self._handles[name].wait_for_change.remote(known, _SETTLED_SECONDS)
+
+        waits = [asyncio.create_task(wait_at(name)) for name in self._actors]
+        try:
+            await asyncio.wait(waits, timeout=_SETTLED_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for wait in waits:
+                wait.cancel()
+
+    async def _check_actor(self, name: str) -> bool:
+        """Create an actor if necessary and record its descriptions. Return whether it answered."""
         now, seats = self._clock.now().instant, self._actors[name]
         if not self._supervision.may_start(seats[0], now):
-            return
+            return False
         try:
             if name not in self._handles:
                 await self._create(name)
@@ -161,6 +189,9 @@ class SupervisorActor:
         except (TimeoutError, RayError, ValueError) as error:
             # The actor is restarting, partitioned or still starting. The next round retries.
             _log.info("ActorSilent name=%s reason=%s", name, type(error).__name__)
+        else:
+            return True
+        return False
 
     async def _create(self, name: str) -> None:
         # The call to Ray blocks, and the event loop has other actors to check.

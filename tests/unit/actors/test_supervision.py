@@ -291,3 +291,15 @@ def test_a_seat_has_a_node_name_and_an_actor_name() -> None:
     """Operators see both names."""
     seat = Seat("a", "gateway", 1)
     assert (seat.node_name, seat.actor_name) == ("a/g1", "gateway-1")
+
+
+def test_a_cluster_is_settled_only_when_every_seat_listens_and_has_the_directory() -> None:
+    """Until then the supervisor keeps polling, because it has a timeout to watch or work to do."""
+    assert not supervision_of(*ALL_ACTORS[:2]).is_settled()
+    supervision = supervision_of(*ALL_ACTORS)
+    for actor in ALL_ACTORS:
+        assert not supervision.is_settled()
+        supervision.note_version(actor.name, supervision.directory.version)
+    assert supervision.is_settled()
+    supervision.fail(Seat("a", "gateway", 0), "a missing package", Instant(2))
+    assert not supervision.is_settled()
