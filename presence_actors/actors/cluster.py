@@ -261,7 +261,7 @@ class Cluster:
         calls: dict[str, Any] = {}
         for seat in seats_of(self.config):
             handle = self._find(actor_of(self.config, seat))
-            calls[seat.actor_name] = None if handle is None else _call_seat(handle, seat, "inspect")
+            calls[seat.actor_name] = None if handle is None else _inspect(handle, seat)
         deadline = time.monotonic() + _CALL_SECONDS
         inspections: dict[str, Inspection | None] = {}
         for name, call in calls.items():
@@ -299,8 +299,12 @@ class Cluster:
 
         Raises:
             Unavailable: The actor does not exist or does not respond.
+            UsageError: An older release started the cluster.
         """
-        call = _call_seat(self._require(actor_of(self.config, seat)), seat, method, *arguments)
+        ask = getattr(self._require(actor_of(self.config, seat)), "ask", None)
+        if ask is None:
+            raise older_release_error(self.config.zone)
+        call = ask.remote(seat, method, *arguments)
         with connection.translated(f"{seat.node_name} of cluster {self.config.zone}"):
             return ray.get(call, timeout=_CALL_SECONDS)
 
@@ -559,12 +563,9 @@ class Cluster:
             return []
 
 
-def _call_seat(handle: Any, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
-    """Start a call of a seat's method, and return Ray's reference to the result."""
-    if hasattr(handle, "ask"):
-        return handle.ask.remote(seat, method, *arguments)
-    # An actor of a release without nodes hosts one seat, and has the methods itself.
-    return getattr(handle, method).remote(*arguments)
+def _inspect(handle: Any, seat: Seat) -> Any:  # noqa: ANN401  # Ray's handle and reference
+    """Start inspecting a seat. An actor of a release without nodes has one seat and no `ask`."""
+    return handle.ask.remote(seat, "inspect") if hasattr(handle, "ask") else handle.inspect.remote()
 
 
 def _release(watchdog: RayWatchdog | None) -> None:

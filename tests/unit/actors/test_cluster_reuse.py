@@ -8,6 +8,7 @@ import pytest
 
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.cluster_reuse import differences
+from presence_actors.actors.directory import Seat
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.actors.state_folder import ClusterState, StateFolder
 from presence_actors.config import ClusterConfig, Knobs
@@ -26,7 +27,7 @@ def asked(**changes: object) -> Settings:
 
 
 class Older(Cluster):
-    """A cluster with a supervisor that has no `settings` method."""
+    """A cluster with a supervisor that has no `settings`, and actors that have no `ask`."""
 
     def _require(self, _name):
         return object()
@@ -48,6 +49,8 @@ def test_a_cluster_of_an_older_release_is_refused_with_a_remedy(tmp_path: Path) 
     state = ClusterState(config=ClusterConfig(zone="b"), address="", local_ray=None)
     with pytest.raises(UsageError, match=r"older release.*; stop it with: presence down --zone b"):
         Older(state, StateFolder(tmp_path)).settings()
+    with pytest.raises(UsageError, match="older release"):
+        Older(state, StateFolder(tmp_path)).ask(Seat("b", "gateway", 0), "drain", 1)
 
 
 @pytest.mark.parametrize(
