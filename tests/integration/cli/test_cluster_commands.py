@@ -155,9 +155,10 @@ def test_after_ray_crashes_status_names_the_remedy_and_a_new_start_works(
     shape = ("--port", str(port), "--nodes", "1")
     assert operator.run("up", *shape).returncode == 0
     state = json.loads((operator.state_dir / "a" / "state.json").read_text())
-    processes = operator.processes()
-    psutil.Process(state["local_ray"]["process_id"]).kill()
-    psutil.wait_procs(processes, timeout=30)
+    ray = msgspec.convert(state["local_ray"], LocalRay)
+    psutil.Process(ray.process_id).kill()
+    # Ray's agents outlive its head for long. The next start has to remove them.
+    until(lambda: not local_ray.is_running(ray) or None, within_s=10, what="the head has exited")
     assert "presence down" in operator.is_refused("status")
     # Containers and service managers run it in the foreground.
     up = operator.begin("up", "--foreground", *shape)
