@@ -68,7 +68,7 @@ def _came_or_went(person: Person, before: int) -> set[str]:
 
 
 async def a_node_is_killed(stage: Stage) -> None:
-    """The node's clients reconnect, a watcher gets no event, and the worker resyncs."""
+    """The node's clients reconnect, a watcher sees no user change, and the worker resyncs."""
     await at_home(stage)
     old = await stage.incarnation("w0")
     await a_crowd_outlives_its_gateway(stage, _processes(stage))

@@ -222,7 +222,10 @@ async def a_gateway_is_killed(stage: Stage) -> None:
 
 
 async def a_crowd_outlives_its_gateway(stage: Stage, victims: list[str]) -> None:
-    """Kill processes, one of which hosts `g0`, and check that a watcher at `g1` gets no event."""
+    """Kill processes, one of which hosts `g0`, and check that a watcher at `g1` gets no event.
+
+    If `w0` is among them, the room may be `partial` until that worker is back.
+    """
     watcher = await stage.person("watcher", gateway=1, stays=True)
     crowd = [await stage.person(f"c{n:03}", gateway=0) for n in range(200)]
     names = {person.name for person in crowd}
@@ -245,7 +248,11 @@ async def a_crowd_outlives_its_gateway(stage: Stage, victims: list[str]) -> None
 
     await until_true(stage, "the crowd is back", are_back, within_ms=stage.knobs.grace_gateway_ms)
     await stage.elapse(stage.knobs.gateway_lease_ms + stage.knobs.grace_gateway_ms + 2_000)
-    assert changes_since(watcher, before) == [], event_log(watcher, before)
+    changes = changes_since(watcher, before)
+    if "w0" in victims:
+        assert all(view.quality == "complete" for view in of_kind(watcher, View)[-1:])
+        changes = [event for event in changes if not isinstance(event, View)]
+    assert changes == [], event_log(watcher, before)
     assert set(watcher.who("hall")) == names
 
 
