@@ -15,7 +15,7 @@ from crdt.aligned_records import places_where
 from crdt.changes import Merged
 from crdt.entries import Entries
 from crdt.errors import BaseNotSeen, CrdtError, SecretDiffers, StampTooFar
-from crdt.hlc import STAMP_MAX, Origin, Stamp, stamp_wall
+from crdt.hlc import COUNTER_BITS, STAMP_MAX, Origin, Stamp
 from crdt.merging import (
     HAD_NONE,
     Had,
@@ -246,7 +246,7 @@ class ColumnarMap:
         ``greatest`` is the greatest stamp among the delta's rows and clock.
         """
         greatest = max(0, greatest, *new.stamps())
-        if stamp_wall(Stamp(greatest)) > wall_ms + self._drift_ms_max:
+        if greatest >> COUNTER_BITS > wall_ms + self._drift_ms_max:
             raise StampTooFar(Stamp(greatest), wall_ms, self._drift_ms_max)
         if not self.vector.dominates(base):
             raise BaseNotSeen(base, self.vector)

@@ -166,6 +166,10 @@ class OriginLiveness:
             (self._active_ms[one] for one in origins if one in self._active_ms), default=None
         )
 
+    def first(self, origins: Iterable[Origin], *, default: int) -> int:
+        """Return the earliest last activity of these origins, or ``default`` if none has one."""
+        return min((self._active_ms.get(one, default) for one in origins), default=default)
+
     def beyond(self, vector: VersionVector, *, instant_ms: int) -> list[Origin]:
         """Return the origins of a vector that have been silent for the horizon, sorted."""
         limit_ms, active_ms = instant_ms - self._horizon.horizon_ms, self._active_ms

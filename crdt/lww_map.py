@@ -51,7 +51,7 @@ from crdt.hlc import Origin, Stamp
 from crdt.key_hash import KeyHasher, Words
 from crdt.merging import require_origins, stamp_missing
 from crdt.packed_rows import PackedDelta, PackedRows
-from crdt.rows import REMOVED, Key, Row, Rows, require_unicode
+from crdt.rows import REMOVED, Key, Row, Rows, order_of, require_unicode
 from crdt.unpacking import unpack
 from crdt.version_vector import VersionVector
 
@@ -309,12 +309,12 @@ class LWWMap:
             self.columns.take_promise(base, new, Stamp(0), wall_ms)
             return []
         greatest = 0
-        for row in rows:
-            greatest = max(greatest, row.stamp)
-            if (row.stamp | row.epoch) >> 64 or row.status >> 8:
+        for key, stamp, _, epoch, status, _, _ in rows:
+            greatest = stamp if stamp > greatest else greatest  # noqa: FURB136  # `max` is slower
+            if (stamp | epoch) >> 64 or status >> 8:
                 raise CrdtError(
                     "LWWMap.apply_rows",
-                    f"a number of {row.key} does not fit its column",
+                    f"a number of {key} does not fit its column",
                     "give stamps and epochs of 64 bits and statuses of 8, unsigned",
                 )
         self.columns.require_acceptable(base, new, greatest, wall_ms)
@@ -419,7 +419,7 @@ class LWWMap:
         numbers = entries.log.few_beyond(after, most=entries.log.position)
         if numbers is None:
             numbers = self.columns.missing_rows(seen, after=after)[0].tolist()
-        return [entries.row(number) for number in numbers if not self._is_covered(number, seen)]
+        return [row for row in map(entries.row, numbers) if row.stamp > seen[row.origin]]
 
     def pack(self, delta: Delta) -> PackedDelta:
         """Pack a delta, hashing its keys with this map's hasher."""
@@ -502,7 +502,7 @@ class LWWMap:
         above: list[int] = []
         for words, (number, row) in candidates.items():
             previous = entries.row(number, row.key) if number else None
-            if previous is None or previous.order < row.order:
+            if previous is None or order_of(previous) < order_of(row):
                 stored = entries.put_one(number, words, row, entries.origins.number(row.origin))
                 changed.append((row, previous))
                 if not new.covers(row.origin, row.stamp):

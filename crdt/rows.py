@@ -16,6 +16,7 @@ Batches are sent and stored as columns, because per-row work in Python dominates
 from __future__ import annotations
 
 from itertools import chain, pairwise
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeAlias, TypeVar
 
 import numpy as np
@@ -110,6 +111,10 @@ class Row(NamedTuple):
     def live(self) -> bool:
         """Whether the row is not a tombstone."""
         return self.status != REMOVED
+
+
+#: `Row.order` without a call in Python, for the merge of single rows.
+order_of: Final = attrgetter("epoch", "stamp", "origin")
 
 
 class Rows:

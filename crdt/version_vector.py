@@ -67,8 +67,8 @@ class VersionVector:
         self._components = {origin: stamp for origin, stamp in components.items() if stamp}
 
     @classmethod
-    def _of(cls, components: dict[Origin, Stamp]) -> Self:
-        """Wrap components known to be positive, without a copy."""
+    def of_positive(cls, components: dict[Origin, Stamp]) -> Self:
+        """Wrap components known to be positive. The caller must not change them afterwards."""
         vector = cls.__new__(cls)
         vector._components, vector._hash = components, None  # noqa: SLF001  # our own class
         return vector
@@ -82,7 +82,7 @@ class VersionVector:
         """
         if not 0 <= stamp <= STAMP_MAX:
             return cls({origin: stamp})  # Raises the range error.
-        return cls._of({origin: stamp} if stamp else {})
+        return cls.of_positive({origin: stamp} if stamp else {})
 
     def stamps(self) -> Iterable[Stamp]:
         """Return the stamps of the positive components, unordered."""
@@ -164,7 +164,7 @@ class VersionVector:
                 if merged is mine:
                     merged = mine.copy()
                 merged[origin] = stamp
-        return self if merged is mine else VersionVector._of(merged)
+        return self if merged is mine else VersionVector.of_positive(merged)
 
     def beyond(self, other: VersionVector) -> dict[Origin, Stamp]:
         """Return the components that are ahead of ``other``, unordered."""
@@ -178,7 +178,7 @@ class VersionVector:
     def meet(self, other: VersionVector) -> VersionVector:
         """Return the greatest vector that both dominate."""
         theirs = other._components
-        return VersionVector._of(
+        return VersionVector.of_positive(
             {
                 origin: min(stamp, theirs[origin])
                 for origin, stamp in self._components.items()
@@ -193,13 +193,13 @@ class VersionVector:
     def without(self, origins: Iterable[Origin]) -> VersionVector:
         """Return this vector without the components of ``origins``."""
         gone = frozenset(origins)
-        return VersionVector._of(
+        return VersionVector.of_positive(
             {origin: stamp for origin, stamp in self._components.items() if origin not in gone}
         )
 
     def to_wire(self) -> dict[str, int]:
         """Return a dict of the positive components, sorted by origin."""
-        return dict(self.items())
+        return dict(sorted(self._components.items()))
 
     @classmethod
     def from_wire(cls, obj: object) -> Self:
@@ -208,7 +208,7 @@ class VersionVector:
         Raises:
             DecodeError: ``obj`` is not a map from strings to 64-bit integers.
         """
-        if not isinstance(obj, dict) and not isinstance(obj, Mapping):  # The first is faster.
+        if not isinstance(obj, Mapping):
             raise DecodeError("version vector", f"expected a map, got {type(obj).__name__}")
         components: dict[Origin, Stamp] = {}
         for origin, stamp in obj.items():
@@ -223,4 +223,4 @@ class VersionVector:
                 )
             if stamp:
                 components[Origin(origin)] = Stamp(stamp)
-        return cls._of(components)
+        return cls.of_positive(components)

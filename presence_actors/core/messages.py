@@ -130,7 +130,7 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
 
     accepted: int
     follows: int = 0
-    #: None if the sender has rows in flight or left to send, and so promises nothing.
+    #: None if the sender promises nothing: it has rows left to send, or no news.
     stretch: tuple[int, int] | None = None
 
 

@@ -76,7 +76,7 @@ class EntryStatus(enum.IntEnum):
     @property
     def word(self) -> str:
         """The name of the status in client protocols."""
-        return self.name.lower()
+        return _WORDS[self]
 
     @classmethod
     def of(cls, word: str) -> EntryStatus | None:
@@ -84,7 +84,9 @@ class EntryStatus(enum.IntEnum):
         return _BY_NAME.get(word)
 
 
-_BY_NAME: Final = {status.name.lower(): status for status in EntryStatus}
+_WORDS: Final = {status: status.name.lower() for status in EntryStatus}
+_BY_NAME: Final = {word: status for status, word in _WORDS.items()}
+_BY_NUMBER: Final = {int(status): status for status in EntryStatus}
 
 
 class IntentStatus(enum.StrEnum):
@@ -210,7 +212,7 @@ def pack_status(
 
 def entry_status(packed: int) -> EntryStatus:
     """Return the device status in a status byte."""
-    return EntryStatus(packed & _STATUS_MASK)
+    return _BY_NUMBER.get(packed & _STATUS_MASK) or EntryStatus(packed & _STATUS_MASK)
 
 
 def entry_intent(packed: int) -> IntentStatus:

@@ -121,7 +121,8 @@ class LinkConnection(asyncio.Protocol):
             or self.queued_bytes + size > self._limits.queue_bytes_max
         ):
             return False
-        self._carry_out(self._machine.send(payload))
+        keep_alive = self._machine.keep_alive_with_data(self._clock.now().instant)
+        self._carry_out(self._machine.send(payload) + keep_alive)
         return True
 
     def close(self, code: str, reason: str) -> None:

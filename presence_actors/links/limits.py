@@ -19,9 +19,9 @@ class LinkLimits(msgspec.Struct, frozen=True, kw_only=True):
     #: The send queue of one link. Frames beyond it are dropped and counted.
     queue_bytes_max: int = 64 * _MIB
     #: The interval between keep-alives.
-    keepalive_ms: int = 200
+    keepalive_ms: int = 600
     #: The link closes after this much silence. Must exceed two keep-alive intervals.
-    silence_ms: int = 1000
+    silence_ms: int = 1500
     #: The timeouts for connecting and for the handshake that follows.
     connect_ms: int = 500
     handshake_ms: int = 500

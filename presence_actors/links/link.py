@@ -11,8 +11,9 @@ Rules:
 3. A peer's protocol error never raises. The machine sends a refusal and closes the link.
 4. A closed machine stays closed and ignores all input.
 
-A keep-alive is sent every `keepalive_ms`, even while data flows. It carries two timestamps, so that
-the round trip is measured under load as well as when idle.
+A keep-alive is sent at least every `keepalive_ms`, even while data flows. It carries two
+timestamps, so that the round trip is measured under load as well as when idle. After half that time
+it goes out with the next data, which saves both processes a wake-up.
 """
 
 import hmac
@@ -250,11 +251,19 @@ class LinkMachine:
                     self._received_at = Instant(now_ms - span_ms)
                 if now_ms < self._next_keepalive:
                     return []
-                self._next_keepalive = Instant(now_ms + self._limits.keepalive_ms)
-                their_ms, arrived = self._echo
-                echo_delay_ms = now_ms - arrived if their_ms else 0
-                payload = _KEEP_ALIVE.pack(now_ms, their_ms, echo_delay_ms)
-                return [WriteBytes(frame(KEEP_ALIVE, payload))]
+                return self._keep_alive(now_ms)
+
+    def keep_alive_with_data(self, now_ms: Instant) -> list[LinkEffect]:
+        """Return a keep-alive to send along with a data frame, if one is due soon."""
+        is_near = self._next_keepalive - now_ms <= self._limits.keepalive_ms // 2
+        # After a stall, `deadline_reached` must still find the keep-alive overdue.
+        return self._keep_alive(now_ms) if is_near and now_ms < self._next_keepalive else []
+
+    def _keep_alive(self, now_ms: Instant) -> list[LinkEffect]:
+        self._next_keepalive = Instant(now_ms + self._limits.keepalive_ms)
+        their_ms, arrived = self._echo
+        echo_delay_ms = now_ms - arrived if their_ms else 0
+        return [WriteBytes(frame(KEEP_ALIVE, _KEEP_ALIVE.pack(now_ms, their_ms, echo_delay_ms)))]
 
     def connection_lost(self, reason: str) -> list[LinkEffect]:
         """Record that the peer or the operating system ended the connection."""

@@ -13,11 +13,11 @@ in long deltas between replicas, which are encoded in columns (`crdt.packed_rows
 from __future__ import annotations
 
 import zlib
-from typing import Final, cast
+from typing import Annotated, Final, cast
 
 import msgspec
 
-from crdt import PackedRows, Row, Rows, VersionVector
+from crdt import Origin, PackedRows, Row, Rows, Stamp, VersionVector
 from presence_actors.core.messages import PeerMessage
 from presence_actors.errors import RemoteProtocolError, VersionRefused
 
@@ -73,6 +73,12 @@ class _Listed(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     rows: list[Row]
 
 
+class _Vector(msgspec.Struct, array_like=True):
+    """A version vector. msgspec checks it several times faster than `VersionVector.from_wire`."""
+
+    components: dict[Origin, Annotated[Stamp, msgspec.Meta(gt=0)]]
+
+
 def _to_plain(value: object) -> object:
     match value:
         case VersionVector() | PackedRows():
@@ -84,7 +90,7 @@ def _to_plain(value: object) -> object:
 
 def _from_plain(kind: type, value: object) -> object:
     if kind is VersionVector:
-        return VersionVector.from_wire(value)
+        return VersionVector.of_positive(msgspec.convert((value,), _Vector).components)
     if kind is PackedRows:
         return PackedRows.from_wire(value)
     if kind is Rows:

@@ -225,7 +225,7 @@ class Subscriptions:
                 view = self._views.get(Topic(row.key[0]))
                 if view is None or not view.merge(which, row):
                     continue
-                self._hold_back(upstream, view, dirty, is_live=row.live)
+                self._hold_back(upstream, view, dirty, is_live=row.status > 0)
                 if which == DURABLE or is_end_request(row):
                     user_views[view.topic] = view
                     self._intent_expiry.note(view, now)

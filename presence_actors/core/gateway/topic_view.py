@@ -14,6 +14,7 @@ from typing import Final
 
 from crdt import Key, Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX
+from crdt.rows import order_of
 from presence_actors.core.client_entries import entry_of, leave_of
 from presence_actors.core.gateway.resumed_subscribers import ResumedSubscribers
 from presence_actors.core.gateway.snapshots import is_short, ranges_max, snapshot
@@ -158,13 +159,13 @@ class TopicView:
         """Merge a row, and return whether it was newer than the stored one."""
         rows = self.rows[which]
         stored = rows.get(row.key)
-        if stored is not None and stored.order >= row.order:
+        if stored is not None and order_of(stored) >= order_of(row):
             return False
         rows[row.key] = row
         self._dirty[row.key] = None
         if which == PRESENCE:
             self._removed.pop(row.key, None)
-            if not row.live:
+            if not row.status:
                 self._removed[row.key] = None
                 self._drop_oldest()
         return True
@@ -302,7 +303,7 @@ class TopicView:
 
     def _visible(self, row: Row | None, *, ref: str | None) -> Entry | None:
         """Return the entry to publish for a row, if any. Pass `ref` to avoid computing it."""
-        if row is None or not row.live or row.key[1] in self._invisible:
+        if row is None or not row.status or row.key[1] in self._invisible:
             return None
         entry = entry_of(row, ref=ref)
         return None if entry.intent == IntentStatus.INVISIBLE else entry

@@ -309,7 +309,7 @@ class Upstream:
             self._rows or self._watch or any(self._forwarded) or self._unannounced is not None
         )
         requests: list[RequestId] = []
-        if not self._rows and self._unannounced is None:
+        if self._requests and not self._rows and self._unannounced is None:
             requests, self._requests = self._requests, requests
         self._sent.append((body, requests))
         stream.queue(body, is_part=self._has_more, urgent=bool(requests))

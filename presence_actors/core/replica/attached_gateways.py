@@ -189,7 +189,7 @@ class AttachedGateway:
         """Return the next part. Fields that apply to the whole update go with its last part."""
         presence, records = self._pending
         rows, durable = presence.take(ROWS_PER_SEGMENT_MAX), records.take(ROWS_PER_SEGMENT_MAX)
-        rest = bool(presence or records)
+        rest = (len(rows) == ROWS_PER_SEGMENT_MAX or bool(durable)) and bool(presence or records)
         more = rest or bool(self.resumed_topics)
         opened = self._take_opening(rows, durable) if self._opening else []
         changed = Changed(

@@ -301,7 +301,10 @@ class Gossip:
                     transfer.interrupt()
                 if greets:
                     continue
-                step = self._next_range(name, transfer, which, now, idle=True)
+                # An unsynced peer needs a promise of both maps, to learn that it has caught up.
+                is_news = which == PRESENCE or not peer.ready
+                is_news = is_news or not transfer.is_settled(self._store.durable)
+                step = self._next_range(name, transfer, which, now, idle=True) if is_news else None
                 if step is not None and step.number:
                     messages.append((name, self._delta(peer, which, step, now, ready=ready)))
                 positions[which] = (

@@ -132,6 +132,8 @@ class ReplicaMachine:
         self._ready_at: Instant | None = now.instant if first else None
         #: When to look next for rows that the horizon allows to drop.
         self._next_cleanup = self._due = now.instant
+        #: Set by a sweep that found nothing silent. Until then, active origins need no sweep.
+        self._calm_until = 0
         self._now = now
         self._out: list[ReplicaEffect] = []
 
@@ -253,7 +255,7 @@ class ReplicaMachine:
         ]
         self._gossip.note_peers((name for name in names if name != mine), self._now)
         self._zones = sorted(event.zones)
-        self._retired = event.retired
+        self._retired, self._calm_until = event.retired, 0
         self._reports.keep_only(names)
 
     def receive(
@@ -320,7 +322,7 @@ class ReplicaMachine:
                     follows=position.follows,
                 )
                 self._take_delta(peer, sender, empty)
-            elif not self._store.observe(message.clock, self._now):
+            elif which == PRESENCE and not self._store.observe(message.clock, self._now):
                 self._report_refusal(transfer, sender)
 
     def _take_report(
@@ -473,8 +475,9 @@ class ReplicaMachine:
             drift_ms_max=self._knobs.drift_ms_max,
         )
         self._write_entries(attachment, body.rows)
-        self._write(DURABLE, intents)
-        self._write(PRESENCE, body.end_requests)
+        if intents or body.end_requests:
+            self._write(DURABLE, intents)
+            self._write(PRESENCE, body.end_requests)
         for topic in body.watch:
             self._attached.watch(attachment, topic)
             attachment.gather_topic(topic, self._store.maps, (VersionVector(), VersionVector()))
@@ -517,7 +520,7 @@ class ReplicaMachine:
         accepted: list[Row] = []
         for row in rows:
             stored = presence.get(row.key)
-            if row.live:
+            if row.status:
                 attachment.keys[row.key] = None
             else:
                 attachment.keys.pop(row.key, None)
@@ -531,7 +534,7 @@ class ReplicaMachine:
             written = resolve_unsure(row, stored)
             if written is None:
                 attachment.keys.pop(row.key, None)
-            elif stored is not None and not stored.live and not row.live:
+            elif not row.status and stored is not None and not stored.status:
                 accepted.append(_ended_again(written, stored))
             else:
                 accepted.append(written)
@@ -618,7 +621,7 @@ class ReplicaMachine:
         for row, previous_holder in changed:
             if previous_holder and previous_holder != row.holder:
                 self._note_superseded(row, previous_holder)
-            holder = self._attached.get(row.holder) if row.live else None
+            holder = self._attached.get(row.holder) if row.status else None
             if holder is None or row.key in holder.keys:
                 continue
             if attachment_of(row.epoch) > holder.number:
@@ -697,7 +700,10 @@ class ReplicaMachine:
                 self._send(name, delta)
             return
         self._store.promise(now)
-        if not self._stall_guard.is_active(now.instant):
+        is_calm = self._store.oldest_activity > now.instant - self._knobs.peer_silence_ms
+        if not (is_calm and now.instant < self._calm_until) and not self._stall_guard.is_active(
+            now.instant
+        ):
             self._sweep()
         holders = self._attached.reports()
         for name, message in gossip.promises(holders, self._reports, now, ready=self.is_ready):
@@ -736,6 +742,8 @@ class ReplicaMachine:
             unmet=self._gossip.unmet(),
             zones=self._zones,
         )
+        is_whole = reach.ready and not (reach.origins or self._zones or self._reports.silent())
+        self._calm_until = self._now.instant + (self._knobs.peer_silence_ms if is_whole else 0)
         if reach != self._reach:
             self._reach = reach
             for attachment in self._attached:

@@ -171,6 +171,11 @@ class Transfer:
         """Return whether the log has rows that were not sent yet."""
         return self._sent < source.log_position and not self.is_outdated
 
+    def is_settled(self, source: LWWMap) -> bool:
+        """Return whether the peer has confirmed all that we have, so that a promise is no news."""
+        is_sent = self._after == source.log_position and not self._withheld
+        return is_sent and self.acked is not None and self.acked.dominates(source.vector)
+
     def next_range(
         self, source: LWWMap, withheld: VersionVector, now: Instant, *, idle: bool, urgent: bool
     ) -> Range | None:

@@ -54,6 +54,7 @@ __all__ = ["ShardStore"]
 
 _EMPTY_VECTOR: Final = VersionVector()
 _ALL: Final = Stamp(STAMP_MAX)
+_DURABLE_PROMISE_MS: Final = 10_000
 
 
 class ShardStore:
@@ -75,6 +76,8 @@ class ShardStore:
         self._bare: dict[Origin, Instant] = {}
         #: Bare origins for which that sender had no component either.
         self._undated: set[Origin] = set()
+        #: No origin is beyond the horizon before this instant, while there are this many origins.
+        self._all_trusted = (0, 0)
         #: The number of deltas refused for a cause that a retry cannot fix, and the last cause: a
         #: clock too far ahead of ours, keys hashed under another secret, or a hash collision.
         self.deltas_refused = 0
@@ -118,6 +121,11 @@ class ShardStore:
         """Return whether an origin has been silent for `after_ms`."""
         return self._liveness.is_silent(origin, instant_ms=now.instant, after_ms=after_ms)
 
+    @property
+    def oldest_activity(self) -> int:
+        """The instant since which an origin of the presence map's vector has been silent."""
+        return self._liveness.first(self.presence.vector.origins(), default=-STAMP_MAX)
+
     def is_over(self, origin: Origin, now: Now, *, after_ms: int) -> bool:
         """Return `is_silent`, but measure a bare origin's silence from its reported activity."""
         if origin in self.presence.vector or origin not in self._bare:
@@ -131,9 +139,12 @@ class ShardStore:
 
         Bare origins are included. Their last activity comes from the sender of their first rows.
         """
-        if which != PRESENCE:
+        vector = self.maps[PRESENCE].columns.vector
+        until, count = self._all_trusted
+        if which != PRESENCE or (now.instant < until and len(vector) == count and not self._bare):
             return []
-        beyond = self._liveness.beyond(self.maps[PRESENCE].columns.vector, instant_ms=now.instant)
+        self._all_trusted = self.oldest_activity + self._horizon.horizon_ms, len(vector)
+        beyond = self._liveness.beyond(vector, instant_ms=now.instant)
         if self._bare:
             limit = now.instant - self._horizon.horizon_ms
             bare = [o for o in self.bare_origins() if self._bare[o] <= limit]
@@ -225,8 +236,8 @@ class ShardStore:
             self.presence.columns.forget_origins([origin])
             if dropped >= DROPPED_ROWS_MAX:
                 break
-        presence = self.presence.vector
-        durable = self.durable.vector
+        presence, durable = self.vectors
+        self._all_trusted = (0, 0)
         self.durable.columns.forget_origins(
             [
                 origin
@@ -458,8 +469,10 @@ class ShardStore:
             return
         stamp = self.clock.promise(now.wall)
         own = VersionVector.at(self._origin, stamp)
-        for which in (PRESENCE, DURABLE):
-            self._apply_rows(which, (), _EMPTY_VECTOR, own, now)
+        self._apply_rows(PRESENCE, (), _EMPTY_VECTOR, own, now)
+        # Silence is measured on the presence map, so the other needs only an occasional promise.
+        if stamp_wall(stamp) - stamp_wall(self.durable.vector[self._origin]) > _DURABLE_PROMISE_MS:
+            self._apply_rows(DURABLE, (), _EMPTY_VECTOR, own, now)
 
     def _apply_rows(
         self, which: int, rows: Sequence[Row], base: VersionVector, new: VersionVector, now: Now
@@ -469,7 +482,6 @@ class ShardStore:
         before = source.columns.vector
         changed = source.apply_rows(rows, base=base, new=new, wall_ms=now.wall)
         if which == PRESENCE:
-            # Promises cover both maps, so one map is enough to show that an origin is active.
             self._liveness.note(before, new, instant_ms=now.instant, wall_ms=now.wall)
         if not changed:
             return NOTHING_MERGED
@@ -518,7 +530,7 @@ class ShardStore:
         return merged
 
     def _uncount(self, row: Row) -> None:
-        if row.live:
+        if row.status:
             self._live_by_origin[row.origin] -= 1
             if not self._live_by_origin[row.origin]:
                 del self._live_by_origin[row.origin]

@@ -39,7 +39,7 @@ class Outbox:
         """Append a row, replacing any buffered version."""
         self._live.pop(row.key, None)
         self._tombstones.pop(row.key, None)
-        (self._live if row.live else self._tombstones)[row.key] = row
+        (self._live if row.status else self._tombstones)[row.key] = row
 
     def put_back(self, row: Row) -> None:
         """Requeue an undelivered row, unless a version that may be newer is buffered."""
@@ -57,7 +57,9 @@ class Outbox:
 
     def take(self, limit: int) -> list[Row]:
         """Remove and return up to `limit` rows: live rows first, then tombstones."""
-        taken = _take(self._live, limit)
+        taken = _take(self._live, limit) if self._live else []
+        if not self._tombstones:
+            return taken
         return taken if self._live else taken + _take(self._tombstones, limit - len(taken))
 
 

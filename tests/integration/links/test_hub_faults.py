@@ -12,7 +12,7 @@ pytestmark = pytest.mark.sockets
 
 
 def test_a_partition_is_detected_by_silence_and_a_healed_link_reopens(play: Play) -> None:
-    """Both sides notice within 1.5 s; a second after the heal frames cross again.
+    """Both sides notice within 2.5 s; a second after the heal frames cross again.
 
     a  --link--X (cut)  silent 1 s: lost     X--heal--> link --frame-->
     b           X       silent 1 s: lost     X--------> link
@@ -23,7 +23,7 @@ def test_a_partition_is_detected_by_silence_and_a_healed_link_reopens(play: Play
         async with linked_pair(faults) as (one, other):
             faults.cut("a/w1")
             assert one.hub.send("a/w1", b"into the void")
-            async with asyncio.timeout(1.5):
+            async with asyncio.timeout(2.5):
                 for node in (one, other):
                     assert (await node.change())[2].startswith("silence: ")
             faults.heal()

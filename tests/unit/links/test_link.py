@@ -444,23 +444,32 @@ def test_a_handshake_frame_on_an_open_link_ends_it(kind: int) -> None:
 # ------------------------------------------------------------------------------- keep-alive, end
 
 
-def test_an_open_link_sends_a_keep_alive_every_200_ms() -> None:
+def test_an_open_link_sends_a_keep_alive_every_600_ms() -> None:
     one, _ = open_pair()
-    assert one.deadline() == START + 200
-    assert one.deadline_reached(Instant(START + 199)) == []
-    for due in (START + 200, START + 400, START + 600):
+    assert one.deadline() == START + 600
+    assert one.deadline_reached(Instant(START + 599)) == []
+    for due in (START + 600, START + 1_200, START + 1_800):
+        one.receive_bytes(b"", Instant(due))
         assert [type(effect) for effect in one.deadline_reached(Instant(due))] == [WriteBytes]
-        assert one.deadline() == due + 200
+        assert one.deadline() == due + 600
+
+
+def test_a_keep_alive_that_is_due_soon_goes_out_with_data() -> None:
+    """A link with a beat every 500 ms then needs no wake-up of its own."""
+    one, _ = open_pair()
+    assert one.keep_alive_with_data(Instant(START + 299)) == []
+    assert written(one.keep_alive_with_data(Instant(START + 500)))[4] == KEEP_ALIVE
+    assert one.deadline() == START + 1_100
 
 
 def test_keep_alives_measure_the_round_trip() -> None:
     """30 ms each way gives 60 ms, however long the peer delays its reply."""
     one, other = open_pair()
-    ping = written(one.deadline_reached(Instant(START + 200)))
-    other.receive_bytes(ping, Instant(START + 230))
-    pong = written(other.deadline_reached(Instant(START + 330)))
+    ping = written(one.deadline_reached(Instant(START + 600)))
+    other.receive_bytes(ping, Instant(START + 630))
+    pong = written(other.deadline_reached(Instant(START + 730)))
     assert one.rtt_ms is None
-    one.receive_bytes(pong, Instant(START + 360))
+    one.receive_bytes(pong, Instant(START + 760))
     assert one.rtt_ms == 60
 
 
@@ -473,14 +482,14 @@ def test_a_keep_alive_with_an_impossible_echo_measures_nothing() -> None:
     assert one.rtt_ms is None
 
 
-def test_a_peer_that_is_silent_for_a_second_is_lost() -> None:
+def test_a_peer_that_stays_silent_is_lost() -> None:
     """Any received byte resets the timeout."""
     one, other = open_pair()
     one.receive_bytes(written(other.send(b"alive"))[:1], Instant(START + 700))
-    assert not non_writes(one.deadline_reached(Instant(START + 1_600)))
-    assert closing(one.deadline_reached(Instant(START + 1_700))).code == "silence"
+    assert not non_writes(one.deadline_reached(Instant(START + 2_100)))
+    assert closing(one.deadline_reached(Instant(START + 2_200))).code == "silence"
     still = open_pair()[0]
-    assert not non_writes(still.deadline_reached(Instant(START + 999)))
+    assert not non_writes(still.deadline_reached(Instant(START + 1_499)))
 
 
 def test_a_local_stall_extends_the_silence_timeout_once() -> None:
