@@ -34,8 +34,9 @@ class StallGuard:
     def note(self, *, due: Instant | None, now: Instant) -> None:
         """Record that the machine runs at `now` and was scheduled for `due`."""
         if due is not None and now - due >= self._stall_ms:
+            # A machine stays late for each input until its next tick, which is still one stall.
+            self._stalled_at = self._stalled_at if self.is_active(now) else self._ran_at
             self.until = Instant(now + self._span_ms)
-            self._stalled_at = self._ran_at
         self._ran_at = now
 
     def unread_since(self, now: Instant) -> Instant:
