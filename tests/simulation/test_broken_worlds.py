@@ -17,6 +17,7 @@ from crdt.hlc import pack_stamp
 from presence_actors.core.effects import JoinHappened
 from presence_actors.core.gateway import intents
 from presence_actors.core.gateway.invisible_users import InvisibleUsers
+from presence_actors.core.gateway.publish_schedule import PublishSchedule
 from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Instant, Now
@@ -219,7 +220,8 @@ def test_i2_reports_replicas_that_do_not_agree_soon(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Replicas stop gossiping for several seconds of a calm period."""
-    monkeypatch.setattr(Gossip, "round", lambda *_, **__: [])
+    for method in ("deltas", "promises"):
+        monkeypatch.setattr(Gossip, method, lambda *_, **__: [])
     device = room_member(run)
     device.client.ask(Patch(topic=device.client.machine.rooms[0], meta={"n": 77}))
     run.world.run(500)
@@ -240,6 +242,8 @@ def test_i7_reports_leaves_of_present_users(run: Run, monkeypatch: pytest.Monkey
 
     assert pass_time(run, 10_000) == []
     monkeypatch.setattr(AttachedGateways, "take_timed_out", hasty)
+    # Otherwise the gateway's refutation would arrive before a leave is published.
+    monkeypatch.setattr(PublishSchedule, "add", lambda own, topic, now, **_: own.hurry(topic, now))
     messages = pass_time(run, 2_000)
     assert reported(messages, "I7", "(gateway_lost), but it has been up since ")
 

@@ -13,13 +13,12 @@ import pytest
 from crdt import Row
 from crdt.hlc import stamp_wall
 from presence_actors.config import ClusterConfig
-from presence_actors.core.ids import NodeName, name_of
+from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import (
     PRESENCE,
-    Attach,
     Beat,
-    Detached,
+    BeatAck,
     GossipAck,
     GossipDelta,
     GossipPromise,
@@ -249,7 +248,7 @@ def test_rows_that_a_lagging_replica_omitted_come_from_the_next_replica() -> Non
     assert (home(world, 0), in_room(watcher)) == (W[1], ["bob"])
 
 
-_DOUBLED: Final = (Attach, Beat, Segment, GossipDelta, GossipPromise, GossipAck, Detached)
+_DOUBLED: Final = (Beat, BeatAck, Segment, GossipDelta, GossipPromise, GossipAck)
 
 
 @pytest.mark.parametrize(
@@ -324,7 +323,7 @@ def test_a_late_tombstone_does_not_remove_a_newer_entry(*, forgotten: bool) -> N
     world.network.meter = Copies(frozenset())
     asks(world, alice, Unset(id=1, topic=ROOM))
     world.network.meter = None
-    assert any(isinstance(one, GossipDelta) and len(one.delta.rows) for one in held)
+    assert any(isinstance(one, GossipDelta) and one.rows for one in held)
     world.run(RETENTION_MS + 3_000 if forgotten else 200)
     asks(world, alice, Set(id=2, topic=ROOM, meta={"anew": True}))
     assert in_room(watcher) == ["alice"]
@@ -359,40 +358,6 @@ def test_concurrent_incarnations_never_share_an_origin_and_stamp() -> None:
     watcher = watch(world, [1])
     assert in_room(watcher) == sorted(f"user{index}" for index in range(9))
     assert agree(world)
-
-
-def test_poison_has_a_wrong_stamp_and_is_true_otherwise(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The message must list its sender's gateways, or they look silent until the next round."""
-    world = small_world()
-    place(world, {0: 0})
-    sent: list[PeerMessage] = []
-    monkeypatch.setattr(world, "inject", lambda _sender, _to, messages: sent.extend(messages))
-    poison = Fault(kind=FaultKind.POISON, at_ms=0, span_ms=1, pairs=[(W[0], W[1])], amount=-1)
-    Nemesis(world, lambda _: None).schedule([poison])
-    world.run(300)
-    (message,) = sent
-    assert isinstance(message, GossipDelta)
-    assert world.processes[G[0]].node in [report.gateway for report in message.holders]
-
-
-def test_poison_from_another_zone_lists_all_gateways_of_that_zone(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Otherwise the gateways of that zone's other workers look silent."""
-    config = ClusterConfig(workers=2, shards=1, replicas=2, gateways=2, knobs=KNOBS)
-    world = World(config, seed=1, zones=("a", "b"))
-    world.run(3_000)
-    sent: list[PeerMessage] = []
-    monkeypatch.setattr(world, "inject", lambda _sender, _to, messages: sent.extend(messages))
-    pair = (NodeName("b/w0"), NodeName("a/w0"))
-    poison = Fault(kind=FaultKind.POISON, at_ms=0, span_ms=1, pairs=[pair], amount=-1)
-    Nemesis(world, lambda _: None).schedule([poison])
-    world.run(300)
-    (message,) = sent
-    assert isinstance(message, GossipDelta)
-    gateways = [name_of(report.gateway) for report in message.holders]
-    assert gateways == ["b/g0", "b/g1"]
-    assert message.bridges == ("a",)
 
 
 @pytest.mark.parametrize("ahead_ms", [KNOBS.drift_ms_max + 50, 3_600_000, 315_360_000_000, -1])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdt import entries
-from presence_actors.core.replica import store
+from presence_actors.core.replica import repair
 from presence_actors.sim.plan_generator import Options
 from presence_actors.sim.run import run_seed
 
@@ -15,13 +15,14 @@ pytestmark = pytest.mark.simulation
 @pytest.fixture
 def _columnar_gossip(monkeypatch: pytest.MonkeyPatch) -> None:
     """Merge every delta in columns, and omit every key that the peer has received before."""
-    monkeypatch.setattr(store, "PLAIN_ROWS_MAX", 0)
+    monkeypatch.setattr(repair, "GOSSIP_LISTED_MAX", 0)
     monkeypatch.setattr(entries, "BIRTH_SHIFT", 0)
 
 
 @pytest.fixture
 def _keys_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Merge plain rows, and omit every key that the peer has received before."""
+    """Alternate between lists and columns, and omit every key that the peer has received before."""
+    monkeypatch.setattr(repair, "GOSSIP_LISTED_MAX", 1)
     monkeypatch.setattr(entries, "BIRTH_SHIFT", 0)
 
 
@@ -42,6 +43,6 @@ def test_invariants_hold_with_gossip_in_columns(seed: int) -> None:
 @pytest.mark.usefixtures("_keys_left_out")
 @pytest.mark.parametrize("seed", range(3, 5))
 def test_invariants_hold_with_omitted_keys(seed: int) -> None:
-    """In small deltas as in large ones, a replica that lacks a key requests it."""
+    """A key may have arrived in a list. A replica that lacks a key requests it."""
     verdict = run_seed(seed, Options())
     assert verdict.violation is None, f"presence sim --seed {seed}: {verdict.violation}"

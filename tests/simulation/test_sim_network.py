@@ -6,19 +6,19 @@ from random import Random
 
 import pytest
 
-from presence_actors.core.ids import NodeName
+from presence_actors.core.ids import NodeName, ShardId
 from presence_actors.core.instants import Instant
+from presence_actors.core.messages import Beat
 from presence_actors.errors import RemoteProtocolError, UsageError
 from presence_actors.sim.clocks import WallClocks
 from presence_actors.sim.network import Clog, Cut, Disturbed, Faults, Frame, Network, Throttle
 from presence_actors.sim.topologies import TOPOLOGIES, cut_pairs
-from tests.golden.peer_frames import PEER
 
 A, B, C = NodeName("a/w0"), NodeName("a/w1"), NodeName("a/g0")
 HOSTS = [A, B, NodeName("a/w2"), C, NodeName("a/g1")]
 ZONES = [*HOSTS, NodeName("b/w0"), NodeName("b/g0")]
 NOW = Instant(1_000)
-MESSAGES = next(iter(PEER.values()))
+MESSAGES = [Beat(1, [ShardId(shard) for shard in range(16)], NOW)]
 
 
 @pytest.fixture

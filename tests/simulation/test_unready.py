@@ -65,7 +65,7 @@ def test_a_session_that_resumes_while_its_intent_is_unknown_stays_visible() -> N
     g1      alice comes back here             :  no event in the room
     ```
     """
-    world = World(ClusterConfig(shards=2, replicas=1, knobs=KNOBS), seed=1)
+    world = World(ClusterConfig(workers=2, gateways=2, shards=2, replicas=1, knobs=KNOBS), seed=1)
     world.run(600)
     shard = shard_of(user_topic("default", "alice"), shards=2)
     room = next(
@@ -117,17 +117,18 @@ def test_a_gateway_prefers_a_synced_worker_to_its_restarted_one() -> None:
     """A new incarnation does not inherit the sync state of the previous one.
 
     ```
-    g0 --change--> w0 (restarted, empty): unknown attachment      g0 --> w1
+    g0 --beat--> w0 (restarted, empty, cut off from w1): not synced      g0 --> w1
     ```
     """
     world = small_world()
     place(world, {0: 0, 1: 1})
     alice = arrive(world, "alice", [0])
+    world.cut([W[0]], [W[1]])
     world.kill(W[0], restart_after_ms=5)
     world.run(6)
     alice.ask(Patch(topic=ROOM, meta={"n": 1}))
-    assert world.run_until(lambda: home(world, 0) is not None, KNOBS.gateway_beat_ms)
-    world.run(KNOBS.gateway_beat_ms // 2)
+    assert world.run_until(lambda: home(world, 0) is None, KNOBS.gateway_beat_ms)
+    assert world.run_until(lambda: home(world, 0) is not None, KNOBS.gateway_beat_ms // 2)
     assert home(world, 0) == W[1]
 
 

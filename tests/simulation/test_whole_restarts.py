@@ -29,6 +29,14 @@ PATIENT = msgspec.structs.replace(KNOBS, reconnect_jitter_ms=2_000, reconnect_ms
 USERS = [f"user{number}" for number in range(8)]
 
 
+def cluster(*, nodes: bool, webhook: str = "") -> ClusterConfig:
+    """Return two workers and two gateways, as nodes or apart."""
+    count = 2 if nodes else 0
+    return ClusterConfig(
+        nodes=count, workers=2, gateways=2, shards=2, webhook=webhook, knobs=PATIENT
+    )
+
+
 @pytest.mark.parametrize("seed", range(4))
 def test_a_full_restart_causes_no_leave_for_users_that_reconnect(seed: int) -> None:
     """The first client to return finds an empty cluster, and must get no leaves for the others.
@@ -39,7 +47,7 @@ def test_a_full_restart_causes_no_leave_for_users_that_reconnect(seed: int) -> N
     user0..7         lost ............ back, one after the other      (zoe never comes back)
     ```
     """
-    world = World(ClusterConfig(shards=2, webhook="http://127.0.0.1:1/", knobs=PATIENT), seed=seed)
+    world = World(cluster(nodes=seed % 2 == 1, webhook="http://127.0.0.1:1/"), seed=seed)
     notices: list[tuple[str, str]] = []
     world.notified = lambda _node, notify, _answer: notices.append((notify.user, notify.status))
     world.run(600)
@@ -80,7 +88,8 @@ def test_a_full_restart_causes_no_leave_for_users_that_reconnect(seed: int) -> N
     assert {status for _, status in notices} == {UserStatus.ONLINE}
 
 
-def test_clients_restore_their_intents_after_a_full_restart() -> None:
+@pytest.mark.parametrize("nodes", [True, False], ids=["nodes", "apart"])
+def test_clients_restore_their_intents_after_a_full_restart(*, nodes: bool) -> None:
     """A client sends its intent in its hello, so an invisible user never appears.
 
     ```
@@ -88,7 +97,7 @@ def test_clients_restore_their_intents_after_a_full_restart() -> None:
     bob    --away, dnd--                                        back: dnd
     ```
     """
-    world = World(ClusterConfig(shards=2, knobs=PATIENT), seed=1)
+    world = World(cluster(nodes=nodes), seed=1)
     world.run(600)
     alice, bob, mobile = (arrive(world, name, [0, 1]) for name in ("alice", "bob", "bob"))
     assert isinstance(asks(world, alice, Intent(id=1, status="invisible")), Ok)
