@@ -1,29 +1,33 @@
-"""Runs the scenarios of tests/stories in the simulated world."""
+"""Runs the scenarios of tests/stories in the simulated world, on nodes and apart."""
 
 from __future__ import annotations
 
 import pytest
 
 from tests.simulation.world_stage import WorldStage
+from tests.stories.node_stories import NODE_STORIES
 from tests.stories.stories import STORIES
 from tests.stories.zone_stories import ZONE_STORIES
 
-pytestmark = pytest.mark.simulation
+pytestmark = [
+    pytest.mark.simulation,
+    pytest.mark.parametrize(("form", "seed"), [("nodes", 1), ("apart", 1), ("nodes", 2)]),
+]
+
+_IN_ONE_ZONE = {**STORIES, **NODE_STORIES}
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
-@pytest.mark.parametrize("name", STORIES)
-def test_the_story_holds(name: str, seed: int) -> None:
+@pytest.mark.parametrize("name", _IN_ONE_ZONE)
+def test_the_story_holds(name: str, form: str, seed: int) -> None:
     """Each single-zone scenario passes under the virtual clock, with any seed."""
-    scenario = STORIES[name](WorldStage(seed=seed))
+    scenario = _IN_ONE_ZONE[name](WorldStage(seed=seed, nodes=form == "nodes"))
     with pytest.raises(StopIteration):
         scenario.__await__().__next__()
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize("name", ZONE_STORIES)
-def test_the_story_of_two_zones_holds(name: str, seed: int) -> None:
+def test_the_story_of_two_zones_holds(name: str, form: str, seed: int) -> None:
     """Each two-zone scenario passes under the virtual clock, with any seed."""
-    scenario = ZONE_STORIES[name](WorldStage(seed=seed, zones=("a", "b")))
+    scenario = ZONE_STORIES[name](WorldStage(seed=seed, nodes=form == "nodes", zones=("a", "b")))
     with pytest.raises(StopIteration):
         scenario.__await__().__next__()

@@ -1,4 +1,7 @@
-"""Two zones in the simulated world: cases that tests/stories does not cover."""
+"""Two zones in the simulated world: cases that tests/stories does not cover.
+
+Seeds above 2 run on nodes.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,7 @@ def test_a_zone_that_was_retired_by_mistake_is_back_when_it_is_restored(seed: in
     """
 
     async def story() -> None:
-        stage = WorldStage(seed=seed, zones=("a", "b"))
+        stage = WorldStage(seed=seed, nodes=seed > 2, zones=("a", "b"))
         alice = await stage.person("alice", gateway=0)
         bert = await stage.person("bert", gateway=0, zone="b")
         people: list[Person] = [alice, bert]
@@ -80,7 +83,7 @@ def test_a_gateway_that_left_its_bridge_stays_reachable_for_the_other_zone(
     """
 
     async def story() -> None:
-        stage = WorldStage(seed=seed, zones=("a", "b"))
+        stage = WorldStage(seed=seed, nodes=seed > 2, zones=("a", "b"))
         alice = await stage.person("alice", gateway=0)
         anna = await stage.person("anna", gateway=1)
         bert = await stage.person("bert", gateway=0, zone="b")
@@ -122,7 +125,7 @@ def test_a_zone_that_restarts_during_a_partition_reports_the_other_zone_as_silen
     """
 
     async def story() -> None:
-        stage = WorldStage(seed=seed, zones=("a", "b"))
+        stage = WorldStage(seed=seed, nodes=seed > 2, zones=("a", "b"))
         alice = await stage.person("alice", gateway=0)
         bert = await stage.person("bert", gateway=0, zone="b")
         await bert.join("lobby")
@@ -157,7 +160,7 @@ def test_a_partition_is_reported_once_whenever_it_begins(seed: int) -> None:
     """
 
     async def story() -> None:
-        stage = WorldStage(seed=seed, zones=("a", "b"))
+        stage = WorldStage(seed=seed, nodes=seed > 2, zones=("a", "b"))
         alice = await stage.person("alice", gateway=0)
         people: list[Person] = [alice]
         for index, name in enumerate(("bert", "bea")):
@@ -303,7 +306,7 @@ def test_a_lost_gateway_of_another_zone_is_unreachable_at_all_workers(seed: int)
     """
 
     async def story() -> None:
-        stage = WorldStage(seed=seed, zones=("a", "b"))
+        stage = WorldStage(seed=seed, nodes=seed > 2, zones=("a", "b"))
         alice = await stage.person("alice", gateway=0)
         anna = await stage.person("anna", gateway=1)
         await stage.person("bert", gateway=0, zone="b")

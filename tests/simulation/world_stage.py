@@ -93,13 +93,25 @@ class WorldStage:
     """A `Stage` with two workers and two gateways per zone, in virtual time."""
 
     def __init__(
-        self, *, seed: int, knobs: Knobs = STORY_KNOBS, zones: tuple[str, ...] = ("a",)
+        self,
+        *,
+        seed: int,
+        nodes: bool = False,
+        knobs: Knobs = STORY_KNOBS,
+        zones: tuple[str, ...] = ("a",),
     ) -> None:
         self.knobs = knobs
-        self.world = World(ClusterConfig(shards=8, knobs=knobs), seed=seed, zones=zones)
+        self.nodes = nodes
+        config = ClusterConfig(
+            nodes=2 if nodes else 0, workers=2, gateways=2, shards=8, knobs=knobs
+        )
+        self.world = World(config, seed=seed, zones=zones)
         gateways = [self.world.gateway(index, zone) for zone in zones for index in (0, 1)]
         assert self.world.run_until(lambda: all(one.ready for one in gateways), 10_000)
         assert self.world.run_until(self._has_met, 10_000)
+        if nodes:
+            # A gateway may use the other worker for one beat, if that reported its sync first.
+            self.world.run(2 * knobs.gateway_beat_ms)
 
     async def person(
         self,
@@ -132,6 +144,12 @@ class WorldStage:
     async def kill(self, name: str, *, hard: bool) -> None:
         # The two kinds differ only in how soon the process restarts.
         self.world.kill(self._name(name), restart_after_ms=1_500 if hard else 3_000)
+
+    async def pause(self, name: str) -> None:
+        self.world.pause(self._name(name))
+
+    async def resume(self, name: str) -> None:
+        self.world.resume(self._name(name))
 
     async def drain(self, gateway: str, *, spread_ms: int) -> None:
         process = self.world.processes[self._name(gateway)]
