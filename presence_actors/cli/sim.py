@@ -35,6 +35,11 @@ _DIGITS_MAX: Final = 18
 #: Keeps the progress line within 80 columns, even for 10,000 seeds.
 _BAR_COLUMNS: Final = 8
 
+_NODES: Final = typer.Option(
+    "--nodes/--apart", help="Pair each worker with a gateway in one process. Default: by seed."
+)
+_GATEWAYS: Final = typer.Option(min=1, max=9, help="Number of gateways per zone; implies --apart.")
+
 _out = console()
 _err = console(stderr=True)
 
@@ -44,7 +49,7 @@ time line, one line per event; times are virtual milliseconds
   app server   its commands, and whether it accepts webhooks
   ! ...        a fault begins or ends, or the core heals
   * ...        an invariant is violated: which, when, and what is wrong
-  a/w0, a/g1   worker 0 and gateway 1 of zone a"""
+  a/w0, a/g1   worker 0 and gateway 1 of zone a; with --nodes, wN and gN share a process"""
 
 
 def register(app: typer.Typer) -> None:
@@ -76,9 +81,8 @@ def sim(  # noqa: PLR0913  # each is an option
         str | None, typer.Option(help="Keep only these faults of the plan, such as 0,3.")
     ] = None,
     people: Annotated[int | None, typer.Option(min=1, help="Keep only this many devices.")] = None,
-    gateways: Annotated[
-        int | None, typer.Option(min=1, max=9, help="Number of gateways per zone.")
-    ] = None,
+    nodes: Annotated[bool | None, _NODES] = None,
+    gateways: Annotated[int | None, _GATEWAYS] = None,
     hosts: Annotated[
         int | None, typer.Option(min=1, help="Keep only this many hosts of the plan.")
     ] = None,
@@ -109,6 +113,7 @@ def sim(  # noqa: PLR0913  # each is an option
         gateways=gateways,
         hosts=hosts,
         app=app,
+        nodes=nodes,
     )
     chosen = _chosen(seeds, first_seed, seed, seeds_from)
     # Validate before running anything: some seeds draw a cluster that the options do not fit.
@@ -309,7 +314,9 @@ def _numbers(text: str | None) -> tuple[int, ...] | None:
 
 def replay_command(seed: int, options: Options) -> str:
     """Return the command line that reproduces a run."""
-    parts = [f"presence sim --seed {seed}"]
+    from presence_actors.sim.plan_generator import has_nodes
+
+    parts = [f"presence sim --seed {seed}", "--nodes" if has_nodes(seed, options) else "--apart"]
     if options.scenario != "swarm":
         parts.append(f"--scenario {options.scenario}")
     if options.topology is not None:

@@ -1,7 +1,8 @@
 """Appends simulation verdicts to a file, so that a long run survives an interruption.
 
-Each line is JSON. The first identifies the code and the options; every other line is a verdict. A
-journal written by different code is refused, because its verdicts do not apply to this code.
+Each line is JSON. The first identifies the format, the code and the options; every other line is a
+verdict. A journal written by different code is refused, because its verdicts do not apply to this
+code.
 """
 
 from __future__ import annotations
@@ -24,12 +25,22 @@ __all__ = ["Journal"]
 
 #: The subpackages of `presence_actors` that a simulation runs, besides the top-level modules.
 _PARTS: Final = ("core", "sim", "wire")
+#: Incremented whenever the fields of `_Head`, `Options` or `Verdict` change.
+_VERSION: Final = 2
 _REMEDY: Final = "remove it, or choose another file with --journal"
+
+
+class _Format(msgspec.Struct, frozen=True):
+    """The fields of the first line in every format. Format 1 did not state its version."""
+
+    code: str
+    version: int = 1
 
 
 class _Head(msgspec.Struct, frozen=True):
     """The code and options that produced the verdicts."""
 
+    version: int
     code: str
     options: Options
     #: Whether that code ran compiled.
@@ -44,14 +55,15 @@ class Journal:
         options: The options shared by all runs.
 
     Raises:
-        UsageError: The file is not a journal, has different code or options, or is not writable.
+        UsageError: The file is not a journal, is not writable, or has a different format, code or
+            options.
     """
 
     def __init__(self, path: Path, options: Options) -> None:
         self.path = path
         #: {seed: its verdict}.
         self.verdicts: dict[int, Verdict] = {}
-        head = _Head(code_hash(), options, is_compiled())
+        head = _Head(_VERSION, code_hash(), options, is_compiled())
         try:
             written = path.read_bytes() if path.exists() else b""
             if written:
@@ -69,6 +81,12 @@ class Journal:
 
     def _read(self, lines: list[bytes], head: _Head) -> None:
         try:
+            version = msgspec.json.decode(lines[0], type=_Format).version
+            if version != _VERSION:
+                raise UsageError(
+                    f"{self.path} has format {version}, and this release reads format {_VERSION}",
+                    remedy=_REMEDY,
+                )
             stored = msgspec.json.decode(lines[0], type=_Head)
             if stored == head:
                 verdicts = [msgspec.json.decode(line, type=Verdict) for line in lines[1:]]

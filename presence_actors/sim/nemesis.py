@@ -144,12 +144,12 @@ class Nemesis:
     def _pairs(self, fault: Fault) -> list[Pair]:
         if fault.pairs:
             return fault.pairs
-        names = list(self._world.processes)
+        world = self._world
         return [
             pair
             for one in fault.where
-            for other in names
-            if one != other
+            for other in world.processes
+            if other not in world.seats(one)
             for pair in ((one, other), (other, one))
         ]
 
@@ -235,7 +235,7 @@ class Nemesis:
         """Clog links one by one, and release them in random order."""
         clogs: list[Clog] = []
         pairs = self._pairs(injected.fault)
-        step = max(1, injected.fault.span_ms // (2 * len(pairs)))
+        step = max(1, injected.fault.span_ms // (2 * len(pairs) or 1))
         for place, pair in enumerate(pairs):
             clog = Clog()
             clogs.append(clog)
@@ -292,7 +292,7 @@ class Nemesis:
 
     def _roll(self, injected: Injected) -> Callable[[], None]:
         """Restart the processes one at a time."""
-        names = injected.fault.where
+        names = list({self._world.seats(name)[-1]: None for name in injected.fault.where})
         share = injected.fault.span_ms // len(names)
         down: list[NodeName] = []
 
@@ -309,7 +309,7 @@ class Nemesis:
         return lambda: self._start(down)
 
     def _zombie(self, injected: Injected) -> Callable[[], None]:
-        (name,) = injected.fault.where
+        name = injected.fault.where[0]
         if not self._world.processes[name].alive:
             return lambda: None
         self._world.split_life(name)
@@ -317,7 +317,7 @@ class Nemesis:
         return lambda: self._world.end_zombie(name)
 
     def _drain(self, injected: Injected) -> Callable[[], None]:
-        """Drain a gateway, stop it and restart it, as an operator would."""
+        """Drain a gateway, then stop and restart its process, as an operator would."""
         (name,) = injected.fault.where
         process = self._world.processes[name]
         if not process.alive:
@@ -344,7 +344,7 @@ class Nemesis:
 
         def end() -> None:
             for process in paused:
-                injected.hits += len(process.inbox or ())
+                injected.hits += sum(len(seat.inbox or ()) for seat in process.ticker.seats)
                 if process.alive and process.inbox is not None:
                     self._world.resume(process.name)
 

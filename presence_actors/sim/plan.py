@@ -29,10 +29,11 @@ __all__ = [
     "is_gateway",
     "is_worker",
     "matrix_rows",
+    "node_seats",
 ]
 
 #: Incremented whenever a change makes a seed draw a different plan.
-PLAN_VERSION: Final = 4
+PLAN_VERSION: Final = 5
 #: Extra time for periodic work and for messages in flight.
 QUIET_MARGIN_MS: Final = 6_000
 _PAIRS_NAMED: Final = 6
@@ -116,7 +117,8 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True):
     kind: FaultKind
     at_ms: int
     span_ms: int
-    #: The target processes. A link fault applies to all of their links.
+    #: The target workers and gateways. A link fault applies to all of their links. A fault of a
+    #: node's process or clock names both seats.
     where: list[NodeName] = []
     #: For partitions: the name of the topology, and the directed pairs that it blocks.
     topology: str = ""
@@ -205,6 +207,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     zones: list[str]
     workers: int
     gateways: int
+    #: Whether `wN` and `gN` share a process. `workers` and `gateways` are then equal.
+    nodes: bool = False
     shards: int
     replicas: int
     knobs: Knobs
@@ -224,6 +228,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             knobs = msgspec.structs.replace(knobs, webhook_debounce_ms=app.debounce_ms)
         return ClusterConfig(
             zone=self.zones[0],
+            nodes=self.workers if self.nodes else 0,
             workers=self.workers,
             gateways=self.gateways,
             shards=self.shards,
@@ -234,7 +239,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @cached_property
     def hosts(self) -> list[NodeName]:
-        """All processes, workers first."""
+        """All workers, then all gateways."""
         return [
             NodeName(f"{zone}/{letter}{index}")
             for letter, count in (("w", self.workers), ("g", self.gateways))
@@ -284,6 +289,12 @@ def is_worker(name: NodeName) -> bool:
 def is_gateway(name: NodeName) -> bool:
     """Return whether the name is a gateway's."""
     return name.partition("/")[2].startswith("g")
+
+
+def node_seats(name: NodeName) -> list[NodeName]:
+    """Return the gateway and the worker of the node that has this seat."""
+    zone, _, seat = name.partition("/")
+    return [NodeName(f"{zone}/{letter}{seat[1:]}") for letter in "gw"]
 
 
 def matrix_rows(plan: Plan, effective: list[tuple[FaultKind, int]]) -> list[str]:

@@ -2,12 +2,16 @@
 
 Each run omits some kinds of fault, which lets the others reach deeper states (swarm testing). All
 leases and the horizon are short enough to expire within a run.
+
+Odd seeds run as nodes. Most of these plans partition and disturb whole nodes, and the others single
+seats. No fault comes between the two seats of a node.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import product
 from random import Random
 from typing import Final
 
@@ -16,7 +20,16 @@ import msgspec
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.errors import UsageError
-from presence_actors.sim.plan import Fault, FaultKind, Persona, Plan, is_gateway, is_worker
+from presence_actors.sim.network import Pair
+from presence_actors.sim.plan import (
+    Fault,
+    FaultKind,
+    Persona,
+    Plan,
+    is_gateway,
+    is_worker,
+    node_seats,
+)
 from presence_actors.sim.population import (
     WARM_UP_MS,
     draw_app_server,
@@ -25,7 +38,7 @@ from presence_actors.sim.population import (
 )
 from presence_actors.sim.topologies import TOPOLOGIES, cut_pairs
 
-__all__ = ["SCENARIOS", "SPAN_MS", "SPAN_MS_MIN", "Options", "draw_plan"]
+__all__ = ["SCENARIOS", "SPAN_MS", "SPAN_MS_MIN", "Options", "draw_plan", "has_nodes"]
 
 #: The default length of a run.
 SPAN_MS: Final = 300_000
@@ -42,11 +55,18 @@ _LONG_PARTITION_HORIZONS: Final = 1.1
 _MOVES: Final = (FaultKind.LATE, FaultKind.MOVE)
 #: The `swarm` scenario includes moves if the seed ends in one of these digits.
 _WITH_MOVES: Final = (1, 5, 8)
+#: The scenario of the regression seeds. It draws neither nodes nor many shards, so that these seeds
+#: keep their plans.
+_STILL: Final = "still"
+#: The share of plans with three or four shards, not one or two.
+_MANY_SHARDS: Final = 0.25
+#: {what the network faults of a plan with nodes hit: its weight}.
+_LINKS: Final = {"nodes": 7, "seats": 2, "stores": 1}
 
 #: {scenario: the kinds of fault that it draws from}.
 SCENARIOS: Final[dict[str, tuple[FaultKind, ...]]] = {
     "swarm": tuple(FaultKind),
-    "still": tuple(kind for kind in FaultKind if kind not in _MOVES),
+    _STILL: tuple(kind for kind in FaultKind if kind not in _MOVES),
     "moves": _MOVES,
     "calm": (),
     "partition": (FaultKind.CUT, FaultKind.STAGED),
@@ -68,6 +88,9 @@ SCENARIOS: Final[dict[str, tuple[FaultKind, ...]]] = {
 _CUTS: Final = frozenset({FaultKind.CUT, FaultKind.FLAP, FaultKind.STAGED})
 
 
+_Test = Callable[[NodeName], bool]
+
+
 class Options(msgspec.Struct, frozen=True):
     """Constraints on the plan drawn from a seed."""
 
@@ -78,22 +101,31 @@ class Options(msgspec.Struct, frozen=True):
     #: The indices of the faults to keep, and the number of personas to keep; None for all.
     faults: tuple[int, ...] | None = None
     people: int | None = None
-    #: Gateways per zone; None lets the seed decide.
+    #: Gateways per zone, apart from the workers; None lets the seed decide.
     gateways: int | None = None
     #: How many of the drawn hosts to keep; None for all.
     hosts: int | None = None
     #: Whether there is an app server; None lets the seed decide.
     app: bool | None = None
+    #: Whether each worker shares a process with a gateway; None lets the seed decide.
+    nodes: bool | None = None
 
 
 _AS_DRAWN: Final = Options()
+
+
+def has_nodes(seed: int, options: Options) -> bool:
+    """Return whether a run consists of nodes. Otherwise workers and gateways are apart."""
+    if options.nodes is not None:
+        return options.nodes
+    return seed % 2 == 1 and options.gateways is None and options.scenario != _STILL
 
 
 def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
     """Return the plan of a seed.
 
     Raises:
-        UsageError: The scenario or topology is unknown, or does not fit the drawn cluster.
+        UsageError: The scenario or topology is unknown, or an option does not fit the cluster.
     """
     kinds = SCENARIOS.get(options.scenario)
     if kinds is None:
@@ -104,28 +136,15 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
             f"--topology {options.topology!r}: scenario {options.scenario!r} cuts no links",
             remedy="leave one of them out",
         )
+    if options.nodes and options.gateways is not None:
+        raise UsageError("--nodes with --gateways", remedy="give one of them")
     random = Random(seed)
-    wants_zones = options.topology == "zone-cut"
-    zones = ["a", "b"] if random.random() < 0.2 or wants_zones else ["a"]  # noqa: PLR2004
-    workers = 2 if len(zones) > 1 else random.choice([2, 3, 3])
-    gateways = random.choice([1, 2]) if len(zones) > 1 else random.choice([2, 3])
-    knobs = _knobs(random)
-    plan = Plan(
-        seed=seed,
-        zones=zones,
-        workers=workers,
-        gateways=options.gateways or gateways,
-        shards=random.choice([1, 2]),
-        replicas=random.randint(max(1, workers - 1), workers) if workers > 2 else 2,  # noqa: PLR2004
-        knobs=knobs,
-        span_ms=0,
-        people=[],
-        faults=[],
-    )
+    plan = _cluster(seed, options, random)
     plan = msgspec.structs.replace(plan, span_ms=max(0, options.span_ms - plan.quiet_ms))
     plan = msgspec.structs.replace(plan, people=draw_personas(plan, random))
     others = [kind for kind in kinds if kind not in _MOVES]
-    faults = _FaultGenerator(plan, others, options.topology, random).faults()
+    links = _links(plan, options.topology)
+    faults = _FaultGenerator(plan, others, options.topology, links, random).faults()
     dead, lost = _losses(plan, random) if faults else ([], [])
     if kinds == _MOVES or (set(_MOVES) < set(kinds) and seed % 10 in _WITH_MOVES):
         faults += _moves(plan)
@@ -142,6 +161,52 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
     return plan
 
 
+def _cluster(seed: int, options: Options, random: Random) -> Plan:
+    """Draw the shape and the settings of the cluster, as a plan without users and faults."""
+    nodes, wants_zones = has_nodes(seed, options), options.topology == "zone-cut"
+    zones = ["a", "b"] if random.random() < 0.2 or wants_zones else ["a"]  # noqa: PLR2004
+    workers = 2 if len(zones) > 1 else random.choice([2, 3, 3])
+    gateways = random.choice([1, 2]) if len(zones) > 1 else random.choice([2, 3])
+    knobs = _knobs(random)
+    many = options.scenario != _STILL and Random(f"{seed}/shards").random() < _MANY_SHARDS
+    return Plan(
+        seed=seed,
+        zones=zones,
+        workers=workers,
+        gateways=workers if nodes else options.gateways or gateways,
+        nodes=nodes,
+        shards=random.choice([3, 4] if many else [1, 2]),
+        replicas=random.randint(max(1, workers - 1), workers) if workers > 2 else 2,  # noqa: PLR2004
+        knobs=knobs,
+        span_ms=0,
+        people=[],
+        faults=[],
+    )
+
+
+def _links(plan: Plan, topology: str | None) -> str:
+    """Draw what the network faults hit. A topology that needs more hosts gets the seats."""
+    workers = [name for name in plan.hosts if is_worker(name)]
+    if not plan.nodes or (topology is not None and not _fits(topology, workers)):
+        return "seats"
+    return Random(f"{plan.seed}/links").choices(list(_LINKS), list(_LINKS.values()))[0]
+
+
+def _fits(topology: str, hosts: list[NodeName]) -> bool:
+    try:
+        cut_pairs(topology, hosts, Random(0))
+    except UsageError:
+        return False
+    return True
+
+
+def _seats(plan: Plan, names: Sequence[NodeName]) -> list[NodeName]:
+    """Return these names and all that share a process with one of them."""
+    if not plan.nodes:
+        return list(names)
+    return list({seat: None for name in names for seat in node_seats(name)})
+
+
 def _moves(plan: Plan) -> list[Fault]:
     """Draw late starts (never of a zone's first worker) and restarts on other machines."""
     random = Random(f"{plan.seed}/moves")
@@ -155,7 +220,7 @@ def _moves(plan: Plan) -> list[Fault]:
                 kind=FaultKind.LATE,
                 at_ms=0,
                 span_ms=int(random.uniform(0.05, 0.6) * plan.span_ms),
-                where=[name],
+                where=_seats(plan, [name]),
             )
             for name in late
         ]
@@ -171,10 +236,12 @@ def _moves(plan: Plan) -> list[Fault]:
 
 
 def _with_hosts(plan: Plan, hosts: int) -> Plan:
-    """Reduce a plan to at most `hosts` hosts, removing gateways first, then workers."""
+    """Reduce a plan to at most `hosts` hosts: remove whole nodes, or gateways before workers."""
     zones, workers, gateways = len(plan.zones), plan.workers, plan.gateways
     while (workers + gateways) * zones > hosts:
-        if gateways > 1:
+        if plan.nodes and workers > 1:
+            workers = gateways = workers - 1
+        elif gateways > 1:
             gateways -= 1
         elif workers > 1:
             workers -= 1
@@ -258,6 +325,8 @@ class _FaultGenerator:
     plan: Plan
     kinds: Sequence[FaultKind]
     topology: str | None
+    #: A key of `_LINKS`.
+    links: str
     random: Random
 
     def faults(self) -> list[Fault]:
@@ -297,16 +366,41 @@ class _FaultGenerator:
             bounds.append(int(knobs.horizon_ms * _LONG_PARTITION_HORIZONS))
         return int(self.random.choice(bounds) * self.random.uniform(0.6, 1.2))
 
-    def _sample_hosts(self, test: object, most: int) -> list[NodeName]:
-        names = [name for name in self.plan.hosts if test is None or test(name)]  # type: ignore[operator]
+    def _sample_hosts(self, test: _Test | None, most: int) -> list[NodeName]:
+        names = [name for name in self.plan.hosts if test is None or test(name)]
         return sorted(self.random.sample(names, self.random.randint(1, min(most, len(names)))))
+
+    def _sample_processes(self, test: _Test | None, most: int) -> list[NodeName]:
+        """Draw processes, and return all their seats."""
+        return _seats(self.plan, self._sample_hosts(is_worker if self.plan.nodes else test, most))
+
+    def _sample_linked(self) -> list[NodeName]:
+        """Draw the hosts whose links are disturbed."""
+        if self.links == "nodes":
+            return self._sample_processes(None, 2)
+        return self._sample_hosts(is_worker if self.links == "stores" else None, 3)
+
+    def _cut_hosts(self) -> list[NodeName]:
+        """Return the hosts that a topology arranges. A worker may stand for its node."""
+        return [name for name in self.plan.hosts if self.links == "seats" or is_worker(name)]
+
+    def _cut_pairs(self, topology: str) -> list[Pair]:
+        """Draw the pairs that a partition blocks, again if all lie within nodes."""
+        pairs: list[Pair] = []
+        while not pairs:
+            for one, other in cut_pairs(topology, self._cut_hosts(), self.random):
+                if self.links == "nodes":
+                    pairs += product(node_seats(one), node_seats(other))
+                elif other not in _seats(self.plan, [one]):
+                    pairs.append((one, other))
+        return pairs
 
     def _fault(self, kind: FaultKind, at: int) -> Fault:
         random, span = self.random, self._span(kind)
         match kind:
             case FaultKind.CUT | FaultKind.FLAP | FaultKind.STAGED:
                 topology = self.topology or self._topology()
-                pairs = cut_pairs(topology, self.plan.hosts, random)
+                pairs = self._cut_pairs(topology)
                 period = random.choice([500, 2_000, 10_000]) if kind is FaultKind.FLAP else 0
                 return Fault(
                     kind=kind,
@@ -321,7 +415,7 @@ class _FaultGenerator:
                     kind=kind,
                     at_ms=at,
                     span_ms=span,
-                    where=self._sample_hosts(None, 2),
+                    where=self._sample_processes(None, 2),
                     amount=self._clock_error(kind),
                 )
             case FaultKind.POISON:
@@ -331,45 +425,26 @@ class _FaultGenerator:
                 pairs = [(workers[0], workers[1])]
                 return Fault(kind=kind, at_ms=at, span_ms=1, pairs=pairs, amount=ahead)
             case FaultKind.CRASH | FaultKind.ZOMBIE:
-                where = self._sample_hosts(is_worker, 2 if kind is FaultKind.CRASH else 1)
+                where = self._sample_processes(is_worker, 2 if kind is FaultKind.CRASH else 1)
                 return Fault(kind=kind, at_ms=at, span_ms=span, where=where)
             case FaultKind.ROLLING:
-                where = self._sample_hosts(random.choice([is_worker, None]), 9)
-                return Fault(
-                    kind=kind, at_ms=at, span_ms=max(span, 4_000 * len(where)), where=where
-                )
-            case (
-                FaultKind.GATEWAY_CRASH
-                | FaultKind.DRAIN
-                | FaultKind.STORM
-                | FaultKind.CLIENT_CUT
-                | FaultKind.GARBAGE
-            ):
-                most = 1 if kind in (FaultKind.DRAIN, FaultKind.GATEWAY_CRASH) else 3
+                where = self._sample_processes(random.choice([is_worker, None]), 9)
+                least = (2_000 if self.plan.nodes else 4_000) * len(where)
+                return Fault(kind=kind, at_ms=at, span_ms=max(span, least), where=where)
+            case FaultKind.DRAIN | FaultKind.STORM | FaultKind.CLIENT_CUT | FaultKind.GARBAGE:
+                most = 1 if kind is FaultKind.DRAIN else 3
                 share = random.choice([0.3, 1.0]) if kind is FaultKind.CLIENT_CUT else 0
                 where = self._sample_hosts(is_gateway, most)
                 return Fault(kind=kind, at_ms=at, span_ms=span, where=where, amount=share)
-            case FaultKind.PAUSE:
-                return Fault(kind=kind, at_ms=at, span_ms=span, where=self._sample_hosts(None, 1))
+            case FaultKind.GATEWAY_CRASH | FaultKind.PAUSE:
+                where = self._sample_processes(None if kind is FaultKind.PAUSE else is_gateway, 1)
+                return Fault(kind=kind, at_ms=at, span_ms=span, where=where)
             case _:
-                return Fault(
-                    kind=kind,
-                    at_ms=at,
-                    span_ms=span,
-                    where=self._sample_hosts(None, 3),
-                    amount=self._amount(kind),
-                )
+                where, amount = self._sample_linked(), self._amount(kind)
+                return Fault(kind=kind, at_ms=at, span_ms=span, where=where, amount=amount)
 
     def _topology(self) -> str:
-        names = [name for name in TOPOLOGIES if self._fits(name)]
-        return self.random.choice(names)
-
-    def _fits(self, topology: str) -> bool:
-        try:
-            cut_pairs(topology, self.plan.hosts, Random(0))
-        except UsageError:
-            return False
-        return True
+        return self.random.choice([name for name in TOPOLOGIES if _fits(name, self._cut_hosts())])
 
     def _clock_error(self, kind: FaultKind) -> float:
         drift = self.plan.knobs.drift_ms_max
@@ -406,6 +481,7 @@ def _losses(plan: Plan, random: Random) -> tuple[list[NodeName], list[NodeName]]
     gateways = [name for name in plan.hosts if is_gateway(name)]
     # A shard with r replicas survives the loss of r - 1 workers.
     gone = random.sample(workers, random.randint(0, plan.replicas - 1))
-    gone += random.sample(gateways, random.randint(0, len(gateways) - 1))
-    dies = {name: random.random() < 0.5 for name in gone}  # noqa: PLR2004
-    return [name for name in gone if dies[name]], [name for name in gone if not dies[name]]
+    if not plan.nodes:
+        gone += random.sample(gateways, random.randint(0, len(gateways) - 1))
+    dead = [name for name in gone if random.random() < 0.5]  # noqa: PLR2004
+    return _seats(plan, dead), _seats(plan, [name for name in gone if name not in dead])

@@ -1,7 +1,8 @@
-"""Models the incarnations of simulated processes, including zombies."""
+"""Models the incarnations of simulated processes: their seats, their ticks, and zombies."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 from typing import Final
@@ -15,6 +16,7 @@ from presence_actors.core.instants import Instant, Now
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.shared.ticks import TickSchedule, tick_order
 from presence_actors.sim.client import Client
+from presence_actors.sim.plan import is_worker, node_seats
 
 __all__ = ["Process", "Ticker", "Zombies", "new_machine", "seats_of"]
 
@@ -30,22 +32,39 @@ class Ticker:
     schedule: TickSchedule
     #: The hosted incarnations, the gateway first.
     seats: list[Process] = field(default_factory=list)
+    #: When the world wakes the process next. Wake-ups for other times are outdated.
     wake_at: Instant | None = None
+    #: Set during `tick`. Messages between the seats then count as no input.
     is_ticking: bool = False
-
-    def next_tick(self) -> Instant | None:
-        """Return when to tick, or None if no machine has a deadline."""
-        due = [at for seat in self.seats if (at := seat.machine.deadline()) is not None]
-        return self.schedule.next_tick(min(due)) if due else None
 
     def note_input(self, seat: Process, now: Instant) -> None:
         """Record that a machine has handled an event outside a tick."""
         if seat.is_due(now):
             self.schedule.note_input(now)
 
-    def steps(self) -> list[Process]:
-        """Return the machines in the order of a tick."""
-        return tick_order(self.seats[0], self.seats[1] if len(self.seats) > 1 else None)
+    def take_wake(self, now: Instant) -> Instant | None:
+        """Return the time of the next tick, unless the world wakes the process by then."""
+        tick = self._next_tick()
+        if tick is None or (self.wake_at is not None and self.wake_at <= max(tick, now)):
+            return None
+        self.wake_at = max(tick, now)
+        return self.wake_at
+
+    def tick(self, now: Instant, step: Callable[[Process], None]) -> None:
+        """Call `step` for each machine that is due, if the schedule allows a tick."""
+        tick = self._next_tick()
+        if tick is None or tick > now:
+            return
+        self.schedule.note_tick(now)
+        self.is_ticking = True
+        for seat in tick_order(self.seats[0], self.seats[1] if len(self.seats) > 1 else None):
+            if seat.is_due(now):
+                step(seat)
+        self.is_ticking = False
+
+    def _next_tick(self) -> Instant | None:
+        due = [at for seat in self.seats if (at := seat.machine.deadline()) is not None]
+        return self.schedule.next_tick(min(due)) if due else None
 
 
 @dataclass(slots=True, eq=False)
@@ -72,17 +91,14 @@ class Process:
 
 def seats_of(name: NodeName, config: ClusterConfig) -> list[NodeName]:
     """Return the names that share a process with this one, including it, the gateway first."""
-    if not config.nodes:
-        return [name]
-    zone, _, seat = name.partition("/")
-    return [NodeName(f"{zone}/{letter}{seat[1:]}") for letter in "gw"]
+    return node_seats(name) if config.nodes else [name]
 
 
 def new_machine(
     node: NodeId, config: ClusterConfig, random: Random, *, first: bool, now: Now
 ) -> WorkerMachine | GatewayMachine:
     """Create the worker or gateway machine of a new incarnation, depending on its name."""
-    if name_of(node).partition("/")[2].startswith("w"):
+    if is_worker(name_of(node)):
         return WorkerMachine(
             node,
             shards=config.shards,
@@ -116,17 +132,14 @@ class Zombies:
         self._linked: dict[tuple[NodeName, NodeName], bool] = {}
 
     def add(self, process: Process, peers: list[NodeName], random: Random) -> None:
-        """Turn a process into a zombie, ending any earlier zombie of the same name."""
-        self.end(process.name)
+        """Turn a process into a zombie. End any earlier zombie of the same name first."""
         self._zombies[process.name] = process
         for peer in peers:
             self._linked[(peer, process.name)] = random.random() < _HALF
 
-    def end(self, name: NodeName) -> None:
-        """Kill the zombie of this name, if any."""
-        zombie = self._zombies.pop(name, None)
-        if zombie is not None:
-            zombie.alive = False
+    def take(self, names: list[NodeName]) -> list[Process]:
+        """Remove and return the zombies of these names."""
+        return [self._zombies.pop(name) for name in names if name in self._zombies]
 
     def receiver_of(self, sender: Process, to: NodeName, present: Process | None) -> Process | None:
         """Return the incarnation of `to` that receives the sender's frames, or None."""

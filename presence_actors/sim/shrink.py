@@ -84,6 +84,7 @@ def _with_fewer_hosts(
 ) -> Options:
     plan = draw_plan(verdict.seed, options)
     hosts = len(plan.hosts)
-    while fails(fewer := replace(options, hosts=hosts - len(plan.zones))):
-        options, hosts = fewer, hosts - len(plan.zones)
+    step = len(plan.zones) * (2 if plan.nodes else 1)
+    while fails(fewer := replace(options, hosts=hosts - step)):
+        options, hosts = fewer, hosts - step
     return options

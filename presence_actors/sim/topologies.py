@@ -134,7 +134,10 @@ def _one_way(hosts: Sequence[NodeName], random: Random) -> list[Pair]:
 
 def _gateway_cut(hosts: Sequence[NodeName], random: Random) -> list[Pair]:
     """Separate one gateway from all workers, but not from its clients."""
-    gateway = random.choice([name for name in hosts if "/g" in name])
+    gateways = [name for name in hosts if "/g" in name]
+    if not gateways:
+        raise UsageError("topology 'gateway-cut' needs a gateway", remedy="choose another one")
+    gateway = random.choice(gateways)
     return _between([gateway], [name for name in hosts if "/w" in name])
 
 

@@ -96,7 +96,7 @@ class World(NetworkControls):
         config: The shape and settings of each zone's cluster.
         seed: Determines all randomness.
         zones: Zone names; by default, only the zone in `config`.
-        late: Workers that do not run until `start` is called for them.
+        late: Processes that do not run until `start` is called for them.
         check_every: Each machine checks its invariants after this many of its events. A check scans
             the machine's whole state, so it costs more than any event.
         encode_every: One in this many frames between processes is encoded, and must decode to the
@@ -259,13 +259,16 @@ class World(NetworkControls):
 
     def kill(self, name: NodeName, *, restart_after_ms: int | None) -> None:
         """Kill a process at once, and optionally restart it later with empty state."""
-        for process in self.processes[name].ticker.seats:
-            process.alive = False
-            for connection, client in list(process.clients.items()):
-                self._lose(client, connection, _LOST, "the gateway died")
-            process.clients.clear()
+        self._end(self.processes[name].ticker.seats)
         if restart_after_ms is not None:
             self.at(Instant(self.instant + restart_after_ms), lambda: self.start(name))
+
+    def _end(self, processes: list[Process]) -> None:
+        for process in processes:
+            process.alive = False
+            for connection, client in process.clients.items():
+                self._lose(client, connection, _LOST, "the gateway died")
+            process.clients.clear()
 
     def start(self, name: NodeName, *, beside: NodeName | None = None) -> None:
         """Start a new, empty incarnation of a dead process. Do nothing if it is alive.
@@ -298,14 +301,14 @@ class World(NetworkControls):
 
     def split_life(self, name: NodeName) -> None:
         """Start a new incarnation while the old one keeps running, until `end_zombie`."""
+        self._end(self._zombies.take(self.seats(name)))
         for process in self.processes[name].ticker.seats:
             self._zombies.add(process, list(self.processes), self.random)
         self._restart(name)
 
     def end_zombie(self, name: NodeName) -> None:
         """Kill the old incarnation, and link its peers to the current one."""
-        for seat in self.seats(name):
-            self._zombies.end(seat)
+        self._end(self._zombies.take(self.seats(name)))
         self.relink(*self.seats(name))
 
     def drain(self, name: NodeName) -> None:
@@ -367,29 +370,17 @@ class World(NetworkControls):
                 client.machine.check()
 
     def _rewake(self, ticker: Ticker) -> None:
-        tick = ticker.next_tick()
-        if tick is None:
-            return
-        due = Instant(max(tick, self.instant))
-        if ticker.wake_at is None or due < ticker.wake_at:
-            ticker.wake_at = due
-            self.at(due, lambda: self._wake(ticker, due))
+        due = ticker.take_wake(self.instant)
+        if due is not None:
+            self.at(due, partial(self._wake, ticker, due))
 
     def _wake(self, ticker: Ticker, due: Instant) -> None:
         if ticker.wake_at != due:
             return
         ticker.wake_at = None
-        if ticker.seats[0].inbox is not None or not ticker.seats[0].alive:
-            return
-        tick = ticker.next_tick()
-        if tick is not None and tick <= self.instant:
-            ticker.schedule.note_tick(self.instant)
-            ticker.is_ticking = True
-            for seat in ticker.steps():
-                if seat.is_due(self.instant):
-                    self._post(seat, DeadlineReached())
-            ticker.is_ticking = False
-        self._rewake(ticker)
+        if ticker.seats[0].alive and ticker.seats[0].inbox is None:
+            ticker.tick(self.instant, lambda seat: self._post(seat, DeadlineReached()))
+            self._rewake(ticker)
 
     def _carry_out(self, process: Process, effect: GatewayEffect) -> None:
         match effect:

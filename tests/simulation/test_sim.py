@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Callable
+from itertools import product
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -25,11 +27,12 @@ from presence_actors.sim.checks import (
     subscriber_view_checks,
 )
 from presence_actors.sim.history import Gone
-from presence_actors.sim.plan import MATRIX, Behaviour, Fault, FaultKind, matrix_rows
+from presence_actors.sim.plan import MATRIX, Behaviour, Fault, FaultKind, matrix_rows, node_seats
 from presence_actors.sim.plan_generator import SCENARIOS, SPAN_MS_MIN, Options, draw_plan
 from presence_actors.sim.population import has_app_server
 from presence_actors.sim.run import Outcome, Run, run_seed
 from presence_actors.sim.shrink import shrink
+from presence_actors.sim.topologies import TOPOLOGIES
 
 if TYPE_CHECKING:
     from presence_actors.core.gateway.sessions import Session
@@ -93,14 +96,15 @@ def gateways_without_grace(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("gateways_without_grace")
-def test_a_bug_is_found_by_a_seed_that_repeats_and_shrinks() -> None:
+@pytest.mark.parametrize("nodes", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_a_bug_is_found_by_a_seed_that_repeats_and_shrinks(*, nodes: bool) -> None:
     """A failure is found, reproduced and minimised.
 
     ```
     gateway without a grace period --storm--> leave despite an immediate reconnect --> I7
     ```
     """
-    options = Options(scenario="storm", span_ms=140_000, people=12)
+    options = Options(scenario="storm", span_ms=140_000, people=12, nodes=nodes)
     verdict = next(
         found for seed in range(20) if (found := run_seed(seed, options)).violation is not None
     )
@@ -124,8 +128,8 @@ def test_an_exception_in_a_machine_is_a_violation(monkeypatch: pytest.MonkeyPatc
     def stumble(self: ReplicaMachine, *_: object) -> None:
         raise ZeroDivisionError(self.shard)
 
-    monkeypatch.setattr(ReplicaMachine, "_on_segment", stumble)
-    verdict = run_seed(1, Options(scenario="calm", people=2))
+    monkeypatch.setattr(ReplicaMachine, "_apply_operations", stumble)
+    verdict = run_seed(0, Options(scenario="calm", people=2))
     assert verdict.outcome is Outcome.INVALID
     assert verdict.violation is not None
     assert verdict.violation.invariant == "no machine raises"
@@ -203,7 +207,7 @@ def test_a_plan_with_fewer_hosts_does_not_use_the_removed_ones(seed: int) -> Non
         assert {name for fault in part.faults for name in fault.where} <= set(left)
         assert {name for fault in part.faults for pair in fault.pairs for name in pair} <= set(left)
         assert {name[2] for name in part.core} == {"w", "g"}
-        part.config()
+        assert bool(part.config().nodes) == whole.nodes
 
 
 def test_a_partition_beyond_the_horizon_is_drawn_and_counts_as_long_isolation() -> None:
@@ -238,9 +242,12 @@ def test_an_app_server_changes_nothing_else_of_a_plan() -> None:
 
 
 def test_workers_that_move_change_nothing_else_of_a_plan() -> None:
-    """Apart from the moves, a seed draws the same plan with and without them."""
+    """Apart from the moves, a seed with few shards draws the same plan with and without them."""
     for seed in range(40):
-        still, moving = draw_plan(seed, Options(scenario="still")), draw_plan(seed)
+        moving = draw_plan(seed)
+        if moving.shards > 2:
+            continue
+        still = draw_plan(seed, Options(scenario="still", nodes=moving.nodes))
         moves = moving.faults[len(still.faults) :]
         assert moves in ([], draw_plan(seed, Options(scenario="moves")).faults)
         assert msgspec.structs.replace(moving, faults=still.faults) == still
@@ -252,6 +259,48 @@ def test_regression_seeds_of_plan_version_2_have_no_app_server() -> None:
     before = [48, 2018, 2095, 2110, 2174, 6391, 2652, 2662, 43]
     assert set(before) <= set(read_seeds(REGRESSIONS))
     assert not any(map(has_app_server, before))
+
+
+def test_regression_seeds_keep_their_plans() -> None:
+    """The digest covers the shape, users and faults of these seeds in version 4 of plans."""
+    plans = [draw_plan(seed, Options(scenario="still")) for seed in range(40)]
+    parts = [
+        (plan.hosts, plan.shards, plan.people, [str(one) for one in plan.faults], plan.core)
+        for plan in plans
+    ]
+    assert not any(plan.nodes for plan in plans)
+    assert zlib.crc32(msgspec.json.encode(parts)) == 2_025_408_914
+
+
+def test_both_forms_are_drawn_with_one_to_four_shards() -> None:
+    plans = [draw_plan(seed) for seed in range(60)]
+    assert sum(plan.nodes for plan in plans) == 30
+    assert {(plan.nodes, plan.shards) for plan in plans} == {*product([True, False], range(1, 5))}
+    assert all(bool(plan.config().nodes) == plan.nodes for plan in plans)
+
+
+def test_faults_hit_whole_nodes_but_some_plans_cut_single_seats() -> None:
+    """No partition comes between the seats of a node, and they fail only together."""
+    of_processes = {*SCENARIOS["crash"], *SCENARIOS["clocks"], *SCENARIOS["moves"]}
+    of_processes |= {FaultKind.ZOMBIE, FaultKind.PAUSE, FaultKind.GATEWAY_CRASH}
+    cuts_whole_nodes = []
+    for seed in range(60):
+        plan = draw_plan(seed, Options(nodes=True))
+        targets = [fault.where for fault in plan.faults if fault.kind in of_processes]
+        for names in (*targets, plan.dead, plan.lost):
+            assert {seat for name in names for seat in node_seats(name)} == set(names)
+        if pairs := {pair for fault in plan.faults if fault.topology for pair in fault.pairs}:
+            assert not any(other in node_seats(one) for one, other in pairs)
+            whole = {both for pair in pairs for both in product(*map(node_seats, pair))}
+            cuts_whole_nodes.append(pairs == whole)
+    assert len(cuts_whole_nodes) / 2 < sum(cuts_whole_nodes) < len(cuts_whole_nodes)
+
+
+@pytest.mark.parametrize("topology", TOPOLOGIES)
+def test_each_topology_can_be_drawn_for_three_nodes(topology: str) -> None:
+    plan = draw_plan(0, Options(scenario="partition", topology=topology, nodes=True))
+    assert plan.faults
+    assert all(fault.pairs for fault in plan.faults)
 
 
 def test_each_behaviour_is_drawn() -> None:

@@ -13,8 +13,9 @@ import pytest
 from typer.testing import CliRunner
 
 from presence_actors.cli import app
-from presence_actors.cli.sim import Summary
+from presence_actors.cli.sim import Summary, replay_command
 from presence_actors.sim.plan import PLAN_VERSION
+from presence_actors.sim.plan_generator import Options
 from presence_actors.sim.world import World
 from tests.command_line import run_here
 
@@ -86,6 +87,7 @@ def test_the_results_are_written_to_a_json_file(tmp_path: Path) -> None:
         (["--topology", "islands(5)", "--seeds", "4", "--jobs", "2"], "5 groups, and there are"),
         (["--topology", "islands(5)", "--seeds", "40"], "5 groups, and there are 4 hosts"),
         (["--hosts", "1"], "--hosts 1: each zone needs a worker and a gateway"),
+        (["--nodes", "--gateways", "3"], "--nodes with --gateways"),
         (["--for", "soon"], "--for"),
         (["--for", "60s"], "--for = '60s': must be at least 90s"),
         (["--faults", "one"], "--faults"),
@@ -102,6 +104,13 @@ def test_invalid_options_are_refused_in_one_line(arguments: list[str], words: st
     assert done.stdout == ""
     (line,) = done.stderr.splitlines()
     assert words in line
+
+
+def test_the_replay_line_names_the_form() -> None:
+    assert replay_command(1, Options()) == "presence sim --seed 1 --nodes"
+    assert replay_command(2, Options()) == "presence sim --seed 2 --apart"
+    assert replay_command(1, Options(nodes=False)) == "presence sim --seed 1 --apart"
+    assert replay_command(1, Options(gateways=3)) == "presence sim --seed 1 --apart --gateways 3"
 
 
 def test_the_results_are_printed_even_if_the_file_cannot_be_written() -> None:
