@@ -33,6 +33,8 @@ __all__ = ["STEP_MS", "Scene"]
 
 #: Virtual time between two observations.
 STEP_MS: Final = 500
+#: A client gets its welcome within this time after it connects.
+_WELCOME_MS: Final = 10
 
 
 @dataclass(slots=True)
@@ -69,6 +71,8 @@ class Scene:
     _homes_ms: int = -1
     #: {(gateway, worker): the last time that they were attached}.
     _attached_ms: dict[tuple[NodeName, NodeName], int] = field(default_factory=dict)
+    #: {seat of a node: the last time that the node was dead or paused, and so detected nothing}.
+    _stopped_ms: dict[NodeName, int] = field(default_factory=dict)
 
     @property
     def now_ms(self) -> int:
@@ -194,6 +198,15 @@ class Scene:
         ]
         return max(ended, default=-1)
 
+    def zombie_since_ms(self, device: Device) -> int | None:
+        """Return since when a device's gateway is the zombie of a node; None if it is not."""
+        gateway, up_ms = self.gateway_of(device), device.up_since_ms or self.now_ms
+        for one in self.nemesis.active:
+            is_split = one.fault.kind is FaultKind.ZOMBIE and one.took_effect
+            if is_split and gateway in one.fault.where and up_ms <= one.began_ms + _WELCOME_MS:
+                return one.began_ms
+        return None
+
     def recently_separated(self, gateway: NodeName) -> list[NodeName]:
         """Return the workers separated from a gateway or its homes too recently to be detected."""
         near = {gateway, *self.homes_of(gateway)}
@@ -202,7 +215,8 @@ class Scene:
         return [
             worker
             for (one, worker), since in self.periods.separated_since_ms.items()
-            if one in near and self.now_ms - since <= detection_ms
+            if one in near
+            and self.now_ms - max(since, self._stopped_ms.get(one, NEVER)) <= detection_ms
         ]
 
     def are_long_apart(self, reader: Device, other: Device) -> bool:
@@ -315,6 +329,8 @@ class Scene:
             name: not process.alive or process.inbox is not None
             for name, process in processes.items()
         }
+        if self.plan.nodes:
+            self._stopped_ms.update((name, now) for name, is_stuck in stuck.items() if is_stuck)
         for injected in self.nemesis.active:
             if injected.fault.kind is FaultKind.ZOMBIE:
                 # Each peer reaches only one of the two incarnations.

@@ -13,7 +13,7 @@ from presence_actors.core.effects import UpdateHappened, ViewHappened, WelcomeHa
 from presence_actors.core.ids import NodeName, UserId, name_of
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import PRESENCE, GossipDelta, PeerMessage
-from presence_actors.core.replica import ReplicaMachine
+from presence_actors.core.replica import ReplicaMachine, repair
 from presence_actors.core.values import decode_entry
 from presence_actors.core.vocabulary import Bye, Entry, Intent, Patch, Quality
 from presence_actors.sim.checks import cost_checks, end_checks, event_checks, replica_checks
@@ -132,6 +132,17 @@ def test_i6_lets_an_older_change_pass_where_the_replica_of_the_newer_one_is_sile
     assert messages("a/w9", 1) == []
 
 
+def test_i6_allows_an_older_change_if_the_newer_one_died_with_an_isolated_node(run: Run) -> None:
+    """Apart from its worker, a gateway survives and announces the newer change again."""
+    entry = Entry(
+        ref="e1", key=UserId("alice"), status="online", device="web", since=WallMs(1), meta={}
+    )
+    for nodes, death_ms, is_allowed in ((True, 9, True), (True, -1, False), (False, 9, False)):
+        run.scene.plan = msgspec.structs.replace(run.plan, nodes=nodes)
+        run.scene.periods.isolated_death_ms = death_ms
+        assert event_checks._died_with_its_node(run.scene, entry, 7) == is_allowed
+
+
 # Retained state.
 
 
@@ -177,6 +188,7 @@ def test_i17_reports_repairs_that_send_everything(monkeypatch: pytest.MonkeyPatc
 
     assert Run(plan).execute().violation is None
     monkeypatch.setattr(ColumnarMap, "missing", everything)
+    monkeypatch.setattr(repair, "GOSSIP_LISTED_MAX", 0)
     violation = Run(plan).execute().violation
     assert violation is not None
     assert violation.invariant == "I17"
@@ -202,13 +214,12 @@ def test_i17_counts_rows_of_lapsed_origins_as_needed(run: Run) -> None:
         (one, message)
         for one in sent
         for message in one[3]
-        if isinstance(message, GossipDelta) and message.receiver and len(message.delta.rows)
+        if isinstance(message, GossipDelta) and message.rows
     )
     group = (int(message.shard), message.map)
-    assert message.receiver is not None
     meter.note(*one)
     assert meter.needed_bytes.get(group, 0) == 0
-    meter.lapsed[(message.receiver, *group)] = set(message.delta.rows.origins)
+    meter.lapsed[(message.receiver, *group)] = {row.origin for row in message.rows}
     meter.note(*one)
     assert meter.sent_bytes[group] == 2 * meter.needed_bytes[group] > 0
 

@@ -8,7 +8,7 @@ from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeName, name_of
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.sim.checks.justified_leaves import reaches_all_workers
-from presence_actors.sim.plan import is_worker
+from presence_actors.sim.plan import Fault, FaultKind, is_worker
 from presence_actors.sim.plan_generator import Options, draw_plan
 from presence_actors.sim.run import Run
 
@@ -171,3 +171,47 @@ def test_the_writes_of_an_isolated_worker_die_with_it(*, alone: bool) -> None:
     _pass(run, 3_000)
     assert len(run.scene.periods.deaths_ms) == 1
     assert (run.scene.periods.isolated_death_ms >= 0) == alone
+
+
+def _two_nodes() -> Run:
+    run = Run(draw_plan(2, Options(scenario="calm", people=4, nodes=True, hosts=4)))
+    run.workload.begin()
+    _pass(run, 10_000)
+    return run
+
+
+def test_a_dead_node_excuses_no_leave_of_a_client_that_has_moved() -> None:
+    """A paused node does: it may end the client's former entries when it continues."""
+    run = _two_nodes()
+    run.world.pause(NodeName("a/w0"))
+    _pass(run, 500)
+    assert not reaches_all_workers(run.scene, NodeName("a/g1"))
+    run.world.kill(NodeName("a/w0"), restart_after_ms=None)
+    _pass(run, 500)
+    assert reaches_all_workers(run.scene, NodeName("a/g1"))
+
+
+def test_a_node_detects_a_separation_only_while_it_runs() -> None:
+    run = _two_nodes()
+    gateway, near, far = NodeName("a/g0"), NodeName("a/w0"), NodeName("a/w1")
+    detection_ms = 2 * run.plan.knobs.unreachable_after_ms + 3_000
+    run.world.kill(far, restart_after_ms=None)
+    _pass(run, detection_ms)
+    assert far not in run.scene.recently_separated(gateway)
+    run.world.kill(near, restart_after_ms=1_000)
+    _pass(run, 2_000)
+    assert far in run.scene.recently_separated(gateway)
+    _pass(run, detection_ms)
+    assert far not in run.scene.recently_separated(gateway)
+
+
+def test_only_devices_that_a_node_had_before_it_split_are_at_its_zombie() -> None:
+    run = _two_nodes()
+    where = [NodeName("a/g0"), NodeName("a/w0")]
+    run.nemesis.schedule([Fault(kind=FaultKind.ZOMBIE, at_ms=0, span_ms=30_000, where=where)])
+    _pass(run, 500)
+    at_zombie = [one for one in run.history.devices if run.scene.zombie_since_ms(one) == 10_000]
+    assert {run.scene.gateway_of(device) for device in at_zombie} == {where[0]}
+    run.world.drop(at_zombie[0].client)
+    _pass(run, 6_000)
+    assert run.scene.zombie_since_ms(at_zombie[0]) is None

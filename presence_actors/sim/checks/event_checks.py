@@ -142,6 +142,8 @@ def _is_marked(
     """
     if view is not None and entry.ref in view.unreachable:
         return True
+    if _died_with_its_node(scene, entry, newest):
+        return True
     gateway = scene.gateway_of(watcher)
     silent: set[str] = set() if view is None else set(view.silent)
     silent.update([] if gateway is None else scene.recently_separated(gateway))
@@ -154,6 +156,22 @@ def _is_marked(
         for row in replica.maps()[PRESENCE].all_rows()
         if row.key[1] == entry.key and entry_ref(row.key) == entry.ref
         if not row.live or _change_of(row) >= newest
+    )
+
+
+def _died_with_its_node(scene: Scene, entry: Entry, newest: int) -> bool:
+    """Return whether an isolated node took change `newest` of an entry along, with its holder."""
+    periods = scene.periods
+    return (
+        scene.plan.nodes
+        and periods.isolated_death_ms >= periods.faults_since_ms
+        and not any(
+            row.key[1] == entry.key
+            and entry_ref(row.key) == entry.ref
+            and _change_of(row) >= newest
+            for _, replica in scene.replicas()
+            for row in replica.maps()[PRESENCE].live_rows()
+        )
     )
 
 
@@ -319,6 +337,8 @@ def i13_no_offline_from_unsynced_replicas(scene: Scene, state: EventCheckState) 
         user = event.status.user
         if gateway is None or was_invisible(scene, user, -1):
             continue
+        if scene.zombie_since_ms(watcher) is not None:
+            continue  # The attachments of that name are those of the successor.
         scene.evaluated += 1
         source = scene.unready_source(gateway, f"default/user:{user}", at_ms)
         if source is not None:

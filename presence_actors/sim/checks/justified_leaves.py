@@ -2,7 +2,8 @@
 
 A leave is justified in these cases:
 
-- The device was out of contact for a grace period.
+- The device was out of contact for a grace period. A zombie gateway is no contact: the cluster
+  treats it as dead.
 - Its gateway was separated from a former home for `unreachable_ms_max`.
 - A shard lost all of its replicas, or no reachable replica has the user's intent.
 
@@ -115,7 +116,9 @@ class JustifiedLeaves:
         gateway = scene.gateway_of(device)
         if gateway is None:
             return
-        if device.number not in self._unannounced_since_ms:
+        if (zombie_ms := scene.zombie_since_ms(device)) is not None:
+            self._unannounced_since_ms.setdefault(device.number, zombie_ms)
+        elif device.number not in self._unannounced_since_ms:
             self._announced_by[device.number] = gateway
         elif now - up_ms >= SETTLES_MS and reaches_all_workers(scene, gateway):
             del self._unannounced_since_ms[device.number]
@@ -178,10 +181,14 @@ def may_be_kicked(scene: Scene, device: Device) -> bool:
 
 
 def reaches_all_workers(scene: Scene, gateway: NodeName) -> bool:
-    """Return whether a gateway and its homes reach all workers, with no stamps refused."""
-    homes = scene.homes_of(gateway)
+    """Return whether a gateway and its homes reach all workers, with no stamps refused.
+
+    A dead node does not count. Its clients must move without a leave, as from a dead gateway.
+    """
+    homes, processes = scene.homes_of(gateway), scene.world.processes
     return not any(
-        one == gateway or one in homes for one, _ in scene.periods.separated_since_ms
+        (one == gateway or one in homes) and (processes[worker].alive or not scene.plan.nodes)
+        for one, worker in scene.periods.separated_since_ms
     ) and not any(map(partial(_is_refused, scene), homes))
 
 
