@@ -14,7 +14,7 @@ from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, name_of
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.replica.worker import WorkerMachine
-from presence_actors.core.shared.ticks import TickSchedule, tick_order
+from presence_actors.core.shared.ticks import TickSchedule
 from presence_actors.sim.client import Client
 from presence_actors.sim.plan import is_worker, node_seats
 
@@ -29,7 +29,7 @@ _LINK_SECRET: Final = bytes(range(32))
 class Ticker:
     """The ticks of an operating system process, which hosts a worker, a gateway or both."""
 
-    schedule: TickSchedule
+    schedule: TickSchedule[None]
     #: The hosted incarnations, the gateway first.
     seats: list[Process] = field(default_factory=list)
     #: When the world wakes the process next. Wake-ups for other times are outdated.
@@ -55,16 +55,17 @@ class Ticker:
         tick = self._next_tick()
         if tick is None or tick > now:
             return
-        self.schedule.note_tick(now)
+        _, roles = self.schedule.start_tick(now)
         self.is_ticking = True
-        for seat in tick_order(self.seats[0], self.seats[1] if len(self.seats) > 1 else None):
-            if seat.is_due(now):
-                step(seat)
+        for role in roles:
+            for seat in self.seats:
+                if is_worker(seat.name) == (role == "worker") and seat.is_due(now):
+                    step(seat)
         self.is_ticking = False
 
     def _next_tick(self) -> Instant | None:
         due = [at for seat in self.seats if (at := seat.machine.deadline()) is not None]
-        return self.schedule.next_tick(min(due)) if due else None
+        return self.schedule.next_tick(min(due, default=None))
 
 
 @dataclass(slots=True, eq=False)

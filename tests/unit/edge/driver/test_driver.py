@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
+from presence_actors.config import Knobs
 from presence_actors.core.effects import CloseClient, Deliver, GatewayEffect
 from presence_actors.core.events import (
     ClientCaughtUp,
@@ -17,12 +18,13 @@ from presence_actors.core.events import (
 from presence_actors.core.ids import ConnectionId, Namespace, UserId
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import Said
-from presence_actors.core.vocabulary import Identity, Ok, Ping, ServerMessage, Snap
+from presence_actors.core.vocabulary import Hello, Identity, Ok, Ping, ServerMessage, Snap, Sub
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.driver import write_queue
 from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.runtime.ticker import Ticker
 from presence_actors.wire.dialog_output import Introduction, Turn
 from presence_actors.wire.native import NativeAdapter
 
@@ -222,6 +224,27 @@ def test_heartbeats_of_one_iteration_are_one_event() -> None:
     asyncio.run(story())
 
 
+def test_a_sub_never_overtakes_a_hello_that_waits_for_its_turn() -> None:
+    """Only one client is admitted per iteration, so the other hellos are queued."""
+
+    async def story() -> None:
+        machine, log = Machine(), list[str]()
+        driver = driver_of(machine, log, arrivals_per_turn=1)
+        clients = [greeted(driver, FakeConn(log, name), NativeAdapter()) for name in "abc"]
+        for connection in clients:
+            driver.received(connection, '{"type":"sub","topics":["room:lobby"]}')
+        assert clients[-1] not in [event.connection for event in machine.events]
+        for _ in range(10):
+            await asyncio.sleep(0)
+        frames = [event for event in machine.events if isinstance(event, ClientSent)]
+        for connection in clients:
+            own = [type(frame.message) for frame in frames if frame.connection == connection]
+            assert own == [Hello, Sub]
+        driver.stop("end of the story")
+
+    asyncio.run(story())
+
+
 def test_effects_for_a_connection_that_is_gone_are_dropped() -> None:
     """The connection may close before the machine learns of it."""
 
@@ -343,5 +366,32 @@ def test_a_large_fan_out_is_written_in_slices(monkeypatch: pytest.MonkeyPatch) -
         for _ in range(10):
             await asyncio.sleep(0)
         assert flushed == list(range(1_500))
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("ends", ["closed", "drain"])
+def test_frames_that_wait_for_a_batch_are_read_before_their_connection_ends(ends: str) -> None:
+    """Otherwise a last change, or a `bye`, would be lost."""
+
+    async def run() -> None:
+        machine, log = Machine(), []
+        ticker = Ticker(Knobs(batch_ms=3_600_000))
+        driver = GatewayDriver(
+            machine,
+            verifier=TokenVerifier(None),
+            send_peer=lambda _to, _messages: None,
+            on_broken=log.append,
+            ticker=ticker,
+        )
+        connection = greeted(driver, FakeConn(log, "a"), NativeAdapter())
+        await asyncio.sleep(0)
+        for _ in range(100):
+            ticker.note(Instant(0))
+        machine.events.clear()
+        driver.received(connection, '{"type":"sub","topics":["room:a"]}')
+        assert machine.events == []
+        driver.closed(connection) if ends == "closed" else driver.drain("test")
+        assert machine.events[0] == ClientSent(connection, Sub(topics=["room:a"]))
 
     asyncio.run(run())
