@@ -24,6 +24,7 @@ from tests.simulation.steering import (
     place,
     replicas,
     small_world,
+    watch,
 )
 
 pytestmark = pytest.mark.simulation
@@ -195,6 +196,27 @@ def test_an_intent_over_http_is_dated_on_arrival():
     world.heal()
     world.run(3_000)
     assert {stored_intent(replica) for replica in replicas(world)} == {"invisible"}
+
+
+def test_a_gateway_forwards_an_invisible_intent_that_its_view_of_the_user_lacks() -> None:
+    """Otherwise that gateway alone would hide the user, even after later intents.
+
+    ```
+    alice --invisible--> g0 --> w0 --> g1     g0 and w0 die before w1 has the intent
+    bob --watch alice--> g1 --> w1            the view is not loaded when g1 attaches
+    ```
+    """
+    world = small_world()
+    place(world, {0: 0, 1: 0})
+    alice = arrive(world, "alice", [0])
+    world.cut([W[0]], [W[1]])
+    assert isinstance(asks(world, alice, Intent(status="invisible")), Ok)
+    alice.vanish()
+    for name in (W[0], G[0]):
+        world.kill(name, restart_after_ms=None)
+    watch(world, [1], users=["alice"], name="bob")
+    world.run(KNOBS.unreachable_after_ms)
+    assert stored_intent(replicas(world)[1]) == "invisible"
 
 
 def stored_intent(replica: ReplicaMachine) -> str:

@@ -319,17 +319,17 @@ class Subscriptions:
         Skips this gateway's own live entries, which are announced anyway.
         """
         mine = self._node
-        for row in self._invisible.intents if which == DURABLE else ():
-            topic = Topic(row.key[0])
-            is_here = topic not in self._views and self._upstreams.of(topic).shard == shard
-            if is_here and not theirs.covers(row.origin, row.stamp):
-                yield row
         for view in self._views.values():
             for row in view.rows[which].values() if view.shard == shard else ():
                 if not theirs.covers(row.origin, row.stamp) and not (
                     row.live and row.holder == mine
                 ):
                     yield row
+        # These go last, because a view that was opened later may have an older intent, or none.
+        for row in self._invisible.intents if which == DURABLE else ():
+            is_here = self._upstreams.of(Topic(row.key[0])).shard == shard
+            if is_here and not theirs.covers(row.origin, row.stamp):
+                yield row
 
     def note_reach_changed(self, shard: ShardId, now: Now) -> None:
         """Schedule all topics of a shard, after the reachability of origins or holders changed."""
