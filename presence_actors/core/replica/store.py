@@ -241,12 +241,13 @@ class ShardStore:
         return gone, dropped >= DROPPED_ROWS_MAX
 
     def _forgotten(
-        self, vector: VersionVector, base: VersionVector, new: VersionVector, now: Now
+        self, vector: VersionVector, base: VersionVector, new: VersionVector, clock: Stamp, now: Now
     ) -> list[Origin]:
         """Return the dead origins in a delta that this replica has already forgotten.
 
         A peer that forgets them slightly later would otherwise reintroduce them, or use a base that
-        we cannot accept.
+        we cannot accept. A sender with a clock beyond the horizon counts as dead too. Otherwise its
+        rows could supersede others here, and leave a gap when they are dropped.
         """
         origins = vector.origins()
         if new.origins() <= origins and base.origins() <= origins:
@@ -257,7 +258,7 @@ class ShardStore:
             for origin, stamp in base.merge(new).pairs()
             if origin not in vector
             and stamp_wall(stamp) <= limit
-            and has_other_incarnation(origin, vector)
+            and (stamp_wall(clock) <= limit or has_other_incarnation(origin, vector))
         ]
 
     def _without_forgotten(
@@ -412,7 +413,7 @@ class ShardStore:
             if any(origin in base for origin in full_resync):
                 return None  # The base has an origin that we have stopped trusting.
             full_resync = [one for one in full_resync if one in seen and seen[one] >= vector[one]]
-        forgotten = self._forgotten(vector, base, new, now)
+        forgotten = self._forgotten(vector, base, new, delta.clock, now)
         if not resync.continues(
             after, full_resync, now.instant, expires_ms=self._horizon.horizon_ms
         ) or resync.lacks_rows(after, (base, new), vector, forgotten):

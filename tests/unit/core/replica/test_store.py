@@ -529,6 +529,13 @@ def test_an_incarnation_mistaken_for_dead_is_resent_once_its_clock_is_correct() 
     assert [row.key[1] for row in mine.presence.live_rows()] == ["bob"]
 
 
+def test_rows_of_a_sender_with_a_clock_beyond_the_horizon_are_skipped() -> None:
+    """They would supersede other rows, and be dropped once another incarnation is known."""
+    mine, part = store(), gossip(NEW_ROW, seen=VersionVector({ORIGIN: stamp(6)}))
+    assert merge(mine, part, at(2 * HOUR)) is not None
+    assert (len(mine.presence), ORIGIN in mine.presence.vector) == (0, False)
+
+
 def test_the_last_activity_of_a_bare_origin_comes_from_its_sender() -> None:
     """The missing component would give time 0."""
     mine = with_a_part()
