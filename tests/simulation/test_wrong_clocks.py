@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from presence_actors.core.vocabulary import Bye
 from tests.simulation.short_knobs import KNOBS
 from tests.simulation.steering import (
+    ROOM,
     G,
     W,
     agree,
@@ -14,6 +16,7 @@ from tests.simulation.steering import (
     in_room,
     joins,
     leaves,
+    live_rows,
     place,
     small_world,
     watch,
@@ -48,6 +51,32 @@ def test_a_worker_with_a_slow_clock_does_not_end_sessions_that_moved_to_another_
     world.heal()
     assert world.run_until(lambda: agree(world), KNOBS.unreachable_ms_max)
     assert (joins(bob), leaves(bob)) == (["alice"], [])
+
+
+def test_a_leave_stamped_by_a_very_slow_clock_reaches_the_peer_after_the_correction() -> None:
+    """The tombstone has expired by then, so it must not supersede the peer's row only at w0.
+
+    ```
+    w0   alice  X  restarts, a day behind: alice leaves .... right again, and hears w1
+    w1   alice ............................................. hears w0 only after its cleanup
+    ```
+    """
+    world = small_world()
+    place(world, {0: 0})
+    alice = arrive(world, "alice", [0])
+    world.cut([G[0]], [W[1]])
+    world.set_clock(W[0], ahead_ms=-86_400_000)
+    world.kill(W[0], restart_after_ms=100)
+    world.run(2_000)
+    alice.ask(Bye())
+    world.run(200)
+    world.set_clock(W[0], ahead_ms=0)
+    world.cut([W[1]], [W[0]], one_way=True)
+    world.run(KNOBS.forget_interval_ms)
+    world.heal()
+    world.run(1_000)
+    assert live_rows(world, 1, ROOM) == []
+    assert agree(world)
 
 
 def test_a_user_at_a_worker_with_a_fast_clock_is_gone_until_the_clock_is_corrected() -> None:

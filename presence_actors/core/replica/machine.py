@@ -337,6 +337,10 @@ class ReplicaMachine:
             if delta.follows > transfer.accepted:
                 self._answer(sender, delta.map, delta.follows, accepted=False, lost=True)
             return
+        if transfer.refused:
+            # If our clock was far behind, its tombstones have expired. Otherwise they would
+            # supersede the peer's rows only here.
+            self._forget()
         refused_before = self._store.deltas_refused
         result = self._store.merge(
             delta, self._now, resync=transfer.resync, interest=self._interest
