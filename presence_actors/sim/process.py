@@ -29,7 +29,7 @@ _LINK_SECRET: Final = bytes(range(32))
 class Ticker:
     """The ticks of an operating system process, which hosts a worker, a gateway or both."""
 
-    schedule: TickSchedule[None]
+    schedule: TickSchedule[Callable[[], None]]
     #: The hosted incarnations, the gateway first.
     seats: list[Process] = field(default_factory=list)
     #: When the world wakes the process next. Wake-ups for other times are outdated.
@@ -55,13 +55,20 @@ class Ticker:
         tick = self._next_tick()
         if tick is None or tick > now:
             return
-        _, roles = self.schedule.start_tick(now)
+        reads, roles = self.schedule.start_tick(now)
+        if reads:
+            self.catch_up()
         self.is_ticking = True
         for role in roles:
             for seat in self.seats:
                 if is_worker(seat.name) == (role == "worker") and seat.is_due(now):
                     step(seat)
         self.is_ticking = False
+
+    def catch_up(self) -> None:
+        """Read the frames that wait for a batch, before an event that must not overtake them."""
+        while self.schedule.frames:
+            self.schedule.frames.popleft()()
 
     def _next_tick(self) -> Instant | None:
         due = [at for seat in self.seats if (at := seat.machine.deadline()) is not None]

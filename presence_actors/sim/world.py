@@ -313,12 +313,14 @@ class World(NetworkControls):
 
     def drain(self, name: NodeName) -> None:
         """Drain a gateway, as an operator would."""
+        self.processes[name].ticker.catch_up()
         self._post(self.processes[name], DrainRequested("an operator asked for it"))
 
     def pause(self, name: NodeName) -> None:
         """Suspend a process: its input is queued and its deadlines do not fire."""
         for process in self.processes[name].ticker.seats:
             process.inbox = process.inbox or []
+        self.processes[name].ticker.catch_up()
 
     def resume(self, name: NodeName) -> None:
         """Resume a paused process. It handles queued input first, then missed deadlines."""
@@ -486,9 +488,13 @@ class World(NetworkControls):
         if client.link is not None:
             _, connection = client.link
             self._lose(client, connection, _LOST, "the connection broke")
-            process = self._serving[connection]
-            if process.clients.pop(connection, None) is not None:
-                self._post(process, ClientDisconnected(connection))
+            self._disconnect(connection)
+
+    def _disconnect(self, connection: ConnectionId) -> None:
+        process = self._serving[connection]
+        process.ticker.catch_up()
+        if process.clients.pop(connection, None) is not None:
+            self._post(process, ClientDisconnected(connection))
 
     def tear(self, client: Client, *, noticed_after_ms: int) -> None:
         """Break the client's connection, losing frames in flight. The gateway notices later."""
@@ -502,24 +508,25 @@ class World(NetworkControls):
     def hang_up(self, client: Client, *, fallback: bool = False) -> None:
         """Close the client's side of its newest connection, or of its fallback."""
         connection = client.close(fallback=fallback)
-        if connection is None:
-            return
-        process = self._serving[connection]
-
-        def arrive() -> None:
-            if process.clients.pop(connection, None) is not None:
-                self._post(process, ClientDisconnected(connection))
-
-        self.at(Instant(self.instant + _LATENCY_MS), partial(client.carry, arrive))
+        if connection is not None:
+            arrive = partial(self._disconnect, connection)
+            self.at(Instant(self.instant + _LATENCY_MS), partial(client.carry, arrive))
 
     def say(self, client: Client, frame: str, *, bye: bool) -> None:
-        """Send a frame from the client to its gateway."""
+        """Send a frame from the client to its gateway. A busy gateway reads it with a batch."""
         if client.link is None:
             return
         _, connection = client.link
         process = self._serving[connection]
 
         def arrive() -> None:
+            ticker, now = process.ticker, self.now_at(process.name)
+            if process.inbox is None and ticker.schedule.holds(read, now):
+                self._rewake(ticker)
+            else:
+                read()
+
+        def read() -> None:
             if connection not in process.clients:
                 return
             try:
@@ -576,6 +583,7 @@ class World(NetworkControls):
         request = RequestId(next(self._requests))
         self._trace.note(self.elapsed_ms, gateway, repr(act))
         event = ActRequested(request, Namespace("default"), act)
+        self.processes[gateway].ticker.catch_up()
         self._post(self.processes[gateway], event)
         return request
 

@@ -162,7 +162,10 @@ def test_a_quiet_cluster_delivers_a_change_at_once() -> None:
 
 
 def test_a_busy_node_sends_each_peer_one_frame_per_tick() -> None:
-    """Each node takes a change every millisecond, in rooms of all shards."""
+    """Each node takes a change every millisecond, in rooms of all shards.
+
+    A batch of changes goes out in one frame. An idle round may have a tick of its own.
+    """
     world = nodes()
     rooms = [f"room:{number}" for number in range(100)]
     people = [world.client(f"user{index}", gateways=[index % 2]) for index in range(200)]
@@ -177,8 +180,9 @@ def test_a_busy_node_sends_each_peer_one_frame_per_tick() -> None:
     world.network.meter = None
     for link in ((W[0], W[1]), (W[1], W[0])):
         times = [at for at, _ in frames.sent[link]]
-        assert {later - at for at, later in pairwise(times)} == {KNOBS.gateway_tick_ms}
-        assert frames.count(*link)[GossipDelta] > 3 * len(times)
+        assert min(later - at for at, later in pairwise(times)) >= KNOBS.flush_ms
+        assert len(times) <= 500 // KNOBS.batch_ms + 1 + 500 // KNOBS.gossip_idle_ms
+        assert frames.count(*link)[GossipDelta] >= 4 * (500 // KNOBS.batch_ms)
     # Gateways write to their own stores, and only exchange beats with the others.
     for gateway, worker in ((G[0], W[1]), (G[1], W[0])):
         assert frames.count(gateway, worker).keys() == {Beat}
