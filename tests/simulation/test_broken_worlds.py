@@ -243,7 +243,9 @@ def test_i7_reports_leaves_of_present_users(run: Run, monkeypatch: pytest.Monkey
     assert pass_time(run, 10_000) == []
     monkeypatch.setattr(AttachedGateways, "take_timed_out", hasty)
     # Otherwise the gateway's refutation would arrive before a leave is published.
-    monkeypatch.setattr(PublishSchedule, "add", lambda own, topic, now, **_: own.hurry(topic, now))
+    monkeypatch.setattr(
+        PublishSchedule, "add", lambda own, view, now, **_: own.hurry(view.topic, now)
+    )
     messages = pass_time(run, 2_000)
     assert reported(messages, "I7", "(gateway_lost), but it has been up since ")
 

@@ -14,6 +14,7 @@ from typer.testing import CliRunner
 
 from presence_actors.cli import app
 from presence_actors.cli.sim import Summary, replay_command
+from presence_actors.sim.nemesis import Injected
 from presence_actors.sim.plan import PLAN_VERSION
 from presence_actors.sim.plan_generator import Options
 from presence_actors.sim.world import World
@@ -142,9 +143,9 @@ def test_a_seed_with_too_many_digits_is_refused(tmp_path: Path) -> None:
     assert f"{file}:1: '{'1' * 18}' is not a seed" in line
 
 
-def test_runs_without_an_effective_fault_fail() -> None:
-    """No fault takes effect with this seed."""
-    done = sim("--scenario", "lossy", "--seeds", "1", "--for", "90s")
+def test_runs_without_an_effective_fault_fail(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Injected, "took_effect", False)
+    done = run_here("sim", "--scenario", "lossy", "--seeds", "1", "--for", "90s")
     assert done.returncode == 1
     assert done.stdout.startswith("1 seeds, 0 failures, 1 unknown")
     assert "nothing was proved" in done.stderr

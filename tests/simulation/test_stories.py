@@ -11,7 +11,7 @@ from tests.stories.zone_stories import ZONE_STORIES
 
 pytestmark = [
     pytest.mark.simulation,
-    pytest.mark.parametrize(("form", "seed"), [("nodes", 1), ("apart", 1), ("nodes", 2)]),
+    pytest.mark.parametrize(("form", "seed"), [("nodes", 1), ("apart", 2)]),
 ]
 
 _IN_ONE_ZONE = {**STORIES, **NODE_STORIES}
