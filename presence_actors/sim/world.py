@@ -96,7 +96,7 @@ class World(NetworkControls):
         config: The shape and settings of each zone's cluster.
         seed: Determines all randomness.
         zones: Zone names; by default, only the zone in `config`.
-        late: Workers that do not run until `start` is called for them.
+        late: Processes that do not run until `start` is called for them.
         check_every: Each machine checks its invariants after this many of its events. A check scans
             the machine's whole state, so it costs more than any event.
         encode_every: One in this many frames between processes is encoded, and must decode to the
@@ -259,13 +259,16 @@ class World(NetworkControls):
 
     def kill(self, name: NodeName, *, restart_after_ms: int | None) -> None:
         """Kill a process at once, and optionally restart it later with empty state."""
-        for process in self.processes[name].ticker.seats:
-            process.alive = False
-            for connection, client in list(process.clients.items()):
-                self._lose(client, connection, _LOST, "the gateway died")
-            process.clients.clear()
+        self._end(self.processes[name].ticker.seats)
         if restart_after_ms is not None:
             self.at(Instant(self.instant + restart_after_ms), lambda: self.start(name))
+
+    def _end(self, processes: list[Process]) -> None:
+        for process in processes:
+            process.alive = False
+            for connection, client in process.clients.items():
+                self._lose(client, connection, _LOST, "the gateway died")
+            process.clients.clear()
 
     def start(self, name: NodeName, *, beside: NodeName | None = None) -> None:
         """Start a new, empty incarnation of a dead process. Do nothing if it is alive.
@@ -298,24 +301,26 @@ class World(NetworkControls):
 
     def split_life(self, name: NodeName) -> None:
         """Start a new incarnation while the old one keeps running, until `end_zombie`."""
+        self._end(self._zombies.take(self.seats(name)))
         for process in self.processes[name].ticker.seats:
             self._zombies.add(process, list(self.processes), self.random)
         self._restart(name)
 
     def end_zombie(self, name: NodeName) -> None:
         """Kill the old incarnation, and link its peers to the current one."""
-        for seat in self.seats(name):
-            self._zombies.end(seat)
+        self._end(self._zombies.take(self.seats(name)))
         self.relink(*self.seats(name))
 
     def drain(self, name: NodeName) -> None:
         """Drain a gateway, as an operator would."""
+        self.processes[name].ticker.catch_up()
         self._post(self.processes[name], DrainRequested("an operator asked for it"))
 
     def pause(self, name: NodeName) -> None:
         """Suspend a process: its input is queued and its deadlines do not fire."""
         for process in self.processes[name].ticker.seats:
             process.inbox = process.inbox or []
+        self.processes[name].ticker.catch_up()
 
     def resume(self, name: NodeName) -> None:
         """Resume a paused process. It handles queued input first, then missed deadlines."""
@@ -367,28 +372,17 @@ class World(NetworkControls):
                 client.machine.check()
 
     def _rewake(self, ticker: Ticker) -> None:
-        tick = ticker.next_tick()
-        if tick is None:
-            return
-        due = Instant(max(tick, self.instant))
-        if ticker.wake_at is None or due < ticker.wake_at:
-            ticker.wake_at = due
-            self.at(due, lambda: self._wake(ticker, due))
+        due = ticker.take_wake(self.instant)
+        if due is not None:
+            self.at(due, partial(self._wake, ticker, due))
 
     def _wake(self, ticker: Ticker, due: Instant) -> None:
         if ticker.wake_at != due:
             return
         ticker.wake_at = None
-        if ticker.seats[0].inbox is not None or not ticker.seats[0].alive:
-            return
-        tick = ticker.next_tick()
-        if tick is not None and tick <= self.instant:
-            ticker.is_ticking = True
-            for seat in ticker.steps(self.instant):
-                if seat.is_due(self.instant):
-                    self._post(seat, DeadlineReached())
-            ticker.is_ticking = False
-        self._rewake(ticker)
+        if ticker.seats[0].alive and ticker.seats[0].inbox is None:
+            ticker.tick(self.instant, lambda seat: self._post(seat, DeadlineReached()))
+            self._rewake(ticker)
 
     def _carry_out(self, process: Process, effect: GatewayEffect) -> None:
         match effect:
@@ -494,9 +488,13 @@ class World(NetworkControls):
         if client.link is not None:
             _, connection = client.link
             self._lose(client, connection, _LOST, "the connection broke")
-            process = self._serving[connection]
-            if process.clients.pop(connection, None) is not None:
-                self._post(process, ClientDisconnected(connection))
+            self._disconnect(connection)
+
+    def _disconnect(self, connection: ConnectionId) -> None:
+        process = self._serving[connection]
+        process.ticker.catch_up()
+        if process.clients.pop(connection, None) is not None:
+            self._post(process, ClientDisconnected(connection))
 
     def tear(self, client: Client, *, noticed_after_ms: int) -> None:
         """Break the client's connection, losing frames in flight. The gateway notices later."""
@@ -510,24 +508,25 @@ class World(NetworkControls):
     def hang_up(self, client: Client, *, fallback: bool = False) -> None:
         """Close the client's side of its newest connection, or of its fallback."""
         connection = client.close(fallback=fallback)
-        if connection is None:
-            return
-        process = self._serving[connection]
-
-        def arrive() -> None:
-            if process.clients.pop(connection, None) is not None:
-                self._post(process, ClientDisconnected(connection))
-
-        self.at(Instant(self.instant + _LATENCY_MS), partial(client.carry, arrive))
+        if connection is not None:
+            arrive = partial(self._disconnect, connection)
+            self.at(Instant(self.instant + _LATENCY_MS), partial(client.carry, arrive))
 
     def say(self, client: Client, frame: str, *, bye: bool) -> None:
-        """Send a frame from the client to its gateway."""
+        """Send a frame from the client to its gateway. A busy gateway reads it with a batch."""
         if client.link is None:
             return
         _, connection = client.link
         process = self._serving[connection]
 
         def arrive() -> None:
+            ticker, now = process.ticker, self.now_at(process.name)
+            if process.inbox is None and ticker.schedule.holds(read, now):
+                self._rewake(ticker)
+            else:
+                read()
+
+        def read() -> None:
             if connection not in process.clients:
                 return
             try:
@@ -584,6 +583,7 @@ class World(NetworkControls):
         request = RequestId(next(self._requests))
         self._trace.note(self.elapsed_ms, gateway, repr(act))
         event = ActRequested(request, Namespace("default"), act)
+        self.processes[gateway].ticker.catch_up()
         self._post(self.processes[gateway], event)
         return request
 
