@@ -184,7 +184,7 @@ class Entries:
         """Return these rows with their full keys."""
         table = self.table
         if len(rows) <= _FEW:
-            return self._few(rows.tolist()) if len(rows) else Rows.empty()
+            return Rows.of(map(self.row, rows.tolist()))
         keys = [] if table.ids is None else table.ids.take(rows).tolist()
         if len(keys) < len(rows) or None in keys:
             raise _id_missing()
@@ -206,31 +206,7 @@ class Entries:
             if None in keys.values():
                 raise _id_missing()
             rows = sorted(rows, key=keys.__getitem__)
-        if len(rows) <= _FEW:
-            return self._few(rows)
         return self.rows(np.array(rows, dtype=np.int64))
-
-    def _few(self, rows: list[int]) -> Rows:
-        table, origins, holders = self.table, self.origins.names, self.holders.names
-        stamps, epochs, statuses = table.stamps_at, table.epochs_at, table.statuses_at
-        origin_of, holder_of, ids, values = (
-            table.origins_at,
-            table.holders_at,
-            table.ids,
-            table.values,
-        )
-        keys: list[Key] = [] if ids is None else [ids[row] for row in rows]
-        if len(keys) < len(rows) or None in keys:
-            raise _id_missing()
-        return Rows(
-            keys=keys,
-            stamps=[stamps[row] for row in rows],
-            origins=[origins[origin_of[row]] for row in rows],
-            epochs=[epochs[row] for row in rows],
-            statuses=[statuses[row] for row in rows],
-            holders=[holders[holder_of[row]] for row in rows],
-            values=[b""] * len(rows) if values is None else [values[row] or b"" for row in rows],
-        )
 
     def packed(self, rows: NDArray[np.int64], *, known: int) -> PackedRows:
         """Pack these rows for a receiver that has the entries added up to position ``known``.

@@ -214,19 +214,6 @@ class KeyIndex:
         self._count += 1
         self._place_one(last & self._mask_one, (last | _TAG_BIT) & _TAG_MASK | row)
 
-    def delete_one(self, last: int, row: int) -> None:
-        """Delete an existing key, given its last word and its row."""
-        self._count -= 1
-        wanted = (last | _TAG_BIT) & _TAG_MASK | row
-        bucket = last & self._mask_one
-        while True:
-            for place in range(bucket * _SLOTS, bucket * _SLOTS + _SLOTS):
-                if self._slot_at[place] == wanted:
-                    self._slot_at[place] = 0
-                    return
-            self._over_at[bucket] -= 1
-            bucket = (bucket + 1) & self._mask_one
-
     # Internals.
 
     def _probe(

@@ -514,14 +514,8 @@ class LWWMap:
         """Return 1, 0 or -1 if ``row`` is greater than, equal to or less than the stored row."""
         if not number:
             return 1
-        table = self._entries.table
-        epoch, stamp = table.epochs_at[number], table.stamps_at[number]
-        if row.epoch != epoch:
-            return 1 if row.epoch > epoch else -1
-        if row.stamp != stamp:
-            return 1 if row.stamp > stamp else -1
-        origin = self._entries.origins[table.origins_at[number]]
-        return (row.origin > origin) - (row.origin < origin)
+        stored = self._entries.row(number, row.key).order
+        return (row.order > stored) - (row.order < stored)
 
     def _stale_rows(
         self,

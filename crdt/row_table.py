@@ -269,11 +269,6 @@ class RowTable:
             self.values = _no_objects(self.capacity)
         self.values[rows] = values
 
-    def value_of(self, row: int) -> bytes:
-        """Return the value of a row."""
-        value: bytes | None = None if self.values is None else self.values[row]
-        return value or b""
-
     def values_of(self, rows: NDArray[np.int64]) -> list[bytes]:
         """Return the values of rows."""
         if self.values is None:

@@ -286,7 +286,7 @@ class Rows:
 
     def to_wire(self) -> dict[str, object]:
         """Return a dict of columns for MessagePack, in batch order."""
-        return _columns_of(self) if self.keys else dict(_NO_COLUMNS)
+        return _columns_of(self)
 
     @classmethod
     def from_wire(cls, obj: object) -> Rows:
@@ -296,8 +296,6 @@ class Rows:
             DecodeError: A field is missing or of the wrong type or length, an index points beyond
                 its table, a number does not fit, a stamp is zero, or a key occurs twice.
         """
-        if _is_no_columns(obj):
-            return _NO_ROWS
         fields = read_map(obj, _FIELDS, "rows")
         count = read_count(fields["count"], ROWS_MAX, "rows.count")
         keys: list[Key] = list(
@@ -357,16 +355,6 @@ def _columns_of(rows: Rows) -> dict[str, object]:
     }
 
 
-def _is_no_columns(obj: object) -> bool:
-    """Return whether ``obj`` is exactly the wire form of an empty batch."""
-    if obj != _NO_COLUMNS or not isinstance(obj, dict):
-        return False
-    # False and 0.0 compare equal to 0, but are not valid here.
-    numbers = [obj["count"], *(obj[name]["count"] for name in ("topics", "origins", "holders"))]
-    numbers += [obj[name]["least"] for name in ("stamps", "epochs")]
-    return all(type(number) is int for number in numbers)
-
-
 def require_unicode(rows: Rows) -> None:
     """Reject lone surrogates at the origin, since no message with one can be encoded."""
     try:
@@ -383,8 +371,7 @@ def require_unicode(rows: Rows) -> None:
 
 
 _NO_NUMBERS: Final = np.empty(0, dtype=np.uint64)
-#: Most batches in messages are empty, so they share one object and one wire form.
+#: Most batches are empty, so they share one object.
 _NO_ROWS: Final = Rows(
     keys=(), stamps=(), origins=(), epochs=(), statuses=(), holders=(), values=()
 )
-_NO_COLUMNS: Final = _columns_of(_NO_ROWS)

@@ -97,4 +97,5 @@ class Ticker:
                     timer.on_due()
         finally:
             self._is_ticking, self._counts_input = False, True
+            self._schedule.end_tick(self._clock.now().instant)
             self._arm()

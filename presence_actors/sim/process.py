@@ -64,6 +64,7 @@ class Ticker:
                 if is_worker(seat.name) == (role == "worker") and seat.is_due(now):
                     step(seat)
         self.is_ticking = False
+        self.schedule.end_tick(now)
 
     def catch_up(self) -> None:
         """Read the frames that wait for a batch, before an event that must not overtake them."""

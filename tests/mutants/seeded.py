@@ -45,14 +45,14 @@ MUTANTS: Final = (
     Mutant(
         "drop the tie-break",
         _MAP,
-        "previous.order < row.order",
+        "order_of(previous) < order_of(row)",
         "previous.order[:2] < row.order[:2]",
         _LAWS,
     ),
     Mutant(
         "ignore the epoch",
         _MAP,
-        "previous.order < row.order",
+        "order_of(previous) < order_of(row)",
         "previous.order[1:] < row.order[1:]",
         _LAWS,
     ),
@@ -119,8 +119,8 @@ MUTANTS: Final = (
     Mutant(
         "expire leases right after a stall",
         _REPLICA,
-        "if not self._stall_guard.is_active(now.instant):",
-        "if True:",
+        "if not self._stall_guard.is_active(now.instant) and not self._is_calm:",
+        "if not self._is_calm:",
         _MACHINE,
         "stall",
     ),

@@ -704,14 +704,18 @@ class ReplicaMachine:
                 self._send(name, delta)
             return
         self._store.promise(now)
-        is_calm = self._store.oldest_activity > now.instant - self._knobs.peer_silence_ms
-        if not (is_calm and now.instant < self._calm_until) and not self._stall_guard.is_active(
-            now.instant
-        ):
+        if not self._stall_guard.is_active(now.instant) and not self._is_calm:
             self._sweep()
         holders = self._attached.reports()
         for name, message in gossip.promises(holders, self._reports, now, ready=self.is_ready):
             self._send(name, message)
+
+    @property
+    def _is_calm(self) -> bool:
+        """Whether a sweep would find nothing that cannot wait until `_calm_until`."""
+        now, silence_ms = self._now.instant, self._knobs.peer_silence_ms
+        is_active = now < self._calm_until and self._store.oldest_activity > now - silence_ms
+        return is_active and not self._deferred_ends
 
     def _sweep(self) -> None:
         """Expire gateway leases, end orphaned entries, and update readiness and reachability."""

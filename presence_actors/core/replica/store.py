@@ -33,7 +33,7 @@ from crdt import (
     Stamp,
     VersionVector,
 )
-from crdt.hlc import STAMP_MAX, stamp_wall
+from crdt.hlc import STAMP_MAX, pack_stamp, stamp_wall
 from crdt.horizon import Horizon, OriginLiveness
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
 from presence_actors.core.instants import Instant, Now, WallMs
@@ -54,7 +54,7 @@ __all__ = ["ShardStore"]
 
 _EMPTY_VECTOR: Final = VersionVector()
 _ALL: Final = Stamp(STAMP_MAX)
-_DURABLE_PROMISE_MS: Final = 10_000
+_DURABLE_PERIOD: Final = pack_stamp(5_000, 0)
 
 
 class ShardStore:
@@ -471,8 +471,9 @@ class ShardStore:
         stamp = self.clock.promise(now.wall)
         own = VersionVector.at(self._origin, stamp)
         self._apply_rows(PRESENCE, (), _EMPTY_VECTOR, own, now)
-        # Silence is measured on the presence map, so the other needs only an occasional promise.
-        if stamp_wall(stamp) - stamp_wall(self.durable.vector[self._origin]) > _DURABLE_PROMISE_MS:
+        # Silence is measured on the presence map. The other gets a promise once in each period, at
+        # the same time in all shards, so that their vectors become equal.
+        if stamp // _DURABLE_PERIOD > self.durable.vector[self._origin] // _DURABLE_PERIOD:
             self._apply_rows(DURABLE, (), _EMPTY_VECTOR, own, now)
 
     def _apply_rows(

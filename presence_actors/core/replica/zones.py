@@ -74,10 +74,6 @@ class ZoneDirectory:
         """The zones that an operator has retired."""
         return sorted(self._retired)
 
-    def is_foreign(self, node: NodeId) -> bool:
-        """Return whether the node belongs to another zone."""
-        return zone_of(node) != self._zone
-
     def neighbours(self, besides: NodeId) -> list[NodeName]:
         """Return the workers of all zones, except this one and `besides`."""
         skip = (name_of(besides), name_of(self._node))

@@ -8,9 +8,9 @@ store, the peers and the subscribers.
 
 A busy process reads its clients' frames in batches, because code that runs once per wake-up finds
 cold caches and is several times slower than in a loop. A batch is read when the wall clock reaches
-a multiple of `batch_ms`, so all processes write at the same moment. The next tick publishes the
-changes of all of them together. A change thus waits for one batch, not for one in each process.
-Clocks that differ only cost additional ticks.
+a multiple of `batch_ms`, so all processes write at the same moment. The next tick waits briefly for
+the peers' frames, and publishes all changes together. A change thus waits for one batch, not for
+one in each process. Late frames and clocks that differ cost a few additional ticks per batch.
 """
 
 from __future__ import annotations
@@ -52,7 +52,10 @@ class TickSchedule(Generic[Frame]):
         self._cost_ms = knobs.batch_ms / _QUIET_INPUTS
         #: When the bucket is empty again.
         self._drained_at = 0.0
-        self._ticked_at = self._read_at = -knobs.batch_ms
+        #: When the last batch was read, and the earliest time for the next tick.
+        self._read_at = self._not_before = -knobs.batch_ms
+        #: Set by the tick that reads a batch. Cleared by the next tick.
+        self._awaits_peers = False
         #: The frames of the next batch in order of arrival. The driver removes them as it reads.
         self.frames: deque[Frame] = deque()
         self._batch_at = Instant(0)
@@ -61,6 +64,8 @@ class TickSchedule(Generic[Frame]):
         """Record an input from outside the process that needs a tick."""
         full = now + 2 * _BURST_INPUTS * self._cost_ms
         self._drained_at = min(max(self._drained_at, now) + self._cost_ms, full)
+        if self._awaits_peers:
+            self._not_before = min(self._not_before, now + 1)
 
     def _is_busy(self, now: Instant) -> bool:
         return self._drained_at - now > _BURST_INPUTS * self._cost_ms
@@ -79,17 +84,22 @@ class TickSchedule(Generic[Frame]):
 
     def next_tick(self, due: Instant | None) -> Instant | None:
         """Return when to tick, given the earliest deadline. A tick waits for a near batch."""
-        at = None if due is None else Instant(max(due, self._ticked_at + self._gap_ms))
+        at = None if due is None else Instant(max(due, self._not_before))
         if self.frames and (at is None or self._batch_at <= at + self._gap_ms):
             return self._batch_at
         return at
 
     def start_tick(self, now: Instant) -> tuple[bool, tuple[Role, ...]]:
         """Return whether this tick first reads `frames`, and the order in which machines run."""
-        self._ticked_at = now
-        if self.frames and now >= self._batch_at:
+        self._awaits_peers = bool(self.frames) and now >= self._batch_at
+        if self._awaits_peers:
             self._read_at = now
             return True, ("gateway", "worker")
         if now - self._read_at < self._batch_ms // 2:
             return False, ("worker", "gateway")
         return False, ("gateway", "worker", "gateway")
+
+    def end_tick(self, now: Instant) -> None:
+        """Record the end of a tick. Pauses count from here, so long ticks make larger batches."""
+        is_between = not self._awaits_peers and now - self._read_at < self._batch_ms
+        self._not_before = now + max(self._gap_ms, self._batch_ms // 4 if is_between else 0)

@@ -53,7 +53,7 @@ def test_an_index_agrees_with_a_dict(kind: str) -> None:
             index.delete(keys.take(going, axis=0), going)
         else:
             for row in going.tolist():
-                index.delete_one(int(keys[row, -1]), row)
+                index.delete(keys[row : row + 1], np.array([row]))
         held -= set(going.tolist())
         every = np.arange(1, ROWS + 1)
         expected = [row if row in held else 0 for row in every.tolist()]

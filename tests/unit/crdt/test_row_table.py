@@ -14,7 +14,7 @@ def test_a_freed_row_is_as_new_but_for_its_generation() -> None:
     table.set_value(2, b"value")
     table.free(rows[1:2])
     assert (table.stamps[2], table.statuses[2], table.leases[2]) == (0, 0, NEVER)
-    assert (table.generations[2], table.value_of(2)) == (1, b"")
+    assert (table.generations[2], *table.values_of(np.array([2]))) == (1, b"")
     assert table.ids is not None
     assert table.ids[2] is None
     assert (table.take_one(), table.take_one(), len(table)) == (2, 4, 4)
@@ -30,7 +30,11 @@ def test_columns_keep_what_they_hold_when_they_grow() -> None:
     assert table.reserve(1000)
     assert table.stamps[1:6].tolist() == [10, 11, 12, 13, 14]
     table.stamps_at[1] = 99
-    assert (table.stamps[1], table.value_of(3), table.generations[900]) == (99, b"x", 0)
+    assert (table.stamps[1], *table.values_of(np.array([3])), table.generations[900]) == (
+        99,
+        b"x",
+        0,
+    )
     assert table.leases[900] == NEVER
 
 

@@ -136,11 +136,17 @@ def test_promises_for_both_maps_share_one_message() -> None:
     """Each promise leads from the peer's vector to ours."""
     replica = Replica(peers=[W1])
     vector = replica.store.presence.vector
-    replica.hear(W1, 0).transfers[PRESENCE].note_seen(vector, PEER)
+    peer = replica.hear(W1, 0)
+    peer.transfers[PRESENCE].note_seen(vector, PEER)
+    peer.ready = False
     ((_, both),) = replica.round(0, idle=True)
     assert isinstance(both, GossipPromise)
     assert (both.receiver, both.bases, both.seen) == (W1, (vector, NOTHING), (vector, NOTHING))
     assert both.shards == {SHARD: (Position(0, 0, (0, len(USERS))), Position(0, 0, (0, 0)))}
+    # A synced peer that has confirmed the durable map gets no promise for it.
+    peer.ready = True
+    ((_, later),) = replica.round(1, idle=True)
+    assert later.shards[SHARD][DURABLE] == Position(0)
 
 
 def test_a_map_with_rows_to_send_gets_its_own_message() -> None:
@@ -153,7 +159,7 @@ def test_a_map_with_rows_to_send_gets_its_own_message() -> None:
     assert isinstance(first, GossipPromise)
     assert isinstance(second, GossipPromise)
     assert (delta.map, delta.transfer) == (PRESENCE, 1)
-    assert first.shards[SHARD] == (Position(0), Position(0, 0, (0, 0)))
+    assert first.shards[SHARD][PRESENCE] == Position(0)
     assert second.shards[SHARD][PRESENCE] == Position(0, 1, (len(USERS), len(USERS)))
 
 

@@ -416,10 +416,11 @@ class Pair:
 
 
 def test_an_idle_worker_sends_one_promise_for_all_shards() -> None:
-    """The promise advances the vectors of both maps in each shard."""
+    """The promise advances the vectors in each shard, those of the durable map every 5 s."""
     pair = Pair()
     frames = pair.passes(1_000, 1_000 + KNOBS.gossip_idle_ms)
     assert [[type(one) for one in frame] for frame in frames] == [[GossipPromise]] * 2
+    pair.passes(1_000 + KNOBS.gossip_idle_ms, 7_000)
     for shard in ALL:
         replica = pair.workers[W1].replica(shard)
         assert replica is not None

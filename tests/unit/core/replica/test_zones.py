@@ -123,9 +123,3 @@ def test_reports_are_forwarded_to_all_other_workers_except_their_source() -> Non
     """This includes other zones. A worker does not forward a report that it already has."""
     directory = directory_of("a/w0/01", OF_B, OF_C)
     assert directory.neighbours(NodeId("b/w1/01")) == ["a/w1", "b/w0", "c/w0"]
-
-
-def test_the_zone_of_a_node_is_the_first_part_of_its_name() -> None:
-    directory = directory_of("a/w0/01")
-    assert directory.is_foreign(NodeId("b/w0/01"))
-    assert not directory.is_foreign(NodeId("a/w1/01"))

@@ -95,6 +95,7 @@ def test_a_frame_never_overtakes_one_that_waits() -> None:
 def test_ticks_keep_their_distance_and_a_later_deadline_is_kept() -> None:
     schedule: TickSchedule[str] = TickSchedule(KNOBS)
     schedule.start_tick(Instant(0))
+    schedule.end_tick(Instant(0))
     assert [schedule.next_tick(due) for due in (1, 700, None)] == [KNOBS.flush_ms, 700, None]
 
 
@@ -111,3 +112,18 @@ def test_a_batch_is_published_by_the_next_tick_together_with_the_peers_batches()
     assert schedule.start_tick(Instant(KNOBS.batch_ms)) == (True, ("gateway", "worker"))
     schedule.frames.clear()
     assert schedule.start_tick(Instant(KNOBS.batch_ms + 5)) == (False, ("worker", "gateway"))
+
+
+def test_the_tick_after_a_batch_waits_for_a_peer_and_later_ticks_are_rare() -> None:
+    schedule = busy_at(1)
+    schedule.start_tick(Instant(KNOBS.batch_ms))
+    schedule.frames.clear()
+    end = Instant(KNOBS.batch_ms + 8)
+    schedule.end_tick(end)
+    assert schedule.next_tick(end) == end + KNOBS.flush_ms
+    schedule.note_input(end)
+    assert schedule.next_tick(end) == end + 1
+    schedule.start_tick(Instant(end + 1))
+    schedule.end_tick(Instant(end + 2))
+    schedule.note_input(Instant(end + 2))
+    assert schedule.next_tick(end) == end + 2 + KNOBS.batch_ms // 4
