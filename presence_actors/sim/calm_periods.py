@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from presence_actors.core.ids import NodeName
+from presence_actors.core.ids import NodeName, ZoneId
 
 __all__ = ["GIVEN_UP_MS", "NEVER", "PROPAGATION_MS", "SETTLES_MS", "CalmPeriods"]
 
@@ -30,6 +30,9 @@ class CalmPeriods:
     calms: list[tuple[int, int]] = field(default_factory=list)
     #: The last time that some shard had no ready replica.
     blackout_ms: int = -1
+    #: {zone: the last time that it had no ready replica of some shard, or None if it has had all
+    #: since it first did}.
+    zone_blackout_ms: dict[ZoneId, int | None] = field(default_factory=dict)
     #: {gateway: the last time that it lacked a synced replica for some shard}.
     unsynced_ms: dict[NodeName, int] = field(default_factory=dict)
     #: Whether every shard has had a ready replica yet.

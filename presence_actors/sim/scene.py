@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from crdt import Row
-from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, name_of
+from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId, name_of, zone_of
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.shared.placement import shard_of
@@ -171,6 +171,7 @@ class Scene:
             if self.calm_ms >= PROPAGATION_MS:
                 self.periods.calms.append((self.periods.calm_since_ms, now))
             self.periods.calm_since_ms = now
+        self._note_zone_blackouts(now)
         self._note_deaths(now)
         self._note_separations(now)
         self._observed_ms = now
@@ -290,6 +291,17 @@ class Scene:
         elif self.periods.has_begun:
             self.periods.blackout_ms = self.now_ms
         return healthy
+
+    def _note_zone_blackouts(self, now: int) -> None:
+        blackouts = self.periods.zone_blackout_ms
+        for zone in map(ZoneId, self.plan.zones if self.plan.nodes else ()):
+            ready = {
+                one.shard for name, one in self.replicas() if zone_of(name) == zone and one.is_ready
+            }
+            if len(ready) == self.plan.shards:
+                blackouts.setdefault(zone, None)
+            elif zone in blackouts:
+                blackouts[zone] = now
 
     def _note_deaths(self, now: int) -> None:
         """Record worker deaths. Must run before dead workers are marked as separated."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from presence_actors.core.gateway import GatewayMachine
@@ -215,3 +216,15 @@ def test_only_devices_that_a_node_had_before_it_split_are_at_its_zombie() -> Non
     run.world.drop(at_zombie[0].client)
     _pass(run, 6_000)
     assert run.scene.zombie_since_ms(at_zombie[0]) is None
+
+
+def test_a_zone_has_a_blackout_if_it_loses_its_nodes_but_not_while_it_joins() -> None:
+    plan = draw_plan(2, Options(scenario="calm", people=4, nodes=True, hosts=4))
+    run = Run(msgspec.structs.replace(plan, zones=["a", "b"]))
+    run.scene.observe()
+    _pass(run, 5_000)
+    assert run.scene.periods.zone_blackout_ms == {"a": None, "b": None}
+    for name in ("b/w0", "b/w1"):
+        run.world.kill(NodeName(name), restart_after_ms=None)
+    _pass(run, 500)
+    assert run.scene.periods.zone_blackout_ms == {"a": None, "b": 5_500}

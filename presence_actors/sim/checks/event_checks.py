@@ -211,7 +211,7 @@ def i7_leaves_are_justified(scene: Scene, state: EventCheckState) -> Iterator[st
                     frame.status == UserStatus.OFFLINE
                     and not was_invisible(scene, frame.user, since)
                     and not state.leaves.may_be_offline(
-                        scene, frame.user, reader=watcher, since_ms=since, at_ms=at_ms
+                        scene, frame, reader=watcher, since_ms=since, at_ms=at_ms
                     )
                 ):
                     yield f"{watcher.name} saw at {at_ms} that {frame.user} is offline: {frame}"

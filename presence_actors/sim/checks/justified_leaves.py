@@ -6,6 +6,7 @@ A leave is justified in these cases:
   treats it as dead.
 - Its gateway was separated from a former home for `unreachable_ms_max`.
 - A shard lost all of its replicas, or no reachable replica has the user's intent.
+- The reader's zone lost all its nodes, and reports a remote user as `offline` with `as_of`.
 
 The decision rests on the actual state of the network and the processes. A justification expires
 once the resulting leave cannot be in flight any more.
@@ -18,7 +19,8 @@ from functools import partial
 from typing import Final
 
 from crdt import stamp_wall
-from presence_actors.core.ids import NodeName
+from presence_actors.core.ids import NodeName, zone_of
+from presence_actors.core.vocabulary import StatusFrame
 from presence_actors.sim.calm_periods import GIVEN_UP_MS, NEVER, SETTLES_MS
 from presence_actors.sim.history import Device
 from presence_actors.sim.plan import is_gateway, is_worker
@@ -87,9 +89,10 @@ class JustifiedLeaves:
         return ended_ms >= lately_ms and not _both_up_in_calm(scene, reader, device, at_ms)
 
     def may_be_offline(
-        self, scene: Scene, user: str, *, reader: Device, since_ms: int, at_ms: int
+        self, scene: Scene, frame: StatusFrame, *, reader: Device, since_ms: int, at_ms: int
     ) -> bool:
         """Return whether `offline` is justified: like `may_end`, for all of a user's devices."""
+        user = frame.user
         devices = scene.history.of_user(user)
         if any(
             _both_up_in_calm(scene, reader, device, at_ms) and not may_be_kicked(scene, device)
@@ -100,6 +103,7 @@ class JustifiedLeaves:
         return self._absent_ms.get(user, NEVER) >= lately_ms or all(
             self._is_unknown(scene, device, scene.now_ms)
             or _arrived_across_partition(scene, reader, device)
+            or (frame.as_of is not None and _was_lost_with_zone(scene, reader, device))
             for device in devices
         )
 
@@ -234,6 +238,15 @@ def _arrived_across_partition(scene: Scene, reader: Device, device: Device) -> b
         if is_worker(one) and (one in side) != (other in side)
     ]
     return (device.up_since_ms or 0) >= max(since, default=0) - SETTLES_MS
+
+
+def _was_lost_with_zone(scene: Scene, reader: Device, device: Device) -> bool:
+    """Return whether the reader's zone lost its nodes, and with them a device of another zone."""
+    here, there = (zone_of(one.persona.gateways[0]) for one in (reader, device))
+    lost_ms = scene.periods.zone_blackout_ms.get(here)
+    return (
+        here != there and lost_ms is not None and not scene.was_calm_between(lost_ms, scene.now_ms)
+    )
 
 
 def _both_up_in_calm(scene: Scene, reader: Device, device: Device, at_ms: int) -> bool:
