@@ -16,7 +16,7 @@ from presence_actors.runtime.ticker import Ticker
 
 
 class HostedGateway(HostedSeat):
-    """Hosts a `GatewayMachine` behind an `EdgeServer`. `home` is the worker of the same node."""
+    """Hosts a `GatewayMachine` behind an `EdgeServer`. `own_worker` is the worker of the same node."""
 
     def __init__(
         self,
@@ -24,7 +24,7 @@ class HostedGateway(HostedSeat):
         seat: Seat,
         settings: Settings,
         ticker: Ticker,
-        home: NodeName | None,
+        own_worker: NodeName | None,
     ) -> None:
         super().__init__(process)
         config = settings.config
@@ -38,7 +38,7 @@ class HostedGateway(HostedSeat):
             rng=secrets.SystemRandom(),
             now=process.born,
             ended=settings.ended,
-            home=home,
+            own_worker=own_worker,
         )
         key = settings.token_key
         self._driver = driver = GatewayDriver(

@@ -71,7 +71,7 @@ def _host(
     """Create the machines of one process with their hosts, and connect them by reference."""
     hosted: dict[Seat, HostedWorker | HostedGateway] = {}
     ticker = Ticker(settings.config.knobs)
-    home = next((seat.node_name for seat in seats if seat.role == "worker"), None)
+    own_worker = next((seat.node_name for seat in seats if seat.role == "worker"), None)
     for seat in seats:
         process = Process(
             seat=seat, settings=settings, ray_node=ray_node(), link_host=link_host(settings.config)
@@ -82,5 +82,5 @@ def _host(
         if seat.role == "worker":
             hosted[seat] = HostedWorker(process, settings, ticker, first=first)
         else:
-            hosted[seat] = HostedGateway(process, seat, settings, ticker, home)
+            hosted[seat] = HostedGateway(process, seat, settings, ticker, own_worker)
     return hosted

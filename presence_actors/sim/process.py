@@ -125,7 +125,7 @@ def new_machine(
         knobs=config.knobs,
         rng=Random(random.getrandbits(64)),
         now=now,
-        home=seats_of(name_of(node), config)[-1] if config.nodes else None,
+        own_worker=seats_of(name_of(node), config)[-1] if config.nodes else None,
     )
 
 

@@ -86,7 +86,7 @@ __all__ = ["GatewayMachine"]
 class GatewayMachine:
     """Turns the events of one gateway into effects, without I/O.
 
-    In a node, `home` is the worker in the same process. The gateway prefers its replicas.
+    In a node, `own_worker` is the worker in the same process. The gateway prefers its replicas.
     """
 
     def __init__(  # noqa: PLR0913  # the configuration of a gateway
@@ -100,7 +100,7 @@ class GatewayMachine:
         now: Now,
         host: str = "",
         ended: WallMs | None = None,
-        home: NodeName | None = None,
+        own_worker: NodeName | None = None,
     ) -> None:
         self._node = node
         self._knobs = knobs
@@ -117,7 +117,7 @@ class GatewayMachine:
             knobs=knobs,
             now=now,
             ended=ended,
-            home=home,
+            own_worker=own_worker,
         )
         self._subscriptions = subscriptions = Subscriptions(node, upstreams, knobs)
         self._registry = registry = SessionRegistry(node, upstreams, subscriptions, knobs)

@@ -76,10 +76,10 @@ class Upstreams:
         knobs: Knobs,
         now: Now,
         ended: WallMs | None = None,
-        home: NodeName | None = None,
+        own_worker: NodeName | None = None,
     ) -> None:
         self._node = node
-        self._home = home
+        self._own_worker = own_worker
         self._host = host
         self._replicas = replicas
         self._knobs = knobs
@@ -164,7 +164,7 @@ class Upstreams:
             upstream.candidates = sorted(
                 names,
                 key=lambda name: (
-                    name != self._home,
+                    name != self._own_worker,
                     hosts[name] != (self._host or None),
                     ranks[name],
                 ),
@@ -352,10 +352,10 @@ class Upstreams:
     def _is_worse(self, upstream: Upstream, current: NodeName, now: Now) -> bool:
         """Return whether another replica is synced, and is our own or the only synced one."""
         is_synced = upstream.shard in self._workers[current].ready
-        if is_synced and (current == self._home or self._home not in upstream.candidates):
+        if is_synced and (current == self._own_worker or self._own_worker not in upstream.candidates):
             return False
         best = self._best(upstream, now)
-        is_better = not is_synced or best == self._home
+        is_better = not is_synced or best == self._own_worker
         return best is not None and is_better and upstream.shard in self._workers[best].ready
 
     def _is_silent(self, name: NodeName, now: Now) -> bool:

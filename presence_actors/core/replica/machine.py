@@ -750,7 +750,8 @@ class ReplicaMachine:
             unmet=self._gossip.unmet(),
             zones=self._zones,
         )
-        is_whole = reach.ready and not (reach.origins or self._zones or self._reports.silent())
+        has_trouble = reach.origins or self._zones or self._reports.silent()
+        is_whole = reach.ready and may_stamp and not has_trouble
         self._calm_until = self._now.instant + (self._knobs.peer_silence_ms if is_whole else 0)
         if reach != self._reach:
             self._reach = reach
