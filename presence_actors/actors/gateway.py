@@ -16,7 +16,7 @@ from presence_actors.runtime.ticker import Ticker
 
 
 class HostedGateway(HostedSeat):
-    """Hosts a `GatewayMachine` behind an `EdgeServer`. `own_worker` is the worker of the same node."""
+    """Hosts a `GatewayMachine` behind an `EdgeServer`. `own_worker` shares its node."""
 
     def __init__(
         self,

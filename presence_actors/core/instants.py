@@ -11,7 +11,7 @@ from typing import Final, NewType
 
 import msgspec
 
-__all__ = ["Instant", "Now", "WallClock", "WallMs"]
+__all__ = ["JITTER_MS", "Instant", "Now", "WallClock", "WallMs"]
 
 #: A smaller shift of the wall clock counts as drift, not as a step.
 _STEP_MS_MIN: Final = 100
@@ -21,12 +21,26 @@ Instant = NewType("Instant", int)
 WallMs = NewType("WallMs", int)
 """Milliseconds since the Unix epoch."""
 
+#: The two clocks round differently, so a timer can fire this much before its wall time.
+JITTER_MS: Final = 2
+
 
 class Now(msgspec.Struct, frozen=True, gc=False):
     """The time at which an event is handled."""
 
     instant: Instant
     wall: WallMs
+
+    def next_multiple(self, period_ms: int, *, after_ms: int = 0) -> Instant:
+        """Return when the wall clock is a multiple of the period, at least `after_ms` from now.
+
+        Periodic work that is scheduled this way coincides in all processes, which saves wake-ups.
+
+        >>> now = Now(Instant(100), WallMs(7_010))
+        >>> now.next_multiple(500), now.next_multiple(10), now.next_multiple(10, after_ms=1)
+        (590, 100, 110)
+        """
+        return Instant(self.instant + after_ms + -(self.wall + after_ms) % period_ms)
 
 
 class WallClock:

@@ -32,7 +32,7 @@ from presence_actors.core.ids import (
     is_newer,
     name_of,
 )
-from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.instants import JITTER_MS, Instant, Now, WallMs
 from presence_actors.core.messages import Attach, Beat, BeatAck, Changed, PeerMessage, Segment
 from presence_actors.core.shared.placement import replicas_of, shard_of
 from presence_actors.core.shared.reliable_stream import Stream
@@ -239,8 +239,12 @@ class Upstreams:
         if now.instant < self.next_beat:
             return {}
         silent, recheck = self._check_silence(now) if may_leave else (set(), False)
-        span_ms = self._knobs.gateway_beat_ms // (_CHECKS_PER_BEAT if recheck else 1)
-        self.next_beat = Instant(now.instant + span_ms)
+        beat_ms = self._knobs.gateway_beat_ms
+        self.next_beat = (
+            Instant(now.instant + beat_ms // _CHECKS_PER_BEAT)
+            if recheck
+            else now.next_multiple(beat_ms, after_ms=JITTER_MS)
+        )
         for upstream in self.by_shard if may_leave else ():
             name = upstream.worker
             if name is not None and (name in silent or self._is_worse(upstream, name, now)):
@@ -352,7 +356,9 @@ class Upstreams:
     def _is_worse(self, upstream: Upstream, current: NodeName, now: Now) -> bool:
         """Return whether another replica is synced, and is our own or the only synced one."""
         is_synced = upstream.shard in self._workers[current].ready
-        if is_synced and (current == self._own_worker or self._own_worker not in upstream.candidates):
+        if is_synced and (
+            current == self._own_worker or self._own_worker not in upstream.candidates
+        ):
             return False
         best = self._best(upstream, now)
         is_better = not is_synced or best == self._own_worker

@@ -17,7 +17,7 @@ from typing import Final
 from crdt import Origin, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, is_newer, name_of, zone_of
-from presence_actors.core.instants import Instant, Now
+from presence_actors.core.instants import JITTER_MS, Instant, Now
 from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
@@ -136,7 +136,7 @@ class Gossip:
         """Return whether promises to all peers are due, and schedule the next idle round."""
         idle = now.instant >= self._next_promise
         if idle:
-            self._next_promise = Instant(now.instant + self._knobs.gossip_idle_ms)
+            self._next_promise = now.next_multiple(self._knobs.gossip_idle_ms, after_ms=JITTER_MS)
         self.next_round = self._next_promise
         return idle
 

@@ -76,9 +76,8 @@ class TickSchedule(Generic[Frame]):
             if not self._is_busy(now.instant):
                 return False
             # The clocks round differently, so the last batch may have been read a moment early.
-            earliest = max(now.instant, self._read_at + self._batch_ms // 2)
-            wait_ms = -(now.wall + earliest - now.instant) % self._batch_ms
-            self._batch_at = Instant(earliest + wait_ms)
+            after_ms = max(0, self._read_at + self._batch_ms // 2 - now.instant)
+            self._batch_at = now.next_multiple(self._batch_ms, after_ms=after_ms)
         self.frames.append(frame)
         return True
 

@@ -38,7 +38,7 @@ class Trial:
         *,
         host: str = "",
         shards: int = 1,
-        home: NodeId | None = None,
+        own_worker: NodeId | None = None,
     ) -> None:
         self.gateway = gateway
         self.at = 0
@@ -49,7 +49,7 @@ class Trial:
             replicas=2,
             knobs=KNOBS,
             now=at(0),
-            home=home and name(home),
+            own_worker=own_worker and name(own_worker),
         )
         #: What each announcement contains: live entries, loaded topics and unloaded topics.
         self.entries: list[Row] = []
@@ -147,9 +147,9 @@ class Trial:
         return attach, behind
 
 
-def standing(node: NodeId = W0, *, shards: int = 1, home: NodeId | None = None) -> Trial:
+def standing(node: NodeId = W0, *, shards: int = 1, own_worker: NodeId | None = None) -> Trial:
     """Return a gateway that is attached since instant 0, with one segment sent each way."""
-    trial = Trial(shards=shards, home=home)
+    trial = Trial(shards=shards, own_worker=own_worker)
     trial.runs(0)
     trial.acks(W0, W1, ready=(node,))
     trial.runs(0)
