@@ -87,7 +87,7 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     flush_ms: int = 5
     #: The interval at which a busy gateway reads the frames of its clients. A longer one costs less
     #: CPU per change, and adds half its length to the median delay.
-    batch_ms: int = 40
+    batch_ms: int = 32
     #: How long a gateway keeps following a topic after its last subscriber has left.
     interest_linger_ms: int = 10_000
     #: How long a new subscriber or a query waits for a topic before it gets a `starting` view.
