@@ -249,7 +249,7 @@ def test_a_worker_that_leaves_the_cluster_is_left_at_once() -> None:
     assert trial.runs(2) == {}
 
 
-# --------------------------------------------------------------------------------------------- own worker
+# -------------------------------------------------------------------------------------- own worker
 
 
 def nodes_of(trial: Trial) -> list[NodeId | None]:
