@@ -301,12 +301,12 @@ MUTANTS: Final = (
         "tests/unit/core/gateway/test_shared_stream.py",
     ),
     Mutant(
-        "attach again on every beat while home is not synced",
+        "attach again on every beat while the own worker is not synced",
         "presence_actors/core/gateway/upstreams.py",
-        "is_better = not is_synced or best == self._home",
+        "is_better = not is_synced or best == self._own_worker",
         "is_better = True",
         "tests/unit/core/gateway/test_upstreams.py",
-        "home",
+        "own_worker",
     ),
     Mutant(
         "end a gateway's entries before its announcement is complete",

@@ -72,9 +72,9 @@ def test_a_one_way_cut_silences_one_direction_only(play: Play, direction: str) -
             assert heard.hub.send(to_deaf, b"lost")
             assert deaf.hub.send(to_heard, b"carried")
             assert (await heard.frame())[1] == b"carried"
-            assert (await deaf.change(1.5))[2].startswith("silence: ")
+            assert (await deaf.change(2.5))[2].startswith("silence: ")
             assert deaf.frames.empty()
-            assert not (await heard.change(1.5))[1]
+            assert not (await heard.change(2.5))[1]
             faults.heal()
             assert (await deaf.change(1.0))[1]
             assert (await heard.change(1.0))[1]

@@ -275,7 +275,7 @@ def test_the_worker_of_the_same_node_is_preferred() -> None:
     assert nodes_of(trial) == [W1, W1]
 
 
-def test_a_gateway_returns_home_once_its_worker_is_synced_and_stays() -> None:
+def test_a_gateway_returns_to_its_own_worker_once_that_is_synced_and_stays() -> None:
     trial = standing(W0, own_worker=W1)
     assert streams_after(trial, 5, {W0: [0], W1: []}) == {1}
     streams_after(trial, 1, {W0: [0], W1: [0]})
@@ -284,21 +284,21 @@ def test_a_gateway_returns_home_once_its_worker_is_synced_and_stays() -> None:
     assert (trial.chosen(), trial.upstream.number) == (W1, 2)
 
 
-def test_a_gateway_does_not_return_to_a_silent_home() -> None:
+def test_a_gateway_does_not_return_to_a_silent_own_worker() -> None:
     """The last answer of that worker still says that it is synced."""
     trial = standing(W1, own_worker=W1)
     assert streams_after(trial, 20, {W0: [0]}) == {2}
     assert (trial.chosen(), trial.upstream.number) == (W0, 2)
 
 
-def test_an_unsynced_home_is_left_only_for_a_synced_replica() -> None:
+def test_an_unsynced_own_worker_is_left_only_for_a_synced_replica() -> None:
     trial = standing(W1, own_worker=W1)
     assert streams_after(trial, 5, {W0: [], W1: []}) == {1}
     assert streams_after(trial, 5, {W0: [0], W1: []}) == {2}
     assert trial.chosen() == W0
 
 
-def test_a_home_that_is_synced_in_some_shards_causes_one_move() -> None:
+def test_an_own_worker_that_is_synced_in_some_shards_causes_one_move() -> None:
     """The other shards attach again where they were, and then stay."""
     trial = standing(W0, shards=3, own_worker=W1)
     assert streams_after(trial, 20, {W0: [0, 1, 2], W1: [1]}) == {2, 3}
@@ -306,7 +306,7 @@ def test_a_home_that_is_synced_in_some_shards_causes_one_move() -> None:
     assert [upstream.number for upstream in trial.upstreams] == [2, 2, 2]
 
 
-def test_a_shard_without_a_replica_at_home_stays_where_it_is() -> None:
+def test_a_shard_without_a_replica_at_the_own_worker_stays_where_it_is() -> None:
     trial = Trial(shards=8, own_worker=W2)
     trial.cluster({"a/w0": "h0", "a/w1": "h1", "a/w2": "h2"})
     streams_after(trial, 20, {node: list(range(8)) for node in (W0, W1, W2)})

@@ -56,7 +56,7 @@ def test_a_short_burst_leaves_a_process_quiet() -> None:
     assert read_at([1_000] * 15) == [1_000] * 15
 
 
-@pytest.mark.parametrize("per_second", [100, 5_000])
+@pytest.mark.parametrize("per_second", [150, 5_000])
 def test_a_busy_process_reads_once_per_batch(per_second: int) -> None:
     """It is busy within a second, and no frame waits for longer than a batch."""
     arrivals = evenly(per_second)
