@@ -136,8 +136,9 @@ DEAD_NOTIFICATIONS_MAX: Final = 100
 #: Changes of a map that a gossip delta sends as a list of rows. Beyond: the rows go in columns,
 #: which have a fixed cost but need no Python object per row.
 GOSSIP_LISTED_MAX: Final = 64
-#: Rows in one part of a gossip delta. Beyond: further parts.
-GOSSIP_ROWS_MAX: Final = 5_000
+#: Rows in one part of a gossip delta. Beyond: further parts. One tick can send a part for each
+#: shard, and in a node the clients wait for that tick.
+GOSSIP_ROWS_MAX: Final = 1_000
 #: Rows that a replica drops in one step. Beyond: the rest follow a moment later.
 DROPPED_ROWS_MAX: Final = 2_000
 #: Rows of one shard in a segment between a gateway and a worker. Beyond: further segments. A
