@@ -62,7 +62,7 @@ setup_commands:
 #                                     nodes wait ten minutes instead of one for a restarting head
 #   RAY_health_check_*                (head) a node counts as dead after about 15 s of silence: longer
 #                                     than a brief stall, sooner than the default minute. Presence does
-#                                     not wait for this: peer links detect a failure within a second
+#                                     not wait for this: peer links detect a failure within 1.5 s
 #   RAY_worker_niceness=0             actors run at normal priority; with Ray's default of 15, links
 #                                     time out on a busy machine
 #   RAY_memory_monitor_refresh_ms=0   Ray kills no actors when another program exhausts the memory

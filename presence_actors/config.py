@@ -83,11 +83,11 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     resend_ms: int = 500
     #: The minimum interval between frames of one topic to its subscribers.
     gateway_tick_ms: int = 20
-    #: The minimum interval between two ticks of a process, on which it sends its changes.
+    #: The pause after a tick of a process, on which it sends its changes. A batch cuts it short.
     flush_ms: int = 5
     #: The interval at which a busy gateway reads the frames of its clients. A longer one costs less
     #: CPU per change, and adds half its length to the median delay.
-    batch_ms: int = 32
+    batch_ms: int = 30
     #: How long a gateway keeps following a topic after its last subscriber has left.
     interest_linger_ms: int = 10_000
     #: How long a new subscriber or a query waits for a topic before it gets a `starting` view.

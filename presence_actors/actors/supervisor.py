@@ -98,7 +98,7 @@ class SupervisorActor:
         return self._supervision.directory
 
     async def inject(self, faults: list[Fault]) -> list[str]:
-        """Inject faults. Return the names of the actors that could not be reached yet.
+        """Inject faults. Return the names of the seats that could not be reached yet.
 
         Raises:
             UsageError: The cluster does not allow faults.
@@ -109,20 +109,20 @@ class SupervisorActor:
         return await self._publish_directory()
 
     async def heal(self) -> list[str]:
-        """Remove all faults. Return the names of the actors that could not be reached yet."""
+        """Remove all faults. Return the names of the seats that could not be reached yet."""
         self._require_faults()
         await self._round_done.wait()
         self._supervision.heal()
         return await self._publish_directory()
 
     async def retire_zone(self, zone: str) -> list[str]:
-        """Retire another zone. Return the names of the actors that could not be reached yet."""
+        """Retire another zone. Return the names of the seats that could not be reached yet."""
         await self._round_done.wait()
         self._supervision.retire(zone)
         return await self._publish_directory()
 
     async def restore_zone(self, zone: str) -> list[str]:
-        """Undo `retire_zone`. Return the names of the actors that could not be reached yet."""
+        """Undo `retire_zone`. Return the names of the seats that could not be reached yet."""
         await self._round_done.wait()
         self._supervision.restore(zone)
         return await self._publish_directory()

@@ -66,7 +66,7 @@ def _nodes(
 def _workers(inspections: Mapping[str, Inspection | None]) -> Table:
     table = _table(
         "workers",
-        "actor",
+        "name",
         "id",
         "shards",
         "ready",
@@ -97,7 +97,7 @@ def _workers(inspections: Mapping[str, Inspection | None]) -> Table:
 
 
 def _gateways(inspections: Mapping[str, Inspection | None]) -> Table:
-    columns = ("actor", "id", "url", "ready", "connections", "sessions", "subscriptions")
+    columns = ("name", "id", "url", "ready", "connections", "sessions", "subscriptions")
     table = _table("gateways", *columns, "attached")
     for name, inspection in inspections.items():
         if not name.startswith("gateway"):

@@ -206,3 +206,17 @@ def test_an_idle_node_sends_each_peer_one_promise_per_interval(*, restarts: bool
     world.run(20 * KNOBS.gossip_idle_ms)
     for link in ((W[0], W[1]), (W[1], W[0])):
         assert frames.count(*link) == {GossipPromise: 20}
+
+
+def test_a_very_long_pause_between_ticks_does_not_stop_expiry() -> None:
+    """A tick that is later than `stall_ms` would count as a stall, and each tick would be."""
+    knobs = Knobs(flush_ms=600)
+    world = World(ClusterConfig(shards=2, knobs=knobs), seed=1)
+    world.run(5_000)
+    alice = world.client("alice", gateways=[0])
+    world.run(5_000)
+    assert world.gateway(0).inspect().sessions == 1
+    alice.reachable = False
+    world.drop(alice)
+    world.run(knobs.grace_connection_ms + 2_000)
+    assert world.gateway(0).inspect().sessions == 0

@@ -1,7 +1,8 @@
 """Merges the changes from replicas into topic views, and publishes them to subscribers.
 
-Changes accumulate until a topic's tick. The tick produces at most one frame of each kind, encoded
-once for all subscribers. An unused topic is kept for `interest_linger_ms`.
+Changes accumulate until a tick on which their topic is due (`publish_schedule`). That tick produces
+at most one frame of each kind, encoded once for all subscribers. An unused topic is kept for
+`interest_linger_ms`.
 """
 
 from __future__ import annotations
@@ -157,7 +158,7 @@ class Subscriptions:
         keys: KeyRange | None = None,
         is_new: bool = False,
     ) -> None:
-        """Send a client the topic's state on the next tick, and its changes from then on.
+        """Send a client the topic's state when it is next published, and then its changes.
 
         `counts` limits a room to its counts, and `keys` to a range of users. With `once`, the
         subscriber is paused after it has been sent the state.

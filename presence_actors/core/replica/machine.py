@@ -713,9 +713,10 @@ class ReplicaMachine:
     @property
     def _is_calm(self) -> bool:
         """Whether a sweep would find nothing that cannot wait until `_calm_until`."""
-        now, silence_ms = self._now.instant, self._knobs.peer_silence_ms
-        is_active = now < self._calm_until and self._store.oldest_activity > now - silence_ms
-        return is_active and not self._deferred_ends
+        if self._now.instant >= self._calm_until or self._deferred_ends:
+            return False
+        silence_ms = self._now.instant - self._store.oldest_activity(self._gossip.known())
+        return silence_ms < self._knobs.peer_silence_ms
 
     def _sweep(self) -> None:
         """Expire gateway leases, end orphaned entries, and update readiness and reachability."""

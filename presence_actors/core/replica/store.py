@@ -121,10 +121,10 @@ class ShardStore:
         """Return whether an origin has been silent for `after_ms`."""
         return self._liveness.is_silent(origin, instant_ms=now.instant, after_ms=after_ms)
 
-    @property
-    def oldest_activity(self) -> int:
-        """The instant since which an origin of the presence map's vector has been silent."""
-        return self._liveness.first(self.presence.vector.origins(), default=-STAMP_MAX)
+    def oldest_activity(self, peers: Collection[NodeId]) -> int:
+        """Return the earliest last activity of us, these peers and the origins of live entries."""
+        origins = map(Origin, (self._origin, *peers, *self._live_by_origin))
+        return self._liveness.first(origins, default=-STAMP_MAX)
 
     def is_over(self, origin: Origin, now: Now, *, after_ms: int) -> bool:
         """Return `is_silent`, but measure a bare origin's silence from its reported activity."""
@@ -143,7 +143,8 @@ class ShardStore:
         until, count = self._all_trusted
         if which != PRESENCE or (now.instant < until and len(vector) == count and not self._bare):
             return []
-        self._all_trusted = self.oldest_activity + self._horizon.horizon_ms, len(vector)
+        oldest = self._liveness.first(vector.origins(), default=-STAMP_MAX)
+        self._all_trusted = oldest + self._horizon.horizon_ms, len(vector)
         beyond = self._liveness.beyond(vector, instant_ms=now.instant)
         if self._bare:
             limit = now.instant - self._horizon.horizon_ms

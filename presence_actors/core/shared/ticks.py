@@ -1,7 +1,7 @@
 """Decides when a process ticks, and what a tick does.
 
 A machine sends its changes on only when it gets `DeadlineReached`. A *tick* gives that event to the
-machines of a process that are due. Ticks are at least `flush_ms` apart.
+machines of a process that are due. Except around a batch, ticks are `flush_ms` or more apart.
 
 A quiet process reads each frame at once, and one tick carries the change from the gateway to the
 store, the peers and the subscribers.
@@ -47,9 +47,10 @@ class TickSchedule(Generic[Frame]):
     """
 
     def __init__(self, knobs: Knobs) -> None:
-        self._gap_ms = knobs.flush_ms
-        self._batch_ms = knobs.batch_ms
-        self._cost_ms = knobs.batch_ms / _QUIET_INPUTS
+        # Longer pauses would look like stalls, after each of which the machines expire nothing.
+        self._gap_ms = min(knobs.flush_ms, max(1, knobs.stall_ms // 4))
+        self._batch_ms = min(knobs.batch_ms, knobs.stall_ms)
+        self._cost_ms = self._batch_ms / _QUIET_INPUTS
         #: When the bucket is empty again.
         self._drained_at = 0.0
         #: When the last batch was read, and the earliest time for the next tick.
