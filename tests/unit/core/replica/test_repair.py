@@ -77,6 +77,11 @@ def _small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
+def _one_part(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "GOSSIP_ROWS_MAX", 5_000)
+
+
+@pytest.fixture
 def _columns_only(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "GOSSIP_LISTED_MAX", 0)
 
@@ -271,7 +276,7 @@ def change(source: LWWMap, user: str, written: int) -> None:
     source.apply(delta_of(entry(user, written=written), base=source.vector), wall_ms=WALL)
 
 
-@pytest.mark.usefixtures("_columns_only")
+@pytest.mark.usefixtures("_columns_only", "_one_part")
 def test_full_keys_are_omitted_after_a_complete_transfer(transfer: Transfer) -> None:
     """The peer can then resolve every hash. Only new entries carry their key."""
     source = crowd(2_000)
@@ -284,7 +289,7 @@ def test_full_keys_are_omitted_after_a_complete_transfer(transfer: Transfer) -> 
     assert [key and key[1] for key in keys_of(sent(transfer, source))] == [None, "carol"]
 
 
-@pytest.mark.usefixtures("_columns_only")
+@pytest.mark.usefixtures("_columns_only", "_one_part")
 def test_a_peer_that_refuses_gets_all_keys_again(transfer: Transfer) -> None:
     """It may have forgotten an entry that it knew."""
     source = crowd(2_000)
