@@ -30,7 +30,7 @@ from presence_actors.core.session import presence_state
 from presence_actors.core.shared import user_status
 from presence_actors.core.values import EntryStatus
 from presence_actors.core.vocabulary import Bye, Intent, Patch, Sub
-from presence_actors.sim.checks import end_checks, event_checks
+from presence_actors.sim.checks import end_checks, event_checks, reachability_checks
 from presence_actors.sim.checks.checkers import Violation
 from presence_actors.sim.history import CallOutcome, Device, Gone
 from presence_actors.sim.plan import is_worker
@@ -289,8 +289,13 @@ def test_i7_reports_a_reachable_user_marked_unreachable(
     assert pass_time(run, 25_000) == []
     monkeypatch.setattr(Orphans, "reach", doubtful)
     messages = pass_time(run, 25_000)
-    assert reported(messages, "I7", f"{watcher.name} at {gateway} sees ")
     assert reported(messages, "I7", f"but a path exists; blocked: [('{gateway}', '{other}'), ")
+
+    # The first report may be about either gateway, depending on which one publishes first.
+    run.world.run(2_000)
+    run.scene.observe()
+    later = reachability_checks.i7_connected_users_are_reachable(run.scene, run.checkers.reach)
+    assert any(what.startswith(f"{watcher.name} at {gateway} sees ") for what in later)
 
 
 def test_i13_reports_offline_from_an_unsynced_replica(
