@@ -169,7 +169,7 @@ def _heartbeat_figures(found: Heartbeats) -> list[Figure]:
             counting.per_second,
         ),
         Figure("that gateway, busy", 1, beats.server_share, "cores"),
-        Figure("the load meanwhile, busy", 1, beats.load_share, "cores"),
+        Figure("heartbeats, CPU of the load", 1, beats.load_share, "cores"),
         Figure("TCP echo, CPU per heartbeat", echo.sent, echo.cpu_us, "us", counting.cpu_us),
         Figure("TCP echo, heartbeats", echo.answered, echo.per_second, "1/s", counting.per_second),
     ]

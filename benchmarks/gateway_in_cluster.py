@@ -64,10 +64,10 @@ def _changes(plan: ClusterPlan, report: Callable[[str], None]) -> list[Row]:
         Row(f"{clients_count:,} connect and join", opened.opened, opened.seconds, "s"),
         Row(f"{name}, p50", len(late), float(np.percentile(late, 50)), "ms"),
         Row(f"{name}, p99", len(late), float(np.percentile(late, 99)), "ms", aim=Aim(100.0)),
-        Row("of their deliveries, missing", expected, expected - len(late), "", aim=Aim(0)),
-        Row("the gateway meanwhile, busy", 1, share, "cores"),
-        Row("the crowd meanwhile, busy", 1, done.cpu_s / done.seconds, "cores"),
-        Row("the crowd, late at the end", 1, done.late / 1e6, "ms"),
+        Row("cluster, missing deliveries", expected, expected - len(late), "", aim=Aim(0)),
+        Row("cluster, CPU of the gateway", 1, share, "cores"),
+        Row("cluster, CPU of the load", 1, done.cpu_s / done.seconds, "cores"),
+        Row("cluster, final lateness of the load", 1, done.late / 1e6, "ms"),
     ]
 
 
@@ -99,11 +99,17 @@ def _gateway_kill(plan: ClusterPlan, report: Callable[[str], None]) -> list[Row]
         watchers.close()
     return [
         Row(
-            f"a gateway with {count:,} sessions is killed, all back",
+            f"gateway killed, {count:,} sessions resumed",
             back.opened,
             back.seconds if back.opened >= count else float("inf"),
             "s",
             aim=Aim(_BACK_S),
         ),
-        Row("of that, watchers heard", count // _ROOM_SIZE, watched.diffs, "diffs", aim=Aim(0)),
+        Row(
+            "gateway killed, subscribers received",
+            count // _ROOM_SIZE,
+            watched.diffs,
+            "diffs",
+            aim=Aim(0),
+        ),
     ]

@@ -153,12 +153,12 @@ class Bench:
             aims={"C send loop": Aim(1.25), "Node ws": Aim(0.85)},
         )
         self.add(
-            "diff, ten in a frame",
+            "diff, ten per frame",
             coalesced,
             "us",
             n=10 * plan.subscribers * plan.rounds,
-            beside={"one in a frame": ours},
-            aims={"one in a frame": Aim(0.15)},
+            beside={"one per frame": ours},
+            aims={"one per frame": Aim(0.15)},
         )
 
     def _coalesced(self, server: Contestant, clients: Clients) -> float:
@@ -186,7 +186,7 @@ class Bench:
                 answered[name] = self._beat(server, clients, plan.subscribers, answers=True)
         beats = self._rounds_for(plan.subscribers) * plan.subscribers
         self.add(
-            f"heartbeat that wants no answer, {plan.subscribers:,} clients; they count",
+            f"heartbeat without a reply, {plan.subscribers:,} clients",
             counted.pop("gateway"),
             "us",
             n=beats,
@@ -194,7 +194,7 @@ class Bench:
             aims={"C send loop": Aim(2.0), "Node ws": Aim(0.85)},
         )
         self.add(
-            f"heartbeat that is answered, {plan.subscribers:,} clients; they answer, too",
+            f"heartbeat with a reply, {plan.subscribers:,} clients",
             answered.pop("gateway"),
             "us",
             n=beats,
@@ -207,7 +207,7 @@ class Bench:
                 clients("open", ports=[server.server.port], count=count)
                 at[count] = self._beat(server, clients, count, answers=False)
         self.add(
-            f"heartbeat that wants no answer, {plan.many:,} clients",
+            f"heartbeat without a reply, {plan.many:,} clients",
             at[plan.many],
             "us",
             n=plan.many * self._rounds_for(plan.many),
@@ -278,7 +278,7 @@ class Bench:
             clients("listen", seconds=plan.idle_s)
             share = server.used_us(1) / 1e6 / plan.idle_s * 100
             self.add(
-                f"idle, {plan.many:,} sessions, pings in it", share, "% core", aims={"": Aim(1.5)}
+                f"idle, {plan.many:,} sessions, with pings", share, "% core", aims={"": Aim(1.5)}
             )
             self.report("drain")
             gateway("drain", spread_ms=4_000)
@@ -325,8 +325,8 @@ class Bench:
                     n=done.opened,
                     aims={"": Aim(4.0)},
                 )
-                self.add("refusals on the way", done.failed, "", n=plan.storm)
-                self.add("the crowd meanwhile, busy", done.cpu_s / done.seconds, "cores")
+                self.add("storm, refused attempts", done.failed, "", n=plan.storm)
+                self.add("storm, CPU of the load", done.cpu_s / done.seconds, "cores")
                 clients("cut")
                 clients("listen", seconds=1)
                 bystanders.start("ask", seconds=8, rate=100)
@@ -339,19 +339,19 @@ class Bench:
                 )
                 busy = _milliseconds(bystanders.finish().times)
                 self.add(
-                    f"{plan.storm:,} return at once, all back",
+                    f"storm of {plan.storm:,}, all reconnected",
                     back.seconds,
                     "s",
                     n=back.opened,
                     aims={"": Aim(30.0)},
                 )
                 self.add(
-                    "bystanders' answers meanwhile, p99",
+                    "storm, replies to bystanders, p99",
                     _percentile(busy, 99),
                     "ms",
                     n=len(busy),
-                    beside={"before": _percentile(calm, 99)},
-                    aims={"before": Aim(2.0)},
+                    beside={"no storm": _percentile(calm, 99)},
+                    aims={"no storm": Aim(2.0)},
                 )
             finally:
                 bystanders.close()
@@ -369,10 +369,12 @@ class Bench:
                 clients("change", topic=ROOM, authors=10, frames=99, filler=3_000)
             unsent, kernel = gateway.finish()
             counts = gateway("counts")
-            self.add("held for one who reads nothing", unsent / 1_000, "kB", aims={"": Aim(128)})
+            self.add(
+                "stalled client, bytes in the gateway", unsent / 1_000, "kB", aims={"": Aim(128)}
+            )
             steps = sum(count for name, count in counts.items() if name.startswith("lag_"))
-            self.add("the same in the kernel", kernel / 1_000, "kB")
-            self.add("steps of its ladder", steps, "")
+            self.add("stalled client, bytes in the kernel", kernel / 1_000, "kB")
+            self.add("stalled client, throttling steps", steps, "")
 
     def slices(self) -> None:
         """Measure how long a fan-out to a large room blocks the event loop."""
@@ -388,7 +390,10 @@ class Bench:
                 _require_frames(clients("change", topic=ROOM, frames=plan.storm), plan.storm)
             blocked_ms = gateway.finish()
             self.add(
-                f"loop held by a fan-out to {plan.storm:,}", blocked_ms, "ms", aims={"": Aim(10.0)}
+                f"loop blocked by a fan-out to {plan.storm:,}",
+                blocked_ms,
+                "ms",
+                aims={"": Aim(10.0)},
             )
 
     def joins(self) -> None:
@@ -399,7 +404,7 @@ class Bench:
             later = clients("listen", seconds=2)
             # Count only the frames after the initial snapshot.
             frames = (done.diffs + later.diffs) / 300
-            self.add("300 join at once, frames for each", frames, "", n=300, aims={"": Aim(3)})
+            self.add("300 join at once, diffs per client", frames, "", n=300, aims={"": Aim(3)})
             self.add("300 join at once, all in sync", done.seconds, "s", n=300, aims={"": Aim(1.5)})
 
     def huge_room(self) -> None:
@@ -408,18 +413,16 @@ class Bench:
         self.report(f"a room of {plan.people:,}")
         with self.alone() as (gateway, _, clients):
             seconds = gateway("populate", topic=ROOM, count=plan.people)
-            self.add(f"{plan.people:,} join, without sockets", seconds, "s", n=plan.people)
+            self.add(f"large room, {plan.people:,} join", seconds, "s", n=plan.people)
             clients("open", ports=[gateway.port], count=1, topic=ROOM, joins=False)
             clients("listen", seconds=5)
             done = clients("open", ports=[gateway.port], count=1, topic=ROOM, joins=False)
             rest = clients("listen", seconds=5)
             first = _milliseconds(done.times)
-            self.add(
-                f"first page of {plan.people:,}", _percentile(first, 50), "ms", aims={"": Aim(100)}
-            )
-            self.add(f"pages of {plan.people:,}", done.frames + rest.frames - 1, "", n=plan.people)
+            self.add("large room, first page", _percentile(first, 50), "ms", aims={"": Aim(100)})
+            self.add("large room, pages", done.frames + rest.frames - 1, "", n=plan.people)
             done = clients("open", ports=[gateway.port], count=98, topic=ROOM, joins=False)
-            self.add("98 more watch it, all in sync", done.seconds, "s", aims={"": Aim(5.0)})
+            self.add("large room, 98 more subscribe", done.seconds, "s", aims={"": Aim(5.0)})
             clients("listen", seconds=10)
             gateway.start(
                 "churn", topic=ROOM, rate=1_000.0, seconds=plan.churn_s, people=plan.people
@@ -428,15 +431,15 @@ class Bench:
             gateway.finish()
             late = _milliseconds(done.times)
             self.add(
-                "1,000 changes/s in it, p99 to 100 watchers",
+                "large room, 1,000 changes/s to 100 subscribers, p99",
                 _percentile(late, 99),
                 "ms",
                 n=len(late),
                 aims={"": Aim(250.0)},
             )
-            self.add("the crowd meanwhile, busy", done.cpu_s / done.seconds, "cores")
+            self.add("large room, CPU of the load", done.cpu_s / done.seconds, "cores")
             seconds = gateway.replace_worker()
-            self.add("its worker is replaced, all told to the new one", seconds, "s", n=plan.people)
+            self.add("large room, worker replaced", seconds, "s", n=plan.people)
 
 
 #: The size of our pong: {"type":"pong","t":1,"server_ms":1764000000000}.

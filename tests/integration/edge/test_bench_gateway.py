@@ -34,7 +34,7 @@ def test_a_section_runs_and_gives_its_rows(tmp_path: Path) -> None:
     )
     assert done.returncode == 0, done.stderr
     frames, in_sync = msgspec.json.decode(path.read_bytes())
-    assert (frames["name"], frames["aim"]) == ("300 join at once, frames for each", 3)
+    assert (frames["name"], frames["aim"]) == ("300 join at once, diffs per client", 3)
     assert frames["met"] is (frames["value"] <= 3)
     assert in_sync["unit"] == "s"
     assert 0 < in_sync["value"] < 30
