@@ -11,6 +11,7 @@ from presence_actors.sim.plan_generator import SCENARIOS
 from presence_actors.sim.topologies import TOPOLOGIES
 from tests.command_line import run_here
 from tests.project_files import ROOT, markdown_files, name_of, python_files, report, text_of
+from tests.stories.node_stories import NODE_STORIES
 from tests.stories.stories import STORIES
 from tests.stories.zone_stories import ZONE_STORIES
 
@@ -54,7 +55,7 @@ def test_each_test_and_story_that_a_document_names_exists() -> None:
         broken += [
             f"{name_of(path)}: no story {story}"
             for story in NAMED_STORY.findall(text)
-            if story not in {*STORIES, *ZONE_STORIES, "NAME"}
+            if story not in {*STORIES, *NODE_STORIES, *ZONE_STORIES, "NAME"}
         ]
     assert not report(broken)
 
