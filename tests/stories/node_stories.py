@@ -17,6 +17,7 @@ from tests.stories.telling import (
     changes_since,
     event_log,
     is_back,
+    meet_in_lobby,
     shows,
     until_all,
     until_true,
@@ -38,12 +39,7 @@ async def _gather(stage: Stage) -> list[Person]:
         await stage.person("sam", gateway=0, stays=True),
         await stage.person("mia", gateway=0),
     ]
-    names = {person.name for person in people}
-    for person in people:
-        await person.join("lobby")
-        await person.watch(*names - {person.name})
-    await until_all(stage, people, "see all users", lambda p: set(p.who("lobby")) == names)
-    await until_all(stage, people, "see all online", lambda p: all_online(p, names))
+    await meet_in_lobby(stage, people)
     return people
 
 

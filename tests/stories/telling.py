@@ -18,6 +18,7 @@ __all__ = [
     "gone_after_ms",
     "is_back",
     "is_lobby_whole",
+    "meet_in_lobby",
     "of_kind",
     "shows",
     "statuses_of",
@@ -115,3 +116,13 @@ async def until_true(
             return
         await stage.elapse(step_ms)
     assert await condition(), f"timed out after {within_ms} ms: {what}"
+
+
+async def meet_in_lobby(stage: Stage, people: list[Person]) -> None:
+    """Have all users join the lobby and watch each other, and wait until they see all."""
+    names = {person.name for person in people}
+    for person in people:
+        await person.join("lobby")
+        await person.watch(*names - {person.name})
+    await until_all(stage, people, "see all users", lambda p: set(p.who("lobby")) == names)
+    await until_all(stage, people, "see all online", lambda p: all_online(p, names))

@@ -9,9 +9,9 @@ from presence_actors.client.events import Join, Leave, Status, View
 from tests.stories.stage import Person, Stage
 from tests.stories.telling import (
     SOON_MS,
-    all_online,
     changes_since,
     event_log,
+    meet_in_lobby,
     of_kind,
     until_all,
     until_true,
@@ -31,12 +31,7 @@ async def people_of_two_zones(stage: Stage) -> list[Person]:
         await stage.person("bert", gateway=0, zone="b"),
         await stage.person("bea", gateway=1, zone="b"),
     ]
-    names = {person.name for person in people}
-    for person in people:
-        await person.join("lobby")
-        await person.watch(*names - {person.name})
-    await until_all(stage, people, "see all users", lambda p: set(p.who("lobby")) == names)
-    await until_all(stage, people, "see all online", lambda p: all_online(p, names))
+    await meet_in_lobby(stage, people)
     return people
 
 
