@@ -13,10 +13,10 @@ from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import Beat, BeatAck, GossipDelta, GossipPromise, PeerMessage
-from presence_actors.core.vocabulary import Patch, Quality, Set, UserStatus
+from presence_actors.core.vocabulary import Intent, Ok, Patch, Quality, Set, UserStatus
 from presence_actors.sim.traffic_meter import TrafficMeter
 from presence_actors.sim.world import Client, World
-from tests.simulation.steering import ROOM, G, W, arrive, in_room, leaves, statuses, watch
+from tests.simulation.steering import ROOM, G, W, arrive, asks, in_room, leaves, statuses, watch
 
 pytestmark = pytest.mark.simulation
 
@@ -126,6 +126,58 @@ def test_a_gateway_returns_to_its_own_store_unnoticed() -> None:
     world.run(5_000)
     assert homes(world, 0) == {W[0]}
     assert watcher.told[before:] == []
+
+
+@pytest.mark.parametrize(
+    ("before", "chosen", "shown"),
+    [
+        ("dnd", "away", UserStatus.AWAY),
+        ("dnd", "invisible", UserStatus.OFFLINE),
+        ("invisible", "away", UserStatus.OFFLINE),
+    ],
+)
+def test_an_intent_at_an_empty_replica_follows_the_history_that_it_lacks(
+    before: str, chosen: str, shown: UserStatus
+) -> None:
+    """The older intent has a greater turn, but wins only if it is `invisible`.
+
+    ```
+    w0   invisible twice, then `before`   stalls ................ continues
+    w1                                      X  restarted, `chosen`   syncs
+    ```
+    """
+    world = nodes(shards=1)
+    alice = arrive(world, "alice", [1])
+    for status in ("invisible", "", "invisible", before):
+        asks(world, alice, Intent(status=status))
+    world.pause(W[0])
+    world.kill(W[1], restart_after_ms=100)
+    world.run(KNOBS.reconnect_jitter_ms + KNOBS.startup_grace_ms)
+    assert isinstance(asks(world, alice, Intent(status=chosen), within_ms=2_000), Ok)
+    world.resume(W[0])
+    friend = watch(world, [0], users=["alice"])
+    world.run(5_000)
+    assert statuses(friend, "alice")[-1] == shown
+
+
+def test_a_watcher_is_corrected_if_it_saw_a_leave_that_was_lost_with_its_node() -> None:
+    """No replica ever reaches the watcher's cursor, so its gateway stops waiting for that.
+
+    ```
+    w0 g0   cut off, alice moves to g1   her leave   X  restarted
+    w1 g1   alice throughout                            the watcher ...... checksum, alice
+    ```
+    """
+    world = nodes(shards=1)
+    alice, watcher = arrive(world, "alice", [0, 1]), watch(world, [0, 1])
+    world.cut([W[0], G[0]], [W[1], G[1]])
+    world.drop(alice)
+    world.run(KNOBS.grace_connection_ms + 2_000)
+    assert in_room(watcher) == []
+    world.kill(W[0], restart_after_ms=100)
+    world.heal()
+    world.run(KNOBS.reconnect_jitter_ms + KNOBS.unreachable_ms_max + 5_000)
+    assert in_room(watcher) == ["alice"]
 
 
 def test_the_clients_of_a_zombie_node_move_when_it_ends() -> None:

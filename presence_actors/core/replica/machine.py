@@ -63,7 +63,11 @@ from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.replica.repair import Transfer
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.replica.unsure_rows import resolve_unsure
-from presence_actors.core.replica.user_records import intent_records, records_of_last_seen
+from presence_actors.core.replica.user_records import (
+    intent_records,
+    intents_to_repeat,
+    records_of_last_seen,
+)
 from presence_actors.core.shared.end_requests import end_request_of
 from presence_actors.core.shared.placement import replicas_of
 from presence_actors.core.shared.reliable_stream import Stream
@@ -129,6 +133,8 @@ class ReplicaMachine:
         self._started = now.instant
         #: {key: tombstone value} for unannounced entries, to be ended once our clock is usable.
         self._deferred_ends: dict[Key, bytes] = {}
+        #: The records written for intents before the sync, without the history of their users.
+        self._early_records: dict[Key, Row] = {}
         self._ready_at: Instant | None = now.instant if first else None
         #: When to look next for rows that the horizon allows to drop.
         self._next_cleanup = self._due = now.instant
@@ -387,6 +393,11 @@ class ReplicaMachine:
 
     def _become_ready(self) -> None:
         self._ready_at = self._now.instant
+        # An intent from before the sync may have lost to an older one with a greater turn.
+        early = intents_to_repeat(self._store.durable, self._early_records.values(), self._now.wall)
+        self._early_records = {}
+        if self._store.is_clock_usable(self._now):
+            self._write(DURABLE, self._intent_records(early))
         if self._notifications is not None:
             self._notifications.note_all(self._now)
         self._gossip.want_round(self._now)
@@ -472,16 +483,12 @@ class ReplicaMachine:
             self._take_forwarded(DURABLE, body.forwarded_durable)
         # Computed before the entries are written: a device that arrives with `invisible` was never
         # visible.
-        intents = body.durable and intent_records(
-            self._store.maps,
-            body.durable,
-            wall=self._now.wall,
-            drift_ms_max=self._knobs.drift_ms_max,
-        )
+        intents = body.durable and self._intent_records(body.durable)
+        if not self.is_ready:
+            self._early_records.update((row.key, row) for row in intents)
         self._write_entries(attachment, body.rows)
-        if intents or body.end_requests:
-            self._write(DURABLE, intents)
-            self._write(PRESENCE, body.end_requests)
+        self._write(DURABLE, intents)
+        self._write(PRESENCE, body.end_requests)
         for topic in body.watch:
             self._attached.watch(attachment, topic)
             attachment.gather_topic(topic, self._store.maps, (VersionVector(), VersionVector()))
@@ -492,6 +499,11 @@ class ReplicaMachine:
         if body.whole:
             attachment.whole = True
             self._end_unannounced(attachment)
+
+    def _intent_records(self, intents: Iterable[Row]) -> list[Row]:
+        return intent_records(
+            self._store.maps, intents, wall=self._now.wall, drift_ms_max=self._knobs.drift_ms_max
+        )
 
     def _take_forwarded(self, which: int, rows: Sequence[Row]) -> None:
         """Merge rows without a vector, since the gateway may lack other rows of their origin."""

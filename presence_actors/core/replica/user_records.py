@@ -12,6 +12,7 @@ from presence_actors.core.shared.intent_order import intent_epoch, made_at, orde
 from presence_actors.core.shared.user_status import goodbye_of, intent_of
 from presence_actors.core.values import (
     FOR_ALL,
+    INTENT_KEY,
     LAST_SEEN_KEY,
     IntentStatus,
     LastSeenValue,
@@ -21,7 +22,7 @@ from presence_actors.core.values import (
     encode_value,
 )
 
-__all__ = ["intent_records", "records_of_last_seen"]
+__all__ = ["intent_records", "intents_to_repeat", "records_of_last_seen"]
 
 
 def intent_records(
@@ -50,6 +51,16 @@ def intent_records(
                 records.append(_last_seen(topic, user, wall, instead.reason))
         records.append(row._replace(holder=FOR_ALL if turn_of(row) else "", value=value))
     return records
+
+
+def intents_to_repeat(durable: LWWMap, records: Iterable[Row], wall: WallMs) -> list[Row]:
+    """Return the intents among `records`, except those of invisible users, who must stay so."""
+    return [
+        row
+        for row in records
+        if row.key[2] == INTENT_KEY
+        and intent_of(durable.topic_rows(row.key[0]), wall).status != IntentStatus.INVISIBLE
+    ]
 
 
 def records_of_last_seen(
