@@ -199,6 +199,15 @@ class Scene:
         ]
         return max(ended, default=-1)
 
+    def had_zombie(self, at_ms: int, gateway: NodeName | None = None) -> bool:
+        """Return whether a node had a zombie at a past time: this gateway's node, or any."""
+        return any(
+            one.fault.kind is FaultKind.ZOMBIE
+            and one.began_ms <= at_ms <= (one.ended_ms or at_ms)
+            and any(is_gateway(name) and gateway in (None, name) for name in one.fault.where)
+            for one in self.nemesis.injected
+        )
+
     def zombie_since_ms(self, device: Device) -> int | None:
         """Return since when a device's gateway is the zombie of a node; None if it is not."""
         gateway, up_ms = self.gateway_of(device), device.up_since_ms or self.now_ms

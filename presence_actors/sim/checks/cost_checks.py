@@ -20,7 +20,8 @@ from presence_actors.sim.traffic_meter import TrafficMeter
 
 __all__ = ["SETTLED_MS", "SLACK_BYTES"]
 
-#: Bytes of rows that a repair may send without needing to.
+#: Bytes of rows that a repair may send without needing to, for each peer of a replica. All replicas
+#: start their rounds at the same moment, so the same few rows can cross on every link.
 SLACK_BYTES: Final = 512
 #: A repair may send at most this multiple of the difference.
 _TIMES_MAX: Final = 3
@@ -89,7 +90,8 @@ def i17_repair_traffic_is_bounded(meter: TrafficMeter) -> Iterator[str]:
     """Check that after the heal the core sends at most three times the bytes that were needed."""
     for (shard, which), sent in sorted(meter.sent_bytes.items()):
         needed = meter.needed_bytes.get((shard, which), 0)
-        if sent > _TIMES_MAX * needed + SLACK_BYTES:
+        peers = max(1, sum(place[1:] == (shard, which) for place in meter.covered) - 1)
+        if sent > _TIMES_MAX * needed + SLACK_BYTES * peers:
             kind = "entries" if which == PRESENCE else "intents"
             yield f"shard {shard}: {sent} bytes of {kind} were sent, but {needed} were needed"
 

@@ -255,13 +255,14 @@ def was_invisible(scene: Scene, user: str, since_ms: int) -> bool:
     for place, op in enumerate(intents):
         if not isinstance(op.message, Intent) or op.message.status != "invisible":
             continue
-        # A concurrent intent loses to an invisible one.
+        # A concurrent intent loses to an invisible one. An intent at a zombie node is lost with it.
         later = [
             other
             for other in intents[place + 1 :]
             if other.answered_ms is not None
             and op.answered_ms is not None
             and scene.was_calm_between(op.answered_ms, other.invoked_ms)
+            and not scene.had_zombie(other.answered_ms)
         ]
         # The other side of a partition may not have received the newer intent yet.
         over = later[0].answered_ms if later else None
@@ -337,8 +338,8 @@ def i13_no_offline_from_unsynced_replicas(scene: Scene, state: EventCheckState) 
         user = event.status.user
         if gateway is None or was_invisible(scene, user, -1):
             continue
-        if scene.zombie_since_ms(watcher) is not None:
-            continue  # The attachments of that name are those of the successor.
+        if scene.had_zombie(at_ms, gateway):
+            continue  # The event may be the zombie's, but the attachments are its successor's.
         scene.evaluated += 1
         source = scene.unready_source(gateway, f"default/user:{user}", at_ms)
         if source is not None:

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from presence_actors.core.ids import NodeName
 from presence_actors.core.vocabulary import Intent, Patch, Set, Unset
+from presence_actors.sim.calm_periods import NEVER
 from presence_actors.sim.checks.event_checks import SPREAD_MS, settled_intent, was_invisible
 from presence_actors.sim.checks.justified_leaves import may_be_kicked
 from presence_actors.sim.history import Device, Op
@@ -53,7 +55,9 @@ def is_in_room(scene: Scene, device: Device, room: str, until_ms: int) -> bool |
     present = room in device.client.machine.rooms
     # If the device has reconnected since, its old gateway may never have sent the leave.
     was_sent = (device.up_since_ms or 0) <= ops[-1].invoked_ms
-    return present if present or was_sent else None
+    # An unsynced replica writes no leave for an entry that it lacks, since it may be invisible.
+    unsynced_ms = scene.periods.unsynced_ms.get(scene.gateway_of(device) or NodeName(""), NEVER)
+    return present if present or (was_sent and unsynced_ms < ops[-1].invoked_ms) else None
 
 
 def expected_status(scene: Scene, user: str, until_ms: int) -> str | None:

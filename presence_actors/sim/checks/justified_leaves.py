@@ -6,7 +6,8 @@ A leave is justified in these cases:
   treats it as dead.
 - Its gateway was separated from a former home for `unreachable_ms_max`.
 - A shard lost all of its replicas, or no reachable replica has the user's intent.
-- The reader's zone lost all its nodes, and reports a remote user as `offline` with `as_of`.
+- The reader's zone lost all its nodes, and reports a remote user as `offline` with `as_of`. It may
+  report the user's leave only if it cannot sync from the other zone.
 
 The decision rests on the actual state of the network and the processes. A justification expires
 once the resulting leave cannot be in flight any more.
@@ -81,6 +82,11 @@ class JustifiedLeaves:
             at_ms: When the reader received the leave.
         """
         if device.gone_ms is not None or may_be_kicked(scene, device):
+            return True
+        gateways = filter(None, map(scene.gateway_of, (reader, device)))
+        if _was_lost_with_zone(scene, reader, device) and not all(
+            reaches_all_workers(scene, gateway) for gateway in gateways
+        ):
             return True
         ended_ms = self._endable_ms.get((device.number, session), NEVER)
         if session != device.session:

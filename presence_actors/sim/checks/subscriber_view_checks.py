@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from presence_actors.sim.calm_periods import SETTLES_MS
 from presence_actors.sim.checks.end_checks import is_outside_core
 from presence_actors.sim.checks.event_checks import EventCheckState
 from presence_actors.sim.checks.ground_truth import expected_status, is_in_room, settles_ms
@@ -124,8 +125,16 @@ def _room_watchers(scene: Scene) -> list[Device]:
         device
         for device in (scene.watchers() if scene.steps % _EACH_STEPS == 0 else ())
         if device.persona.behaviour is Behaviour.WATCHER
-        and (device.up_since_ms or scene.now_ms) <= since_ms
+        and (device.up_since_ms or scene.now_ms) <= since_ms - _catches_up_ms(scene, device)
     ]
+
+
+def _catches_up_ms(scene: Scene, watcher: Device) -> int:
+    """Return how long a watcher may keep changes that were lost with its partitioned node."""
+    died_ms, lost_ms = scene.periods.isolated_death_ms, watcher.lost_ms
+    if scene.plan.nodes and lost_ms is not None and 0 <= died_ms - lost_ms <= SETTLES_MS:
+        return scene.plan.knobs.unreachable_ms_max
+    return 0
 
 
 def _lasts_ms(scene: Scene, device: Device) -> int:
