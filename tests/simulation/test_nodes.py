@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass, field
-from itertools import pairwise
+from itertools import combinations, pairwise
 from typing import Final
 
 import pytest
@@ -164,19 +164,25 @@ def test_a_watcher_is_corrected_if_it_saw_a_leave_that_was_lost_with_its_node() 
     """No replica ever reaches the watcher's cursor, so its gateway stops waiting for that.
 
     ```
-    w0 g0   cut off, alice moves to g1   her leave   X  restarted
-    w1 g1   alice throughout                            the watcher ...... checksum, alice
+    w0 g0   cut off   alice's leave   X
+    w1 g1   cut off                   the watcher   healed ...... checksum, alice
+    w2 g2   cut off   alice
     ```
     """
-    world = nodes(shards=1)
-    alice, watcher = arrive(world, "alice", [0, 1]), watch(world, [0, 1])
-    world.cut([W[0], G[0]], [W[1], G[1]])
+    world = World(ClusterConfig(nodes=3, replicas=3, shards=1), seed=1, check_every=200)
+    world.run(1_000)
+    alice, watcher = arrive(world, "alice", [0, 2]), watch(world, [0, 1])
+    for one, other in combinations(range(3), 2):
+        world.cut([W[one], G[one]], [W[other], G[other]])
     world.drop(alice)
     world.run(KNOBS.grace_connection_ms + 2_000)
-    assert in_room(watcher) == []
-    world.kill(W[0], restart_after_ms=100)
+    world.kill(W[0], restart_after_ms=None)
+    world.run(KNOBS.reconnect_jitter_ms + 2_000)
     world.heal()
-    world.run(KNOBS.reconnect_jitter_ms + KNOBS.unreachable_ms_max + 5_000)
+    world.start(W[0])
+    world.run(10_000)
+    assert (in_room(watcher), watcher.machine.view(ROOM).quality) == ([], Quality.COMPLETE)
+    world.run(KNOBS.unreachable_ms_max)
     assert in_room(watcher) == ["alice"]
 
 

@@ -16,6 +16,7 @@ from tests.stories.telling import (
     gone_after_ms,
     is_back,
     is_lobby_whole,
+    meet_in_lobby,
     of_kind,
     shows,
     statuses_of,
@@ -158,12 +159,7 @@ async def a_worker_is_killed(stage: Stage, *, hard: bool) -> None:
     w1   serves ----------------------------------------------->
     """
     people = [await stage.person(f"p{n}", gateway=n % 2) for n in range(6)]
-    names = {person.name for person in people}
-    for person in people:
-        await person.join("lobby")
-        await person.watch(*names - {person.name})
-    await until_all(stage, people, "see all users", lambda p: set(p.who("lobby")) == names)
-    await until_all(stage, people, "see all online", lambda p: all_online(p, names))
+    await meet_in_lobby(stage, people)
     before = {person.name: len(person.heard) for person in people}
     old = await stage.incarnation("w0")
     await stage.kill("w0", hard=hard)
@@ -183,7 +179,7 @@ async def a_worker_is_killed(stage: Stage, *, hard: bool) -> None:
         # unreachable. That does not happen under the virtual clock (see test_silent_deaths.py).
         statuses = {event.status for event in changes if isinstance(event, Status)}
         assert statuses <= {"unreachable", "online"}
-        assert set(person.who("lobby")) == names
+        assert set(person.who("lobby")) == {one.name for one in people}
 
 
 async def a_restarted_worker_says_unknown(stage: Stage) -> None:
