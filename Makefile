@@ -28,10 +28,10 @@ unexport PYTHONDONTWRITEBYTECODE
 .NOTPARALLEL:
 .DELETE_ON_ERROR:
 .PHONY: help venv demo test test-all check format lint types imports unit property simulation integration \
-	test-node test-browser test-lowest test-newest coverage compiled soak mutants bench bench-gateway bench-store bench-sim lock clean
+	test-node test-browser test-lowest test-newest coverage compiled soak mutants bench bench-gateway bench-store bench-storage bench-sim lock clean
 
 help:  ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 venv: $(STAMP)  ## create .venv from requirements.lock; other targets do this when needed
 
@@ -149,6 +149,9 @@ bench-gateway: $(STAMP)  ## compare a gateway with a C loop and Node's ws, then 
 
 bench-store: $(STAMP)  ## compare the map with a dict, loro, pycrdt and Redis (ARGS="--quick --plot FILE")
 	$(BIN)/python -m benchmarks.bench_store $(ARGS)
+
+bench-storage: $(STAMP)  ## measure the CPU cost of storage, and the start with a million users (ARGS="--quick")
+	$(BIN)/python -m benchmarks.bench_storage $(ARGS)
 
 bench-sim: $(STAMP)  ## measure the simulator's speed relative to real time (ARGS="--quick --profile")
 	$(BIN)/python -m benchmarks.bench_sim $(ARGS)

@@ -8,7 +8,7 @@ import socket
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -19,11 +19,13 @@ from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.state_folder import StateFolder
 from presence_actors.config import ClusterConfig
 
-__all__ = ["LocalCluster", "running_cluster"]
+__all__ = ["LocalCluster", "default_config", "running_cluster"]
 
 _ZONE: Final = "bench"
 #: Enough for the gateways of every benchmark.
 _PORTS: Final = 4
+#: Enough to move a million users to other shards.
+_START_S: Final = 600.0
 
 
 class LocalCluster(msgspec.Struct, frozen=True):
@@ -58,22 +60,26 @@ class LocalCluster(msgspec.Struct, frozen=True):
         return groups
 
 
+def default_config() -> ClusterConfig:
+    """Return the configuration of `running_cluster` without options, apart from its ports."""
+    return ClusterConfig(zone=_ZONE)
+
+
 @contextlib.contextmanager
-def running_cluster(*, gateways: int | None = None) -> Iterator[LocalCluster]:
+def running_cluster(*, gateways: int | None = None, **options: Any) -> Iterator[LocalCluster]:  # noqa: ANN401
     """Run a cluster, and stop it on exit.
 
     Args:
         gateways: The number of gateways beside two workers, each in its own process. None leaves
             both at the defaults of `presence up`.
+        options: Further fields of `ClusterConfig`.
     """
-    port = _free_ports(_PORTS)
-    if gateways is None:
-        config = ClusterConfig(zone=_ZONE, port=port)
-    else:
-        config = ClusterConfig(zone=_ZONE, port=port, workers=2, gateways=gateways)
+    if gateways is not None:
+        options |= {"workers": 2, "gateways": gateways}
+    config = ClusterConfig(zone=_ZONE, port=_free_ports(_PORTS), **options)
     with tempfile.TemporaryDirectory(prefix="presence-bench-") as folder:
         state_dir = Path(folder) / _ZONE
-        cluster = Cluster.start(config, state_dir=state_dir, tied=True)
+        cluster = Cluster.start(config, state_dir=state_dir, tied=True, timeout_s=_START_S)
         try:
             state = StateFolder(state_dir).read()
             assert state is not None

@@ -172,6 +172,7 @@ class ColumnarMap:
         anew: VersionVector = _NOTHING_SEEN,
         kept: NDArray[np.uint64] | None = None,
         tell_replaced: bool = False,
+        verify_keys: bool = True,
     ) -> Merged:
         """Merge a delta. Merging it again changes nothing.
 
@@ -182,6 +183,7 @@ class ColumnarMap:
             anew: As in `LWWMap.apply`.
             kept: As in `LWWMap.apply`.
             tell_replaced: Whether to fill in `Merged.replaced` and `Merged.dropped`.
+            verify_keys: Whether to compare full keys with their hashes and with stored keys.
 
         Raises:
             StampTooFar: A stamp is ahead of ``wall_ms`` by more than the drift bound.
@@ -203,7 +205,8 @@ class ColumnarMap:
         origins = self.require_whole(delta.new, whole)
         resynced = (*origins, *anew.origins())
         seen = self.vector.without(resynced) if resynced else self.vector
-        planned = plan(self.entries, rows, seen, ids_kept=self._ids_kept, once=bool(resynced))
+        verify_keys &= self._ids_kept
+        planned = plan(self.entries, rows, seen, ids_kept=verify_keys, once=bool(resynced))
         stale = self._stale_rows(planned, delta.new, origins, kept)
         if anew and len(planned.lost):
             stale = np.union1d(stale, self._obsolete_winners(planned, anew))
@@ -212,7 +215,7 @@ class ColumnarMap:
             dropped = self.entries.sorted_rows(stale.tolist()) if tell_replaced else None
             rows = self._with_keys_of(stale, planned, rows)
             self.entries.drop(stale)
-            planned = plan(self.entries, rows, seen, ids_kept=self._ids_kept, once=True)
+            planned = plan(self.entries, rows, seen, ids_kept=verify_keys, once=True)
         changed, planned, new_count, replaced = carry_out(
             self.entries, planned, tell_replaced=tell_replaced
         )

@@ -19,7 +19,7 @@ import numpy as np
 from crdt.errors import CrdtError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from numpy.typing import NDArray
 
@@ -89,10 +89,7 @@ class KeyHasher:
         """Return both halves of the hash of a key."""
         words = self._words.get(key)
         if words is None:
-            topic, user, session = key
-            # Prefix the lengths, since a name may contain any separator.
-            text = f"{len(topic)},{len(user)};{topic}{user}{session}"
-            words = (self.topic_word(topic), _word(self._entry_hash, text))
+            words = (self.topic_word(key[0]), _word(self._entry_hash, _text_of(key)))
             if len(self._words) >= _CACHE_SIZE_MAX:
                 self._words.clear()
             self._words[key] = words
@@ -100,8 +97,33 @@ class KeyHasher:
 
     def hash_many(self, keys: Sequence[Key]) -> NDArray[np.uint64]:
         """Return the hash of each key as uint64[n, 2]."""
-        words = [self.words_of(key) for key in keys]
-        return np.array(words, dtype=np.uint64).reshape(len(words), 2)
+        if len(keys) <= _CACHE_SIZE_MAX:
+            words = [self.words_of(key) for key in keys]
+            return np.array(words, dtype=np.uint64).reshape(len(words), 2)
+        # So many keys would only flush the caches.
+        of_topic = {topic: b"" for topic, _, _ in keys}
+        of_topic = dict(zip(of_topic, _digests(self._topic_hash, of_topic), strict=True))
+        halves = (
+            [of_topic[topic] for topic, _, _ in keys],
+            _digests(self._entry_hash, map(_text_of, keys)),
+        )
+        return np.stack([np.frombuffer(b"".join(half), dtype="<u8") for half in halves], axis=1)
+
+
+def _text_of(key: Key) -> str:
+    """Return the text that is hashed. It has the lengths, since names may contain any separator."""
+    topic, user, session = key
+    return f"{len(topic)},{len(user)};{topic}{user}{session}"
+
+
+def _digests(empty: blake2b, texts: Iterable[str]) -> list[bytes]:
+    """Return the bytes of `_word` for each text."""
+    digests: list[bytes] = []
+    for text in texts:
+        hashing = empty.copy()
+        hashing.update(text.encode("utf-8", "surrogatepass"))
+        digests.append(hashing.digest())
+    return digests
 
 
 def _word(empty: blake2b, text: str) -> int:

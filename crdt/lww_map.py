@@ -320,6 +320,20 @@ class LWWMap:
         self.columns.require_acceptable(base, new, greatest, wall_ms)
         return self._store(self._candidates(rows, self.columns.vector), new)
 
+    def load(self, rows: Rows, vector: VersionVector, *, wall_ms: int) -> None:
+        """Fill an empty map with the rows and the vector of an earlier one.
+
+        This equals `apply`, but is several times faster for many rows, since it reports no changes.
+
+        Raises:
+            CrdtError: As in `apply`, or the map is not empty.
+        """
+        if self.rows_total:
+            raise CrdtError("LWWMap.load", "the map has rows", "merge further rows with `apply`")
+        packed = PackedRows.of(rows, self.columns.hasher)
+        delta = PackedDelta(_NOTHING_SEEN, vector, packed, Stamp(0))
+        self.columns.apply(delta, wall_ms=wall_ms, verify_keys=False)
+
     def take_promise(self, delta: PackedDelta, *, wall_ms: int) -> Changes:
         """Merge a delta without rows, the common case.
 

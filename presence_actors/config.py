@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 __all__ = [
+    "NO_DATA",
     "ClusterConfig",
     "Knobs",
     "SocketLibrary",
@@ -31,6 +32,8 @@ __all__ = [
 ]
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
+
+NO_DATA: Final = "none"
 
 _PORT_LAST: Final = 65_535
 #: The default of a count that depends on the other counts. `ClusterConfig` replaces it at once.
@@ -248,6 +251,9 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     webhook: str = ""
     #: Whether faults may be injected into peer links; loopback only.
     faults: bool = False
+    #: The folder for users' records, at the same path on each machine. If empty, `data` in the
+    #: zone's state folder. With `NO_DATA`, records are kept in memory only.
+    data: str = ""
     knobs: Knobs = Knobs()
 
     def __post_init__(self) -> None:

@@ -31,7 +31,9 @@ def create_actor(name: str, settings: Settings, *, first: bool) -> "ActorHandle[
 
     seats = actors_of(settings.config)[name]
     options = _options(name, settings)
-    nodes = sorted(node["NodeID"] for node in _ray_nodes() if node["Alive"])
+    # Addresses outlive a restart of Ray, so a worker returns to the machine that has its file.
+    alive = [(one["NodeManagerAddress"], one["NodeID"]) for one in _ray_nodes() if one["Alive"]]
+    nodes = [node for _, node in sorted(alive)]
     if len(nodes) > 1:
         # Place actors round-robin, so that two replicas rarely share a machine. The affinity is
         # soft, so an actor moves if its machine is permanently lost.

@@ -37,6 +37,7 @@ from presence_actors.actors.preconditions import (
     older_release_error,
     require_free_ports,
     require_none_running,
+    require_usable_data,
     require_valid_edge,
     require_valid_webhook,
 )
@@ -126,6 +127,8 @@ class Cluster:
         webhook_keys = [webhook_key] if isinstance(webhook_key, bytes) else webhook_key or ()
         require_valid_webhook(config, webhook_keys)
         folder = StateFolder(state_dir)
+        data_folder = folder.data_folder(config)
+        require_usable_data(data_folder, config.zone)
         with folder.locked():
             require_none_running(folder)
             if address is None:
@@ -151,6 +154,7 @@ class Cluster:
                     allowed_origins=tuple(allowed_origins),
                     webhook_keys=tuple(map(Secret, webhook_keys)),
                     ended=folder.read_end(),
+                    data_folder=None if data_folder is None else str(data_folder),
                 )
                 cluster._begin(settings, progress)
                 if wait:

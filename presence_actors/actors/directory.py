@@ -19,6 +19,7 @@ from presence_actors.core.ids import NodeId, NodeName, ZoneId, zone_of
 from presence_actors.core.messages import Worker, ZoneReport
 from presence_actors.errors import UsageError
 from presence_actors.links.connection import LinkInfo, SeedInfo
+from presence_actors.storage.driver import DiskInfo
 
 Role = Literal["worker", "gateway"]
 FaultKind = Literal["cut", "delay", "loss"]
@@ -182,6 +183,8 @@ class Inspection(msgspec.Struct, frozen=True):
     view: object
     links: list[LinkInfo]
     faults: list[Fault]
+    #: Workers: the state of their file; None if records are kept in memory only.
+    disk: DiskInfo | None = None
 
 
 def url_for_clients(config: ClusterConfig, seat: Seat, url: str) -> str:

@@ -59,10 +59,8 @@ class NodeActor:
         return await result if isawaitable(result) else result
 
     async def stop(self) -> None:
-        """Ask the clients to reconnect elsewhere, and close their connections."""
-        for one in self._hosted.values():
-            if isinstance(one, HostedGateway):
-                await one.stop()
+        """Ask the clients to reconnect elsewhere, close their connections, and save all records."""
+        await asyncio.gather(*(one.stop() for one in self._hosted.values()))
 
 
 def _host(

@@ -1,7 +1,9 @@
 """Checks the preconditions for starting a cluster. Each error names the remedy."""
 
+import os
 import socket
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 
 from presence_actors.actors import local_ray
 from presence_actors.actors.state_folder import StateFolder, command_for
@@ -9,6 +11,8 @@ from presence_actors.config import ClusterConfig
 from presence_actors.edge.auth.origins import check_origins, is_loopback
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError, UsageError
+from presence_actors.storage.record_file import require_readable
+from presence_actors.storage.worker_disk import files_of_zone
 
 
 def already_running(zone: str) -> UsageError:
@@ -93,6 +97,16 @@ def require_valid_edge(
         )
     if config.faults and not is_loopback(config.link_host):
         raise ConfigError("faults", True, "requires --link-host to be a loopback address")  # noqa: FBT003
+
+
+def require_usable_data(folder: Path | None, zone: str) -> None:
+    """Raise if the data folder is a file, or has files of a later release, on this machine."""
+    if folder is None:
+        return
+    if os.path.isfile(folder):  # noqa: PTH113  # `Path.is_file` raises if a parent is unreadable
+        raise ConfigError("data", str(folder), "must be a folder, or none")
+    for path in files_of_zone(folder, zone):
+        require_readable(path)
 
 
 def require_valid_webhook(config: ClusterConfig, keys: Sequence[bytes]) -> None:

@@ -150,11 +150,11 @@ class Process:
         Args:
             open_edge: Starts the server for clients and returns its URL.
         """
-        self._link_address = (self._link_host, await self._retry(self._hub.start))
+        self._link_address = (self._link_host, await self.retry(self._hub.start))
         if self._host is not None:
             self._host.start()
         if open_edge is not None:
-            self._url = await self._retry(open_edge)
+            self._url = await self.retry(open_edge)
         tune_collector()
         loop = type(asyncio.get_running_loop()).__module__.partition(".")[0]
         _log.info(
@@ -241,7 +241,8 @@ class Process:
             self._host.close()
         await self._hub.close()
 
-    async def _retry(self, attempt: Callable[[], Awaitable[Result]]) -> Result:
+    async def retry(self, attempt: Callable[[], Awaitable[Result]]) -> Result:
+        """Repeat a step of the start until it succeeds, and report its error meanwhile."""
         while True:
             try:
                 result = await attempt()

@@ -38,6 +38,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     ended: WallMs | None = None
     #: Every webhook request (`config.webhook`) is signed with each of these keys.
     webhook_keys: tuple[Secret, ...] = ()
+    #: The absolute path of the data folder; None if records are kept in memory only.
+    data_folder: str | None = None
 
 
 def namespace_of(zone: str) -> str:

@@ -12,7 +12,7 @@ import msgspec
 from presence_actors.actors.addresses import bracketed, local_host
 from presence_actors.actors.local_ray import LocalRay
 from presence_actors.actors.secret_files import write_secret
-from presence_actors.config import ClusterConfig
+from presence_actors.config import NO_DATA, ClusterConfig
 from presence_actors.core.instants import WallMs
 from presence_actors.errors import UsageError
 
@@ -21,8 +21,9 @@ LINK_SECRET_FILE: Final = "cluster_secret"  # noqa: S105  # a file name
 _END_FILE: Final = "last_end"
 _CLIENT_KEY_FILE: Final = "client_key"
 #: The version of `STATE_FILE`. A file without one has version 0. Version 2 adds `config.nodes`;
-#: in earlier files, workers and gateways are apart.
-VERSION: Final = 2
+#: in earlier files, workers and gateways are apart. Version 3 adds `config.data`.
+VERSION: Final = 3
+_DATA_FOLDER: Final = "data"
 _LOCK_FILE: Final = "lock"
 _STATES_VARIABLE: Final = "PRESENCE_STATE_DIR"
 
@@ -165,13 +166,20 @@ class StateFolder:
                 return WallMs(int((self.path / _END_FILE).read_bytes()))
         return None
 
+    def data_folder(self, config: ClusterConfig) -> Path | None:
+        """Return the absolute path of the folder for users' records, or None if there is none."""
+        if config.data == NO_DATA:
+            return None
+        return Path(config.data or self.path / _DATA_FOLDER).expanduser().absolute()
+
     def forget(self) -> None:
-        """Remove all files except the stop time, and remove the folder if it is then empty."""
+        """Remove all files except users' records and the stop time, then the empty folders."""
         for path in list(self.path.glob("*")):
-            if path.name != _END_FILE:
+            if path.name != _END_FILE and ".sqlite" not in path.name and not path.is_dir():
                 path.unlink(missing_ok=True)
-        with contextlib.suppress(OSError):
-            self.path.rmdir()
+        for folder in (self.path / _DATA_FOLDER, self.path):
+            with contextlib.suppress(OSError):
+                folder.rmdir()
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:

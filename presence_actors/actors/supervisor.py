@@ -128,7 +128,7 @@ class SupervisorActor:
         return await self._publish_directory()
 
     async def stop(self) -> None:
-        """Stop re-creating actors, and have the gateways close their connections cleanly."""
+        """Stop re-creating actors, and have them close their connections and files cleanly."""
         self._watching.cancel()
         calls = [self._call(handle, "stop") for handle in self._handles.values()]
         await asyncio.gather(*calls, return_exceptions=True)

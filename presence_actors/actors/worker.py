@@ -1,17 +1,46 @@
 """Hosts a worker: the replicas of several shards."""
 
+import asyncio
+from pathlib import Path
+from typing import Final
+
 import msgspec
 
-from crdt import KeyHasher
-from presence_actors.actors.directory import Description
+from crdt import KeyHasher, Row
+from presence_actors.actors.directory import Description, Directory, Inspection
 from presence_actors.actors.process import HostedSeat, Process, end_process
 from presence_actors.actors.settings import Settings
-from presence_actors.core.effects import Dial, Notify, Report, Send, WorkerEffect
-from presence_actors.core.events import DeadlineReached, WorkerEvent
+from presence_actors.core.effects import (
+    Dial,
+    Discard,
+    Notify,
+    Report,
+    RestoreResult,
+    Save,
+    Send,
+    WorkerEffect,
+)
+from presence_actors.core.events import (
+    DeadlineReached,
+    FlushRequested,
+    RestoreRequested,
+    WorkerEvent,
+)
+from presence_actors.core.ids import NodeId, ShardId, name_of
+from presence_actors.core.limits import SAVED_ROWS_MAX
+from presence_actors.core.replica.disk_writer import SavedUpTo, changes_since
 from presence_actors.core.replica.worker import WorkerMachine
+from presence_actors.core.stored import Restored, ShardChanges, ShardKey
 from presence_actors.edge.webhooks import WebhookSender
+from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.host import MachineHost
 from presence_actors.runtime.ticker import Ticker
+from presence_actors.storage.driver import DiskDriver
+from presence_actors.storage.worker_disk import WorkerDisk
+
+#: How often `stop` checks whether all changes are saved, and how often at most.
+_FLUSH_POLL_SECONDS: Final = 0.01
+_FLUSH_POLLS_MAX: Final = 100
 
 
 class HostedWorker(HostedSeat):
@@ -32,6 +61,7 @@ class HostedWorker(HostedSeat):
             first=first and not config.join,
             now=process.born,
             speaks=bool(config.webhook),
+            has_disk=settings.data_folder is not None,
         )
         host: MachineHost[WorkerEvent, WorkerEffect] = MachineHost(
             machine,
@@ -45,6 +75,71 @@ class HostedWorker(HostedSeat):
         self._webhooks = WebhookSender(config.webhook, keys, answered=host.post) if keys else None
         process.drive(host, machine.inspect)
         self._machine = machine
+        self._host = host
+        self._shards = config.shards
+        self._disk: DiskDriver | None = None
+        if settings.data_folder is not None:
+            files = WorkerDisk(Path(settings.data_folder), name_of(process.node))
+            self._disk = DiskDriver(files, post=host.post, on_broken=end_process)
+        #: Set by the first directory that lists workers.
+        self._has_read = False
+        self._restored = RestoreResult(None)
+
+    async def start(self) -> None:
+        """Lock the worker's file, and listen for peers."""
+        if self._disk is not None:
+            await self.process.retry(self._disk.lock)
+        await super().start()
+
+    async def stop(self) -> None:
+        """Save all changes, and close the file."""
+        if self._disk is None:
+            return
+        self._host.post(FlushRequested())
+        clock = SystemClock()
+        for _ in range(_FLUSH_POLLS_MAX):
+            if self._machine.is_flushed(clock.now()):
+                break
+            await asyncio.sleep(_FLUSH_POLL_SECONDS)
+        await self._disk.close()
+
+    def set_directory(self, directory: Directory) -> int:
+        """Apply a directory. The first one tells which files belong to other workers here."""
+        if self._disk is not None and directory.workers and not self._has_read:
+            self._has_read, here = True, self.process.describe().host
+            self._disk.read([entry.name for entry in directory.workers if entry.host == here])
+        return super().set_directory(directory)
+
+    def inspect(self) -> Inspection:
+        """Return the inspection, with the state of the worker's file."""
+        disk = None if self._disk is None else self._disk.inspect()
+        return msgspec.structs.replace(super().inspect(), disk=disk)
+
+    def export(
+        self, shard: ShardId, node: NodeId | None, saved: SavedUpTo
+    ) -> tuple[NodeId, ShardChanges, SavedUpTo] | None:
+        """Return the next part of a backup, or None without a synced replica of the shard.
+
+        `node` and `saved` are from the previous part. If another incarnation answered then, the
+        shard starts over.
+        """
+        replica = self._machine.replica(shard)
+        if replica is None or not replica.is_ready:
+            return None
+        saved = saved if node == replica.node else SavedUpTo()
+        key = ShardKey(self._shards, shard)
+        part = changes_since(replica, key, saved, limit=SAVED_ROWS_MAX, with_sessions=True)
+        return replica.node, *part
+
+    def restore(
+        self,
+        shard: ShardId,
+        records: list[Row],
+        replace: bool,  # noqa: FBT001  # `Cluster.ask` passes it positionally
+    ) -> dict[Restored, int] | None:
+        """Restore records, and return the counts; None without a synced replica of the shard."""
+        self._host.post(RestoreRequested(shard, records, replace))
+        return self._restored.counts
 
     def _carry_out(self, effect: WorkerEffect) -> None:
         match effect:
@@ -56,7 +151,11 @@ class HostedWorker(HostedSeat):
                 self.process.dial(effect)
             case Notify() if self._webhooks is not None:
                 self._webhooks.send(effect)
-            case Notify():
+            case Save() | Discard() if self._disk is not None:
+                self._disk.carry_out(effect)
+            case RestoreResult():
+                self._restored = effect
+            case Notify() | Save() | Discard():
                 pass
 
     def describe(self) -> Description:

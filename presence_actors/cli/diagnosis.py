@@ -57,6 +57,11 @@ def find_problems(
         if isinstance(view, WorkerView) and not view.ready:
             ready = sum(replica.ready for replica in view.replicas)
             problems.append(f"{name} is not ready: {ready} of {len(view.replicas)} shards are")
+        if inspection.disk is not None and inspection.disk.trouble is not None:
+            problems.append(
+                f"{name} cannot save to {inspection.disk.path}: {inspection.disk.trouble}; "
+                "it serves from memory, and keeps trying"
+            )
         if isinstance(view, GatewayView):
             silent_zones.update(zone.zone for zone in view.zones if zone.silent)
             if not view.ready and view.draining is None:

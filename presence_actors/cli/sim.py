@@ -38,6 +38,9 @@ _BAR_COLUMNS: Final = 8
 _NODES: Final = typer.Option(
     "--nodes/--apart", help="Pair each worker with a gateway in one process. Default: by seed."
 )
+_DISKS: Final = typer.Option(
+    "--disks/--no-disks", help="Give workers disks that outlive them. Default: by seed."
+)
 _GATEWAYS: Final = typer.Option(min=1, max=9, help="Number of gateways per zone; implies --apart.")
 
 _out = console()
@@ -82,6 +85,7 @@ def sim(  # noqa: PLR0913  # each is an option
     ] = None,
     people: Annotated[int | None, typer.Option(min=1, help="Keep only this many devices.")] = None,
     nodes: Annotated[bool | None, _NODES] = None,
+    disks: Annotated[bool | None, _DISKS] = None,
     gateways: Annotated[int | None, _GATEWAYS] = None,
     hosts: Annotated[
         int | None, typer.Option(min=1, help="Keep only this many hosts of the plan.")
@@ -114,6 +118,7 @@ def sim(  # noqa: PLR0913  # each is an option
         hosts=hosts,
         app=app,
         nodes=nodes,
+        disks=disks,
     )
     chosen = _chosen(seeds, first_seed, seed, seeds_from)
     # Validate before running anything: some seeds draw a cluster that the options do not fit.
@@ -333,6 +338,8 @@ def replay_command(seed: int, options: Options) -> str:
         parts.append(f"--hosts {options.hosts}")
     if options.app is not None:
         parts.append("--app" if options.app else "--no-app")
+    if options.disks is not None:
+        parts.append("--disks" if options.disks else "--no-disks")
     return " ".join(parts)
 
 

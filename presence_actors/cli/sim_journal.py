@@ -26,7 +26,7 @@ __all__ = ["Journal"]
 #: The subpackages of `presence_actors` that a simulation runs, besides the top-level modules.
 _PARTS: Final = ("core", "sim", "wire")
 #: Incremented whenever the fields of `_Head`, `Options` or `Verdict` change.
-_VERSION: Final = 2
+_VERSION: Final = 3
 _REMEDY: Final = "remove it, or choose another file with --journal"
 
 

@@ -20,7 +20,7 @@ def tables_of(
     *,
     nodes: Mapping[str, Sequence[Seat]] | None = None,
 ) -> Iterator[Table]:
-    """Yield tables of workers, gateways and links, and of nodes, other zones and faults if any.
+    """Yield tables of workers, gateways, storage and links, and of nodes, zones and faults if any.
 
     Args:
         inspections: Each actor's inspection by name.
@@ -31,6 +31,7 @@ def tables_of(
         yield _nodes(inspections, nodes)
     yield _workers(inspections)
     yield _gateways(inspections)
+    yield _storage(inspections)
     zones = _zones(inspections, retired)
     if zones.row_count:
         yield zones
@@ -93,6 +94,25 @@ def _workers(inspections: Mapping[str, Inspection | None]) -> Table:
             str(max((replica.origins for replica in replicas), default=0)),
             _lags(inspection.view),
         )
+    return table
+
+
+def _storage(inspections: Mapping[str, Inspection | None]) -> Table:
+    table = _table("storage", "name", "records", "file", "state")
+    for name, inspection in inspections.items():
+        if inspection is None or not isinstance(inspection.view, WorkerView):
+            continue
+        view, disk = inspection.view, inspection.disk
+        records = str(sum(replica.durable for replica in view.replicas))
+        if disk is None:
+            table.add_row(name, records, "", "memory only")
+            continue
+        state = Text("saving") if disk.trouble is None else Text(disk.trouble, style="red")
+        if view.handing_over:
+            state.append(f"\nhanding over {view.handing_over} records")
+        for incident in disk.incidents:
+            state.append(f"\n{incident}", style="yellow")
+        table.add_row(name, records, Text(disk.path, overflow="fold"), state)
     return table
 
 

@@ -15,7 +15,7 @@ from presence_actors.cli.cluster_access import Address, Zone, attached_to, state
 from presence_actors.cli.gateways import read_secret
 from presence_actors.cli.output import ENDING_SIGNALS, say, stages, warn
 from presence_actors.cli.times import parse_span
-from presence_actors.config import ClusterConfig, Knobs, SocketLibrary, load_knobs
+from presence_actors.config import NO_DATA, ClusterConfig, Knobs, SocketLibrary, load_knobs
 from presence_actors.errors import ConfigError, PresenceError, UsageError
 
 if TYPE_CHECKING:
@@ -85,6 +85,14 @@ Webhook = Annotated[str, typer.Option(help="URL to notify when a user's status c
 WebhookKeyFile = Annotated[
     Path | None, typer.Option(help="File with webhook signing keys, 24 bytes or more, mode 0600.")
 ]
+Data = Annotated[
+    str | None,
+    typer.Option(
+        metavar="DIR",
+        help="Folder for intents and last-seen times, on each machine; `none` for memory only. "
+        "Default: in the state folder.",
+    ),
+]
 Timeout = Annotated[str, typer.Option(help="Abort the start after this time, such as 10m.")]
 Foreground = Annotated[
     bool,
@@ -127,7 +135,7 @@ def up(  # noqa: PLR0913  # each is an option
     nodes: Nodes = None,
     workers: Workers = None,
     gateways: Gateways = None,
-    shards: Annotated[int, typer.Option(help="Number of shards; cannot be changed later.")] = 16,
+    shards: Annotated[int, typer.Option(help="Number of shards.")] = 16,
     replicas: Replicas = None,
     port: Annotated[int, typer.Option(help="First of the gateways' consecutive ports.")] = 4000,
     host: Annotated[str, typer.Option(help="Host that gateways listen on.")] = "127.0.0.1",
@@ -137,6 +145,7 @@ def up(  # noqa: PLR0913  # each is an option
     join: Join = None,
     secret_file: SecretFile = None,
     address: Address = None,
+    data: Data = None,
     faults: Annotated[bool, typer.Option("--faults", help="Allow `presence fault`.")] = False,
     jwt_key_file: JwtKeyFile = None,
     origin: Origin = None,
@@ -174,6 +183,7 @@ def up(  # noqa: PLR0913  # each is an option
         reads_need_scope=reads_need_scope,
         webhook=webhook,
         faults=faults,
+        data=_data(data),
         knobs=knobs_of(knob or []),
     ).check()
     timeout_s = parse_span("--timeout", timeout) / 1_000
@@ -194,6 +204,15 @@ def up(  # noqa: PLR0913  # each is an option
         run_in_foreground(cluster, announce)
     else:
         announce()
+
+
+def _data(option: str | None) -> str:
+    """Return `ClusterConfig.data`, with a path that does not depend on the working folder."""
+    if option is None:
+        return ""
+    if not option.strip():
+        raise ConfigError("data", option, "must be a folder, or none")
+    return NO_DATA if option.lower() == NO_DATA else str(Path(option).expanduser().resolve())
 
 
 def _counts(**options: int | None) -> dict[str, Any]:

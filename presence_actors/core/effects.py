@@ -7,6 +7,7 @@ import msgspec
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, RequestId, ShardId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import PeerMessage, Said
+from presence_actors.core.stored import Restored, ShardChanges, ShardKey
 from presence_actors.core.vocabulary import (
     ClientMessage,
     Entry,
@@ -28,6 +29,7 @@ __all__ = [
     "CountHappened",
     "Deliver",
     "Dial",
+    "Discard",
     "GatewayEffect",
     "InterruptionHappened",
     "JoinHappened",
@@ -42,6 +44,8 @@ __all__ = [
     "ReplicaEffect",
     "Report",
     "Resolve",
+    "RestoreResult",
+    "Save",
     "Say",
     "Send",
     "SessionEffect",
@@ -95,6 +99,27 @@ class Notify(msgspec.Struct, frozen=True, tag=True, kw_only=True):
     number: int
     #: The time of the latest change that led to this status.
     at: WallMs
+
+
+class Save(msgspec.Struct, frozen=True, tag=True):
+    """Write changes to the worker's file, all or none. Answered by `SaveAnswered`."""
+
+    changes: list[ShardChanges]
+    #: Set on the periodic save, which is the time to sync the file and to check on it.
+    is_whole: bool
+
+
+class Discard(msgspec.Struct, frozen=True, tag=True):
+    """Delete shards from the worker's file, and other files. Their records are saved elsewhere."""
+
+    shards: list[ShardKey]
+    files: list[str]
+
+
+class RestoreResult(msgspec.Struct, frozen=True, tag=True):
+    """The number of records with each outcome; None if the worker cannot serve the shard."""
+
+    counts: dict[Restored, int] | None
 
 
 # --- gateway ------------------------------------------------------------------------------------
@@ -321,6 +346,6 @@ class Tell(msgspec.Struct, frozen=True, tag=True):
 
 
 ReplicaEffect = Send | Report | Notify
-WorkerEffect = Send | Report | Dial | Notify
+WorkerEffect = Send | Report | Dial | Notify | Save | Discard | RestoreResult
 GatewayEffect = Send | Deliver | PassOn | Mark | CloseClient | Answer | CommandResult
 SessionEffect = OpenConnection | CloseConnection | Say | Resolve | Tell

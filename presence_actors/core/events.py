@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
+from crdt import Row
 from presence_actors.core.commands import Command
 from presence_actors.core.ids import (
     ConnectionId,
@@ -20,6 +21,7 @@ from presence_actors.core.ids import (
 )
 from presence_actors.core.limits import QUERY_ENTRIES_MAX
 from presence_actors.core.messages import PeerMessage, Worker, ZoneReport
+from presence_actors.core.stored import StoredShard
 from presence_actors.core.values import Device, Meta
 from presence_actors.core.vocabulary import (
     Broadcast,
@@ -44,8 +46,11 @@ __all__ = [
     "ConnectionLost",
     "ConnectionOpened",
     "DeadlineReached",
+    "DiskEvent",
+    "DiskRead",
     "DrainCancelled",
     "DrainRequested",
+    "FlushRequested",
     "GatewayEvent",
     "GuestConnected",
     "HeartbeatsReceived",
@@ -55,6 +60,8 @@ __all__ = [
     "QueryDropped",
     "QueryReceived",
     "ReplicaEvent",
+    "RestoreRequested",
+    "SaveAnswered",
     "ServerSent",
     "SessionEvent",
     "TokenRenewed",
@@ -105,6 +112,35 @@ class NoticeAnswered(msgspec.Struct, frozen=True, tag=True):
     #: The receiver asks to pause notifications for this long or, with `is_gone`, to stop them.
     retry_after_ms: int = 0
     is_gone: bool = False
+
+
+class DiskRead(msgspec.Struct, frozen=True, tag=True):
+    """The worker's disk was read, or given up for now. Repeated whenever its file is reopened."""
+
+    #: The content of the file to which the worker saves.
+    own: list[StoredShard] = []
+    #: The content of other files, and the names of those to discard after a handover.
+    strays: list[StoredShard] = []
+    files: list[str] = []
+
+
+class SaveAnswered(msgspec.Struct, frozen=True, tag=True):
+    """A `Save` has ended. A failed one has changed nothing."""
+
+    is_saved: bool
+
+
+class FlushRequested(msgspec.Struct, frozen=True, tag=True):
+    """The worker is about to stop, and should save all changes."""
+
+
+class RestoreRequested(msgspec.Struct, frozen=True, tag=True):
+    """An operator restores records of one shard from a backup. Answered by `RestoreResult`."""
+
+    shard: ShardId
+    records: list[Row]
+    #: Whether these records supersede newer ones.
+    replace: bool = False
 
 
 # --- gateway ------------------------------------------------------------------------------------
@@ -284,7 +320,8 @@ class AppAsked(msgspec.Struct, frozen=True, tag=True):
 
 
 ReplicaEvent = MessagesReceived | ClusterChanged | NoticeAnswered | DeadlineReached
-WorkerEvent = ReplicaEvent | PeerLinked
+DiskEvent = DiskRead | SaveAnswered | FlushRequested
+WorkerEvent = ReplicaEvent | PeerLinked | DiskEvent | RestoreRequested
 GatewayEvent = (
     ClientConnected
     | GuestConnected

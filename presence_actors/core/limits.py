@@ -18,12 +18,14 @@ __all__ = [
     "DROPPED_ROWS_MAX",
     "DUE_AT_ONCE",
     "EMOJI_CHARACTERS_MAX",
+    "ENDED_ORIGINS_MAX",
     "ENTRIES_PER_PART_MAX",
     "ENTRIES_SORTED_MAX",
     "EVENT_ID_CHARACTERS_MAX",
     "GOSSIP_LISTED_MAX",
     "GOSSIP_ROWS_MAX",
     "GUEST_LEASE_MS_MIN",
+    "HANDOVER_ROWS_MAX",
     "HTTP_LEASE_MS_MAX",
     "HTTP_LEASE_MS_MIN",
     "HTTP_SESSIONS_PER_USER_MAX",
@@ -49,6 +51,10 @@ __all__ = [
     "RESUME_MAX",
     "ROOMS_PER_SESSION_MAX",
     "ROWS_PER_SEGMENT_MAX",
+    "SAVED_ROWS_MAX",
+    "SAVE_INTERVAL_MS",
+    "SAVE_SLOW_MS",
+    "SAVE_URGENT_MS",
     "SEGMENTS_UNACKNOWLEDGED_MAX",
     "SERVER_FRAME_BYTES_MAX",
     "STOCK_FRAME_BYTES_MAX",
@@ -178,3 +184,14 @@ RELAYED_BYTES_PER_SECOND_MAX: Final = 8 * 1024 * 1024
 #: Leases of one kind that a gateway expires in one step. Beyond: the rest expire in later steps, so
 #: that a mass disconnect does not delay the remaining clients.
 DUE_AT_ONCE: Final = 50
+#: The time between two saves of intents and notification records, and of all other changes. Both
+#: bound what a crash of all replicas can lose.
+SAVE_URGENT_MS: Final = 50
+SAVE_INTERVAL_MS: Final = 2_000
+#: Duration of one save. Beyond: the disk counts as slow, and a handover stops waiting for it.
+SAVE_SLOW_MS: Final = 5_000
+#: Records in one save, and in one batch of a handover. Beyond: the rest follow in the next.
+SAVED_ROWS_MAX: Final = 5_000
+HANDOVER_ROWS_MAX: Final = 2_000
+#: Ended incarnations with records in one shard. Beyond: those with the fewest are compacted.
+ENDED_ORIGINS_MAX: Final = 8

@@ -9,6 +9,8 @@ In one tick, a process sends each other process at most one frame (`wire.peer`),
   states for all shards that there is no more. Both acknowledge the peer's deltas. `GossipAck` is
   the answer that cannot wait for one of them.
 * `Broadcasts` relays messages between clients. They are sent once, and neither stored nor repeated.
+* Workers of one zone: `Handover` carries records from a disk to the replicas of their shard, and
+  `HandoverAck` asks for the next.
 * Workers of different zones: `ZoneReport` lists the workers of a zone.
 
 A receiver skips fields that it does not know, so a later release may add fields with defaults.
@@ -37,6 +39,8 @@ __all__ = [
     "GossipAck",
     "GossipDelta",
     "GossipPromise",
+    "Handover",
+    "HandoverAck",
     "Operations",
     "PeerMessage",
     "Position",
@@ -165,6 +169,24 @@ class GossipAck(msgspec.Struct, frozen=True, tag=True):
     seen: VersionVector
     #: Whether the delta with this number is missing, though a later one continues it.
     lost: bool = False
+
+
+class Handover(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
+    """Records of a shard that the sender found on a disk (`core.replica.handover`)."""
+
+    shard: ShardId = ShardId(0)
+    #: The number of this batch, or 0 if the sender has no more for the receiver.
+    number: int = 0
+    records: list[Row] = []
+
+
+class HandoverAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
+    """The answer to a batch. Without a receiver, it only asks whether there are more."""
+
+    receiver: NodeId | None = None
+    number: int = 0
+    #: False if the batch is only in memory, so that the receiver must keep its file.
+    is_saved: bool = False
 
 
 class Beat(msgspec.Struct, frozen=True, tag=True):
@@ -317,6 +339,8 @@ PeerMessage = (
     GossipDelta
     | GossipPromise
     | GossipAck
+    | Handover
+    | HandoverAck
     | Beat
     | BeatAck
     | Segment

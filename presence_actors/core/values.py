@@ -9,7 +9,11 @@ session   `EntryStatus` + flags    `EntryValue`
 removed   0                        `EndValue`: why it ended
 intent    1                        `IntentValue` (durable map)
 last seen 1                        `LastSeenValue` (durable map)
+told      1                        `NotifiedValue` (durable map)
 ========  =======================  =========================================
+
+The values of the durable map are stored on disk. A change to them needs a new version of the file
+format (`storage.schema`).
 """
 
 from __future__ import annotations
@@ -25,6 +29,7 @@ __all__ = [
     "FOR_ALL",
     "INTENT_KEY",
     "LAST_SEEN_KEY",
+    "NOTIFIED_KEY",
     "Device",
     "EndValue",
     "EntryStatus",
@@ -35,10 +40,12 @@ __all__ = [
     "LastSeenValue",
     "LeaveReason",
     "Meta",
+    "NotifiedValue",
     "decode_end",
     "decode_entry",
     "decode_intent",
     "decode_last_seen",
+    "decode_notified",
     "encode_value",
     "entry_intent",
     "entry_status",
@@ -50,9 +57,10 @@ __all__ = [
 Meta = dict[str, object]
 Device = str
 
-#: The `session` part of the keys of a user's two durable records.
+#: The `session` part of the keys of a user's three durable records.
 INTENT_KEY: Final = "intent"
 LAST_SEEN_KEY: Final = "last_seen"
+NOTIFIED_KEY: Final = "told"
 #: Replaces the holder in intents that every gateway must receive: an intent that makes a user
 #: invisible, and all later intents of that user.
 FOR_ALL: Final = "*"
@@ -162,14 +170,28 @@ class LastSeenValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     reason: str | None = None
 
 
+class NotifiedValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The last webhook notification about a user (`core.replica.notifications`)."""
+
+    status: str
+    #: How far the delivery has come.
+    state: int
+    #: The remaining fields of the notification, so that another replica can resend it.
+    previous: str
+    at: WallMs
+
+
 _ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
 _ENTRY: Final = msgspec.msgpack.Decoder(EntryValue)
 _END: Final = msgspec.msgpack.Decoder(EndValue)
 _INTENT: Final = msgspec.msgpack.Decoder(IntentValue)
 _LAST_SEEN: Final = msgspec.msgpack.Decoder(LastSeenValue)
+_NOTIFIED: Final = msgspec.msgpack.Decoder(NotifiedValue)
 
 
-def encode_value(value: EntryValue | EndValue | IntentValue | LastSeenValue) -> bytes:
+def encode_value(
+    value: EntryValue | EndValue | IntentValue | LastSeenValue | NotifiedValue,
+) -> bytes:
     """Encode a value. Equal values give equal bytes."""
     return _ENCODER.encode(value)
 
@@ -192,6 +214,11 @@ def decode_intent(value: bytes) -> IntentValue:
 def decode_last_seen(value: bytes) -> LastSeenValue:
     """Decode the value of a last-seen record."""
     return _LAST_SEEN.decode(value)
+
+
+def decode_notified(value: bytes) -> NotifiedValue:
+    """Decode the value of a notification record."""
+    return _NOTIFIED.decode(value)
 
 
 def pack_status(

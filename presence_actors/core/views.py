@@ -87,6 +87,8 @@ class WorkerView(msgspec.Struct, frozen=True):
     node: NodeId
     ready: bool
     replicas: list[ReplicaView]
+    #: Records from disk that are still on their way to the replicas of their shards.
+    handing_over: int = 0
 
 
 class AttachmentView(msgspec.Struct, frozen=True):

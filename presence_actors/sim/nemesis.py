@@ -21,6 +21,7 @@ from presence_actors.core.instants import Instant
 from presence_actors.core.messages import PRESENCE, GossipDelta
 from presence_actors.core.values import EntryStatus, EntryValue, encode_value
 from presence_actors.sim.bad_frames import malicious_frames
+from presence_actors.sim.disks import File
 from presence_actors.sim.network import Clog, Cut, Disturbed, Faults, Impairment, Pair, Throttle
 from presence_actors.sim.plan import Fault, FaultKind, is_worker
 from presence_actors.sim.world import Client, World
@@ -65,12 +66,16 @@ class Nemesis:
         self.injected: list[Injected] = []
         self._ends: dict[int, tuple[Injected, Callable[[], None]]] = {}
         self._healed = False
+        #: {start of a fault: the copy of a file that it will put back}.
+        self._old_files: dict[int, File] = {}
 
     def schedule(self, faults: list[Fault]) -> None:
         """Schedule each fault, with `at_ms` counted from the current time."""
         for number, fault in enumerate(faults):
             at = Instant(self._world.instant + fault.at_ms)
             self._world.at(at, partial(self._begin, number, fault))
+            if fault.kind is FaultKind.OLD_DISK:
+                self._world.at(Instant(at - int(fault.amount)), partial(self._copy_file, fault))
 
     @property
     def active(self) -> list[Injected]:
@@ -117,7 +122,9 @@ class Nemesis:
             FaultKind.RATE: self._throttle,
             FaultKind.CLOG: self._clog,
             FaultKind.SWIZZLE: self._swizzle,
-            FaultKind.CRASH: self._crash,
+            FaultKind.CRASH: self._crash_and_wipe,
+            FaultKind.RESTART: self._crash,
+            FaultKind.OLD_DISK: self._crash_and_roll_back,
             FaultKind.ZOMBIE: self._zombie,
             FaultKind.GATEWAY_CRASH: self._crash,
             FaultKind.DRAIN: self._drain,
@@ -257,10 +264,27 @@ class Nemesis:
     # Processes.
 
     def _crash(self, injected: Injected) -> Callable[[], None]:
-        """Kill the processes, and restart them with empty state when the fault ends."""
+        """Kill the processes, and restart them with empty memory when the fault ends."""
         killed = [name for name in injected.fault.where if self._kill(name)]
         injected.hits += len(killed)
         return lambda: self._start(killed)
+
+    def _crash_and_wipe(self, injected: Injected) -> Callable[[], None]:
+        end = self._crash(injected)
+        for name in injected.fault.where:
+            self._world.disks.replace(name, File())
+        return end
+
+    def _copy_file(self, fault: Fault) -> None:
+        for name in [*filter(is_worker, fault.where)][:1]:
+            self._old_files[fault.at_ms] = self._world.disks.files.get(name, File()).copy()
+
+    def _crash_and_roll_back(self, injected: Injected) -> Callable[[], None]:
+        """Kill the processes, and give the first worker among them an older copy of its file."""
+        end = self._crash(injected)
+        for name in [*filter(is_worker, injected.fault.where)][:1]:
+            self._world.disks.replace(name, self._old_files[injected.fault.at_ms])
+        return end
 
     def _kill(self, name: NodeName) -> bool:
         process = self._world.processes[name]
@@ -280,6 +304,7 @@ class Nemesis:
         if not self._kill(mover):
             return lambda: None
         injected.hits += 1
+        self._world.disks.replace(mover, File())
         return lambda: self._world.start(mover, beside=other)
 
     def _stop(self, injected: Injected, name: NodeName) -> None:

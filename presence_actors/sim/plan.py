@@ -33,7 +33,7 @@ __all__ = [
 ]
 
 #: Incremented whenever a change makes a seed draw a different plan.
-PLAN_VERSION: Final = 5
+PLAN_VERSION: Final = 6
 #: Extra time for periodic work and for messages in flight.
 QUIET_MARGIN_MS: Final = 6_000
 _PAIRS_NAMED: Final = 6
@@ -67,6 +67,9 @@ class FaultKind(enum.StrEnum):
     #: Workers that start after the others, or restart on another worker's machine.
     LATE = "late-start"
     MOVE = "move"
+    #: Processes that restart with their disks, or with an older copy of one worker's disk.
+    RESTART = "restart-with-disk"
+    OLD_DISK = "restart-with-old-disk"
     #: Clocks.
     CLOCK = "clock"
     DRIFT = "drift"
@@ -98,6 +101,8 @@ MATRIX: Final[dict[FaultKind, str]] = {
     FaultKind.PAUSE: "pause",
     FaultKind.LATE: "late start, another machine",
     FaultKind.MOVE: "late start, another machine",
+    FaultKind.RESTART: "restart with disks",
+    FaultKind.OLD_DISK: "restart with disks",
     FaultKind.CLOCK: "clocks",
     FaultKind.DRIFT: "clocks",
     FaultKind.POISON: "poisoned stamp",
@@ -209,6 +214,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     gateways: int
     #: Whether `wN` and `gN` share a process. `workers` and `gateways` are then equal.
     nodes: bool = False
+    #: Whether workers have disks. A `CRASH` and a `MOVE` lose them.
+    disks: bool = False
     shards: int
     replicas: int
     knobs: Knobs

@@ -46,8 +46,8 @@ SPAN_MS: Final = 300_000
 #: at most 77 s) or at the beginning (at most 12 s).
 SPAN_MS_MIN: Final = 90_000
 _KIND_PROBABILITY: Final = 0.7
-#: The mean time between two moves of workers.
-_MOVE_GAP_MS: Final = 40_000
+#: The mean time between two moves of workers, and between two restarts with disks.
+_RARE_GAP_MS: Final = 40_000
 #: The approximate length of a long partition, in horizons.
 _LONG_PARTITION_HORIZONS: Final = 1.1
 
@@ -55,6 +55,12 @@ _LONG_PARTITION_HORIZONS: Final = 1.1
 _MOVES: Final = (FaultKind.LATE, FaultKind.MOVE)
 #: The `swarm` scenario includes moves if the seed ends in one of these digits.
 _WITH_MOVES: Final = (1, 5, 8)
+#: The faults of workers with disks, which also have a generator of their own.
+_RESTARTS: Final = (FaultKind.RESTART, FaultKind.OLD_DISK)
+#: In the `swarm` scenario, workers have disks if the seed ends in one of these digits.
+_WITH_DISKS: Final = (4, 7, 8, 9)
+#: The share of restarts that take all processes of a zone.
+_WHOLE_RESTARTS: Final = 0.6
 #: The scenario of the regression seeds. It draws neither nodes nor many shards, so that these seeds
 #: keep their plans.
 _STILL: Final = "still"
@@ -66,8 +72,9 @@ _LINKS: Final = {"nodes": 7, "seats": 2, "stores": 1}
 #: {scenario: the kinds of fault that it draws from}.
 SCENARIOS: Final[dict[str, tuple[FaultKind, ...]]] = {
     "swarm": tuple(FaultKind),
-    _STILL: tuple(kind for kind in FaultKind if kind not in _MOVES),
+    _STILL: tuple(kind for kind in FaultKind if kind not in (*_MOVES, *_RESTARTS)),
     "moves": _MOVES,
+    "restarts": _RESTARTS,
     "calm": (),
     "partition": (FaultKind.CUT, FaultKind.STAGED),
     "flapping": (FaultKind.FLAP,),
@@ -109,6 +116,8 @@ class Options(msgspec.Struct, frozen=True):
     app: bool | None = None
     #: Whether each worker shares a process with a gateway; None lets the seed decide.
     nodes: bool | None = None
+    #: Whether workers have disks; None lets the scenario and the seed decide.
+    disks: bool | None = None
 
 
 _AS_DRAWN: Final = Options()
@@ -119,6 +128,13 @@ def has_nodes(seed: int, options: Options) -> bool:
     if options.nodes is not None:
         return options.nodes
     return seed % 2 == 1 and options.gateways is None and options.scenario != _STILL
+
+
+def _has_disks(seed: int, options: Options) -> bool:
+    if options.disks is not None:
+        return options.disks
+    is_drawn = options.scenario == "swarm" and seed % 10 in _WITH_DISKS
+    return is_drawn or SCENARIOS[options.scenario] == _RESTARTS
 
 
 def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
@@ -138,16 +154,22 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
         )
     if options.nodes and options.gateways is not None:
         raise UsageError("--nodes with --gateways", remedy="give one of them")
+    if options.disks is False and kinds == _RESTARTS:
+        raise UsageError(
+            f"--no-disks with scenario {options.scenario!r}", remedy="give one of them"
+        )
     random = Random(seed)
     plan = _cluster(seed, options, random)
     plan = msgspec.structs.replace(plan, span_ms=max(0, options.span_ms - plan.quiet_ms))
     plan = msgspec.structs.replace(plan, people=draw_personas(plan, random))
-    others = [kind for kind in kinds if kind not in _MOVES]
+    others = [kind for kind in kinds if kind not in (*_MOVES, *_RESTARTS)]
     links = _links(plan, options.topology)
     faults = _FaultGenerator(plan, others, options.topology, links, random).faults()
     dead, lost = _losses(plan, random) if faults else ([], [])
     if kinds == _MOVES or (set(_MOVES) < set(kinds) and seed % 10 in _WITH_MOVES):
         faults += _moves(plan)
+    if plan.disks and FaultKind.RESTART in kinds:
+        faults += _restarts(plan)
     if options.faults is not None:
         faults = [faults[number] for number in options.faults if number < len(faults)]
     if has_app_server(seed) if options.app is None else options.app:
@@ -175,6 +197,7 @@ def _cluster(seed: int, options: Options, random: Random) -> Plan:
         workers=workers,
         gateways=workers if nodes else options.gateways or gateways,
         nodes=nodes,
+        disks=_has_disks(seed, options),
         shards=random.choice([3, 4] if many else [1, 2]),
         replicas=random.randint(max(1, workers - 1), workers) if workers > 2 else 2,  # noqa: PLR2004
         knobs=knobs,
@@ -225,12 +248,32 @@ def _moves(plan: Plan) -> list[Fault]:
             for name in late
         ]
     at_ms = WARM_UP_MS
-    while (at_ms := at_ms + int(random.expovariate(1 / _MOVE_GAP_MS))) < plan.span_ms:
+    while (at_ms := at_ms + int(random.expovariate(1 / _RARE_GAP_MS))) < plan.span_ms:
         mover = random.choice(workers)
         other = random.choice([one for one in workers if zone_of(one) == zone_of(mover)])
         span_ms = random.randrange(500, 2 * plan.knobs.grace_gateway_ms)
         faults.append(
             Fault(kind=FaultKind.MOVE, at_ms=at_ms, span_ms=span_ms, pairs=[(mover, other)])
+        )
+    return faults
+
+
+def _restarts(plan: Plan) -> list[Fault]:
+    """Draw restarts of one worker or of a whole zone. `amount` is the age of an older disk."""
+    random = Random(f"{plan.seed}/restarts")
+    faults: list[Fault] = []
+    at_ms = WARM_UP_MS
+    while (at_ms := at_ms + int(random.expovariate(1 / _RARE_GAP_MS))) < plan.span_ms:
+        worker, kind = random.choice([*filter(is_worker, plan.hosts)]), random.choice(_RESTARTS)
+        zone = [name for name in plan.hosts if zone_of(name) == zone_of(worker) and name != worker]
+        faults.append(
+            Fault(
+                kind=kind,
+                at_ms=at_ms,
+                span_ms=random.randrange(500, plan.knobs.grace_gateway_ms),
+                where=_seats(plan, [worker, *(zone if random.random() < _WHOLE_RESTARTS else ())]),
+                amount=random.randrange(1_000, at_ms) if kind is FaultKind.OLD_DISK else 0,
+            )
         )
     return faults
 

@@ -104,7 +104,13 @@ def seats_of(name: NodeName, config: ClusterConfig) -> list[NodeName]:
 
 
 def new_machine(
-    node: NodeId, config: ClusterConfig, random: Random, *, first: bool, now: Now
+    node: NodeId,
+    config: ClusterConfig,
+    random: Random,
+    *,
+    first: bool,
+    now: Now,
+    has_disk: bool = False,
 ) -> WorkerMachine | GatewayMachine:
     """Create the worker or gateway machine of a new incarnation, depending on its name."""
     if is_worker(name_of(node)):
@@ -117,6 +123,7 @@ def new_machine(
             first=first,
             now=now,
             speaks=bool(config.webhook),
+            has_disk=has_disk,
         )
     return GatewayMachine(
         node,

@@ -72,6 +72,7 @@ class Run:
             seed=plan.seed,
             zones=tuple(plan.zones),
             late=[name for one in plan.faults if one.kind is FaultKind.LATE for name in one.where],
+            disks=plan.disks,
         )
         self.history = History()
         self.nemesis = Nemesis(self.world, self._log)

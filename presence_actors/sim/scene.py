@@ -16,6 +16,7 @@ from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId, n
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.shared.placement import shard_of
+from presence_actors.core.vocabulary import Intent
 from presence_actors.sim.app_servers import AppServers
 from presence_actors.sim.calm_periods import (
     GIVEN_UP_MS,
@@ -35,6 +36,8 @@ __all__ = ["STEP_MS", "Scene"]
 STEP_MS: Final = 500
 #: A client gets its welcome within this time after it connects.
 _WELCOME_MS: Final = 10
+#: The faults that lose a disk, or keep an incarnation from using it.
+_DISK_LOSSES: Final = (FaultKind.CRASH, FaultKind.MOVE, FaultKind.OLD_DISK, FaultKind.ZOMBIE)
 
 
 @dataclass(slots=True)
@@ -245,8 +248,25 @@ class Scene:
 
     def may_be_lost(self, call: Call) -> bool:
         """Return whether an acknowledged write may have been lost before it was replicated."""
+        if self.plan.disks and isinstance(call.message, Intent) and self._is_on_a_disk(call):
+            return False
         disrupted_ms = max(self.periods.blackout_ms, self.last_zombie_ms)
         return call.invoked_ms <= disrupted_ms or self.may_have_died(call)
+
+    def _is_on_a_disk(self, call: Call) -> bool:
+        """Return whether an intent was saved to a disk that has kept it."""
+        # A death is observed up to one step late.
+        answered_ms = call.answered_ms or self.now_ms
+        if any(call.invoked_ms <= at <= answered_ms + 2 * STEP_MS for at in self.periods.deaths_ms):
+            return False
+        losses = [
+            one
+            for one in self.nemesis.injected
+            if one.fault.kind in _DISK_LOSSES and (one.ended_ms or self.now_ms) >= call.invoked_ms
+        ]
+        if len(losses) == 1 and losses[0].fault.kind is FaultKind.OLD_DISK:
+            return self.was_calm_between(answered_ms, losses[0].began_ms)
+        return not losses
 
     def may_have_died(self, call: Call, *, since_ms: int = 0) -> bool:
         """Return whether the only replica with a write may have died since `since_ms`."""

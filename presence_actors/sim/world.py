@@ -28,9 +28,12 @@ from presence_actors.core.effects import (
     CloseClient,
     CommandResult,
     Deliver,
+    Discard,
     GatewayEffect,
     Notify,
+    Save,
     Send,
+    WorkerEffect,
 )
 from presence_actors.core.events import (
     ActRequested,
@@ -42,12 +45,14 @@ from presence_actors.core.events import (
     ConnectFailed,
     ConnectionOpened,
     DeadlineReached,
+    DiskEvent,
     DrainRequested,
     GatewayEvent,
     MessagesReceived,
     NoticeAnswered,
     PeerLinked,
     QueryReceived,
+    RestoreRequested,
     ServerSent,
     WorkerEvent,
 )
@@ -72,6 +77,7 @@ from presence_actors.core.vocabulary import Identity, ServerMessage
 from presence_actors.errors import RemoteProtocolError
 from presence_actors.sim.client import Client
 from presence_actors.sim.clocks import INSTANT_START, WallClocks
+from presence_actors.sim.disks import Disks
 from presence_actors.sim.link_faults import NetworkControls
 from presence_actors.sim.network import Frame, Network
 from presence_actors.sim.process import Process, Ticker, Zombies, new_machine, seats_of
@@ -101,6 +107,7 @@ class World(NetworkControls):
             the machine's whole state, so it costs more than any event.
         encode_every: One in this many frames between processes is encoded, and must decode to the
             same messages. The rest are passed as objects, which is cheaper and equivalent.
+        disks: Whether workers keep their records in files, which outlive them (`World.disks`).
     """
 
     def __init__(
@@ -112,6 +119,7 @@ class World(NetworkControls):
         late: Collection[NodeName] = (),
         check_every: int = 20,
         encode_every: int = 10,
+        disks: bool = False,
     ) -> None:
         self.config = config.check()
         self.check_every = check_every
@@ -138,12 +146,21 @@ class World(NetworkControls):
         #: Events handled by all machines, including those of clients.
         self.events_handled = 0
         self._zombies = Zombies()
+        self._has_disks = disks
+        self.disks = Disks(
+            lambda span_ms, action: self.at(Instant(self.instant + span_ms), action),
+            self._post,
+            Random(f"{seed}/disks"),
+        )
+        self._bring_up(late)
+
+    def _bring_up(self, late: Collection[NodeName]) -> None:
         for zone in self.zones:
-            for index in range(config.workers):
+            for index in range(self.config.workers):
                 # A joining zone must sync with the others before it is ready.
                 first = zone == self.zones[0]
                 self._start(NodeName(f"{zone}/w{index}"), first=first)
-            for index in range(0 if config.nodes else config.gateways):
+            for index in range(0 if self.config.nodes else self.config.gateways):
                 self._start(NodeName(f"{zone}/g{index}"), first=True)
         late = [seat for name in late for seat in self.seats(name)]
         self._supervisors = Supervisors(name for name in self.processes if name not in late)
@@ -152,6 +169,12 @@ class World(NetworkControls):
         self._publish_directory()
         for zone in self.zones[1:]:
             self._introduce(NodeName(f"{self.zones[0]}/w0"), NodeName(f"{zone}/w0"))
+
+    def replace_cluster(self, config: ClusterConfig, *, late: Collection[NodeName] = ()) -> None:
+        """Kill all processes, and start a new cluster of any shape with the same disks."""
+        self._end(list(self.processes.values()))
+        self.config, self.processes = config.check(), {}
+        self._bring_up(late)
 
     # Time.
 
@@ -213,9 +236,13 @@ class World(NetworkControls):
         now, ticker = self.now_at(name), Ticker(TickSchedule(self.config.knobs))
         for seat in reversed(self.seats(name)):
             node = mint_node_id(seat, start_wall_ms=now.wall, random_64=self.random.getrandbits(64))
-            machine = new_machine(node, self.config, self.random, first=first, now=now)
+            machine = new_machine(
+                node, self.config, self.random, first=first, now=now, has_disk=self._has_disks
+            )
             self.processes[seat] = Process(seat, node, machine, ticker)
             ticker.seats.insert(0, self.processes[seat])
+            if self._has_disks and isinstance(machine, WorkerMachine):
+                self.disks.start(self.processes[seat], workers=self.config.workers)
 
     def _publish_directory(self) -> None:
         for process in list(self.processes.values()):
@@ -258,7 +285,7 @@ class World(NetworkControls):
         return machine
 
     def kill(self, name: NodeName, *, restart_after_ms: int | None) -> None:
-        """Kill a process at once, and optionally restart it later with empty state."""
+        """Kill a process at once, and optionally restart it later with empty memory."""
         self._end(self.processes[name].ticker.seats)
         if restart_after_ms is not None:
             self.at(Instant(self.instant + restart_after_ms), lambda: self.start(name))
@@ -344,13 +371,9 @@ class World(NetworkControls):
             if not isinstance(event, WorkerEvent):
                 raise TypeError(event)
             for sent in machine.handle(event, now):
-                if isinstance(sent, Send):  # Simulated peers need no dialling.
-                    self._carry_out(process, sent)
-                elif isinstance(sent, Notify) and self.notified is not None:
-                    self._trace.note(self.elapsed_ms, process.name, sent.id)
-                    self.notified(process.node, sent, partial(self._post, process))
+                self._carry_out_for_worker(process, sent)
         else:
-            if isinstance(event, PeerLinked | NoticeAnswered):
+            if isinstance(event, PeerLinked | NoticeAnswered | DiskEvent | RestoreRequested):
                 raise TypeError(event)
             for effect in machine.handle(event, now):
                 self._carry_out(process, effect)
@@ -383,6 +406,15 @@ class World(NetworkControls):
         if ticker.seats[0].alive and ticker.seats[0].inbox is None:
             ticker.tick(self.instant, lambda seat: self._post(seat, DeadlineReached()))
             self._rewake(ticker)
+
+    def _carry_out_for_worker(self, process: Process, effect: WorkerEffect) -> None:
+        if isinstance(effect, Send):  # Simulated peers need no dialling.
+            self._send(process, effect.to, effect.messages)
+        elif isinstance(effect, Save | Discard):
+            self.disks.carry_out(process, effect)
+        elif isinstance(effect, Notify) and self.notified is not None:
+            self._trace.note(self.elapsed_ms, process.name, effect.id)
+            self.notified(process.node, effect, partial(self._post, process))
 
     def _carry_out(self, process: Process, effect: GatewayEffect) -> None:
         match effect:

@@ -17,6 +17,8 @@ from presence_actors.core.messages import (
     GossipAck,
     GossipDelta,
     GossipPromise,
+    Handover,
+    HandoverAck,
     Operations,
     PeerMessage,
     Position,
@@ -232,6 +234,8 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
         )
     ],
     "segment-ack": [Segment(receiver=GATEWAY, stream=2, sequence=9, ack=6)],
+    "handover": [Handover(SHARD, 3, [ALICE]), Handover()],
+    "handover-ack": [HandoverAck(WORKER, 3, is_saved=True), HandoverAck()],
     "broadcasts": [
         Broadcasts(
             shard=SHARD,

@@ -7,8 +7,9 @@ Start with `machine`, which connects the other parts. `worker` runs the replicas
 * Gateways: `merge_result` selects the changed rows that they need; `attached_gateways` sends them.
 * Failures: `gateway_liveness` finds silent gateways, and `orphans` the entries left behind.
 * Webhooks: `notifications`.
+* The disk: `persistence` connects `disk_writer`, `handover`, `adoption` and `session_notes`.
 
-Two replicas repair a difference in `repair`: `Transfer.next_delta` selects the rows that the
+Two replicas repair a difference in `repair`: `Transfer.next_range` selects the rows that the
 peer's version vector does not cover, and the peer applies them in `ShardStore.merge`. After a
 partition longer than the horizon, all rows of an origin are replaced instead (`origin_resync`).
 

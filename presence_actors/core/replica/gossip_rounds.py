@@ -42,6 +42,7 @@ class Peer:
 
     __slots__ = (
         "bridges",
+        "has_sent_records",
         "is_eager",
         "last_message_at",
         "node",
@@ -64,6 +65,8 @@ class Peer:
         self.requested_at: Instant | None = None
         #: Set when the peer's answer lets a transfer continue. Cleared by the next round.
         self.is_eager = False
+        #: Before our sync: whether the last delta of the durable map reached the end of its log.
+        self.has_sent_records = False
         self.transfers = (Transfer(knobs), Transfer(knobs))
 
     def is_silent(self, now: Instant, after_ms: int) -> bool:
@@ -154,7 +157,7 @@ class Gossip:
             if late and not peer.is_silent(now.instant, self._knobs.peer_silence_ms):
                 return None
             presence, durable = (Transfer(self._knobs, old.number) for old in peer.transfers)
-            peer.node, peer.transfers = node, (presence, durable)
+            peer.node, peer.transfers, peer.has_sent_records = node, (presence, durable), False
             self.want_round(now)
         peer.last_message_at, peer.ready = now.instant, message.ready
         peer.receives_from_us = message.receiver is not None
@@ -258,6 +261,10 @@ class Gossip:
     def all_restarted(self) -> bool:
         """Return whether every local peer has reported that it is not synced, or there is none."""
         return all(peer.last_message_at is not None and not peer.ready for _, peer in self._local)
+
+    def all_sent_records(self) -> bool:
+        """Return whether every local peer has sent us all its durable records."""
+        return all(peer.has_sent_records for _, peer in self._local)
 
     def deltas(self, now: Now, *, ready: bool) -> list[tuple[NodeName, GossipDelta]]:
         """Return the deltas of a round between two idle rounds.

@@ -13,10 +13,13 @@ The main rules (see the invariants in ARCHITECTURE.md):
 * A silent gateway's entries are unaffected until `silent_at` + `grace_gateway_ms`. Then they end if
   a newer incarnation was seen. Otherwise they are unreachable until `unreachable_ms_max`.
 * A replica is not `ready` until it has synced. Until then a missing entry does not mean offline.
+* With a disk, a replica that no synced peer can fill is not `ready` before it has the records of
+  its local peers and of every handover. Otherwise it could reveal an invisible user.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from crdt import (
@@ -26,6 +29,7 @@ from crdt import (
     LWWMap,
     Origin,
     Row,
+    Rows,
     Stamp,
     VersionVector,
 )
@@ -54,6 +58,11 @@ from presence_actors.core.messages import (
     PeerMessage,
     Reach,
 )
+from presence_actors.core.replica.adoption import (
+    newer_records,
+    records_to_compact,
+    restored_records,
+)
 from presence_actors.core.replica.attached_gateways import AttachedGateway, AttachedGateways
 from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.gossip_rounds import Gossip, Peer
@@ -61,6 +70,7 @@ from presence_actors.core.replica.merge_result import Interest, MergeResult
 from presence_actors.core.replica.notifications import Notifications
 from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.replica.repair import Transfer
+from presence_actors.core.replica.session_notes import sessions_since
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.replica.unsure_rows import resolve_unsure
 from presence_actors.core.replica.user_records import (
@@ -72,6 +82,7 @@ from presence_actors.core.shared.end_requests import end_request_of
 from presence_actors.core.shared.placement import replicas_of
 from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.shared.stall_guard import StallGuard
+from presence_actors.core.stored import Restored, Sessions
 from presence_actors.core.values import (
     FOR_ALL,
     EndValue,
@@ -92,7 +103,7 @@ _LEFT = encode_value(EndValue(LeaveReason.LEFT))
 class ReplicaMachine:
     """Handles the events of one replica of one shard, without I/O."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  # once per process, from configuration
         self,
         node: NodeId,
         shard: ShardId,
@@ -103,6 +114,7 @@ class ReplicaMachine:
         first: bool,
         now: Now,
         speaks: bool = False,
+        has_disk: bool = False,
     ) -> None:
         self._node = node
         self._shard = shard
@@ -123,7 +135,15 @@ class ReplicaMachine:
             knobs=knobs,
             started=now.wall,
         )
-        self._reach = Reach(ready=first, origins={}, holders={}, zones={})
+        self._is_first, self._has_disk = first, has_disk
+        #: Set with a disk. Cleared when every worker has handed its records over, or by the sync.
+        self.awaits_handover = has_disk
+        #: The position in the durable log up to which records must be saved without delay.
+        self.urgent_position = 0
+        #: How often live entries were dropped without a tombstone.
+        self.drops = 0
+        is_ready = first and not has_disk
+        self._reach = Reach(ready=is_ready, origins={}, holders={}, zones={})
         #: The other zones, and those that an operator has retired.
         self._zones: list[ZoneId] = []
         self._retired: list[ZoneId] = []
@@ -135,7 +155,7 @@ class ReplicaMachine:
         self._deferred_ends: dict[Key, bytes] = {}
         #: The records written for intents before the sync, without the history of their users.
         self._early_records: dict[Key, Row] = {}
-        self._ready_at: Instant | None = now.instant if first else None
+        self._ready_at: Instant | None = now.instant if is_ready else None
         #: When to look next for rows that the horizon allows to drop.
         self._next_cleanup = self._due = now.instant
         #: Set by a sweep that found nothing silent. Until then, active origins need no sweep.
@@ -246,6 +266,29 @@ class ReplicaMachine:
     def believed(self, which: int, now: Now) -> VersionVector:
         """Return the version vector of a map as reported to peers."""
         return self._store.trusted(which, now)
+
+    # The disk.
+
+    def load(self, records: Rows, vector: VersionVector, now: Now) -> bool:
+        """Fill a new replica from its file. Return False if the stamps are ahead of our clock."""
+        return self._store.load(records, vector, now)
+
+    def adopt(self, records: Iterable[Row], now: Now) -> None:
+        """Write those records of another file that supersede the stored ones."""
+        self._now = now
+        self._write_urgent(newer_records(self._store.durable, records))
+        self.urgent_position = self._store.durable.log_position
+
+    def restore(self, records: Iterable[Row], now: Now, *, replace: bool) -> Counter[Restored]:
+        """Write the records of a backup, and return how many had each outcome."""
+        self._now = now
+        written, counts = restored_records(self._store.durable, records, replace=replace)
+        self._write_urgent(written)
+        return counts
+
+    def sessions_since(self, position: int) -> Sessions:
+        """Return how the visible sessions have changed since a position in the presence log."""
+        return sessions_since(self._store.presence, position, silent=self._reports.silent())
 
     # Events.
 
@@ -363,7 +406,7 @@ class ReplicaMachine:
         self._publish(delta.map, result, gossips=len(self._gossip) > 1)
         if delta.urgent:
             self._answer(sender, delta.map, delta.transfer, accepted=True)
-        if delta.ready and not self.is_ready:
+        if not self.is_ready:
             self._note_synchronised(peer, delta)
 
     def _answer(
@@ -386,18 +429,23 @@ class ReplicaMachine:
 
     def _note_synchronised(self, peer: Peer, delta: GossipDelta) -> None:
         """Become ready once both maps have caught up with a ready peer."""
-        if self._store.maps[delta.map].vector.dominates(delta.seen):
+        if delta.map == DURABLE:
+            # Its vector may have components without records, which we leave out.
+            is_level = peer.has_sent_records = not delta.more
+        else:
+            is_level = self._store.presence.vector.dominates(delta.seen)
+        if is_level and delta.ready:
             peer.transfers[delta.map].synchronised = True
             if all(transfer.synchronised for transfer in peer.transfers):
                 self._become_ready()
 
     def _become_ready(self) -> None:
-        self._ready_at = self._now.instant
+        self._ready_at, self.awaits_handover = self._now.instant, False
         # An intent from before the sync may have lost to an older one with a greater turn.
         early = intents_to_repeat(self._store.durable, self._early_records.values(), self._now.wall)
         self._early_records = {}
         if self._store.is_clock_usable(self._now):
-            self._write(DURABLE, self._intent_records(early))
+            self._write_urgent(self._intent_records(early))
         if self._notifications is not None:
             self._notifications.note_all(self._now)
         self._gossip.want_round(self._now)
@@ -487,7 +535,7 @@ class ReplicaMachine:
         if not self.is_ready:
             self._early_records.update((row.key, row) for row in intents)
         self._write_entries(attachment, body.rows)
-        self._write(DURABLE, intents)
+        self._write_urgent(intents)
         self._write(PRESENCE, body.end_requests)
         for topic in body.watch:
             self._attached.watch(attachment, topic)
@@ -612,6 +660,12 @@ class ReplicaMachine:
         if rows:
             self._publish(which, self._store.write(which, rows, self._now))
 
+    def _write_urgent(self, records: Sequence[Row]) -> None:
+        """Write records that a crash must not lose."""
+        if records:
+            self._write(DURABLE, records)
+            self.urgent_position = self._store.durable.log_position
+
     def _publish(self, which: int, result: MergeResult | None, *, gossips: bool = True) -> None:
         """Pass changes to watchers and superseded holders, and schedule a gossip round."""
         if result is None:
@@ -620,7 +674,7 @@ class ReplicaMachine:
             self._publish_gone(result.gone)
         if not result.has_changed:
             return
-        if self._notifications is not None:
+        if self._notifications is not None and self.is_ready:
             self._notifications.note(which, [row for row, _ in result.rows], self._now)
         for row, _ in result.rows:
             for_all = which == DURABLE and row.holder == FOR_ALL
@@ -656,6 +710,7 @@ class ReplicaMachine:
 
     def _publish_gone(self, rows: Sequence[Row]) -> None:
         """Send watchers the live rows that were dropped without a tombstone."""
+        self.drops += bool(rows)
         for row in rows:
             for watcher in self._attached.watchers_of(row.key[0]):
                 watcher.gather_gone(row)
@@ -679,7 +734,7 @@ class ReplicaMachine:
                 is_sender=self._gossip.is_zone_leader(now),
             )
             if self._store.is_clock_usable(now):
-                self._write(DURABLE, self._notifications.take_records())
+                self._write_urgent(self._notifications.take_records())
             notify_at = self._notifications.deadline()
         self._due = min(
             self._gossip.next_round, self._next_cleanup, notify_at or self._next_cleanup
@@ -706,6 +761,9 @@ class ReplicaMachine:
         peers = [*self._gossip.known(), *self._gossip.unmet()]
         gone, more = self._store.forget(self._now, peers=peers, retired=self._retired)
         self._publish_gone(gone)
+        if self.is_ready and self._gossip.is_zone_leader(self._now):
+            running = self._store.presence.vector
+            self._write(DURABLE, records_to_compact(self._store.durable, running=running))
         span = self._knobs.gossip_interval_ms if more else self._knobs.forget_interval_ms
         self._next_cleanup = Instant(self._now.instant + span)
 
@@ -741,10 +799,7 @@ class ReplicaMachine:
                 self._end(self._orphans.of_gateway(gateway), _GATEWAY_LOST)
             self._end_deferred()
             self._end_orphans()
-        old_enough = self._now.instant - self._started >= self._knobs.startup_grace_ms
-        all_announced = old_enough and self._attached.all_announced
-        if not self.is_ready and all_announced and self._gossip.all_restarted():
-            # All replicas restarted together, so the gateways' announcements are authoritative.
+        if not self.is_ready and self._needs_no_synced_peer():
             self._become_ready()
         self._reports.note(name_of(self._node), self._attached.reports())
         peers = self._gossip.known()
@@ -770,6 +825,16 @@ class ReplicaMachine:
             self._reach = reach
             for attachment in self._attached:
                 attachment.gather_reach(reach)
+
+    def _needs_no_synced_peer(self) -> bool:
+        """Return whether all replicas started together, and we have all that they can know."""
+        if self._has_disk and (self.awaits_handover or not self._gossip.all_sent_records()):
+            return False
+        if not self._gossip.all_restarted():
+            return False
+        # The gateways' announcements are authoritative. A new cluster has nothing to announce.
+        old_enough = self._now.instant - self._started >= self._knobs.startup_grace_ms
+        return self._is_first or (old_enough and self._attached.all_announced)
 
     def _end_orphans(self) -> None:
         """End entries of this worker's old incarnations and, as zone leader, of retired zones."""

@@ -19,6 +19,7 @@ time.
   `NOTIFICATION_SPAN_MS_MAX` it is dead: it counts as delivered, and is kept for operators to
   inspect.
 * Nothing is sent while a user's status is uncertain (unreachable, or the replica is not synced).
+* After a restart of all replicas, `offline` waits until the user has had time to reconnect.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from crdt.hlc import stamp_wall
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
-from presence_actors.core.ids import NodeId, ShardId, Topic, UserId
+from presence_actors.core.ids import NodeId, ShardId, Topic, UserId, started_wall
 from presence_actors.core.instants import Instant, Now, WallClock, WallMs
 from presence_actors.core.limits import (
     DEAD_NOTIFICATIONS_MAX,
@@ -50,17 +51,24 @@ from presence_actors.core.messages import DURABLE, Reach
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.user_status import fold_user
-from presence_actors.core.values import INTENT_KEY, decode_intent
+from presence_actors.core.values import (
+    INTENT_KEY,
+    LAST_SEEN_KEY,
+    NOTIFIED_KEY,
+    NotifiedValue,
+    decode_intent,
+    decode_last_seen,
+    decode_notified,
+    encode_value,
+)
 from presence_actors.core.views import DeadNotice, NoticesView
 from presence_actors.core.vocabulary import UserStatus
 
-__all__ = ["DISPUTED", "NOTIFIED_KEY", "Notifications", "NotifiedValue", "decode_notified"]
+__all__ = ["ACCEPTED", "DISPUTED", "Notifications"]
 
 #: A user's topic and name.
 _UserKey = tuple[str, str]
 
-#: The `session` part of the key of a notification record.
-NOTIFIED_KEY = "told"
 _NOTHING = VersionVector()
 _MS_PER_SECOND = 1_000
 #: A status that keeps changing is sent after this many debounce intervals.
@@ -72,25 +80,7 @@ _CERTAIN = (UserStatus.ONLINE, UserStatus.AWAY, UserStatus.DND, UserStatus.OFFLI
 
 #: Delivery states. Of two records with the same number, the greater state wins.
 ANNOUNCED, ACCEPTED, DISPUTED = range(3)
-
-
-class NotifiedValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The last notification about a user."""
-
-    status: str
-    state: int = ACCEPTED
-    #: The remaining fields of the notification, so that another replica can resend it.
-    previous: str = UserStatus.OFFLINE
-    at: WallMs = WallMs(0)
-
-
-_ENCODER = msgspec.msgpack.Encoder()
-_DECODER = msgspec.msgpack.Decoder(NotifiedValue)
-
-
-def decode_notified(row: Row) -> NotifiedValue:
-    """Decode the value of a notification record."""
-    return _DECODER.decode(row.value)
+_NEVER_NOTIFIED = NotifiedValue(UserStatus.OFFLINE, ACCEPTED, UserStatus.OFFLINE, WallMs(0))
 
 
 class _Delivery:
@@ -113,6 +103,9 @@ class Notifications:
         self._shard = shard
         self._store = store
         self._debounce_ms = knobs.webhook_debounce_ms
+        self._returns_ms = knobs.returns_ms(knobs.reconnect_ms_max)
+        #: Until then, a user without any row may be reconnecting. Set by `note_all`.
+        self._returns_until = Instant(0)
         #: When to check each user's status, after a change or while it is uncertain.
         self._checks: LeaseTable[_UserKey] = LeaseTable()
         #: When each user's intent expires.
@@ -156,18 +149,28 @@ class Notifications:
                 self._note_record(key, row, now)
                 continue
             if which == DURABLE and row.key[2] == INTENT_KEY:
-                self._note_intent(key, row, now)
+                self._note_intent(key, row.value, now)
             self._schedule_check(key, now)
 
     def note_all(self, now: Now) -> None:
-        """Schedule a status check for every user, after this replica has synced."""
-        for source in self._store.maps:
-            for row in source.live_rows():
-                key = _user_of(row)
-                if key is not None:
-                    self._schedule_check(key, now)
-                    if row.key[2] == INTENT_KEY:
-                        self._note_intent(key, row, now)
+        """Schedule a status check for every user that may need one, after this replica has synced.
+
+        Those are the users with an entry, and the users that app servers do not know as offline.
+        """
+        presence, durable = self._store.maps
+        began = min(map(started_wall, presence.vector.origins()), default=now.wall)
+        left_ms = self._returns_ms - max(0, now.wall - began)
+        self._returns_until = Instant(now.instant + left_ms)
+        for key in filter(None, map(_user_of, presence.live_rows())):
+            self._schedule_check(key, now)
+        records, _, _ = durable.missing(_NOTHING)
+        for (topic, user, kind), value in zip(records.keys, records.values, strict=True):
+            if kind == INTENT_KEY:
+                self._note_intent((topic, user), value, now)
+            elif kind == NOTIFIED_KEY:
+                notified = decode_notified(value)
+                if notified.status != UserStatus.OFFLINE or notified.state != ACCEPTED:
+                    self._schedule_check((topic, user), now)
 
     def note_answer(self, answer: NoticeAnswered, now: Now) -> None:
         """Record a receiver's answer, which may also pause or stop all notifications."""
@@ -188,7 +191,7 @@ class Notifications:
 
     def _note_record(self, key: _UserKey, row: Row, now: Now) -> None:
         number, status = self._last_sent.get(key, (0, ""))
-        notified = decode_notified(row)
+        notified = decode_notified(row.value)
         if (
             number == epoch_resume(row.epoch)
             and status != notified.status
@@ -198,16 +201,17 @@ class Notifications:
             self._record(key, number, msgspec.structs.replace(notified, state=DISPUTED))
         self._schedule_check(key, now)
 
-    def _note_intent(self, key: _UserKey, row: Row, now: Now) -> None:
-        until = decode_intent(row.value).until
+    def _note_intent(self, key: _UserKey, intent: bytes, now: Now) -> None:
+        until = decode_intent(intent).until
         if until is not None and until > now.wall:
             self._intent_expiries.renew(key, Instant(now.instant + (until - now.wall)))
         else:
             self._intent_expiries.release(key)
 
     def _schedule_check(self, key: _UserKey, now: Now) -> None:
-        if key not in self._checks:
-            self._checks.renew(key, Instant(now.instant + self._debounce_ms))
+        if key not in self._checks or now.instant < self._returns_until:
+            due = Instant(now.instant + self._debounce_ms)
+            self._checks.renew(key, min(due, self._checks.expiry_of(key) or due))
 
     # Timers.
 
@@ -244,6 +248,8 @@ class Notifications:
                 self._schedule_check(key, now)
             elif self._is_delivered(key, status):
                 self._differs_since.pop(key, None)
+            elif now.instant < self._returns_until and not self._has_rows(key):
+                self._checks.renew(key, self._returns_until)
             elif (left_ms := self._debounce_left_ms(key, now)) > 0:
                 self._checks.renew(key, Instant(now.instant + left_ms))
             elif not may_send or len(self._deliveries) >= NOTIFICATIONS_IN_FLIGHT_MAX:
@@ -297,7 +303,7 @@ class Notifications:
         for key in [*ended, *self._intent_expiries.keys()] if self._clock.was_set(now) else ended:
             row = self._store.durable.get((*key, INTENT_KEY))
             if row is not None:
-                self._note_intent(key, row, now)
+                self._note_intent(key, row.value, now)
         return ended
 
     def take_records(self) -> list[Row]:
@@ -327,11 +333,21 @@ class Notifications:
     def _last_notified(self, key: _UserKey) -> tuple[NotifiedValue, int]:
         row = self._store.durable.get((*key, NOTIFIED_KEY))
         if row is None:
-            return NotifiedValue(UserStatus.OFFLINE), 0
-        return decode_notified(row), epoch_resume(row.epoch)
+            return _NEVER_NOTIFIED, 0
+        return decode_notified(row.value), epoch_resume(row.epoch)
+
+    def _has_rows(self, key: _UserKey) -> bool:
+        """Return whether the user has an entry or a tombstone."""
+        return bool(self._store.presence.topic_rows(key[0], beyond=_NOTHING))
 
     def _changed_at(self, key: _UserKey) -> WallMs:
-        """Return the wall time of the user's newest row, ignoring the notification record."""
+        """Return the wall time of the user's newest row, ignoring the notification record.
+
+        A user that did not return after a restart has no entry, and left when last seen.
+        """
+        last_seen = self._store.durable.get((*key, LAST_SEEN_KEY))
+        if last_seen is not None and not self._has_rows(key):
+            return decode_last_seen(last_seen.value).at
         newest = [
             stamp_wall(row.stamp)
             for source in self._store.maps
@@ -418,7 +434,7 @@ class Notifications:
             epoch=pack_epoch(number, notified.state),
             status=1,
             holder="",
-            value=_ENCODER.encode(notified),
+            value=encode_value(notified),
         )
         waiting = self._unwritten.get(key)
         if waiting is None or waiting.epoch < row.epoch:

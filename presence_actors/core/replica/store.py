@@ -35,7 +35,7 @@ from crdt import (
 )
 from crdt.hlc import STAMP_MAX, pack_stamp, stamp_wall
 from crdt.horizon import Horizon, OriginLiveness
-from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
+from presence_actors.core.ids import NodeId, NodeName, ZoneId, is_newer, name_of, zone_of
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import DROPPED_ROWS_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE, GossipDelta
@@ -239,12 +239,18 @@ class ShardStore:
                 break
         presence, durable = self.vectors
         self._all_trusted = (0, 0)
+        over = self._horizon.over_at(now.wall)
         self.durable.columns.forget_origins(
             [
                 origin
-                for origin in durable.origins()
+                for origin, stamp in durable.pairs()
                 if origin not in presence
-                and (has_other_incarnation(origin, presence) or zone_of(origin) in retired)
+                and stamp <= over
+                and (
+                    has_other_incarnation(origin, presence)
+                    or zone_of(origin) in retired
+                    or any(is_newer(other, origin) for other in durable.origins())
+                )
             ]
         )
         self._liveness.keep_only(
@@ -287,7 +293,9 @@ class ShardStore:
             with_records = {
                 rows.origins[number] for number in np.unique(rows.origin_of[theirs]).tolist()
             }
-            forgotten = [origin for origin in forgotten if origin not in with_records]
+            # Its records may have arrived in an earlier part.
+            stored = self.durable.columns.entries.origins
+            forgotten = [o for o in forgotten if o not in with_records and not stored.find(o)]
         base, new = delta.base.without(forgotten), delta.new.without(forgotten)
         return PackedDelta(base, new, rows, delta.clock)
 
@@ -366,6 +374,19 @@ class ShardStore:
         return max(0, now.wall - stamp_wall(stamps[max(stamps)]))
 
     # Writing and merging.
+
+    def load(self, records: Rows, vector: VersionVector, now: Now) -> bool:
+        """Fill the empty durable map from disk. Return False if it is stamped ahead of our clock.
+
+        Components without records are left out. Otherwise each restart would add one for good.
+        """
+        vector = vector.without(vector.origins() - set(records.origins))
+        newest = Stamp(max([int(records.stamps.max(initial=0)), *vector.stamps()]))
+        if stamp_wall(newest) >= now.wall + self._drift_ms_max:
+            return False
+        self.clock.observe(newest, now.wall)
+        self.durable.load(records, vector, wall_ms=now.wall)
+        return True
 
     def write(self, which: int, rows: Iterable[Row], now: Now) -> MergeResult | None:
         """Stamp the last row of each key with our origin, merge them, and return the changes.

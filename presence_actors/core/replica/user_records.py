@@ -22,7 +22,7 @@ from presence_actors.core.values import (
     encode_value,
 )
 
-__all__ = ["intent_records", "intents_to_repeat", "records_of_last_seen"]
+__all__ = ["intent_records", "intents_to_repeat", "last_seen_record", "records_of_last_seen"]
 
 
 def intent_records(
@@ -48,7 +48,8 @@ def intent_records(
             instead = goodbye_of(entries, durable.topic_rows(topic), wall)
             value = encode_value(msgspec.structs.replace(intent, instead=instead))
             if instead.last_seen == wall:
-                records.append(_last_seen(topic, user, wall, instead.reason))
+                last = durable.get((topic, user, LAST_SEEN_KEY))
+                records.append(last_seen_record(topic, user, wall, instead.reason, after=last))
         records.append(row._replace(holder=FOR_ALL if turn_of(row) else "", value=value))
     return records
 
@@ -91,10 +92,14 @@ def records_of_last_seen(
             continue
         stored = durable.get((topic, user, LAST_SEEN_KEY))
         if stored is None or decode_last_seen(stored.value).at < at:
-            records.append(_last_seen(topic, user, at, reason))
+            records.append(last_seen_record(topic, user, at, reason, after=stored))
     return records
 
 
-def _last_seen(topic: str, user: str, at: WallMs, reason: str | None) -> Row:
+def last_seen_record(
+    topic: str, user: str, at: WallMs, reason: str | None, *, after: Row | None = None
+) -> Row:
+    """Return an unstamped last-seen record. Its epoch is its time, but exceeds that of `after`."""
+    epoch = max(at, 0 if after is None else after.epoch + 1)
     value = encode_value(LastSeenValue(at, reason))
-    return Row((topic, user, LAST_SEEN_KEY), Stamp(0), Origin(""), 0, 1, "", value)
+    return Row((topic, user, LAST_SEEN_KEY), Stamp(0), Origin(""), epoch, 1, "", value)

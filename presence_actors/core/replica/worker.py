@@ -3,6 +3,9 @@
 The worker itself decides only which shards it hosts. It routes each message to its replica, and
 answers the beats of gateways. On a tick it runs the replicas that are due, and combines their
 messages into one frame per node.
+
+With a disk, the replicas start once the driver has read it, one in each tick. The worker answers no
+beats until then, so that gateways use other workers.
 """
 
 from __future__ import annotations
@@ -16,19 +19,22 @@ from crdt import KeyHasher
 from presence_actors.config import Knobs
 from presence_actors.core.effects import (
     Dial,
-    Notify,
-    ReplicaEffect,
-    Report,
+    RestoreResult,
     Send,
     WorkerEffect,
 )
 from presence_actors.core.events import (
     ClusterChanged,
     DeadlineReached,
+    DiskEvent,
+    DiskRead,
+    FlushRequested,
     MessagesReceived,
     NoticeAnswered,
     PeerLinked,
     ReplicaEvent,
+    RestoreRequested,
+    SaveAnswered,
     WorkerEvent,
 )
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, name_of, zone_of
@@ -41,12 +47,15 @@ from presence_actors.core.messages import (
     GossipAck,
     GossipDelta,
     GossipPromise,
+    Handover,
+    HandoverAck,
     PeerMessage,
     Segment,
     ZoneReport,
 )
 from presence_actors.core.replica.gateway_streams import GatewayStreams
 from presence_actors.core.replica.machine import ReplicaMachine
+from presence_actors.core.replica.persistence import Persistence
 from presence_actors.core.replica.zones import ZoneDirectory
 from presence_actors.core.shared.placement import replicas_of
 from presence_actors.core.shared.reliable_stream import Stream
@@ -62,7 +71,7 @@ _PROMISES_COMPARED: Final = 4
 class WorkerMachine:
     """Routes events to the replicas of one worker."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  # once per process, from configuration
         self,
         node: NodeId,
         *,
@@ -73,6 +82,7 @@ class WorkerMachine:
         first: bool,
         now: Now,
         speaks: bool = False,
+        has_disk: bool = False,
     ) -> None:
         self._node = node
         #: The same in the whole cluster, because replicas exchange keys as hashes.
@@ -84,6 +94,13 @@ class WorkerMachine:
         self._knobs = knobs
         self._first = first
         self._replicas: dict[ShardId, ReplicaMachine] = {}
+        #: {shard that waits for the disk: whether its replica is a first one}.
+        self._unstarted: dict[ShardId, bool] = {}
+        self._disk = (
+            Persistence(node, self._replicas, shards=shards, replicas=replicas, knobs=knobs)
+            if has_disk
+            else None
+        )
         #: {shard: deadline of its replica}, cached so that idle replicas need not be polled.
         self._deadlines: dict[ShardId, Instant] = {}
         #: The replicas with changes that wait for room in a stream. They run on every tick.
@@ -118,6 +135,10 @@ class WorkerMachine:
                 pass
             case DeadlineReached():
                 self._tick(batch)
+            case DiskRead() | SaveAnswered() | FlushRequested():
+                self._on_disk(event)
+            case RestoreRequested():
+                batch.take([self._restore(event)])
         effects = batch.effects(self._has_room)
         targets = self._zones.targets
         if targets == self._dialled:
@@ -138,8 +159,9 @@ class WorkerMachine:
         """Return a view of the state for operators and metrics."""
         return WorkerView(
             node=self._node,
-            ready=all(replica.is_ready for replica in self._replicas.values()),
+            ready=not self._unstarted and all(one.is_ready for one in self._replicas.values()),
             replicas=[replica.inspect() for _, replica in sorted(self._replicas.items())],
+            handing_over=0 if self._disk is None else self._disk.handing_over,
         )
 
     @property
@@ -156,6 +178,32 @@ class WorkerMachine:
         """Return the replica of a shard, for checkers and tests to read."""
         return self._replicas.get(shard)
 
+    def is_flushed(self, now: Now) -> bool:
+        """Return whether no save is under way or overdue."""
+        disk = self._disk
+        return disk is None or not disk.has_started or disk.writer.is_flushed(now)
+
+    def _on_disk(self, event: DiskEvent) -> None:
+        disk, now = self._disk, self._now
+        if disk is None:
+            return
+        match event:
+            case DiskRead():
+                disk.note_read(event, now)
+            case SaveAnswered(is_saved=is_saved):
+                disk.writer.note_answer(now, is_saved=is_saved)
+            case FlushRequested():
+                disk.writer.flush(now)
+        self._tick_by(disk.deadline(now))
+
+    def _restore(self, event: RestoreRequested) -> RestoreResult:
+        replica = self._replicas.get(event.shard)
+        if replica is None or not replica.may_serve(self._now):
+            return RestoreResult(None)
+        counts = replica.restore(event.records, self._now, replace=event.replace)
+        self._wake(event.shard)
+        return RestoreResult(dict(counts))
+
     def _has_room(self, to: NodeName, message: Broadcasts) -> bool:
         """Return whether broadcasts are within the rate limit of the link to a node."""
         bucket = self._broadcast_limits.get(to)
@@ -169,33 +217,54 @@ class WorkerMachine:
             batch.take([Send(name, list(reports))])
 
     def _on_cluster(self, now: Now) -> None:
-        event = msgspec.structs.replace(self._cluster, zones=dict(self._zones.others()))
-        mine = name_of(self._node)
-        if any(worker.name == mine and worker.is_late for worker in event.workers):
+        workers, mine = self._cluster.workers, name_of(self._node)
+        if any(worker.name == mine and worker.is_late for worker in workers):
             self._first = False  # Other workers have already served without this one.
-        for index in range(self._shards):
-            shard = ShardId(index)
-            if mine not in replicas_of(shard, event.workers, replicas=self._replication):
-                continue
-            if shard not in self._replicas:
-                self._replicas[shard] = ReplicaMachine(
-                    self._node,
-                    shard,
-                    replicas=self._replication,
-                    knobs=self._knobs,
-                    hasher=self._hasher,
-                    first=self._first,
-                    now=now,
-                    speaks=self._notifies,
-                )
+        for shard in map(ShardId, range(self._shards)):
+            is_ours = mine in replicas_of(shard, workers, replicas=self._replication)
+            if is_ours and shard not in self._replicas:
+                self._unstarted.setdefault(shard, self._first)
         # Replicas that are created later must sync first.
         self._first = False
         for shard in self._replicas:
-            self._dispatch(shard, event)
+            self._dispatch(shard, self._cluster_with_zones())
+        if self._disk is not None:
+            self._disk.workers = workers
+        self._start_replicas(now)
+
+    def _cluster_with_zones(self) -> ClusterChanged:
+        return msgspec.structs.replace(self._cluster, zones=dict(self._zones.others()))
+
+    def _start_replicas(self, now: Now) -> None:
+        """Start the missing replicas, but load only one, so that other work runs in between."""
+        disk = self._disk
+        if disk is not None and not disk.may_load:
+            return
+        for shard in list(self._unstarted):
+            replica = self._replicas[shard] = ReplicaMachine(
+                self._node,
+                shard,
+                replicas=self._replication,
+                knobs=self._knobs,
+                hasher=self._hasher,
+                first=self._unstarted.pop(shard),
+                now=now,
+                speaks=self._notifies,
+                has_disk=disk is not None,
+            )
+            self._dispatch(shard, self._cluster_with_zones())
+            if disk is not None and disk.load(replica, now):
+                break
+        if disk is not None and not self._unstarted:
+            disk.note_started()
+            self._tick_by(now.instant)
 
     def _dispatch(self, shard: ShardId, event: ReplicaEvent) -> None:
         """Pass an event to one replica, which is then due."""
         self._replicas[shard].handle(event, self._now)
+        self._wake(shard)
+
+    def _wake(self, shard: ShardId) -> None:
         self._deadlines[shard] = self._now.instant
         self._tick_by(self._now.instant)
 
@@ -216,7 +285,9 @@ class WorkerMachine:
         return is_attached
 
     def _tick(self, batch: _Batch) -> None:
-        now = self._now
+        now, disk = self._now, self._disk
+        if disk is not None and not disk.has_started:
+            self._start_replicas(now)
         # The replicas take turns at going first, so that a large update starves no other shard.
         waiting, self._sending = [*self._sending], {}
         due = [shard for shard, at in self._deadlines.items() if at <= now.instant]
@@ -227,7 +298,13 @@ class WorkerMachine:
             if replica.is_sending:
                 self._sending[shard] = None
         batch.take(self._streams.take_segments(now.instant))
-        deadlines = (*self._deadlines.values(), self._streams.deadline(now.instant))
+        if disk is not None:
+            batch.take(disk.tick(now))
+        deadlines = (
+            *self._deadlines.values(),
+            self._streams.deadline(now.instant),
+            None if disk is None else disk.deadline(now),
+        )
         self._due = min([at for at in deadlines if at is not None], default=None)
 
     def _on_messages(self, event: MessagesReceived, batch: _Batch) -> None:
@@ -242,8 +319,11 @@ class WorkerMachine:
                 case GossipPromise():
                     for shard in message.shards:
                         self._receive(shard, sender, message)
-                case Beat():
+                case Beat() if not self._unstarted:
                     self._on_beat(sender, message, batch)
+                case Handover() | HandoverAck() if self._disk is not None:
+                    batch.take(self._disk.receive(sender, message, self._now))
+                    self._tick_by(self._now.instant)
                 case ZoneReport():
                     reports.append(message)
                 case _:
@@ -312,9 +392,9 @@ class _Batch:
 
     def __init__(self) -> None:
         self._messages: dict[NodeName, list[PeerMessage]] = {}
-        self._reports: list[Report | Notify] = []
+        self._reports: list[WorkerEffect] = []
 
-    def take(self, effects: Iterable[ReplicaEffect]) -> None:
+    def take(self, effects: Iterable[WorkerEffect]) -> None:
         for effect in effects:
             if isinstance(effect, Send):
                 self._messages.setdefault(effect.to, []).extend(effect.messages)

@@ -17,6 +17,7 @@ import msgspec
 from presence_actors.sim.checks import (
     command_checks,
     cost_checks,
+    disk_checks,
     end_checks,
     event_checks,
     reachability_checks,
@@ -24,6 +25,7 @@ from presence_actors.sim.checks import (
     subscriber_view_checks,
 )
 from presence_actors.sim.checks.command_checks import CommandCheckState
+from presence_actors.sim.checks.disk_checks import DiskCheckState
 from presence_actors.sim.checks.event_checks import EventCheckState
 from presence_actors.sim.checks.reachability_checks import ReachabilityCheckState
 from presence_actors.sim.checks.replica_checks import ReplicaCheckState
@@ -66,6 +68,7 @@ class Checkers:
     readers: EventCheckState = field(default_factory=EventCheckState)
     commands: CommandCheckState = field(default_factory=CommandCheckState)
     reach: ReachabilityCheckState = field(default_factory=ReachabilityCheckState)
+    disks: DiskCheckState = field(default_factory=DiskCheckState)
     #: {invariant: how often one of its checkers had something to evaluate}.
     by_invariant: dict[str, int] = field(default_factory=dict)
     #: The same count by checker name, because one of an invariant's checkers may always be idle.
@@ -110,6 +113,7 @@ class Checkers:
                 ("I2", partial(end_checks.i2_the_core_agrees_soon, scene)),
                 ("I14", partial(cost_checks.i14_tombstones_are_dropped, scene)),
                 *self._app_server_checks(),
+                *self._disk_checks(),
             ]
         )
         event_checks.apply_events(scene, readers)
@@ -142,6 +146,12 @@ class Checkers:
             yield "webhooks", partial(command_checks.webhooks_match_presence, scene)
             yield "webhooks", partial(command_checks.webhooks_match_status, scene)
 
+    def _disk_checks(self) -> Iterator[tuple[str, Callable[[], Iterator[str]]]]:
+        scene = self.scene
+        if scene.plan.disks:
+            yield "disks", partial(disk_checks.intents_are_saved_in_time, scene, self.disks)
+            yield "disks", partial(disk_checks.synced_replicas_have_all_files, scene, self.disks)
+
     def end(self) -> Violation | None:
         """Run the final checkers, and return the first violation, if any."""
         checks: list[tuple[str, Callable[[Scene], Iterator[str]]]] = [
@@ -163,6 +173,8 @@ class Checkers:
             at_end.append(("I5", partial(command_checks.i5_kicked_sessions_are_ended, self.scene)))
             truth = command_checks.webhooks_converge
             at_end.append(("webhooks", partial(truth, self.scene)))
+        if self.scene.plan.disks:
+            at_end.append(("disks", partial(disk_checks.files_match_replicas, self.scene)))
         meter = self.scene.world.network.meter
         if meter is not None:
             at_end.append(("I17", partial(cost_checks.i17_repair_traffic_is_bounded, meter)))

@@ -9,8 +9,8 @@ from typing import Final
 from crdt import Row, epoch_resume
 from presence_actors.core.effects import LeaveHappened, Notify, SessionEnded
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.replica.notifications import DISPUTED, NOTIFIED_KEY, decode_notified
-from presence_actors.core.values import IntentStatus
+from presence_actors.core.replica.notifications import DISPUTED
+from presence_actors.core.values import NOTIFIED_KEY, IntentStatus, decode_notified
 from presence_actors.core.vocabulary import CloseCode, Intent
 from presence_actors.sim.checks.end_checks import is_outside_core
 from presence_actors.sim.checks.event_checks import (
@@ -247,7 +247,7 @@ def _covers(record: Row, notify: Notify) -> bool:
 
     Two incarnations of a worker may send different statuses under the same number.
     """
-    number, notified = epoch_resume(record.epoch), decode_notified(record)
+    number, notified = epoch_resume(record.epoch), decode_notified(record.value)
     if number == notify.number and notified.status != notify.status:
         return notified.state == DISPUTED
     return number >= notify.number

@@ -263,6 +263,8 @@ def was_invisible(scene: Scene, user: str, since_ms: int) -> bool:
             and op.answered_ms is not None
             and scene.was_calm_between(op.answered_ms, other.invoked_ms)
             and not scene.had_zombie(other.answered_ms)
+            # If the later intent is lost, the invisible one comes back from a disk.
+            and not (scene.plan.disks and scene.may_be_lost(other))
         ]
         # The other side of a partition may not have received the newer intent yet.
         over = later[0].answered_ms if later else None

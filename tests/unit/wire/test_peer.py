@@ -15,7 +15,7 @@ from presence_actors.errors import RemoteProtocolError, VersionRefused
 from presence_actors.wire.peer import VERSION, decode_frame, encode_frame
 from tests.golden.peer_frames import ALICE, HASHER, LOBBY, PEER, UNSTAMPED
 
-GOLDEN = Path(__file__).parents[2] / "golden" / "peer-v9"
+GOLDEN = Path(__file__).parents[2] / "golden" / "peer-v10"
 FRAMES = [encode_frame(messages) for messages in PEER.values()]
 
 
@@ -79,7 +79,7 @@ def test_another_version_is_refused_by_name() -> None:
     assert "a/w1/00" in str(refused.value)
 
 
-@pytest.mark.parametrize("version", [6, 8])
+@pytest.mark.parametrize("version", [6, 9])
 def test_a_frame_of_an_earlier_version_is_refused_even_if_it_can_be_read(version: int) -> None:
     """Its fields may mean something else. Rows of version 6 would show invisible users."""
     _version, checked = msgspec.msgpack.decode(encode_frame([]))
@@ -92,9 +92,9 @@ def test_a_frame_of_an_earlier_version_is_refused_even_if_it_can_be_read(version
     [
         pytest.param(b"", id="nothing"),
         pytest.param(b"\x02", id="a number"),
-        pytest.param(b"\x92\x09", id="cut off"),
-        pytest.param(b"\x92\x09\x90", id="without a checksum"),
-        pytest.param(b"\x92\x09\x92\x00\x90", id="with another checksum"),
+        pytest.param(b"\x92\x0a", id="cut off"),
+        pytest.param(b"\x92\x0a\x90", id="without a checksum"),
+        pytest.param(b"\x92\x0a\x92\x00\x90", id="with another checksum"),
         pytest.param(summed(b"\x90") + b"\x00", id="more behind"),
         pytest.param(summed(b"\xdd\xff\xff\xff\xff"), id="a list that claims 4 billion members"),
         pytest.param(summed(b"\x91\x80"), id="a message without a type"),

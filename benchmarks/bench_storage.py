@@ -1,0 +1,184 @@
+"""Measures what storage costs: CPU beside a cluster without it, and the time to start.
+
+    python -m benchmarks.bench_storage [--quick] [--only cpu|start] [--json FILE]
+
+README.md in this folder explains each figure and how it is measured. No process is left running.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import random
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+from rich.console import Console
+
+from benchmarks.c_load import running_c_load
+from benchmarks.changes import random_senders
+from benchmarks.cluster_plan import CLIENTS, MAIN_RATE, ROOM_SIZE
+from benchmarks.errors import InvalidRun, Skipped
+from benchmarks.figures import Figure, print_figures, write_figures
+from benchmarks.load import ChangeLoad, Connect
+from benchmarks.local_cluster import LocalCluster, default_config, running_cluster
+from benchmarks.processes import Processes
+from benchmarks.raw_build import build_c
+from benchmarks.service import Service
+from benchmarks.stored_users import RECORDS_PER_USER, user_name, write_files
+from presence_actors.actors.backup import read_backup, restore
+from presence_actors.client import connect
+from presence_actors.config import NO_DATA
+from presence_actors.core.views import WorkerView
+from presence_actors.errors import PresenceError
+
+#: Sessions per second that each set an intent and then end.
+VISITS_PER_SECOND: Final = 100
+_SETTLE_S_MAX: Final = 600.0
+
+
+class Plan(msgspec.Struct, frozen=True):
+    """The size of the measurements."""
+
+    #: The stored users while CPU is measured, and at the measured starts.
+    users: int = 100_000
+    users_at_start: int = 1_000_000
+    seconds: float = 8.0
+    runs: int = 7
+
+
+QUICK: Final = Plan(users=2_000, users_at_start=20_000, seconds=1.0, runs=1)
+
+
+def measure_cpu(plan: Plan, folder: Path) -> list[Figure]:
+    """Give two clusters the same users and the same load, in turns. One has no storage."""
+    program = build_c("change_load", folder)
+    write_files(folder / "users", default_config(), plan.users)
+    records = read_backup(min((folder / "users").iterdir()))
+    with contextlib.ExitStack() as stack:
+        sides: list[tuple[Service, list[str]]] = []
+        for data in ("", NO_DATA):
+            local = stack.enter_context(running_cluster(data=data))
+            restore(local.cluster, records, replace=False)
+            _wait_for_records(local, len(records))
+            service = Service(stack.enter_context(running_c_load(program)), local.groups())
+            sides.append((service, local.cluster.gateway_urls))
+            service.section(Connect(local.ports(), CLIENTS, ROOM_SIZE))
+            # A process can be connected to only one Ray at a time.
+            local.cluster.disconnect()
+        shares = [[_cpu_share(*side, plan, run) for side in sides] for run in range(plan.runs + 1)]
+    # The first run warms up.
+    ours, without = (statistics.median(column) for column in zip(*shares[1:], strict=True))
+    ratios = [one / other for one, other in shares[1:]]
+    return [
+        Figure("CPU, against --data none", plan.runs, 100 * ours, "% of a core", 100 * without),
+        Figure("ratio, median of the runs", plan.runs, statistics.median(ratios), ""),
+        Figure("ratio, worst run", plan.runs, max(ratios), ""),
+    ]
+
+
+def _cpu_share(service: Service, urls: list[str], plan: Plan, run: int) -> float:
+    rng = random.Random(run)
+    # Every client changes once, which renews its lease.
+    service.section(ChangeLoad(CLIENTS, rng.sample(range(CLIENTS), CLIENTS)))
+    changes = ChangeLoad(MAIN_RATE, random_senders(CLIENTS, round(MAIN_RATE * plan.seconds), rng))
+    users = rng.sample(range(plan.users), round(VISITS_PER_SECOND * plan.seconds))
+
+    async def visit(place: int, user: int) -> None:
+        await asyncio.sleep(place / VISITS_PER_SECOND)
+        async with connect(urls[place % len(urls)], f"dev:{user_name(user)}") as client:
+            await client.set_intent("away", text=f"run {run}")
+
+    async def load() -> float:
+        section = asyncio.to_thread(service.section, changes)
+        measured, _ = await asyncio.gather(
+            section, asyncio.gather(*(visit(*one) for one in enumerate(users)))
+        )
+        return measured.usage["all"].share
+
+    return asyncio.run(load())
+
+
+def measure_start(plan: Plan, folder: Path) -> list[Figure]:
+    """Start a cluster without records, then with many, then with other numbers of everything."""
+    users, data = plan.users_at_start, folder / "data"
+    with _timed_start(data=str(folder / "empty")) as (_, empty_s):
+        pass
+    size = write_files(data, default_config(), users)
+    with _timed_start(data=str(data)) as (local, full_s):
+        _wait_for_records(local, RECORDS_PER_USER * users)
+        memory = Processes(one.process_id for one in local.cluster.descriptions()).memory / 2
+    with _timed_start(data=str(data), nodes=3, shards=12) as (local, moved_s):
+        _wait_for_records(local, RECORDS_PER_USER * users)
+    return [
+        Figure("start without records", 1, empty_s, "s"),
+        Figure("more to load all users", users, full_s - empty_s, "s"),
+        Figure("more to move them to 3 nodes, 12 shards", users, moved_s - empty_s, "s"),
+        Figure("file of a worker", users, size / users, "bytes per user"),
+        Figure("memory of a node", users, memory / 2**20, "MiB"),
+    ]
+
+
+@contextlib.contextmanager
+def _timed_start(**options: Any) -> Iterator[tuple[LocalCluster, float]]:  # noqa: ANN401
+    began = time.monotonic()
+    with running_cluster(**options) as local:
+        yield local, time.monotonic() - began
+
+
+def _wait_for_records(local: LocalCluster, count: int) -> None:
+    """Wait until the replicas have all records.
+
+    Raises:
+        InvalidRun: Records are missing.
+    """
+    expected, deadline = local.cluster.config.replicas * count, time.monotonic() + _SETTLE_S_MAX
+    while time.monotonic() < deadline:
+        views = [one and one.view for one in local.cluster.inspect().values()]
+        workers = [view for view in views if isinstance(view, WorkerView)]
+        if sum(one.durable for view in workers for one in view.replicas) == expected:
+            return
+        time.sleep(0.5)
+    raise InvalidRun(f"the replicas do not have {expected} records")
+
+
+PARTS: Final[dict[str, Callable[[Plan, Path], list[Figure]]]] = {
+    "cpu": measure_cpu,
+    "start": measure_start,
+}
+
+
+def main() -> None:
+    """Measure, and print the table."""
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("--only", choices=PARTS, help="measure only this part")
+    parser.add_argument("--quick", action="store_true", help="one short run with few users")
+    parser.add_argument("--json", type=Path, help="write the figures to this file")
+    options = parser.parse_args()
+    console = Console(highlight=False, markup=False)
+    figures: list[Figure] = []
+    for name in [options.only] if options.only else PARTS:
+        with tempfile.TemporaryDirectory(prefix="presence-bench-") as folder:
+            try:
+                figures += PARTS[name](QUICK if options.quick else Plan(), Path(folder))
+            except Skipped as reason:
+                console.print(f"skipping {name}: {reason}", soft_wrap=True)
+    print_figures("storage", figures, console)
+    if options.json is not None:
+        write_figures(figures, options.json)
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except (PresenceError, InvalidRun) as error:
+        sys.exit(f"bench_storage: {error}")
+    except KeyboardInterrupt:
+        sys.exit(130)

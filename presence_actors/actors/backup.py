@@ -1,0 +1,142 @@
+"""Copies the records of a running cluster into one file, and back."""
+
+import contextlib
+import os
+import tempfile
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from crdt import Row
+from presence_actors.actors.cluster import Cluster
+from presence_actors.actors.directory import cluster_changed, find_seat
+from presence_actors.actors.state_folder import command_for
+from presence_actors.core.ids import ShardId, Topic
+from presence_actors.core.limits import HANDOVER_ROWS_MAX
+from presence_actors.core.replica.disk_writer import SavedUpTo
+from presence_actors.core.replica.session_notes import last_seen_records
+from presence_actors.core.shared.placement import replicas_of, shard_of
+from presence_actors.core.stored import Restored, ShardChanges
+from presence_actors.errors import Unavailable, UsageError
+from presence_actors.storage.errors import DiskError, FileDamaged, translated_errors
+from presence_actors.storage.record_file import RecordFile, opened_to_read, parts_of, read_content
+
+__all__ = ["read_backup", "require_replaceable", "restore", "write_backup"]
+
+
+def require_replaceable(path: Path) -> None:
+    """Raise `UsageError` if a backup at this path would destroy anything but an older backup."""
+    if not os.path.lexists(path):
+        return
+    try:
+        with opened_to_read(path):
+            if parts_of(path)[1].exists():
+                raise FileDamaged("it is the file of a worker")
+    except DiskError as error:
+        raise UsageError(
+            f"{path} exists and is not a backup ({error})", remedy="choose another name"
+        ) from error
+
+
+def write_backup(cluster: Cluster, path: Path) -> Counter[str]:
+    """Write all records to a file, and return their number by kind. A failure leaves no file.
+
+    Raises:
+        Unavailable: A shard has no synced replica.
+        UsageError: The file cannot be written.
+    """
+    shards = _Shards(cluster)
+    counts: Counter[str] = Counter()
+    try:
+        with translated_errors(), tempfile.TemporaryDirectory(dir=path.parent) as folder:
+            with RecordFile(Path(folder) / "backup") as file:
+                for shard in map(ShardId, range(cluster.config.shards)):
+                    keys: set[tuple[str, str, str]] = set()
+                    for changes in shards.export(shard):
+                        file.write([changes])
+                        keys.update(row.key for row in changes.records)
+                    counts.update(kind for _, _, kind in keys)
+                file.sync()
+            file.path.replace(path)
+    except DiskError as error:
+        raise UsageError(f"{path} cannot be written ({error})") from error
+    return counts
+
+
+def read_backup(path: Path) -> list[Row]:
+    """Return the greatest version of each record in a backup or in a stopped worker's file.
+
+    Raises:
+        UsageError: The file cannot be read, is damaged, or is from a later release.
+    """
+    try:
+        with opened_to_read(path) as database:
+            shards, damage = read_content(database)
+    except FileDamaged as error:
+        shards, damage = [], str(error)
+    except DiskError as error:
+        raise UsageError(f"{path} cannot be read ({error})") from error
+    if damage is not None:
+        raise UsageError(
+            f"{path} is not an intact backup ({damage})",
+            remedy="give a file that `presence backup` wrote",
+        )
+    rows = [row for stored in shards for row in (*stored.records, *last_seen_records(stored))]
+    return list({row.key: row for row in sorted(rows, key=lambda row: row.epoch)}.values())
+
+
+def restore(cluster: Cluster, records: list[Row], *, replace: bool) -> Counter[Restored]:
+    """Add records to a cluster, and return how many had each outcome. Safe to repeat.
+
+    Args:
+        cluster: The running cluster.
+        records: The result of `read_backup`.
+        replace: Whether these records supersede newer ones.
+
+    Raises:
+        Unavailable: A shard has no synced replica. Other shards may have been restored.
+    """
+    shards = _Shards(cluster)
+    by_shard: dict[ShardId, list[Row]] = {}
+    for row in records:
+        by_shard.setdefault(shard_of(Topic(row.key[0]), shards=cluster.config.shards), []).append(
+            row
+        )
+    counts: Counter[Restored] = Counter()
+    for shard, rows in by_shard.items():
+        for start in range(0, len(rows), HANDOVER_ROWS_MAX):
+            counts.update(
+                shards.ask(shard, "restore", rows[start : start + HANDOVER_ROWS_MAX], replace)
+            )
+    return counts
+
+
+class _Shards:
+    """Calls a worker that has a synced replica of a shard."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._workers = cluster_changed(cluster.directory()).workers
+
+    def export(self, shard: ShardId) -> Iterator[ShardChanges]:
+        """Yield all records and sessions of a shard. A record that changes may come twice."""
+        node, saved = None, SavedUpTo()
+        while True:
+            node, changes, saved = self.ask(shard, "export", node, saved)
+            yield changes
+            if changes.sessions is not None:
+                return
+
+    def ask(self, shard: ShardId, method: str, *arguments: object) -> Any:  # noqa: ANN401
+        """Return the first answer that is not None."""
+        config = self._cluster.config
+        for name in replicas_of(shard, self._workers, replicas=config.replicas):
+            with contextlib.suppress(Unavailable):
+                answer = self._cluster.ask(find_seat(config, name), method, shard, *arguments)
+                if answer is not None:
+                    return answer
+        raise Unavailable(
+            what=f"shard {shard} has no synced replica (see {command_for(config.zone, 'status')})",
+            where=f"cluster {config.zone}",
+        )

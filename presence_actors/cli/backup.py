@@ -1,0 +1,70 @@
+"""`presence backup | restore`: copy users' intents and last-seen times to a file, and back."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from presence_actors.cli.cluster_access import Address, Zone, attach
+from presence_actors.cli.output import AsJson, say, stages
+from presence_actors.cli.terminal import print_json
+
+
+def register(app: typer.Typer) -> None:
+    """Add this module's commands."""
+    app.command()(backup)
+    app.command()(restore)
+
+
+def backup(
+    file: Annotated[Path, typer.Argument(help="The file to write. It replaces an older backup.")],
+    *,
+    zone: Zone = "a",
+    address: Address = None,
+    as_json: AsJson = False,
+) -> None:
+    """Write the intents, last-seen times and webhook records of a running cluster to a file."""
+    from presence_actors.actors.backup import require_replaceable, write_backup
+    from presence_actors.core.values import INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY
+
+    file = file.expanduser()
+    require_replaceable(file)
+    cluster = attach(zone, address)
+    with stages("Backing up"):
+        kinds = write_backup(cluster, file)
+    intents, last_seen, webhooks = (kinds[key] for key in (INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY))
+    if as_json:
+        print_json({"intents": intents, "last_seen": last_seen, "webhook_records": webhooks})
+    else:
+        say(
+            f"wrote {file}: {intents:,} intents, {last_seen:,} last-seen times, "
+            f"{webhooks:,} webhook records"
+        )
+
+
+def restore(
+    file: Annotated[Path, typer.Argument(help="A backup, or the file of a stopped worker.")],
+    *,
+    replace: Annotated[
+        bool, typer.Option("--replace", help="Let the file win against newer records.")
+    ] = False,
+    zone: Zone = "a",
+    address: Address = None,
+    as_json: AsJson = False,
+) -> None:
+    """Add the records of a backup to a running cluster. Newer records stay, and none is removed."""
+    from presence_actors.actors.backup import read_backup, restore
+    from presence_actors.core.stored import Restored
+
+    with stages("Restoring"):
+        records = read_backup(file.expanduser())
+        counts = restore(attach(zone, address), records, replace=replace)
+    if as_json:
+        print_json({outcome.value: counts[outcome] for outcome in Restored})
+        return
+    say(
+        f"read {len(records):,} records: {counts[Restored.ADDED]:,} added, "
+        f"{counts[Restored.UPDATED]:,} updated, {counts[Restored.EQUAL]:,} already equal, "
+        f"{counts[Restored.KEPT]:,} newer kept"
+        + (f", {counts[Restored.REPLACED]:,} newer replaced" if replace else "")
+    )

@@ -1,0 +1,163 @@
+"""Decides when a worker saves, and what.
+
+The disk follows the change logs like a peer: it has a position in each, and nothing is buffered
+for it. One `Save` is under way at a time. A slow disk therefore gets larger batches, and a failed
+save is repeated from the same positions.
+
+Records that must not be lost (`ReplicaMachine.urgent_position`) go out within `SAVE_URGENT_MS`.
+All other changes, and the session notes, go out every `SAVE_INTERVAL_MS`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from crdt import VersionVector
+from presence_actors.core.effects import Save
+from presence_actors.core.ids import ShardId
+from presence_actors.core.instants import JITTER_MS, Instant, Now
+from presence_actors.core.limits import (
+    SAVE_INTERVAL_MS,
+    SAVE_SLOW_MS,
+    SAVE_URGENT_MS,
+    SAVED_ROWS_MAX,
+)
+from presence_actors.core.messages import DURABLE
+from presence_actors.core.replica.machine import ReplicaMachine
+from presence_actors.core.stored import ShardChanges, ShardKey
+
+__all__ = ["DiskWriter", "SavedUpTo", "changes_since"]
+
+_NOTHING_SEEN: Final = VersionVector()
+
+
+class SavedUpTo(NamedTuple):
+    """How much of one replica a file has."""
+
+    #: Positions in the logs of the durable map and the presence map.
+    records: int = 0
+    sessions: int = 0
+    #: `ReplicaMachine.drops` when the sessions were read. A drop leaves no trace in the log.
+    drops: int = 0
+
+
+def changes_since(
+    replica: ReplicaMachine, key: ShardKey, saved: SavedUpTo, *, limit: int, with_sessions: bool
+) -> tuple[ShardChanges, SavedUpTo]:
+    """Return at most `limit` records that a file lacks, and how much it has once they are saved.
+
+    The vector goes with the last record. Otherwise it would cover records that the file lacks. The
+    same holds for the sessions, since an ended session must leave a last-seen record behind.
+    """
+    presence, durable = replica.maps()
+    if durable.log_position - saved.records <= limit:
+        records = durable.missing_list(_NOTHING_SEEN, after=saved.records)
+        reached, is_complete = durable.log_position, True
+    else:
+        rows, reached, is_complete = durable.missing(
+            _NOTHING_SEEN, after=saved.records, limit=limit
+        )
+        records = list(rows)
+    vector = durable.vector if is_complete else None
+    # An unsynced replica lacks sessions, and may not have adopted the notes of its predecessor.
+    if not (with_sessions and is_complete and replica.is_ready):
+        return ShardChanges(key, records, vector), saved._replace(records=reached)
+    sessions = replica.sessions_since(saved.sessions if saved.drops == replica.drops else 0)
+    saved = SavedUpTo(reached, presence.log_position, replica.drops)
+    return ShardChanges(key, records, vector, sessions), saved
+
+
+class DiskWriter:
+    """Tracks how much of each replica the worker's file has, and builds the next `Save`."""
+
+    def __init__(self, replicas: Mapping[ShardId, ReplicaMachine], *, shards: int) -> None:
+        self._replicas = replicas
+        self._shards = shards
+        self._saved: dict[ShardId, SavedUpTo] = {}
+        #: What the file will have after the save that is under way; None if there is none.
+        self._saving: dict[ShardId, SavedUpTo] | None = None
+        #: When the last save began.
+        self._began = Instant(0)
+        self._next_whole = Instant(0)
+        #: Set by a failed save. Cleared by a successful one.
+        self._has_failed = False
+
+    def note_loaded(self, shard: ShardId) -> None:
+        """Record that a replica has just been loaded, so that the file has all its records."""
+        self._saved[shard] = SavedUpTo(self._replicas[shard].maps()[DURABLE].log_position)
+
+    def start_over(self, now: Now) -> None:
+        """Save everything again, because the file is new or was out of reach."""
+        self._saved, self._has_failed = {}, False
+        if self._saving is not None:
+            self._saving = {}
+        self.flush(now)
+
+    def flush(self, now: Now) -> None:
+        """Save all changes as soon as possible."""
+        self._next_whole = now.instant
+
+    def note_answer(self, now: Now, *, is_saved: bool) -> None:
+        """Record the outcome of the save that was under way."""
+        saving, self._saving, self._has_failed = self._saving or {}, None, not is_saved
+        if is_saved:
+            self._saved.update(saving)
+            return
+        # Tombstones may be dropped before the disk recovers.
+        self._saved = {shard: SavedUpTo(saved.records) for shard, saved in self._saved.items()}
+        self._next_whole = Instant(now.instant + SAVE_INTERVAL_MS)
+
+    def has_saved(self, shard: ShardId, position: int) -> bool:
+        """Return whether the file has a shard's records up to a log position."""
+        return position <= (self._saved[shard].records if shard in self._saved else 0)
+
+    def is_in_trouble(self, now: Now) -> bool:
+        """Return whether the last save has failed, or the current one takes too long."""
+        is_slow = self._saving is not None and now.instant - self._began >= SAVE_SLOW_MS
+        return is_slow or self._has_failed
+
+    def is_flushed(self, now: Now) -> bool:
+        """Return whether no save is under way or overdue."""
+        return self._saving is None and now.instant < self._next_whole
+
+    def deadline(self) -> Instant | None:
+        """Return when the next save is due, or None while one is under way."""
+        if self._saving is not None:
+            return None
+        if self._has_failed or not self._urgent():
+            return self._next_whole
+        return min(self._next_whole, Instant(self._began + SAVE_URGENT_MS))
+
+    def take_save(self, now: Now) -> Save | None:
+        """Return the save that is due, if any."""
+        due = self.deadline()
+        if due is None or now.instant < due:
+            return None
+        is_whole = now.instant >= self._next_whole
+        if is_whole:
+            self._next_whole = now.next_multiple(SAVE_INTERVAL_MS, after_ms=JITTER_MS)
+        self._began, self._saving = now.instant, {}
+        changes: list[ShardChanges] = []
+        room = SAVED_ROWS_MAX
+        for shard in dict.fromkeys([*self._urgent(), *(self._replicas if is_whole else ())]):
+            one, self._saving[shard] = changes_since(
+                self._replicas[shard],
+                ShardKey(self._shards, shard),
+                self._saved.get(shard, SavedUpTo()),
+                limit=room,
+                with_sessions=is_whole,
+            )
+            changes.append(one)
+            room -= len(one.records)
+            if not room:
+                self._next_whole = now.instant
+                break
+        return Save(changes, is_whole=is_whole)
+
+    def _urgent(self) -> list[ShardId]:
+        return [
+            shard
+            for shard, replica in self._replicas.items()
+            if not self.has_saved(shard, replica.urgent_position)
+        ]

@@ -1,0 +1,66 @@
+"""Notes on disk which users have a session, so that last-seen times survive a crash.
+
+A note says that a user was present at the last contact with the session's nodes. That stays true
+whether or not the user is still connected, so the next incarnation writes it as the user's
+last-seen time at once. The time shows only if the user does not return.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import numpy as np
+
+from crdt import Key, LWWMap, Row, VersionVector
+from crdt.hlc import stamp_wall
+from presence_actors.core.ids import NodeId
+from presence_actors.core.instants import WallMs
+from presence_actors.core.replica.user_records import last_seen_record
+from presence_actors.core.shared.user_status import intent_of
+from presence_actors.core.stored import SessionNote, Sessions, StoredShard
+from presence_actors.core.values import FOR_ALL, IntentStatus, LeaveReason, entry_intent
+
+__all__ = ["last_seen_records", "sessions_since"]
+
+
+def sessions_since(presence: LWWMap, after: int, *, silent: Mapping[NodeId, WallMs]) -> Sessions:
+    """Return how the visible sessions have changed since a log position; 0 for all of them.
+
+    Args:
+        presence: The presence map.
+        after: The position in its log.
+        silent: The last contact with each silent gateway.
+    """
+    notes: list[SessionNote] = []
+    ended: list[Key] = []
+    numbers, _, _ = presence.columns.missing_rows(VersionVector(), after=after)
+    ids = presence.columns.entries.table.ids
+    if ids is not None and len(numbers):
+        # Most changes are in rooms, so filter before building rows.
+        is_own = [topic.endswith(f"/user:{user}") for topic, user, _ in ids.take(numbers).tolist()]
+        for row in presence.rows_at(numbers[np.array(is_own)]):
+            if row.live and entry_intent(row.status) != IntentStatus.INVISIBLE:
+                notes.append(SessionNote(row.key, row.origin, row.holder))
+            elif after:
+                ended.append(row.key)
+    contacts: dict[str, WallMs] = {o: WallMs(stamp_wall(at)) for o, at in presence.vector.items()}
+    contacts.update(silent.items())
+    return Sessions(notes, contacts, ended, is_whole=not after)
+
+
+def last_seen_records(stored: StoredShard) -> list[Row]:
+    """Return an unstamped last-seen record for each noted user that was not invisible."""
+    contacts = stored.sessions.contacts
+    times: dict[tuple[str, str], WallMs] = {}
+    for (topic, user, _), origin, holder in stored.sessions.notes:
+        if origin in contacts:
+            at = min(contacts[origin], contacts.get(holder, contacts[origin]))
+            times[topic, user] = max(at, times.get((topic, user), at))
+    # The holder of a session may have been cut off from the user's intent.
+    for place, holder in enumerate(stored.records.holders if times else ()):
+        if holder == FOR_ALL:
+            row = stored.records.row(place)
+            at = times.get(row.key[:2], WallMs(0))
+            if intent_of([row], at).status == IntentStatus.INVISIBLE:
+                times.pop(row.key[:2], None)
+    return [last_seen_record(*key, at, LeaveReason.GATEWAY_LOST) for key, at in times.items()]

@@ -1,0 +1,73 @@
+"""The data that a worker exchanges with its disk. `storage` defines how a file encodes it."""
+
+from __future__ import annotations
+
+import enum
+from typing import NamedTuple
+
+import msgspec
+
+from crdt import Key, Row, Rows, VersionVector
+from presence_actors.core.ids import ShardId
+from presence_actors.core.instants import WallMs
+
+__all__ = ["Restored", "SessionNote", "Sessions", "ShardChanges", "ShardKey", "StoredShard"]
+
+
+class ShardKey(NamedTuple):
+    """A shard together with the number of shards, on which its set of users depends."""
+
+    shards: int
+    shard: ShardId
+
+
+class SessionNote(NamedTuple):
+    """A visible session, with the two nodes that must be reachable for it to count as present."""
+
+    key: Key
+    origin: str
+    holder: str
+
+
+class Sessions(msgspec.Struct, frozen=True):
+    """The visible sessions of a shard's users, or the change since the last save."""
+
+    notes: list[SessionNote]
+    #: {origin, or silent holder: the last contact with it}. Replaces the stored times.
+    contacts: dict[str, WallMs]
+    ended: list[Key] = []
+    #: Whether `notes` replaces all stored notes.
+    is_whole: bool = True
+
+
+class StoredShard(msgspec.Struct, frozen=True):
+    """All that a file has of one shard."""
+
+    key: ShardKey
+    records: Rows
+    #: The file has every record that this vector covers, or a greater version of it.
+    vector: VersionVector
+    sessions: Sessions
+
+
+class ShardChanges(msgspec.Struct, frozen=True):
+    """An update of a `StoredShard`. None leaves a field as it is."""
+
+    key: ShardKey
+    records: list[Row]
+    vector: VersionVector | None = None
+    sessions: Sessions | None = None
+
+
+class Restored(enum.StrEnum):
+    """The outcome for one record of a backup."""
+
+    #: The cluster had no such record.
+    ADDED = "added"
+    #: The backup's record was newer.
+    UPDATED = "updated"
+    #: The cluster's record was newer, and stays.
+    KEPT = "kept"
+    #: The cluster's record was newer, and was overwritten on request.
+    REPLACED = "replaced"
+    EQUAL = "equal"

@@ -1,0 +1,159 @@
+"""Performs a worker's disk effects in one thread, so that no disk can stall the event loop."""
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import Callable, Collection
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
+from typing import Final, TypeVar
+
+import msgspec
+
+from presence_actors.core.effects import Discard, Save
+from presence_actors.core.events import DiskEvent, DiskRead, SaveAnswered
+from presence_actors.core.ids import NodeName
+from presence_actors.core.limits import SAVE_SLOW_MS
+from presence_actors.storage.worker_disk import WorkerDisk
+
+__all__ = ["DiskDriver", "DiskInfo"]
+
+_log = logging.getLogger(__name__)
+
+#: After this many slow periods without progress, the worker starts without its file.
+_PERIODS_TO_GIVE_UP: Final = 6
+
+Result = TypeVar("Result")
+
+
+class DiskInfo(msgspec.Struct, frozen=True):
+    """The state of a worker's file, for operators."""
+
+    path: str
+    #: Why changes are not being saved; None if they are.
+    trouble: str | None
+    #: What has happened to files that were deleted or damaged, oldest first.
+    incidents: list[str]
+
+
+class DiskDriver:
+    """Connects a worker's machine to its files.
+
+    Args:
+        disk: The files. Only this driver's thread may use them.
+        post: Passes an event to the machine.
+        on_broken: Called if the thread raises, which only a bug can cause.
+        slow_s: After how long without progress the disk counts as slow.
+    """
+
+    def __init__(
+        self,
+        disk: WorkerDisk,
+        *,
+        post: Callable[[DiskEvent], None],
+        on_broken: Callable[[BaseException], None],
+        slow_s: float = SAVE_SLOW_MS / 1_000,
+    ) -> None:
+        self._disk = disk
+        self._post = post
+        self._on_broken = on_broken
+        self._slow_s = slow_s
+        self._loop = asyncio.get_running_loop()
+        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="disk")
+        #: The number of unfinished jobs, and when the thread last made progress.
+        self._jobs = 0
+        self._progress = 0
+        self._progress_at = time.monotonic()
+        #: Set by `read`. Cleared by the first `DiskRead`.
+        self._owes_read = False
+        self._is_slow = self._is_closed = False
+        self._watchdog = self._loop.call_later(slow_s, self._watch)
+
+    def inspect(self) -> DiskInfo:
+        """Return the state of the worker's file."""
+        stuck_s = time.monotonic() - self._progress_at
+        slow = f"the disk has not answered for {stuck_s:.0f} s" if self._is_slow else None
+        return DiskInfo(str(self._disk.path), slow or self._disk.trouble, self._disk.incidents)
+
+    async def lock(self) -> None:
+        """Lock the worker's file, unless the disk is slow.
+
+        Raises:
+            FileTooNew: A later release wrote one of the zone's files.
+        """
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._slow_s):
+                await self._loop.run_in_executor(self._thread, self._disk.lock)
+
+    def read(self, neighbours: Collection[NodeName]) -> None:
+        """Read the files for the machine, except those of the other workers on this machine."""
+        self._owes_read = True
+        self._run(partial(self._disk.read, neighbours), self._on_read)
+
+    def carry_out(self, effect: Save | Discard) -> None:
+        """Start an effect of the machine."""
+        if isinstance(effect, Save):
+            self._run(partial(self._disk.save, effect), self._on_saved)
+            return
+        jobs = [partial(self._disk.delete_shard, key) for key in effect.shards]
+        self._run_in_turns([*jobs, *(partial(self._disk.delete_file, one) for one in effect.files)])
+
+    async def close(self) -> None:
+        """Close the files after the jobs that have been started."""
+        if not self._is_closed:
+            self._is_closed = True
+            self._watchdog.cancel()
+            closed = self._loop.run_in_executor(self._thread, self._disk.close)
+            self._thread.shutdown(wait=False)
+            await closed
+
+    def _run_in_turns(self, jobs: list[Callable[[], None]]) -> None:
+        """Run jobs one after the other, so that saves get their turn in between."""
+        if jobs:
+            self._run(jobs[0], lambda _: self._run_in_turns(jobs[1:]))
+
+    def _run(self, job: Callable[[], Result], then: Callable[[Result], None]) -> None:
+        def finish(done: Future[Result]) -> None:
+            self._jobs -= 1
+            self._note_progress()
+            if (error := done.exception()) is not None:
+                _log.error("DiskJobFailed path=%s", self._disk.path, exc_info=error)
+                self._on_broken(error)
+            else:
+                then(done.result())
+
+        if not self._is_closed:
+            if not self._jobs:
+                self._progress_at = time.monotonic()
+            self._jobs += 1
+            self._thread.submit(job).add_done_callback(
+                lambda done: self._loop.call_soon_threadsafe(finish, done)
+            )
+
+    def _on_read(self, found: DiskRead) -> None:
+        self._owes_read = False
+        self._post(found)
+
+    def _on_saved(self, reopened: DiskRead | None) -> None:
+        if reopened is not None:
+            self._post(reopened)
+        self._post(SaveAnswered(is_saved=self._disk.trouble is None))
+
+    def _note_progress(self) -> None:
+        self._progress_at = time.monotonic()
+        if self._is_slow:
+            self._is_slow = False
+            _log.info("DiskRecovered path=%s", self._disk.path)
+
+    def _watch(self) -> None:
+        self._watchdog = self._loop.call_later(self._slow_s / 2, self._watch)
+        if self._progress != self._disk.progress:
+            self._progress = self._disk.progress
+            self._note_progress()
+        stuck_s = time.monotonic() - self._progress_at if self._jobs else 0
+        if stuck_s >= self._slow_s and not self._is_slow:
+            self._is_slow = True
+            _log.error("DiskSlow path=%s", self._disk.path)
+        if self._owes_read and stuck_s >= _PERIODS_TO_GIVE_UP * self._slow_s:
+            self._on_read(DiskRead())

@@ -1,0 +1,204 @@
+"""Opens, reads and writes one record file: a worker's, or a backup."""
+
+import contextlib
+import os
+import sqlite3
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Final, NamedTuple, Self
+
+from presence_actors.core.stored import ShardChanges, ShardKey, StoredShard
+from presence_actors.storage import schema, tables
+from presence_actors.storage.errors import DiskError, FileDamaged, translated_errors
+
+__all__ = [
+    "Content",
+    "RecordFile",
+    "opened_to_read",
+    "parts_of",
+    "read_content",
+    "require_readable",
+]
+
+_MAGIC: Final = b"SQLite format 3\0"
+_OWNER_ONLY: Final = 0o600
+
+
+class Content(NamedTuple):
+    """The intact shards of a file, and what is wrong with the rest, if anything."""
+
+    shards: list[StoredShard]
+    damage: str | None
+
+
+def parts_of(path: Path) -> tuple[Path, Path]:
+    """Return a file and its write-ahead log, which exists while it is open and after a crash."""
+    return path, path.with_name(f"{path.name}-wal")
+
+
+class RecordFile:
+    """A file that is open for writing, and locked against all other processes.
+
+    A commit reaches the operating system at once, and so survives the death of the process. Only
+    `sync` waits for the disk. Calls may come from any thread, but one at a time.
+
+    Args:
+        path: The file, which is created if it is missing, and migrated if it is old.
+        wait_s: How long to wait for another process to close it.
+
+    Raises:
+        DiskError: The file cannot be opened.
+        FileTooNew: A later release wrote it.
+    """
+
+    def __init__(self, path: Path, *, wait_s: float = 0.0) -> None:
+        self.path = path
+        require_readable(path)
+        with translated_errors(), contextlib.ExitStack() as stack:
+            # Closing any descriptor of a file releases the process's locks on it, so this one stays
+            # open for as long as SQLite's.
+            self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT, _OWNER_ONLY)
+            stack.callback(os.close, self._descriptor)
+            self._database = database = sqlite3.connect(
+                path, timeout=wait_s, isolation_level=None, check_same_thread=False
+            )
+            stack.callback(database.close)
+            # Without shared memory, a full disk cannot keep the file from being read.
+            database.execute("PRAGMA locking_mode = EXCLUSIVE")
+            version = schema.version_of(database, path)
+            database.execute("PRAGMA journal_mode = WAL")
+            database.execute("PRAGMA synchronous = NORMAL")
+            schema.migrate(database, version)
+            # The first write transaction takes the lock.
+            database.executescript("BEGIN IMMEDIATE; COMMIT")
+            self._inodes = [part.stat().st_ino for part in parts_of(path)]
+            self._close = stack.pop_all().close
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def read(self, on_progress: Callable[[], None] = lambda: None) -> Content:
+        """Read all shards that are intact."""
+        return read_content(self._database, on_progress)
+
+    def write(self, changes: Iterable[ShardChanges]) -> None:
+        """Apply all the changes, or raise `DiskError` and apply none."""
+        with self._transaction():
+            tables.write_changes(self._database, changes)
+
+    def delete(self, key: ShardKey) -> None:
+        """Delete a shard."""
+        with self._transaction():
+            tables.delete_shard(self._database, key)
+
+    def sync(self) -> None:
+        """Move the log into the file and wait for the disk, so that a power cut loses nothing."""
+        with translated_errors():
+            self._database.execute("PRAGMA wal_checkpoint").fetchall()
+
+    def is_empty(self) -> bool:
+        """Return whether the file has neither records nor sessions."""
+        with translated_errors():
+            query = "SELECT 1 FROM records UNION ALL SELECT 1 FROM sessions LIMIT 1"
+            return not self._database.execute(query).fetchall()
+
+    def is_in_place(self) -> bool:
+        """Return whether the path still leads to this file. SQLite would not notice otherwise.
+
+        Raises:
+            FileDamaged: The file was overwritten or truncated.
+        """
+        with translated_errors():
+            try:
+                if [part.stat().st_ino for part in parts_of(self.path)] != self._inodes:
+                    return False
+            except (FileNotFoundError, NotADirectoryError):
+                return False
+            if os.pread(self._descriptor, len(_MAGIC), 0) != _MAGIC:
+                raise FileDamaged("it was overwritten")
+        return True
+
+    def close(self) -> None:
+        """Close the file, which merges its log into it."""
+        with contextlib.suppress(sqlite3.Error, OSError):
+            self._close()
+
+    @contextlib.contextmanager
+    def _transaction(self) -> Iterator[None]:
+        with translated_errors(), self._database:
+            self._database.execute("BEGIN")
+            yield
+
+
+def read_content(
+    database: sqlite3.Connection, on_progress: Callable[[], None] = lambda: None
+) -> Content:
+    """Read all shards that are intact, and call `on_progress` after each.
+
+    Raises:
+        DiskError: The file cannot be read, for another reason than damage.
+    """
+    shards: list[StoredShard] = []
+    damage: str | None = None
+    try:
+        with translated_errors():
+            keys = tables.shard_keys(database)
+    except FileDamaged as error:
+        return Content([], str(error))
+    for key in keys:
+        try:
+            with translated_errors():
+                shards.append(tables.read_shard(database, key))
+        except FileDamaged as error:
+            damage = damage or str(error)
+        on_progress()
+    return Content(shards, damage)
+
+
+def _connect_read_only(path: Path) -> sqlite3.Connection:
+    """Open a file without a lock and without writing anything, even beside it."""
+    how = "vfs=unix-none" if parts_of(path)[1].exists() else "immutable=1"
+    uri = f"{path.absolute().as_uri()}?mode=ro&{how}"
+    database = sqlite3.connect(uri, uri=True, isolation_level=None)
+    database.execute("PRAGMA locking_mode = EXCLUSIVE")
+    return database
+
+
+def require_readable(path: Path) -> None:
+    """Raise `FileTooNew` if a later release wrote the file. Other problems show when it is opened.
+
+    Do not call this for a file that this process has open: the file would lose its lock.
+    """
+    with (
+        contextlib.suppress(DiskError),
+        translated_errors(),
+        contextlib.closing(_connect_read_only(path)) as database,
+    ):
+        schema.version_of(database, path)
+
+
+@contextlib.contextmanager
+def opened_to_read(path: Path) -> Iterator[sqlite3.Connection]:
+    """Open a file that no process writes, and leave it unchanged. Migrate a copy if it is old.
+
+    Raises:
+        DiskError: The file cannot be opened, or has no records of ours.
+        FileTooNew: A later release wrote it.
+    """
+    with contextlib.ExitStack() as stack:
+        with translated_errors():
+            path.open("rb").close()  # SQLite would not name the cause.
+            database = stack.enter_context(contextlib.closing(_connect_read_only(path)))
+            version = schema.version_of(database, path)
+            if not version:
+                raise FileDamaged("it is empty")
+            if not schema.is_current(version):
+                # A database without a name is a temporary file.
+                copy = sqlite3.connect("", isolation_level=None)
+                database.backup(stack.enter_context(contextlib.closing(copy)))
+                schema.migrate(copy, version)
+                database = copy
+        yield database

@@ -1,0 +1,228 @@
+"""Manages a worker's files in the data folder of its machine. Every call may block on the disk.
+
+A worker writes one file, `ZONE.WORKER.sqlite`. It also takes the files of its zone that belong to
+no worker on this machine, and keeps them locked until their records have been handed over.
+"""
+
+import contextlib
+import logging
+import time
+from collections.abc import Collection
+from pathlib import Path
+from typing import Final
+
+from presence_actors.core.effects import Save
+from presence_actors.core.events import DiskRead
+from presence_actors.core.ids import NodeName, zone_of
+from presence_actors.core.stored import ShardKey, StoredShard
+from presence_actors.storage.errors import (
+    DiskError,
+    FileDamaged,
+    FileLocked,
+    FileTooNew,
+    translated_errors,
+)
+from presence_actors.storage.record_file import (
+    RecordFile,
+    opened_to_read,
+    parts_of,
+    read_content,
+    require_readable,
+)
+
+__all__ = ["WorkerDisk", "files_of_zone"]
+
+_log = logging.getLogger(__name__)
+
+_SUFFIX: Final = ".sqlite"
+#: The previous incarnation may still be exiting.
+_LOCK_SECONDS: Final = 2.0
+_OWNER_ONLY: Final = 0o700
+
+
+def files_of_zone(folder: Path, zone: str) -> list[Path]:
+    """Return the files of a zone's workers in a data folder, which may be missing."""
+    try:
+        return sorted(folder.glob(f"{zone}.w*{_SUFFIX}"))
+    except OSError:
+        return []
+
+
+def _path_of(folder: Path, worker: NodeName) -> Path:
+    return folder / f"{worker.replace('/', '.')}{_SUFFIX}"
+
+
+class WorkerDisk:
+    """Reads, writes and repairs the files of one worker."""
+
+    def __init__(self, folder: Path, worker: NodeName) -> None:
+        self.path = _path_of(folder, worker)
+        self._zone = zone_of(worker)
+        #: Why the worker's file cannot be written. Cleared by the next save that succeeds.
+        self.trouble: str | None = None
+        #: What has happened to files that were deleted or damaged, oldest first.
+        self.incidents: list[str] = []
+        #: The number of shards read so far. It shows that a long read is not stuck.
+        self.progress = 0
+        #: The open file. Until it has been read, the machine may lack its records.
+        self._file: RecordFile | None = None
+        self._is_read = False
+        #: Whether records were written since the last sync.
+        self._is_dirty = False
+        self._taken: dict[str, RecordFile] = {}
+
+    def lock(self) -> None:
+        """Open the worker's file if possible, so that no other worker takes it for a stray.
+
+        Raises:
+            FileTooNew: A later release wrote one of the zone's files.
+        """
+        for path in files_of_zone(self.path.parent, self._zone):
+            require_readable(path)
+        with contextlib.suppress(DiskError):  # `read` tries again, and reports the cause.
+            self._open()
+
+    def read(self, neighbours: Collection[NodeName]) -> DiskRead:
+        """Read the files of all workers except `neighbours`, as far as possible."""
+        found = self._read_own(may_only_read=True) or DiskRead()
+        others = {self.path, *(_path_of(self.path.parent, name) for name in neighbours)}
+        for path in files_of_zone(self.path.parent, self._zone):
+            if path not in others:
+                found.strays.extend(self._take(path))
+        return DiskRead(found.own, found.strays, [*self._taken])
+
+    def save(self, save: Save) -> DiskRead | None:
+        """Write changes, and set `trouble` if that fails.
+
+        Returns:
+            The file's content if the file had to be opened again. The changes are not written then.
+        """
+        if self._file is not None and self._is_read:
+            try:
+                if not save.is_whole or self._file.is_in_place():
+                    self._write(self._file, save)
+                    return None
+                self._close()
+                self._note_incident(f"{self.path} was deleted or replaced, and is filled again")
+            except FileDamaged as error:
+                self._close()
+                self._set_aside(self.path, str(error))
+            except DiskError as error:
+                self._set_trouble(str(error))
+                return None
+        return self._read_own(may_only_read=False)
+
+    def delete_shard(self, key: ShardKey) -> None:
+        """Delete a shard from the worker's file. After a failure, the next start tries again."""
+        if self._file is not None:
+            with contextlib.suppress(DiskError):
+                self._file.delete(key)
+
+    def delete_file(self, name: str) -> None:
+        """Delete a file that `read` has taken."""
+        with self._taken.pop(name) as file, contextlib.suppress(OSError):
+            for part in parts_of(file.path):
+                part.unlink(missing_ok=True)
+            _log.info("FileHandedOver path=%s", file.path)
+
+    def close(self) -> None:
+        """Close all files. A worker that has no records leaves nothing behind."""
+        with contextlib.suppress(DiskError, OSError):
+            if self._file is not None and self._file.is_in_place() and self._file.is_empty():
+                self._close()
+                self.path.unlink()
+        self._close()
+        while self._taken:
+            self._taken.popitem()[1].close()
+
+    def _write(self, file: RecordFile, save: Save) -> None:
+        file.write(save.changes)
+        self._is_dirty |= any(one.records for one in save.changes)
+        if save.is_whole and self._is_dirty:
+            file.sync()
+            self._is_dirty = False
+        self._set_trouble(None)
+
+    def _open(self) -> RecordFile:
+        if self._file is None:
+            with translated_errors():
+                self.path.parent.mkdir(mode=_OWNER_ONLY, parents=True, exist_ok=True)
+            self._file = RecordFile(self.path, wait_s=_LOCK_SECONDS)
+        return self._file
+
+    def _close(self) -> None:
+        if self._file is not None:
+            self._file.close()
+        self._file, self._is_read = None, False
+
+    def _read_own(self, *, may_only_read: bool) -> DiskRead | None:
+        """Open and read the worker's file, in place of a damaged one. Return None on failure."""
+        salvaged: list[StoredShard] = []
+        try:
+            try:
+                shards, damage = self._open().read(self._note_progress)
+            except FileDamaged as error:
+                shards, damage = [], str(error)
+            if damage is not None:
+                shards, salvaged = [], shards
+                self._close()
+                self._set_aside(self.path, damage)
+                self._open()
+        except (DiskError, FileTooNew) as error:
+            self._close()
+            self._set_trouble(str(error))
+            if may_only_read and not isinstance(error, FileLocked):
+                return DiskRead(self._only_read(self.path), salvaged)
+            return None
+        self._is_read = True
+        self._set_trouble(None)
+        return DiskRead(shards, salvaged)
+
+    def _take(self, path: Path) -> list[StoredShard]:
+        """Lock and read the file of a worker that is not on this machine."""
+        try:
+            with contextlib.ExitStack() as stack:
+                file = stack.enter_context(RecordFile(path))
+                shards, damage = file.read(self._note_progress)
+                if damage is None:
+                    self._taken[path.name] = file
+                    stack.pop_all()
+        except FileLocked:
+            return []  # Another worker has it.
+        except FileDamaged as error:
+            shards, damage = [], str(error)
+        except (DiskError, FileTooNew) as error:
+            self._note_incident(f"{path} cannot be taken over ({error})")
+            return self._only_read(path)
+        if damage is not None:
+            self._set_aside(path, damage)
+        return shards
+
+    def _only_read(self, path: Path) -> list[StoredShard]:
+        """Return what can be read of a file that cannot be written."""
+        with contextlib.suppress(DiskError, FileTooNew), opened_to_read(path) as database:
+            return read_content(database, self._note_progress).shards
+        return []
+
+    def _set_aside(self, path: Path, damage: str) -> None:
+        stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+        aside = path.with_name(f"{path.name}.damaged-{stamp}")
+        with contextlib.suppress(OSError):  # Opening the file again reports the cause.
+            for part, target in zip(parts_of(path), parts_of(aside), strict=True):
+                if part.exists():
+                    part.rename(target)
+            self._note_incident(f"{path} was damaged ({damage}), and is set aside as {aside.name}")
+
+    def _note_progress(self) -> None:
+        self.progress += 1
+
+    def _note_incident(self, what: str) -> None:
+        _log.warning("DiskIncident what=%r", what)
+        self.incidents = [*self.incidents[-4:], what]
+
+    def _set_trouble(self, trouble: str | None) -> None:
+        if trouble is not None and trouble != self.trouble:
+            _log.error("DiskFailed path=%s reason=%r", self.path, trouble)
+        elif trouble is None and self.trouble is not None:
+            _log.info("DiskRecovered path=%s", self.path)
+        self.trouble = trouble
