@@ -12,6 +12,7 @@ Two keys with the same hash are never merged: the map raises `crdt.errors.KeyCol
 from __future__ import annotations
 
 from hashlib import blake2b
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final, Self, TypeAlias
 
 import numpy as np
@@ -19,7 +20,7 @@ import numpy as np
 from crdt.errors import CrdtError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Sequence
 
     from numpy.typing import NDArray
 
@@ -35,6 +36,8 @@ _DERIVED_SIZE: Final = 32
 _LABEL: Final = b"crdt key hash 1"
 #: The size of each hash cache. A replica looks up a key several times while it handles a row.
 _CACHE_SIZE_MAX: Final = 8192
+#: So many texts fit into the processor's cache.
+_CHUNK: Final = 1024
 
 
 class KeyHasher:
@@ -89,7 +92,8 @@ class KeyHasher:
         """Return both halves of the hash of a key."""
         words = self._words.get(key)
         if words is None:
-            words = (self.topic_word(key[0]), _word(self._entry_hash, _text_of(key)))
+            (text,) = _texts_of((key,))
+            words = (self.topic_word(key[0]), _word(self._entry_hash, text))
             if len(self._words) >= _CACHE_SIZE_MAX:
                 self._words.clear()
             self._words[key] = words
@@ -101,29 +105,30 @@ class KeyHasher:
             words = [self.words_of(key) for key in keys]
             return np.array(words, dtype=np.uint64).reshape(len(words), 2)
         # So many keys would only flush the caches.
-        of_topic = {topic: b"" for topic, _, _ in keys}
-        of_topic = dict(zip(of_topic, _digests(self._topic_hash, of_topic), strict=True))
-        halves = (
-            [of_topic[topic] for topic, _, _ in keys],
-            _digests(self._entry_hash, map(_text_of, keys)),
-        )
-        return np.stack([np.frombuffer(b"".join(half), dtype="<u8") for half in halves], axis=1)
+        topics = [*map(itemgetter(0), keys)]
+        distinct = [*dict.fromkeys(topics)]
+        of_topic = dict(zip(distinct, _words(self._topic_hash, distinct).tolist(), strict=True))
+        hashes = np.empty((len(keys), 2), dtype=np.uint64)
+        hashes[:, 0] = np.fromiter(map(of_topic.__getitem__, topics), np.uint64, len(keys))
+        for start in range(0, len(keys), _CHUNK):
+            chunk = slice(start, start + _CHUNK)
+            hashes[chunk, 1] = _words(self._entry_hash, _texts_of(keys[chunk]))
+        return hashes
 
 
-def _text_of(key: Key) -> str:
-    """Return the text that is hashed. It has the lengths, since names may contain any separator."""
-    topic, user, session = key
-    return f"{len(topic)},{len(user)};{topic}{user}{session}"
+def _texts_of(keys: Sequence[Key]) -> list[str]:
+    """Return the texts to hash. They have the lengths, since a name may contain any separator."""
+    return [f"{len(topic)},{len(user)};{topic}{user}{session}" for topic, user, session in keys]
 
 
-def _digests(empty: blake2b, texts: Iterable[str]) -> list[bytes]:
-    """Return the bytes of `_word` for each text."""
-    digests: list[bytes] = []
+def _words(empty: blake2b, texts: list[str]) -> NDArray[np.uint64]:
+    """Return `_word` of each text."""
+    digests, copy = bytearray(), empty.copy
     for text in texts:
-        hashing = empty.copy()
+        hashing = copy()
         hashing.update(text.encode("utf-8", "surrogatepass"))
-        digests.append(hashing.digest())
-    return digests
+        digests += hashing.digest()
+    return np.frombuffer(digests, dtype="<u8")
 
 
 def _word(empty: blake2b, text: str) -> int:

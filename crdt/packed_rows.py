@@ -181,7 +181,7 @@ class PackedRows:
             holders=holders,
             holder_of=holder_of,
             ids=_objects(rows.keys),
-            values=_objects([value or None for value in rows.values]) if any(rows.values) else None,
+            values=_values_column(rows.values),
             fingerprint=hasher.fingerprint,
         )
 
@@ -210,7 +210,7 @@ class PackedRows:
                 holders=holders,
                 holder_of=holder_of,
                 ids=_objects(ids) if any(ids) else None,
-                values=_objects([value or None for value in values]) if any(values) else None,
+                values=_values_column(values),
                 fingerprint=fingerprint,
             )
         except OverflowError as error:
@@ -434,9 +434,8 @@ def _listed(column: NDArray[np.object_] | None) -> list[object] | None:
 
 
 def _factored(names: Sequence[Origin] | Sequence[str]) -> tuple[tuple[str, ...], NDArray[np.int64]]:
-    place_of: dict[str, int] = {}
-    places = [place_of.setdefault(name, len(place_of)) for name in names]
-    return tuple(place_of), np.array(places, dtype=np.int64)
+    place_of: dict[str, int] = {name: place for place, name in enumerate(dict.fromkeys(names))}
+    return tuple(place_of), np.fromiter(map(place_of.__getitem__, names), np.int64, len(names))
 
 
 def _used(
@@ -451,6 +450,12 @@ def _used(
 def _objects(items: Sequence[object]) -> NDArray[np.object_]:
     """Build an object column. `np.array` would turn equal-length tuples into a 2-D array."""
     return np.fromiter(items, dtype=np.object_, count=len(items))
+
+
+def _values_column(values: Sequence[bytes]) -> NDArray[np.object_] | None:
+    if not any(values):
+        return None
+    return _objects(values if all(values) else [value or None for value in values])
 
 
 def _write_ids(ids: NDArray[np.object_] | None) -> dict[str, object] | None:

@@ -12,11 +12,11 @@ from crdt import Row
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.directory import cluster_changed, find_seat
 from presence_actors.actors.state_folder import command_for
-from presence_actors.core.ids import ShardId, Topic
-from presence_actors.core.limits import HANDOVER_ROWS_MAX
+from presence_actors.core.ids import ShardId
 from presence_actors.core.replica.disk_writer import SavedUpTo
+from presence_actors.core.replica.handover import batches_by_shard
 from presence_actors.core.replica.session_notes import last_seen_records
-from presence_actors.core.shared.placement import replicas_of, shard_of
+from presence_actors.core.shared.placement import replicas_of
 from presence_actors.core.stored import Restored, ShardChanges
 from presence_actors.errors import Unavailable, UsageError
 from presence_actors.storage.errors import DiskError, FileDamaged, translated_errors
@@ -98,17 +98,9 @@ def restore(cluster: Cluster, records: list[Row], *, replace: bool) -> Counter[R
         Unavailable: A shard has no synced replica. Other shards may have been restored.
     """
     shards = _Shards(cluster)
-    by_shard: dict[ShardId, list[Row]] = {}
-    for row in records:
-        by_shard.setdefault(shard_of(Topic(row.key[0]), shards=cluster.config.shards), []).append(
-            row
-        )
     counts: Counter[Restored] = Counter()
-    for shard, rows in by_shard.items():
-        for start in range(0, len(rows), HANDOVER_ROWS_MAX):
-            counts.update(
-                shards.ask(shard, "restore", rows[start : start + HANDOVER_ROWS_MAX], replace)
-            )
+    for shard, rows in batches_by_shard(records, shards=cluster.config.shards):
+        counts.update(shards.ask(shard, "restore", rows, replace))
     return counts
 
 

@@ -6,10 +6,12 @@ By default the collector scans all live objects whenever their number has grown 
 
 from __future__ import annotations
 
+import contextlib
 import gc
+from collections.abc import Iterator
 from typing import Final
 
-__all__ = ["tune_collector"]
+__all__ = ["collector_paused", "tune_collector"]
 
 _THRESHOLDS: Final = (5_000, 1_000, 100)
 
@@ -19,3 +21,15 @@ def tune_collector() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(*_THRESHOLDS)
+
+
+@contextlib.contextmanager
+def collector_paused() -> Iterator[None]:
+    """Pause the collector while many long-lived objects are created."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()

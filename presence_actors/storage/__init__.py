@@ -1,8 +1,10 @@
 """Keeps users' records in SQLite files, one per worker (docs/internals/file-format.md).
 
 Start with `driver`, which performs a worker's disk effects in a thread. `worker_disk` finds and
-repairs the files of a data folder, `record_file` reads and writes one, and `schema` has the tables
-and their versions. `core.replica.persistence` decides what is saved, and when.
+repairs the files of a data folder, and `record_file` opens one. `schema` has the tables and their
+versions, and `tables` and `records` their encoding.
+
+`core.replica.persistence` decides what is saved, and when.
 
 The tests are in `tests/unit/storage`.
 """

@@ -102,7 +102,7 @@ class RecordFile:
     def is_empty(self) -> bool:
         """Return whether the file has neither records nor sessions."""
         with translated_errors():
-            query = "SELECT 1 FROM records UNION ALL SELECT 1 FROM sessions LIMIT 1"
+            query = "SELECT 1 FROM users UNION ALL SELECT 1 FROM sessions LIMIT 1"
             return not self._database.execute(query).fetchall()
 
     def is_in_place(self) -> bool:

@@ -23,18 +23,18 @@ MIGRATIONS: Final[list[str]] = [
         vector TEXT NOT NULL DEFAULT '{}', contacts TEXT NOT NULL DEFAULT '{}',
         PRIMARY KEY (shards, shard)
     ) WITHOUT ROWID;
-    CREATE TABLE records (
+    CREATE TABLE origins (id INTEGER PRIMARY KEY, name TEXT NOT NULL);
+    CREATE TABLE users (
         shards INTEGER NOT NULL, shard INTEGER NOT NULL,
-        kind TEXT NOT NULL, topic TEXT NOT NULL, user TEXT NOT NULL,
-        epoch INTEGER NOT NULL, stamp INTEGER NOT NULL, origin TEXT NOT NULL,
-        holder TEXT NOT NULL, value BLOB NOT NULL,
-        PRIMARY KEY (shards, shard, kind, topic, user)
+        namespace TEXT NOT NULL, user TEXT NOT NULL,
+        intent BLOB, last_seen BLOB, notified BLOB,
+        PRIMARY KEY (shards, shard, namespace, user)
     ) WITHOUT ROWID;
     CREATE TABLE sessions (
         shards INTEGER NOT NULL, shard INTEGER NOT NULL,
-        topic TEXT NOT NULL, user TEXT NOT NULL, session TEXT NOT NULL,
+        namespace TEXT NOT NULL, user TEXT NOT NULL, session TEXT NOT NULL,
         origin TEXT NOT NULL, holder TEXT NOT NULL,
-        PRIMARY KEY (shards, shard, topic, user, session)
+        PRIMARY KEY (shards, shard, namespace, user, session)
     ) WITHOUT ROWID;
     """,
 ]

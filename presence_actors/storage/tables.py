@@ -1,72 +1,71 @@
 """Converts between the tables of a record file and the types of `core.stored`."""
 
 import sqlite3
-from collections.abc import Callable, Iterable
-from itertools import repeat
-from typing import Annotated, Final
+from collections.abc import Iterable
+from itertools import compress, repeat
+from operator import itemgetter
+from typing import Annotated, Any, Final
 
 import msgspec
-import numpy as np
 
 from crdt import Key, Origin, Rows, Stamp, VersionVector
-from presence_actors.core.ids import ShardId
+from presence_actors.core.ids import ShardId, user_topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, ShardKey, StoredShard
-from presence_actors.core.values import (
-    INTENT_KEY,
-    LAST_SEEN_KEY,
-    NOTIFIED_KEY,
-    IntentStatus,
-    decode_intent,
-    decode_last_seen,
-    decode_notified,
-)
-from presence_actors.core.vocabulary import UserStatus
+from presence_actors.core.values import INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY
+from presence_actors.runtime.gc_tuning import collector_paused
 from presence_actors.storage.errors import FileDamaged
+from presence_actors.storage.records import decode_records, encode_record, origin_id, seed_of
 
 __all__ = ["delete_shard", "read_shard", "shard_keys", "write_changes"]
 
 _OF_SHARD: Final = "shards = ? AND shard = ?"
-#: The file's record is never replaced by a lower epoch, which the worker may have while it is still
-#: adopting the file's content. In SQLite's signed integers, the greatest epochs are negative.
-_PUT_RECORD: Final = """
-    INSERT INTO records VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
-    ON CONFLICT (shards, shard, kind, topic, user) DO UPDATE SET
-        epoch = excluded.epoch, stamp = excluded.stamp, origin = excluded.origin,
-        holder = excluded.holder, value = excluded.value
-    WHERE (excluded.epoch < 0, excluded.epoch) >= (epoch < 0, epoch)
+#: {kind of record: its column}.
+_COLUMNS: Final = {INTENT_KEY: "intent", LAST_SEEN_KEY: "last_seen", NOTIFIED_KEY: "notified"}
+#: A record is never replaced by a lower epoch, which the worker may have while it is still adopting
+#: the file's content.
+_NEWER: Final = """{0} = CASE
+    WHEN {0} IS NULL OR substr(excluded.{0}, 1, 8) >= substr({0}, 1, 8) THEN excluded.{0} ELSE {0}
+END"""
+_PUT_USER: Final = f"""
+    INSERT INTO users VALUES (?, ?, ?, ?, ?, ?, ?) ON CONFLICT (shards, shard, namespace, user)
+    DO UPDATE SET {", ".join(map(_NEWER.format, _COLUMNS.values()))}
 """
 _PUT_SHARD: Final = """
     INSERT INTO shards VALUES (?1, ?2, coalesce(?3, '{}'), coalesce(?4, '{}'))
     ON CONFLICT (shards, shard) DO UPDATE SET
         vector = coalesce(?3, vector), contacts = coalesce(?4, contacts)
 """
-_SIGN: Final = 1 << 63
-
-_Positive = Annotated[int, msgspec.Meta(gt=0)]
-_Columns = tuple[
-    list[str], list[str], list[int], list[_Positive], list[str], list[str], list[bytes]
-]
-_TIMES: Final = msgspec.json.Decoder(dict[str, Annotated[int, msgspec.Meta(ge=0, le=_SIGN - 1)]])
+_TIMES: Final = msgspec.json.Decoder(dict[str, Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]])
 _JSON: Final = msgspec.json.Encoder()
 
 
 def write_changes(database: sqlite3.Connection, changes: Iterable[ShardChanges]) -> None:
     """Apply changes within the caller's transaction."""
-    records: list[tuple[object, ...]] = []
+    users: list[tuple[object, ...]] = []
     shards: list[tuple[object, ...]] = []
+    origins: set[str] = set()
     for one in changes:
-        records += [
-            (*one.key, kind, topic, user, (epoch ^ _SIGN) - _SIGN, stamp, origin, holder, value)
-            for (topic, user, kind), stamp, origin, epoch, _, holder, value in one.records
-        ]
+        blobs: dict[tuple[str, str], dict[str, bytes]] = {}
+        for row in one.records:
+            blobs.setdefault(_user_of(row.key), {})[row.key[2]] = encode_record(row)
+            origins.add(row.origin)
+        users += [(*one.key, *user, *map(its.get, _COLUMNS)) for user, its in blobs.items()]
         vector = None if one.vector is None else _text(dict(one.vector.pairs()))
         contacts = None if one.sessions is None else _text(one.sessions.contacts)
         shards.append((*one.key, vector, contacts))
         if one.sessions is not None:
             _write_sessions(database, one.key, one.sessions)
-    database.executemany(_PUT_RECORD, records)
+    database.executemany(
+        "INSERT OR IGNORE INTO origins VALUES (?, ?)", [(origin_id(one), one) for one in origins]
+    )
+    database.executemany(_PUT_USER, users)
     database.executemany(_PUT_SHARD, shards)
+
+
+def _user_of(key: Key) -> tuple[str, str]:
+    """Return the namespace and the user of a key in a user's own topic."""
+    return key[0].partition("/")[0], key[1]
 
 
 def _text(value: object) -> str:
@@ -77,18 +76,18 @@ def _write_sessions(database: sqlite3.Connection, key: ShardKey, sessions: Sessi
     if sessions.is_whole:
         database.execute(f"DELETE FROM sessions WHERE {_OF_SHARD}", key)
     database.executemany(
-        f"DELETE FROM sessions WHERE {_OF_SHARD} AND topic = ? AND user = ? AND session = ?",
-        [(*key, *ended) for ended in sessions.ended],
+        f"DELETE FROM sessions WHERE {_OF_SHARD} AND namespace = ? AND user = ? AND session = ?",
+        [(*key, *_user_of(ended), ended[2]) for ended in sessions.ended],
     )
     database.executemany(
         "REPLACE INTO sessions VALUES (?, ?, ?, ?, ?, ?, ?)",
-        [(*key, *note.key, note.origin, note.holder) for note in sessions.notes],
+        [(*key, *_user_of(one), one[2], origin, holder) for one, origin, holder in sessions.notes],
     )
 
 
 def delete_shard(database: sqlite3.Connection, key: ShardKey) -> None:
     """Delete a shard within the caller's transaction."""
-    for table in ("records", "sessions", "shards"):
+    for table in ("users", "sessions", "shards"):
         database.execute(f"DELETE FROM {table} WHERE {_OF_SHARD}", key)
 
 
@@ -99,7 +98,7 @@ def shard_keys(database: sqlite3.Connection) -> list[ShardKey]:
 
 
 def read_shard(database: sqlite3.Connection, key: ShardKey) -> StoredShard:
-    """Read a shard and validate it. Otherwise one bad record could crash every gateway.
+    """Read a shard.
 
     Raises:
         FileDamaged: A column or a value is not valid.
@@ -108,7 +107,7 @@ def read_shard(database: sqlite3.Connection, key: ShardKey) -> StoredShard:
         heads = database.execute(f"SELECT vector, contacts FROM shards WHERE {_OF_SHARD}", key)
         vector, contacts = map(_TIMES.decode, heads.fetchone())
         found = database.execute(
-            f"SELECT topic, user, session, origin, holder FROM sessions WHERE {_OF_SHARD}", key
+            f"SELECT namespace, user, session, origin, holder FROM sessions WHERE {_OF_SHARD}", key
         )
         sessions = msgspec.convert(found.fetchall(), list[tuple[str, str, str, str, str]])
         return StoredShard(
@@ -116,63 +115,35 @@ def read_shard(database: sqlite3.Connection, key: ShardKey) -> StoredShard:
             _read_records(database, key),
             VersionVector({Origin(origin): Stamp(stamp) for origin, stamp in vector.items()}),
             Sessions(
-                [SessionNote(one[:3], *one[3:]) for one in sessions],
+                [
+                    SessionNote((user_topic(space, user), user, session), origin, holder)
+                    for space, user, session, origin, holder in sessions
+                ],
                 {node: WallMs(at) for node, at in contacts.items()},
             ),
         )
-    except (ValueError, TypeError, msgspec.DecodeError) as error:
+    except (ValueError, TypeError, KeyError, msgspec.DecodeError) as error:
         raise FileDamaged(f"shard {key.shard} has an invalid record: {error}") from error
 
 
-def _check_intents(values: list[bytes]) -> None:
-    for status in {decode_intent(value).status for value in values}:
-        IntentStatus(status)
-
-
-def _check_last_seen(values: list[bytes]) -> None:
-    for value in values:
-        decode_last_seen(value)
-
-
-def _check_notified(values: list[bytes]) -> None:
-    for status, previous in {(one.status, one.previous) for one in map(decode_notified, values)}:
-        UserStatus(status), UserStatus(previous)
-
-
-_CHECKS: Final[dict[str, Callable[[list[bytes]], None]]] = {
-    INTENT_KEY: _check_intents,
-    LAST_SEEN_KEY: _check_last_seen,
-    NOTIFIED_KEY: _check_notified,
-}
-
-
 def _read_records(database: sqlite3.Connection, key: ShardKey) -> Rows:
+    query = f"SELECT namespace, user, {', '.join(_COLUMNS.values())} FROM users WHERE {_OF_SHARD}"
+    found = database.execute(query, key).fetchall()
+    if not found:
+        return Rows.empty()
+    origins: dict[int, Origin] = dict(database.execute("SELECT id, name FROM origins"))
+    with collector_paused():
+        return _decode_users(found, origins)
+
+
+def _decode_users(found: list[Any], origins: dict[int, Origin]) -> Rows:
+    namespaces, users, *columns = ([*map(itemgetter(n), found)] for n in range(len(found[0])))
+    topics = [*map(user_topic, namespaces, users)]
+    seeds = [*map(seed_of, topics)]
     batches: list[Rows] = []
-    #: Lets a user's records share their strings.
-    shared = dict[str, str]().setdefault
-    for kind, check in _CHECKS.items():
-        found = database.execute(
-            "SELECT topic, user, epoch, stamp, origin, holder, value FROM records "
-            f"WHERE {_OF_SHARD} AND kind = ?",
-            (*key, kind),
-        ).fetchall()
-        if not found:
-            continue
-        columns = msgspec.convert(list(zip(*found, strict=True)), _Columns, builtin_types=[bytes])
-        topics, users, epochs, stamps, origins, holders, values = columns
-        check(values)
-        keys: list[Key] = [
-            *zip(map(shared, topics, topics), map(shared, users, users), repeat(kind))
-        ]
-        batches.append(
-            Rows(
-                keys=keys,
-                stamps=np.array(stamps, dtype=np.uint64),
-                origins=[*map(Origin, origins)],
-                epochs=np.array(epochs, dtype=np.int64).view(np.uint64),
-                statuses=np.ones(len(keys), dtype=np.uint8),
-                holders=holders,
-                values=values,
-            )
-        )
-    return Rows.concat(*batches) if batches else Rows.empty()
+    for kind, blobs in zip(_COLUMNS, columns, strict=True):
+        keys: list[Key] = [*compress(zip(topics, users, repeat(kind)), blobs)]
+        if keys:
+            present = [*filter(None, blobs)]
+            batches.append(decode_records(keys, present, [*compress(seeds, blobs)], origins))
+    return Rows.concat(*batches)

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from itertools import compress
 
 import numpy as np
 
-from crdt import LWWMap, Row, VersionVector
+from crdt import Key, LWWMap, Row, VersionVector
 from presence_actors.core.limits import DROPPED_ROWS_MAX, ENDED_ORIGINS_MAX
 from presence_actors.core.shared.intent_order import intent_epoch, made_at, turn_of
 from presence_actors.core.stored import Restored
@@ -30,12 +31,14 @@ __all__ = ["newer_records", "records_to_compact", "restored_records"]
 
 def newer_records(durable: LWWMap, records: Iterable[Row]) -> list[Row]:
     """Return the greatest version of each record that is missing or supersedes the stored one."""
-    newer: dict[tuple[str, str, str], Row] = {}
+    greatest: dict[Key, Row] = {}
     for row in records:
-        stored = newer.get(row.key) or durable.get(row.key)
-        if stored is None or stored.epoch < row.epoch:
-            newer[row.key] = row
-    return list(newer.values())
+        if row.epoch >= greatest.get(row.key, row).epoch:
+            greatest[row.key] = row
+    columns = durable.columns
+    numbers, _, stored = columns.entries.look_up(columns.hasher.hash_many([*greatest]))
+    epochs = np.array([row.epoch for row in greatest.values()], dtype=np.uint64)
+    return list(compress(greatest.values(), ((numbers == 0) | (epochs > stored)).tolist()))
 
 
 def records_to_compact(durable: LWWMap, *, running: VersionVector) -> list[Row]:

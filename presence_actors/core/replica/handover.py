@@ -1,8 +1,11 @@
 """Hands records that a worker found on disk over to the replicas of their shards.
 
-A file may stem from a cluster with other workers or shards. Its records go to every replica of
-their present shard, one batch at a time, and the receiver answers once it has saved the batch. The
-sender discards its copy after all have done so. A crash at any point only repeats some batches.
+A file may stem from a cluster with other workers or shards. Its records go to the replicas of their
+present shard, one batch at a time, and a receiver answers once it has saved the batch. The sender
+discards its copy after all have done so. A crash at any point only repeats some batches.
+
+A batch visits the replicas in turn. Gossip has usually brought its records to the later ones by
+then. Otherwise each replica would stamp every record, and gossip it to the others.
 
 An empty `Handover` says that the sender has no more. A replica of a restarted cluster waits for
 that from every worker, because any of them may have found the intent of an invisible user.
@@ -10,8 +13,8 @@ that from every worker, because any of them may have found the intent of an invi
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from crdt import Row
@@ -25,7 +28,27 @@ from presence_actors.core.replica.disk_writer import DiskWriter
 from presence_actors.core.replica.machine import ReplicaMachine
 from presence_actors.core.shared.placement import replicas_of, shard_of
 
-__all__ = ["HandoverReceiver", "HandoverSender"]
+__all__ = ["HandoverReceiver", "HandoverSender", "batches_by_shard"]
+
+
+def batches_by_shard(records: Iterable[Row], *, shards: int) -> Iterator[tuple[ShardId, list[Row]]]:
+    """Yield batches of records that are of one shard. A user's records follow each other."""
+    by_topic: dict[str, list[Row]] = {}
+    for row in records:
+        by_topic.setdefault(row.key[0], []).append(row)
+    by_shard: dict[ShardId, list[Row]] = {}
+    for topic, rows in by_topic.items():
+        by_shard.setdefault(shard_of(Topic(topic), shards=shards), []).extend(rows)
+    for shard, rows in by_shard.items():
+        for start in range(0, len(rows), HANDOVER_ROWS_MAX):
+            yield shard, rows[start : start + HANDOVER_ROWS_MAX]
+
+
+class _Batch(NamedTuple):
+    """A batch, and the workers that have yet to acknowledge it, in order."""
+
+    message: Handover
+    receivers: list[NodeName]
 
 
 class HandoverSender:
@@ -36,48 +59,52 @@ class HandoverSender:
         self._shards = shards
         self._replicas = replicas
         self._resend_ms = 2 * knobs.resend_ms
-        #: {worker: its batches}. No queue is empty, and the first batch of each is in flight.
-        self._queues: dict[NodeName, deque[Handover]] = {}
+        #: {worker: the batches that visit it next}. The first is in flight. No queue is empty.
+        self._queues: dict[NodeName, deque[_Batch]] = {}
         self._resend_at: dict[NodeName, Instant] = {}
+        #: {worker: the number of batches that it has yet to acknowledge}.
+        self._owed: Counter[NodeName] = Counter()
         self._number = 0
         #: Cleared for good by a receiver that could not save a batch.
         self.is_all_saved = True
 
     @property
     def waiting(self) -> int:
-        """The number of records that are still to be acknowledged, once for each receiver."""
-        return sum(len(batch.records) for queue in self._queues.values() for batch in queue)
+        """The number of records that some receiver has yet to acknowledge."""
+        return sum(len(one.message.records) for queue in self._queues.values() for one in queue)
 
     def add(self, records: Iterable[Row], workers: Sequence[Worker], now: Now) -> None:
         """Queue records for the replicas of their shards."""
-        by_shard: dict[ShardId, list[Row]] = {}
-        for row in records:
-            shard = shard_of(Topic(row.key[0]), shards=self._shards)
-            by_shard.setdefault(shard, []).append(row)
-        for shard, rows in by_shard.items():
+        late = {worker.name for worker in workers if not worker.has_started}
+        for shard, rows in batches_by_shard(records, shards=self._shards):
+            self._number += 1
             names = replicas_of(shard, workers, replicas=self._replicas)
-            for start in range(0, len(rows), HANDOVER_ROWS_MAX):
-                self._number += 1
-                batch = Handover(shard, self._number, rows[start : start + HANDOVER_ROWS_MAX])
-                for name in names:
-                    self._queues.setdefault(name, deque()).append(batch)
-                    self._resend_at.setdefault(name, now.instant)
+            names.sort(key=late.__contains__)
+            self._owed.update(names)
+            self._queue(_Batch(Handover(shard, self._number, rows), names), now)
+
+    def _queue(self, batch: _Batch, now: Now) -> None:
+        self._queues.setdefault(batch.receivers[0], deque()).append(batch)
+        self._resend_at.setdefault(batch.receivers[0], now.instant)
 
     def note_ack(self, sender: NodeId, ack: HandoverAck, now: Now) -> None:
         """Record a receiver's answer. Its next batch is due at once."""
         name = name_of(sender)
         queue = self._queues.get(name)
-        if queue is None or (ack.receiver, ack.number) != (self._node, queue[0].number):
+        if queue is None or (ack.receiver, ack.number) != (self._node, queue[0].message.number):
             return
-        queue.popleft()
+        message, receivers = queue.popleft()
         self.is_all_saved &= ack.is_saved
+        self._owed[name] -= 1
         self._resend_at[name] = now.instant
         if not queue:
             del self._queues[name], self._resend_at[name]
+        if receivers[1:]:
+            self._queue(_Batch(message, receivers[1:]), now)
 
     def is_done(self, name: NodeName | None = None) -> bool:
         """Return whether one worker, or every worker, has acknowledged all its batches."""
-        return not self._queues if name is None else name not in self._queues
+        return not self._queues if name is None else not self._owed[name]
 
     def deadline(self) -> Instant | None:
         """Return when the next batch is due."""
@@ -87,7 +114,7 @@ class HandoverSender:
         """Return the batches to send or to repeat."""
         due = [name for name, at in self._resend_at.items() if at <= now.instant]
         self._resend_at.update(dict.fromkeys(due, Instant(now.instant + self._resend_ms)))
-        return [Send(name, [self._queues[name][0]]) for name in due]
+        return [Send(name, [self._queues[name][0].message]) for name in due]
 
 
 class _Adopted(NamedTuple):

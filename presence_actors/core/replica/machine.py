@@ -276,7 +276,8 @@ class ReplicaMachine:
     def adopt(self, records: Iterable[Row], now: Now) -> None:
         """Write those records of another file that supersede the stored ones."""
         self._now = now
-        self._write_urgent(newer_records(self._store.durable, records))
+        if newer := newer_records(self._store.durable, records):
+            self._publish(DURABLE, self._store.write_records(newer, now, self._interest()))
         self.urgent_position = self._store.durable.log_position
 
     def restore(self, records: Iterable[Row], now: Now, *, replace: bool) -> Counter[Restored]:
@@ -417,7 +418,8 @@ class ReplicaMachine:
 
     def _interest(self) -> Interest | None:
         """Return which changes of a large delta concern gateways. Webhooks need all of them."""
-        return self._attached.interest(self._hasher) if self._notifications is None else None
+        notifies = self._notifications is not None and self.is_ready
+        return None if notifies else self._attached.interest(self._hasher)
 
     def _report_refusal(self, transfer: Transfer, sender: NodeId) -> None:
         """Report only the first of a series of equal refusals, since the peer keeps retrying."""

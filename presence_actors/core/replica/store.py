@@ -409,6 +409,19 @@ class ShardStore:
         own = VersionVector.at(origin, stamps[-1])
         return self._apply_rows(which, stamped, _EMPTY_VECTOR, own, now)
 
+    def write_records(
+        self, records: Sequence[Row], now: Now, interest: Interest | None
+    ) -> MergeResult | None:
+        """Write many durable records with distinct keys, like `write` but in columns."""
+        if not self.is_clock_usable(now):
+            return None
+        rows, stamps = Rows.of(records), self.clock.tick_many(now.wall, len(records))
+        rows.stamps, rows.origins = np.array(stamps, dtype=np.uint64), [self._origin] * len(rows)
+        packed, own = PackedRows.of(rows, self.durable.columns.hasher), stamps[-1]
+        delta = PackedDelta(_EMPTY_VECTOR, VersionVector.at(self._origin, own), packed, own)
+        merged = self.durable.columns.apply(delta, wall_ms=now.wall, tell_replaced=True)
+        return result_of_batch(self.durable, packed, merged, interest)
+
     def merge_forwarded(self, which: int, rows: Sequence[Row], now: Now) -> MergeResult | None:
         """Merge rows without advancing the vector. Return None if they are refused."""
         try:
