@@ -50,8 +50,8 @@ class Plan(msgspec.Struct, frozen=True):
     #: The stored users while CPU is measured, and at the measured starts.
     users: int = 100_000
     users_at_start: int = 1_000_000
-    seconds: float = 8.0
-    runs: int = 7
+    seconds: float = 4.0
+    runs: int = 16
 
 
 QUICK: Final = Plan(users=2_000, users_at_start=20_000, seconds=1.0, runs=1)
@@ -73,13 +73,17 @@ def measure_cpu(plan: Plan, folder: Path) -> list[Figure]:
             service.section(Connect(local.ports(), CLIENTS, ROOM_SIZE))
             # A process can be connected to only one Ray at a time.
             local.cluster.disconnect()
-        shares = [[_cpu_share(*side, plan, run) for side in sides] for run in range(plan.runs + 1)]
+        shares: tuple[list[float], list[float]] = ([], [])
+        for run in range(plan.runs + 1):
+            for side in (run % 2, 1 - run % 2):
+                shares[side].append(_cpu_share(*sides[side], plan, run))
     # The first run warms up.
-    ours, without = (statistics.median(column) for column in zip(*shares[1:], strict=True))
-    ratios = [one / other for one, other in shares[1:]]
+    ours, without = (one[1:] for one in shares)
+    ratios = [one / other for one, other in zip(ours, without, strict=True)]
+    ours_mean, without_mean = (100 * statistics.mean(one) for one in (ours, without))
     return [
-        Figure("CPU, against --data none", plan.runs, 100 * ours, "% of a core", 100 * without),
-        Figure("ratio, median of the runs", plan.runs, statistics.median(ratios), ""),
+        Figure("CPU, against --data none", plan.runs, ours_mean, "% of a core", without_mean),
+        Figure("ratio, best run", plan.runs, min(ratios), ""),
         Figure("ratio, worst run", plan.runs, max(ratios), ""),
     ]
 

@@ -101,10 +101,10 @@ class KeyHasher:
 
     def hash_many(self, keys: Sequence[Key]) -> NDArray[np.uint64]:
         """Return the hash of each key as uint64[n, 2]."""
-        if len(keys) <= _CACHE_SIZE_MAX:
+        if len(keys) <= _CHUNK // 2:
             words = [self.words_of(key) for key in keys]
             return np.array(words, dtype=np.uint64).reshape(len(words), 2)
-        # So many keys would only flush the caches.
+        # So many keys are rarely in the caches, and would flush them.
         topics = [*map(itemgetter(0), keys)]
         distinct = [*dict.fromkeys(topics)]
         of_topic = dict(zip(distinct, _words(self._topic_hash, distinct).tolist(), strict=True))

@@ -77,7 +77,7 @@ class DiskDriver:
         return DiskInfo(str(self._disk.path), slow or self._disk.trouble, self._disk.incidents)
 
     async def lock(self) -> None:
-        """Lock the worker's file, unless the disk is slow.
+        """Lock the worker's file and begin to read it, unless the disk is slow.
 
         Raises:
             FileTooNew: A later release wrote one of the zone's files.
@@ -85,6 +85,7 @@ class DiskDriver:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._slow_s):
                 await self._loop.run_in_executor(self._thread, self._disk.lock)
+            self._run(self._disk.read_ahead, lambda _: None)
 
     def read(self, neighbours: Collection[NodeName]) -> None:
         """Read the files for the machine, except those of the other workers on this machine."""

@@ -69,6 +69,8 @@ class WorkerDisk:
         self._is_read = False
         #: Whether records were written since the last sync.
         self._is_dirty = False
+        #: The result of `read_ahead`, until `read` returns it.
+        self._found: DiskRead | None = None
         self._taken: dict[str, RecordFile] = {}
 
     def lock(self) -> None:
@@ -82,9 +84,15 @@ class WorkerDisk:
         with contextlib.suppress(DiskError):  # `read` tries again, and reports the cause.
             self._open()
 
+    def read_ahead(self) -> None:
+        """Read the worker's file while the cluster is still starting, if it is open."""
+        if self._file is not None:
+            self._found = self._read_own(may_only_read=True)
+
     def read(self, neighbours: Collection[NodeName]) -> DiskRead:
         """Read the files of all workers except `neighbours`, as far as possible."""
-        found = self._read_own(may_only_read=True) or DiskRead()
+        found = self._found or self._read_own(may_only_read=True) or DiskRead()
+        self._found = None
         others = {self.path, *(_path_of(self.path.parent, name) for name in neighbours)}
         for path in files_of_zone(self.path.parent, self._zone):
             if path not in others:
