@@ -1,8 +1,9 @@
-"""Creates Ray actors, with names, lifetimes, resources and placement.
+"""Creates Ray actors and tasks, with names, lifetimes, resources and placement.
 
 No other module calls `ray.remote`.
 """
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 import ray
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
 
 #: Actors are mostly idle. With 0, Ray would ignore soft affinity.
 _CPUS: Final = 0.01
+_TASK_SECONDS: Final = 120.0
 
 
 def create_actor(name: str, settings: Settings, *, first: bool) -> "ActorHandle[Any]":
@@ -31,9 +33,7 @@ def create_actor(name: str, settings: Settings, *, first: bool) -> "ActorHandle[
 
     seats = actors_of(settings.config)[name]
     options = _options(name, settings)
-    # Addresses outlive a restart of Ray, so a worker returns to the machine that has its file.
-    alive = [(one["NodeManagerAddress"], one["NodeID"]) for one in _ray_nodes() if one["Alive"]]
-    nodes = [node for _, node in sorted(alive)]
+    nodes = machines()
     if len(nodes) > 1:
         # Place actors round-robin, so that two replicas rarely share a machine. The affinity is
         # soft, so an actor moves if its machine is permanently lost.
@@ -47,6 +47,23 @@ def create_supervisor(settings: Settings) -> "ActorHandle[Any]":
     from presence_actors.actors.supervisor import SupervisorActor  # noqa: PLC0415
 
     return _create(SupervisorActor, _options(SUPERVISOR, settings), settings, create_actor)
+
+
+def machines() -> list[str]:
+    """Return the ids of Ray's live nodes, in the order in which they get actors.
+
+    The order is by address, which outlives a restart of Ray. A worker thus returns to its file.
+    """
+    alive = [(one["NodeManagerAddress"], one["NodeID"]) for one in _ray_nodes() if one["Alive"]]
+    return [node for _, node in sorted(alive)]
+
+
+def run_on(machine: str, function: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401
+    """Call a function on a Ray node, and return the result."""
+    task: Any = ray.remote(function)
+    there = NodeAffinitySchedulingStrategy(machine, soft=False)
+    call = task.options(num_cpus=0, scheduling_strategy=there).remote(*arguments)
+    return ray.get(call, timeout=_TASK_SECONDS)
 
 
 def find_actor(name: str, zone: str) -> "ActorHandle[Any]":

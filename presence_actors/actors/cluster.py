@@ -31,6 +31,7 @@ from presence_actors.actors.directory import (
     find_node,
     seats_of,
 )
+from presence_actors.actors.idle_machines import collect_files
 from presence_actors.actors.inspections import has_clients
 from presence_actors.actors.preconditions import (
     already_running,
@@ -470,6 +471,10 @@ class Cluster:
         key = settings.token_key
         self._folder.write_client_key(None if key is None else key.value)
         self._folder.write(self._state)
+        if settings.data_folder is not None:
+            with connection.translated(f"a machine of cluster {self.config.zone}"):
+                machines, folder = actor_factory.machines(), Path(settings.data_folder)
+                collect_files(folder, self.config, machines, actor_factory.run_on)
         progress("the supervisor")
         actor_factory.create_supervisor(settings)
 

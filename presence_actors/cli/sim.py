@@ -41,6 +41,7 @@ _NODES: Final = typer.Option(
 _DISKS: Final = typer.Option(
     "--disks/--no-disks", help="Give workers disks that outlive them. Default: by seed."
 )
+_APP: Final = typer.Option(help="Let an app server send commands. Default: by seed.")
 _GATEWAYS: Final = typer.Option(min=1, max=9, help="Number of gateways per zone; implies --apart.")
 
 _out = console()
@@ -90,9 +91,7 @@ def sim(  # noqa: PLR0913  # each is an option
     hosts: Annotated[
         int | None, typer.Option(min=1, help="Keep only this many hosts of the plan.")
     ] = None,
-    app: Annotated[
-        bool | None, typer.Option(help="Let an app server send commands. Default: by seed.")
-    ] = None,
+    app: Annotated[bool | None, _APP] = None,
     jobs: Annotated[int, typer.Option(min=1, help="Number of parallel processes.")] = 1,
     file: Annotated[
         Path | None, typer.Option("--json", help="Write the results to this file as JSON.")

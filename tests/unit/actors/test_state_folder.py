@@ -71,10 +71,10 @@ def test_a_file_without_a_version_is_read_and_one_of_a_newer_release_is_refused(
     file.write_bytes(msgspec.json.encode(STATE))
     assert folder.read() == STATE
     folder.write(STATE)
-    assert msgspec.json.decode(file.read_bytes())["version"] == VERSION == 2
-    newer = b'{"version": 3, "config": "of another kind"}'
+    assert msgspec.json.decode(file.read_bytes())["version"] == VERSION == 3
+    newer = b'{"version": 4, "config": "of another kind"}'
     file.write_bytes(newer)
-    with pytest.raises(UsageError, match="has version 3, and this release reads up to 2"):
+    with pytest.raises(UsageError, match="has version 4, and this release reads up to 3"):
         folder.read()
     assert file.read_bytes() == newer
 
@@ -122,3 +122,14 @@ def test_a_suggested_command_names_the_zone_unless_it_is_the_default() -> None:
     """A command copied from the message must stop the right zone."""
     assert str(already_running("a")).endswith("(presence status); stop it with: presence down")
     assert str(already_running("b")).endswith("stop it with: presence down --zone b")
+
+
+def test_forgetting_a_cluster_keeps_the_records_even_in_the_state_folder(tmp_path: Path) -> None:
+    folder = StateFolder(tmp_path)
+    folder.write(STATE)
+    (tmp_path / "data").mkdir()
+    kept = [tmp_path / name for name in ("a.w0.sqlite", "a.w0.sqlite-wal", "data/a.w1.sqlite")]
+    for path in kept:
+        path.touch()
+    folder.forget()
+    assert sorted(path for path in tmp_path.rglob("*") if path.is_file()) == kept

@@ -1,0 +1,55 @@
+"""The steps that move a record file to another machine. Each runs on the machine it affects."""
+
+import contextlib
+import os
+import secrets
+from pathlib import Path
+from typing import NamedTuple
+
+from presence_actors.storage.errors import FileDamaged, translated_errors
+from presence_actors.storage.record_file import RecordFile, parts_of
+from presence_actors.storage.worker_disk import files_of_zone
+
+__all__ = ["FileName", "add_file", "list_files", "read_file", "remove_file"]
+
+
+class FileName(NamedTuple):
+    """Identifies a file. Two machines that share a folder list equal names."""
+
+    name: str
+    modified_ns: int
+
+
+def list_files(folder: Path, zone: str) -> list[FileName]:
+    """Return the files of a zone's workers."""
+    with translated_errors():
+        return [FileName(one.name, one.stat().st_mtime_ns) for one in files_of_zone(folder, zone)]
+
+
+def read_file(folder: Path, name: str) -> bytes:
+    """Merge a file's log into it, and return its bytes. The receiver deals with damage."""
+    with contextlib.suppress(FileDamaged):
+        RecordFile(folder / name).close()
+    with translated_errors():
+        return (folder / name).read_bytes()
+
+
+def add_file(folder: Path, name: str, content: bytes) -> None:
+    """Store a file durably, under a name that belongs to no worker."""
+    path = folder / Path(name).with_suffix(f".{secrets.token_hex(4)}{Path(name).suffix}")
+    partial = path.with_suffix(".partial")
+    with translated_errors():
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        partial.touch(mode=0o600)
+        with partial.open("wb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+        partial.rename(path)
+
+
+def remove_file(folder: Path, name: str) -> None:
+    """Delete a file that another machine has stored."""
+    with translated_errors():
+        for part in parts_of(folder / name):
+            part.unlink(missing_ok=True)

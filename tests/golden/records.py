@@ -1,0 +1,60 @@
+"""The content of the record files in `records-v1`. Never change it: later versions add to it."""
+
+from crdt import Row, VersionVector
+from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, ShardKey
+from presence_actors.core.values import (
+    Goodbye,
+    IntentValue,
+    LastSeenValue,
+    NotifiedValue,
+    encode_value,
+)
+
+AT = 1_790_000_000_000
+W0, W1 = "a/w0/01a0c4506c00000000000000000a", "b/w1/01a0c4506c00000000000000000b"
+G0 = "a/g0/01a0c4506c00000000000000000c"
+KEY, OTHER_KEY = ShardKey(2, 0), ShardKey(2, 1)
+ODD_USER = "Zoë/名前 \N{GRINNING FACE}\0'\""
+
+
+def record(user, kind, epoch, value, *, holder="", origin=W0, namespace="default", stamp=1):
+    key = (f"{namespace}/user:{user}", user, kind)
+    return Row(key, (AT << 16) + stamp, origin, epoch, 1, holder, encode_value(value))
+
+
+#: The values as objects, so that a change to their encoding fails the test of the golden file.
+VALUES = {
+    "invisible": IntentValue("invisible", "", "", None, Goodbye(AT, "left", "lunch", "x", AT + 5)),
+    "dnd": IntentValue("dnd", "in a meeting", "\N{CALENDAR}", AT + 60_000, restated=True),
+    "last_seen": LastSeenValue(AT, "timeout"),
+    "told": NotifiedValue("online", 1, "offline", AT),
+}
+CHANGES = [
+    ShardChanges(
+        KEY,
+        [
+            record("alice", "intent", 1 << 42 | AT, VALUES["invisible"], holder="*"),
+            record("alice", "last_seen", AT, VALUES["last_seen"], origin=W1, stamp=2),
+            # An epoch above the range of SQLite's integers.
+            record("007", "told", 0xF0000000 << 32 | 1, VALUES["told"], stamp=3),
+        ],
+        VersionVector({W0: (AT << 16) + 9, W1: (AT << 16) + 2}),
+        Sessions([SessionNote(("default/user:007", "007", "s1"), W0, G0)], {W0: AT + 2_000}),
+    ),
+    ShardChanges(
+        OTHER_KEY,
+        [record(ODD_USER, "intent", AT, VALUES["dnd"], namespace="acme")],
+        VersionVector({W0: (AT << 16) + 1}),
+        Sessions([], {}),
+    ),
+]
+
+
+def as_changes(shards):
+    """Return stored shards in the form of `CHANGES`."""
+    return [
+        ShardChanges(
+            one.key, sorted(one.records, key=lambda row: row.stamp), one.vector, one.sessions
+        )
+        for one in shards
+    ]

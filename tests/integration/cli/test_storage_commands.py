@@ -1,0 +1,203 @@
+"""Users' records through `down`, `up`, `kill -9`, `backup` and `restore`, with real processes."""
+
+import asyncio
+import contextlib
+import itertools
+import json
+import random
+import shutil
+import sqlite3
+import time
+from pathlib import Path
+
+import aiohttp
+import psutil
+import pytest
+
+from presence_actors.client import connect
+from presence_actors.core.effects import JoinHappened, LeaveHappened
+from tests.integration.cli.conftest import Operator
+from tests.integration.free_ports import first_of_free_ports
+from tests.integration.polling import until
+from tests.project_files import ROOT
+
+GOLDEN = ROOT / "tests/golden/records-v1/closed.sqlite"
+USERS = [f"user{number}" for number in range(100)]
+#: A crash may lose the intents that were acknowledged within this time.
+UNSAVED_S = 0.1
+
+
+class Service:
+    """Starts a cluster at the same ports again and again, and talks to it as an app server."""
+
+    def __init__(self, operator: Operator) -> None:
+        self.operator = operator
+        self.port = first_of_free_ports(3)
+        self.urls = [f"ws://127.0.0.1:{self.port + index}" for index in range(2)]
+
+    async def run(self, *words: str) -> str:
+        result = await asyncio.to_thread(self.operator.run, *words)
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
+
+    async def up(self, *options: str) -> None:
+        knobs = ("--knob", "reconnect_jitter=500ms", "--knob", "reconnect_max=1s")
+        await self.run("up", "--port", str(self.port), *knobs, *options)
+
+    def http(self, gateway: int = 0) -> aiohttp.ClientSession:
+        headers = {"Authorization": "Bearer dev-server:app"}
+        url = f"http://127.0.0.1:{self.port + gateway}"
+        return aiohttp.ClientSession(url, headers=headers, raise_for_status=True)
+
+    async def choose(self, users: list[str], status: str, text: str = "") -> None:
+        async with self.http() as http:
+            for user in users:
+                await http.put(f"/v1/users/{user}/intent", json={"status": status, "text": text})
+
+    async def shown(self, users: list[str]) -> list[dict]:
+        """Return the users' statuses, once the clients have had time to return."""
+        async with self.http() as http, asyncio.timeout(30):
+            while True:
+                answer = await http.get("/v1/users", params={"ids": ",".join(users)})
+                frames = (await answer.json())["users"]
+                if all(frame["status"] != "unknown" for frame in frames):
+                    return frames
+                await asyncio.sleep(0.1)
+
+    async def texts(self) -> set[str]:
+        return {frame.get("text", "") for frame in await self.shown(USERS)}
+
+    def kill_all(self) -> float:
+        """Kill every process, those with the records first. Return when that began."""
+        processes = sorted(self.operator.processes(), key=lambda one: "Node" not in one.name())
+        began = time.monotonic()
+        for process in processes:
+            with contextlib.suppress(psutil.NoSuchProcess):
+                process.kill()
+        until(lambda: not self.operator.processes() or None, within_s=10, what="all have exited")
+        return began
+
+    async def kill_under_load(self, after_s: float, first: int) -> tuple[dict[str, int], int]:
+        """Set growing numbers as texts, and kill. Return the safe numbers, and an unused one."""
+        acknowledged: list[tuple[float, str, int]] = []
+
+        async def write(share: int) -> None:
+            async with self.http(share % 2) as http:
+                for number in itertools.count(first):
+                    for user in USERS[share::10]:
+                        body = {"status": "dnd", "text": str(number)}
+                        await http.put(f"/v1/users/{user}/intent", json=body)
+                        acknowledged.append((time.monotonic(), user, number))
+
+        writers = asyncio.gather(*map(write, range(10)), return_exceptions=True)
+        await asyncio.sleep(after_s)
+        killed = await asyncio.to_thread(self.kill_all)
+        assert all(isinstance(end, aiohttp.ClientConnectionError) for end in await writers)
+        safe = {user: number for at, user, number in acknowledged if at < killed - UNSAVED_S}
+        assert safe
+        return safe, max(number for _, _, number in acknowledged) + 2
+
+
+@pytest.mark.ray
+def test_down_and_up_with_other_sizes_are_a_pause(operator: Operator, tmp_path_factory) -> None:
+    """Also covers a backup, and a file that is deleted while its worker runs."""
+    service, backup = Service(operator), str(tmp_path_factory.mktemp("backups") / "monday")
+    data = operator.state_dir / "a" / "data"
+
+    async def scenario() -> None:
+        await service.up()
+        await service.choose(USERS, "dnd", "monday")
+        await service.choose(["eve"], "invisible")
+        async with contextlib.AsyncExitStack() as stack:
+            alice, bob, eve, zoe = [
+                await stack.enter_async_context(connect(service.urls, f"dev:{name}"))
+                for name in ("alice", "bob", "eve", "zoe")
+            ]
+            await zoe.join("kitchen")
+            await zoe.close()
+            events = alice.events()
+            for client in (alice, bob, eve):
+                await client.join("lobby")
+            assert "101 intents, 1 last-seen times" in await service.run("backup", backup)
+            before = await service.shown(["zoe", "eve"])
+            for shape in (["--workers", "3", "--gateways", "1", "--shards", "5"], []):
+                await service.run("down")
+                await service.up(*shape)
+                assert await service.texts() == {"monday"}
+                assert await service.shown(["zoe", "eve"]) == before
+            await alice.abandon()
+            seen = [one async for one in events if isinstance(one, JoinHappened | LeaveHappened)]
+            assert [(type(one), one.entry.key) for one in seen] == [
+                (JoinHappened, "alice"),
+                (JoinHappened, "bob"),
+            ]
+        assert sorted(path.name for path in data.glob("*.sqlite")) == ["a.w0.sqlite", "a.w1.sqlite"]
+
+        shutil.rmtree(data)
+        await service.choose(USERS[:10], "away", "tuesday")
+        counts = json.loads(await service.run("restore", backup, "--json"))
+        assert (counts["added"], counts["equal"]) == (0, 92)
+        assert await service.texts() == {"monday", "tuesday"}
+        assert "0 newer kept" in await service.run("restore", backup, "--replace")
+        assert await service.texts() == {"monday"}
+        until(lambda: len([*data.glob("*.sqlite")]) == 2 or None, within_s=10, what="new files")
+        assert "was deleted or replaced" in await service.run("status")
+
+    try:
+        asyncio.run(scenario())
+    finally:
+        operator.run("down")
+
+
+@pytest.mark.ray
+@pytest.mark.parametrize(
+    "kills", [1, pytest.param(100, marks=[pytest.mark.soak, pytest.mark.timeout(3_600)])]
+)
+def test_killing_all_processes_loses_no_intent_older_than_100_ms(operator, kills: int) -> None:
+    service, moments = Service(operator), random.Random(0)
+
+    async def scenario() -> None:
+        number, lost = 0, []
+        await service.up()
+        for kill in range(kills):
+            safe, number = await service.kill_under_load(moments.uniform(0.5, 2.5), number)
+            await service.up()
+            frames = await service.shown([*safe])
+            lost += [(kill, one) for one in frames if int(one.get("text", -1)) < safe[one["user"]]]
+        assert lost == []
+
+    try:
+        asyncio.run(scenario())
+    finally:
+        operator.run("down")
+
+
+def test_a_file_of_a_later_release_is_refused_untouched(operator: Operator, tmp_path: Path) -> None:
+    path = Path(shutil.copy(GOLDEN, tmp_path / "a.w3.sqlite"))
+    with contextlib.closing(sqlite3.connect(path)) as database:
+        database.execute("PRAGMA user_version = 99")
+    before = path.read_bytes()
+    for words in (("up", "--data", str(tmp_path)), ("restore", str(path)), ("backup", str(path))):
+        assert f"{path} has format version 99" in operator.is_refused_at_once(*words)
+    assert (path.read_bytes(), [*tmp_path.iterdir()]) == (before, [path])
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        (("up", "--data", "{notes}"), "must be a folder, or none"),
+        (("up", "--data", ""), "must be a folder, or none"),
+        (("backup", "{notes}"), "exists and is not a backup"),
+        (("backup", "{folder}"), "exists and is not a backup (Is a directory)"),
+        (("backup", "{folder}/new"), "no cluster a is running here"),
+        (("restore", "{notes}"), "is not an intact backup (file is not a database)"),
+        (("restore", "{folder}/missing"), "cannot be read (No such file or directory)"),
+        (("restore", str(GOLDEN)), "no cluster a is running here"),
+    ],
+)
+def test_a_wrong_path_gets_one_line_and_destroys_nothing(operator, tmp_path, words, error) -> None:
+    notes = tmp_path / "notes.txt"
+    notes.write_text("my notes\n" * 20)
+    words = [word.format(notes=notes, folder=tmp_path) for word in words]
+    assert error in operator.is_refused_at_once(*words)
+    assert (notes.read_text(), [*tmp_path.iterdir()]) == ("my notes\n" * 20, [notes])

@@ -1,0 +1,180 @@
+"""One record file: its format, its versions, and what it refuses."""
+
+import contextlib
+import shutil
+import sqlite3
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from crdt import Row
+from presence_actors.core.stored import SessionNote, Sessions, ShardChanges
+from presence_actors.core.values import decode_intent, decode_last_seen, decode_notified
+from presence_actors.storage import schema
+from presence_actors.storage.errors import DiskError, FileDamaged, FileLocked, FileTooNew
+from presence_actors.storage.record_file import RecordFile, opened_to_read, read_content
+from presence_actors.storage.tables import write_changes
+from tests.golden.records import CHANGES, G0, KEY, OTHER_KEY, VALUES, W0, as_changes
+from tests.project_files import ROOT, text_of
+
+GOLDEN = ROOT / "tests/golden/records-v1"
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    """Return a copy of the golden files."""
+    return shutil.copytree(GOLDEN, tmp_path / "a folder?#%41")
+
+
+def bytes_of(folder: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in folder.iterdir()}
+
+
+def execute(path: Path, script: str) -> None:
+    with contextlib.closing(sqlite3.connect(path)) as database:
+        database.executescript(script)
+
+
+def read_only(path: Path):
+    with opened_to_read(path) as database:
+        return read_content(database)
+
+
+@pytest.mark.parametrize("name", ["closed.sqlite", "killed.sqlite"])
+def test_a_file_of_version_1_opens_for_ever(folder: Path, name: str) -> None:
+    """The file of a killed worker has half of its content in the log."""
+    assert as_changes(read_only(folder / name).shards) == CHANGES
+    assert bytes_of(folder) == bytes_of(GOLDEN)
+    with RecordFile(folder / name) as file:
+        shards, damage = file.read()
+    assert (as_changes(shards), damage) == (CHANGES, None)
+    decoders = {"intent": decode_intent, "last_seen": decode_last_seen, "told": decode_notified}
+    values = [decoders[row.key[2]](row.value) for one in as_changes(shards) for row in one.records]
+    assert values == [VALUES[name] for name in ("invisible", "last_seen", "told", "dnd")]
+
+
+def test_the_page_on_the_format_has_every_table_and_column(tmp_path: Path) -> None:
+    page = text_of(ROOT / "docs/internals/file-format.md")
+    with RecordFile(tmp_path / "new") as file:
+        query = "SELECT m.name, c.name FROM sqlite_master m, pragma_table_info(m.name) c"
+        names = {name for pair in file._database.execute(query) for name in pair}
+    assert [name for name in names if f"`{name}`" not in page] == []
+    assert f"| {len(schema.MIGRATIONS)} |" in page
+
+
+def test_an_old_file_is_migrated_but_an_old_backup_stays_as_it_is(folder, monkeypatch) -> None:
+    monkeypatch.setattr(schema, "MIGRATIONS", [*schema.MIGRATIONS, "CREATE TABLE later (x)"])
+    with opened_to_read(folder / "killed.sqlite") as database:
+        assert database.execute("SELECT * FROM later").fetchall() == []
+        assert as_changes(read_content(database).shards) == CHANGES
+    assert bytes_of(folder) == bytes_of(GOLDEN)
+    for _ in range(2):
+        with RecordFile(folder / "killed.sqlite") as file:
+            assert as_changes(file.read().shards) == CHANGES
+            assert file._database.execute("PRAGMA user_version").fetchone() == (2,)
+
+
+def test_a_failed_migration_leaves_the_old_version(folder: Path, monkeypatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(schema, "MIGRATIONS", [*schema.MIGRATIONS, "DELETE FROM users; NONSENSE"])
+        with pytest.raises(DiskError):
+            RecordFile(folder / "closed.sqlite")
+    assert as_changes(read_only(folder / "closed.sqlite").shards) == CHANGES
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_newer_file_is_refused_untouched(tmp_path: Path, is_killed: bool) -> None:
+    """After a kill, only the log has the new version."""
+    with RecordFile(tmp_path / "file") as file:
+        file.sync()
+        file._database.execute("PRAGMA user_version = 99")
+        killed = shutil.copytree(tmp_path, tmp_path.with_name(f"{tmp_path.name}-killed"))
+    folder = killed if is_killed else tmp_path
+    before = bytes_of(folder)
+    for attempt in (RecordFile, read_only):
+        with pytest.raises(FileTooNew, match="has format version 99, and this release reads up to"):
+            attempt(folder / "file")
+    assert bytes_of(folder) == before
+
+
+def test_the_database_of_another_program_is_refused_untouched(tmp_path: Path) -> None:
+    execute(tmp_path / "file", "CREATE TABLE users (name)")
+    before = bytes_of(tmp_path)
+    with pytest.raises(FileDamaged, match="another program"):
+        RecordFile(tmp_path / "file")
+    assert bytes_of(tmp_path) == before
+
+
+def test_an_open_file_is_locked_and_private(tmp_path: Path) -> None:
+    with RecordFile(tmp_path / "file") as file:
+        file.write(CHANGES)
+        assert [path.stat().st_mode & 0o777 for path in tmp_path.iterdir()] == [0o600, 0o600]
+        with pytest.raises(FileLocked):
+            RecordFile(tmp_path / "file")
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "UPDATE users SET intent = intent || x'00' WHERE user = 'alice'",
+        "UPDATE users SET user = 'alicf' WHERE user = 'alice'",
+        "UPDATE users SET user = CAST(x'ff' AS TEXT) WHERE user = 'alice'",
+        "UPDATE users SET intent = 7 WHERE user = 'alice'",
+        "DELETE FROM origins WHERE name LIKE 'b/%'",
+        "UPDATE shards SET vector = '[' WHERE shard = 0",
+        "UPDATE sessions SET origin = x'00'",
+    ],
+)
+def test_damage_to_one_shard_is_found_and_spares_the_other(folder: Path, change: str) -> None:
+    execute(folder / "closed.sqlite", change)
+    shards, damage = read_only(folder / "closed.sqlite")
+    assert damage is not None
+    assert as_changes(shards) == CHANGES[1:]
+
+
+def test_a_write_that_fails_changes_nothing(tmp_path: Path) -> None:
+    with RecordFile(tmp_path / "file") as file:
+        file.write(CHANGES[:1])
+        file._database.execute("PRAGMA max_page_count = 1")
+        (row,) = CHANGES[1].records
+        with pytest.raises(DiskError, match="full"):
+            file.write([CHANGES[1], ShardChanges(OTHER_KEY, [row._replace(value=bytes(100_000))])])
+        assert as_changes(file.read().shards) == CHANGES[:1]
+
+
+def test_session_notes_are_changed_or_replaced_and_none_leaves_them(tmp_path: Path) -> None:
+    (old,) = CHANGES[0].sessions.notes
+    bob, eve = (SessionNote((f"default/user:{one}", one, "s"), W0, G0) for one in ("bob", "eve"))
+    steps = [
+        (Sessions([bob], {W0: 5}, is_whole=False), [old, bob]),
+        (None, [old, bob]),
+        (Sessions([], {W0: 5}, [old.key], is_whole=False), [bob]),
+        (Sessions([eve], {W0: 5}), [eve]),
+    ]
+    with RecordFile(tmp_path / "file") as file:
+        file.write(CHANGES[:1])
+        for sessions, notes in steps:
+            file.write([ShardChanges(KEY, [], None, sessions)])
+            (stored,) = file.read().shards
+            assert (stored.sessions, stored.vector) == (Sessions(notes, {W0: 5}), CHANGES[0].vector)
+        file.delete(KEY)
+        assert file.is_empty()
+
+
+_EPOCHS = st.integers(0, 2**64 - 1)
+
+
+@given(st.text(min_size=1), st.lists(st.tuples(_EPOCHS, st.binary()), min_size=1, max_size=4))
+def test_a_file_keeps_the_last_version_with_the_greatest_epoch(user, versions) -> None:
+    key = (f"default/user:{user}", user, "last_seen")
+    rows = [
+        Row(key, 2**63 + n, W0, epoch, 1, "", value) for n, (epoch, value) in enumerate(versions)
+    ]
+    with contextlib.closing(sqlite3.connect(":memory:")) as database:
+        schema.migrate(database, 0)
+        for row in rows:
+            write_changes(database, [ShardChanges(KEY, [row])])
+        (stored,) = read_content(database).shards
+    assert list(stored.records) == [max(rows, key=lambda row: row.order)]
