@@ -66,23 +66,24 @@ def intents_are_saved_in_time(scene: Scene, state: DiskCheckState) -> Iterator[s
 
 
 def synced_replicas_have_all_files(scene: Scene, state: DiskCheckState) -> Iterator[str]:
-    """Check that the first replica to sync after a restart has the records of its zone's files.
+    """Check that the first replica to sync after a restart has the records of all files.
 
-    Otherwise a replica with an older copy of its file could reveal an invisible user.
+    Otherwise a replica with an older copy of its file could reveal an invisible user. Zones do
+    not wait for each other's files, so only runs with one zone are checked.
     """
-    for group in scene.by_shard():
+    world = scene.world
+    for group in scene.by_shard() if len(scene.plan.zones) == 1 else ():
         synced = [(name, replica) for name, replica in group if replica.is_ready]
         for name, replica in group:
             place = (replica.node, replica.shard)
-            if not synced:
+            # A zombie may keep its successor from reading the file.
+            if not synced and world.disks.is_saving(world.processes[name]):
                 state.found.setdefault(place, [*_on_disk(scene, name, replica.shard).values()])
-                continue
-            found = state.found.pop(place, [])
-            for other_name, other in synced:
-                if found and len(scene.plan.zones) == 1:
-                    scene.evaluated += 1
-                    for row in _missing(other, found):
-                        yield f"{other_name} is synced without {row} from the file of {name}"
+            found = state.found.pop(place, []) if synced else []
+            for other_name, other in synced if found else ():
+                scene.evaluated += 1
+                for row in _missing(other, found):
+                    yield f"{other_name} is synced without {row} from the file of {name}"
 
 
 def files_match_replicas(scene: Scene) -> Iterator[str]:

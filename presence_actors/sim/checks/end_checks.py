@@ -231,7 +231,8 @@ def i8_last_seen_matches_departure(scene: Scene) -> Iterator[str]:
         noted_ms = max(
             (device.down_since_ms or -1 for device in devices if _stayed(device)), default=-1
         )
-        if scene.history.intents_of(user) or noted_ms < scene.periods.calm_since_ms:
+        # A calm period may begin up to one step after the last observed fault.
+        if scene.history.intents_of(user) or noted_ms < scene.periods.calm_since_ms + STEP_MS:
             continue  # Invisible users leave no record, and faults delay the record.
         if any(device.gone is Gone.ENDED or is_outside_core(scene, device) for device in devices):
             continue  # The time is unknown if kicked while asleep or permanently partitioned.

@@ -15,7 +15,7 @@ import psutil
 import pytest
 
 from presence_actors.client import connect
-from presence_actors.core.effects import JoinHappened, LeaveHappened
+from presence_actors.client.events import Join, Leave
 from tests.integration.cli.conftest import Operator
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
@@ -126,10 +126,10 @@ def test_down_and_up_with_other_sizes_are_a_pause(operator: Operator, tmp_path_f
                 assert await service.texts() == {"monday"}
                 assert await service.shown(["zoe", "eve"]) == before
             await alice.abandon()
-            seen = [one async for one in events if isinstance(one, JoinHappened | LeaveHappened)]
+            seen = [one async for one in events if isinstance(one, Join | Leave)]
             assert [(type(one), one.entry.key) for one in seen] == [
-                (JoinHappened, "alice"),
-                (JoinHappened, "bob"),
+                (Join, "alice"),
+                (Join, "bob"),
             ]
         assert sorted(path.name for path in data.glob("*.sqlite")) == ["a.w0.sqlite", "a.w1.sqlite"]
 
