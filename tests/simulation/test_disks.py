@@ -289,3 +289,34 @@ def test_an_empty_replica_syncs_records_of_an_old_origin_that_come_in_parts() ->
     world.disks.replace(W[0], File())
     until_ready(world)
     assert world.worker(0).replica(0).maps()[DURABLE].columns.uncovered_count() == 0
+
+
+@pytest.mark.parametrize("found", ["before the invisible one", "after it"])
+def test_an_older_intent_from_a_lost_file_does_not_reveal_a_user(found: str) -> None:
+    """The older intent has the greater turn. Its file is out of reach during one run."""
+    world = started(nodes=1)
+    for status in ("invisible", "away", "invisible", "away"):
+        choose(world, ["alice"], "", status=status)
+    old = world.disks.files[W[0]]
+    world.disks.replace(W[0], File())
+    restart(world)
+    choose(world, ["alice"], "", status="invisible")
+    new = world.disks.files[W[0]]
+    world.disks.files = {W[0]: old, W[1]: new} if "before" in found else {W[0]: new, W[1]: old}
+    restart(world)
+    arrive(world, "alice", [0])
+    assert shown(world, ["alice"])[0].status == "offline"
+
+
+def test_an_older_intent_from_the_other_side_of_a_partition_does_not_reveal_a_user() -> None:
+    world = started()
+    arrive(world, "alice", [1])
+    world.cut([W[0], G[0]], [W[1], G[1]])
+    for status in ("invisible", "away", "invisible", "away"):
+        choose(world, ["alice"], "", status=status)
+    choose(world, ["alice"], "", status="invisible", gateway=1)
+    watcher = watch(world, [1], users=["alice"])
+    world.heal()
+    world.run(3_000)
+    assert (joins(watcher), statuses(watcher, "alice")) == ([], ["offline"])
+    assert shown(world, ["alice"])[0].status == "offline"

@@ -244,7 +244,7 @@ def test_an_app_server_changes_nothing_else_of_a_plan() -> None:
 def test_workers_that_move_change_nothing_else_of_a_plan() -> None:
     """Apart from the moves, a seed with few shards draws the same plan with and without them."""
     for seed in range(40):
-        moving = draw_plan(seed)
+        moving = draw_plan(seed, Options(disks=False))
         if moving.shards > 2:
             continue
         still = draw_plan(seed, Options(scenario="still", nodes=moving.nodes))
@@ -252,6 +252,16 @@ def test_workers_that_move_change_nothing_else_of_a_plan() -> None:
         assert moves in ([], draw_plan(seed, Options(scenario="moves")).faults)
         assert msgspec.structs.replace(moving, faults=still.faults) == still
         assert moving.faults[: len(still.faults)] == still.faults
+
+
+def test_disks_only_add_restarts_to_a_plan() -> None:
+    added = set()
+    for seed in range(20):
+        without, plan = (draw_plan(seed, Options(disks=disks)) for disks in (False, True))
+        assert plan.faults[: len(without.faults)] == without.faults
+        assert msgspec.structs.replace(plan, faults=without.faults, disks=False) == without
+        added.update(fault.kind.value for fault in plan.faults[len(without.faults) :])
+    assert added == {"restart-with-disk", "restart-with-old-disk"}
 
 
 def test_regression_seeds_of_plan_version_2_have_no_app_server() -> None:

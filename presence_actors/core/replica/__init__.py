@@ -3,6 +3,7 @@
 Start with `machine`, which connects the other parts. `worker` runs the replicas of one process.
 
 * State: `store` has the two maps and the clock. `unsure_rows` and `user_records` prepare writes.
+  `invisible_intents` corrects merges.
 * Peers: `gossip_rounds` decides when to send, and to which peers. `zones` tracks the other zones.
 * Gateways: `merge_result` selects the changed rows that they need; `attached_gateways` sends them.
 * Failures: `gateway_liveness` finds silent gateways, and `orphans` the entries left behind.

@@ -15,6 +15,7 @@ import numpy as np
 
 from crdt import Key, LWWMap, Row, VersionVector
 from presence_actors.core.limits import DROPPED_ROWS_MAX, ENDED_ORIGINS_MAX
+from presence_actors.core.replica.invisible_intents import reasserted
 from presence_actors.core.shared.intent_order import intent_epoch, made_at, turn_of
 from presence_actors.core.stored import Restored
 from presence_actors.core.values import (
@@ -33,12 +34,17 @@ def newer_records(durable: LWWMap, records: Iterable[Row]) -> list[Row]:
     """Return the greatest version of each record that is missing or supersedes the stored one."""
     greatest: dict[Key, Row] = {}
     for row in records:
-        if row.epoch >= greatest.get(row.key, row).epoch:
-            greatest[row.key] = row
+        rival = greatest.get(row.key) or (durable.get(row.key) if row.holder == FOR_ALL else None)
+        greatest[row.key] = row if rival is None else _greater(row, rival)
     columns = durable.columns
     numbers, _, stored = columns.entries.look_up(columns.hasher.hash_many([*greatest]))
     epochs = np.array([row.epoch for row in greatest.values()], dtype=np.uint64)
     return list(compress(greatest.values(), ((numbers == 0) | (epochs > stored)).tolist()))
+
+
+def _greater(row: Row, rival: Row) -> Row:
+    loser, winner = sorted((row, rival), key=lambda one: one.epoch)
+    return (reasserted(loser, winner) if loser.holder == FOR_ALL else None) or winner
 
 
 def records_to_compact(durable: LWWMap, *, running: VersionVector) -> list[Row]:

@@ -66,6 +66,7 @@ from presence_actors.core.replica.adoption import (
 from presence_actors.core.replica.attached_gateways import AttachedGateway, AttachedGateways
 from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.gossip_rounds import Gossip, Peer
+from presence_actors.core.replica.invisible_intents import InvisibleIntents
 from presence_actors.core.replica.merge_result import Interest, MergeResult
 from presence_actors.core.replica.notifications import Notifications
 from presence_actors.core.replica.orphans import Orphans
@@ -127,6 +128,7 @@ class ReplicaMachine:
         self._gossip = Gossip(node, shard, self._store, knobs, now)
         self._attached = AttachedGateways(knobs)
         self._reports = GatewayReports()
+        self._invisible = InvisibleIntents()
         self._orphans = Orphans(
             node,
             self._store,
@@ -271,7 +273,9 @@ class ReplicaMachine:
 
     def load(self, records: Rows, vector: VersionVector, now: Now) -> bool:
         """Fill a new replica from its file. Return False if the stamps are ahead of our clock."""
-        return self._store.load(records, vector, now)
+        is_loaded = self._store.load(records, vector, now)
+        self._invisible.note(self._store.durable.holder_rows(FOR_ALL))
+        return is_loaded
 
     def adopt(self, records: Iterable[Row], now: Now) -> None:
         """Write those records of another file that supersede the stored ones."""
@@ -684,6 +688,8 @@ class ReplicaMachine:
                 watcher.gather(which, row)
         if which == PRESENCE:
             self._check_holders(result.rows)
+        else:
+            self._write_urgent(self._invisible.note(row for row, _ in result.rows))
         if gossips:
             self._gossip.want_round(self._now)
 
