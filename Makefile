@@ -134,8 +134,8 @@ mutants: $(STAMP)  ## insert known bugs and show which test catches each; fails 
 compiled: $(STAMP)  ## compile the simulator to C in build/compiled, for long runs
 	$(BIN)/python -m tests.compiled
 
-# Sized to finish within two hours on two cores.
-soak: compiled  ## run what CI omits: 20 times the examples, long scenarios, 4,000 seeds, 300 kills on Ray
+# Sized to finish within about two hours on two cores.
+soak: compiled  ## run what CI omits: 20 times the examples, long scenarios, 4,000 seeds, 400 kills on Ray
 	HYPOTHESIS_PROFILE=soak $(PYTEST) $(PARALLEL) --timeout=3600 tests/property $(ARGS)
 	$(PYTEST) $(PARALLEL) -m soak --timeout=3600 tests/simulation tests/model $(ARGS)
 	PYTHONPATH=build/compiled $(BIN)/presence sim --jobs 2 --seeds 4000 --journal soaked-seeds.jsonl

@@ -10,6 +10,7 @@
 # Use a separate cluster for each zone.
 #
 # `--nodes 3` puts one process with a worker and a gateway on each of the three machines.
+# Each machine stores its users' records in ~/.local/state/presence-actors; --data DIR changes that.
 # KEY is a file on the head with the key of client tokens: 32 bytes or more, mode 0600.
 #
 # Every machine needs Python 3.11, make, rsync, and the user below with your SSH key. The launching

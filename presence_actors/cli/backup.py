@@ -37,8 +37,8 @@ def backup(
         print_json({"intents": intents, "last_seen": last_seen, "webhook_records": webhooks})
     else:
         say(
-            f"wrote {file}: {intents:,} intents, {last_seen:,} last-seen times, "
-            f"{webhooks:,} webhook records"
+            f"wrote {file} (intents: {intents:,}, last-seen times: {last_seen:,}, "
+            f"webhook records: {webhooks:,})"
         )
 
 
@@ -59,12 +59,9 @@ def restore(
     with stages("Restoring"):
         records = read_backup(file.expanduser())
         counts = restore(attach(zone, address), records, replace=replace)
+    by_outcome = {outcome.value: counts[outcome] for outcome in Restored}
     if as_json:
-        print_json({outcome.value: counts[outcome] for outcome in Restored})
-        return
-    say(
-        f"read {len(records):,} records: {counts[Restored.ADDED]:,} added, "
-        f"{counts[Restored.UPDATED]:,} updated, {counts[Restored.EQUAL]:,} already equal, "
-        f"{counts[Restored.KEPT]:,} newer kept"
-        + (f", {counts[Restored.REPLACED]:,} newer replaced" if replace else "")
-    )
+        print_json(by_outcome)
+    else:
+        listed = ", ".join(f"{count:,} {outcome}" for outcome, count in by_outcome.items())
+        say(f"restored {file}: {listed}")

@@ -20,7 +20,7 @@ from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.cluster_process import ClusterProcess
 from presence_actors.actors.directory import Inspection, Seat, actor_of, actors_of
 from presence_actors.actors.state_folder import StateFolder
-from presence_actors.config import ClusterConfig, Knobs
+from presence_actors.config import NO_DATA, ClusterConfig, Knobs
 from presence_actors.core.ids import ZoneId
 from presence_actors.core.views import GatewayView, WorkerView, zone_lags
 from presence_actors.errors import UsageError
@@ -95,8 +95,14 @@ class Zones:
             PresenceError: A zone could not start. No zone is left running.
         """
         names = free_names(states, count)
+        # Simulated users must not mix with the records of a real cluster of the same name.
         config_of = partial(
-            ClusterConfig, nodes=0 if apart else 2, shards=_SHARDS, faults=True, knobs=knobs
+            ClusterConfig,
+            nodes=0 if apart else 2,
+            shards=_SHARDS,
+            faults=True,
+            data=NO_DATA,
+            knobs=knobs,
         )
         with contextlib.ExitStack() as started:
             first = Cluster.start(

@@ -1,6 +1,6 @@
 """Decides which of two intents of a user holds.
 
-The epoch of an intent's row has two parts, so that merges between replicas need no other rule:
+The epoch of an intent's row has two parts, which merges between replicas compare in this order:
 
 * The *turn*. An intent takes the turn of the intent that it follows, and `invisible` adds one. So
   `invisible` wins over an intent that was made without knowing of it.

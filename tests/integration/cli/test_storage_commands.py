@@ -118,7 +118,7 @@ def test_down_and_up_with_other_sizes_are_a_pause(operator: Operator, tmp_path_f
             events = alice.events()
             for client in (alice, bob, eve):
                 await client.join("lobby")
-            assert "101 intents, 1 last-seen times" in await service.run("backup", backup)
+            assert "intents: 101, last-seen times: 1," in await service.run("backup", backup)
             before = await service.shown(["zoe", "eve"])
             for shape in (["--workers", "3", "--gateways", "1", "--shards", "5"], []):
                 await service.run("down")
@@ -138,7 +138,7 @@ def test_down_and_up_with_other_sizes_are_a_pause(operator: Operator, tmp_path_f
         counts = json.loads(await service.run("restore", backup, "--json"))
         assert (counts["added"], counts["equal"]) == (0, 92)
         assert await service.texts() == {"monday", "tuesday"}
-        assert "0 newer kept" in await service.run("restore", backup, "--replace")
+        assert " 0 kept, " in await service.run("restore", backup, "--replace")
         assert await service.texts() == {"monday"}
         until(lambda: len([*data.glob("*.sqlite")]) == 2 or None, within_s=10, what="new files")
         assert "was deleted or replaced" in await service.run("status")

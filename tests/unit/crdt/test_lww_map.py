@@ -434,3 +434,20 @@ def test_missing_list_equals_missing_across_a_compaction_of_the_log() -> None:
         for after in (0, 1, 2, presences.log_position - 1, presences.log_position):
             expected = presences.missing(seen, after=after)[0]
             assert presences.missing_list(seen, after=after) == list(expected)
+
+
+@pytest.mark.parametrize("count", [3, 2_500])
+def test_a_load_equals_a_merge_but_needs_an_empty_map(count: int) -> None:
+    """Many keys are hashed by another path than a few."""
+    rows = Rows.of(
+        Row((f"t{n // 2}", f"ü{n}", "s"), Stamp(n + 1), Origin("a"), 0, 1, "", b"v" * (n % 2))
+        for n in range(count)
+    )
+    vector = VersionVector({Origin("a"): Stamp(count)})
+    loaded, merged = LWWMap(drift_ms_max=0), LWWMap(drift_ms_max=0)
+    loaded.load(rows, vector, wall_ms=1)
+    merged.apply(Delta(VersionVector(), vector, rows, Stamp(0)), wall_ms=1)
+    assert (loaded.digest(), loaded.vector) == (merged.digest(), vector)
+    assert [*map(loaded.get, rows.keys)] == [*rows]
+    with pytest.raises(CrdtError, match="the map has rows"):
+        loaded.load(rows, vector, wall_ms=1)

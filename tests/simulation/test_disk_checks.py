@@ -1,0 +1,63 @@
+"""Shows that the faults of disks take effect, and that each check of disks can fail."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from presence_actors.core.replica import disk_writer
+from presence_actors.core.replica.gossip_rounds import Gossip
+from presence_actors.core.replica.store import ShardStore
+from presence_actors.sim.checks import disk_checks
+from presence_actors.sim.plan import Fault, FaultKind
+from presence_actors.sim.plan_generator import Options, draw_plan
+from presence_actors.sim.run import Run
+
+pytestmark = pytest.mark.simulation
+
+PLAN = draw_plan(2, Options(scenario="calm", span_ms=110_000, disks=True, app=False))
+RESTART = Fault(
+    kind=FaultKind.OLD_DISK, at_ms=30_000, span_ms=1_000, where=PLAN.hosts, amount=29_000
+)
+
+
+def run_with(*faults: Fault) -> Run:
+    return Run(msgspec.structs.replace(PLAN, faults=list(faults)))
+
+
+def test_a_restart_with_an_older_disk_puts_the_older_file_back() -> None:
+    run, sizes = run_with(RESTART), []
+    files = run.world.disks.files
+
+    def measure() -> None:
+        sizes.append(
+            [sum(len(one.records) for one in files[name].read()) for name in sorted(files)]
+        )
+
+    for at_ms in (RESTART.at_ms - 1, RESTART.at_ms + 1):
+        run.world.at(run.world.instant + at_ms, measure)
+    assert run.execute().violation is None
+    before, after = sizes
+    assert before[0] > after[0] == 0
+    assert before[1:] == after[1:]
+    checks = {name for name in vars(disk_checks) if name in run.checkers.by_checker}
+    assert len(checks) == 3
+
+
+def test_an_intent_that_is_saved_late_is_reported(monkeypatch) -> None:
+    monkeypatch.setattr(disk_writer.DiskWriter, "_urgent", lambda _self: [])
+    assert "has not saved" in str(run_with().execute().violation)
+
+
+def test_a_replica_that_serves_without_the_files_of_its_peers_is_reported(monkeypatch) -> None:
+    monkeypatch.setattr(Gossip, "all_sent_records", lambda _self: True)
+    monkeypatch.setattr(ShardStore, "load", lambda *_: True)
+    assert "is synced without" in str(run_with(RESTART).execute().violation)
+
+
+def test_a_file_that_lacks_a_record_in_the_end_is_reported() -> None:
+    run = run_with()
+    assert run.execute().violation is None
+    for file in run.world.disks.files.values():
+        file.shards.clear()
+    assert "has not saved" in next(disk_checks.files_match_replicas(run.scene))
