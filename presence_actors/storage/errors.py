@@ -21,6 +21,9 @@ class DiskError(PresenceError):
 class FileLocked(DiskError):
     """Another process has the file open."""
 
+    def __str__(self) -> str:
+        return "another process is using it"
+
 
 class FileDamaged(DiskError):
     """A file's content is not valid, so that trying again cannot help."""
@@ -41,5 +44,5 @@ def translated_errors() -> Iterator[None]:
         # Text that is not UTF-8 raises an error without a code.
         code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT) & _PRIMARY_CODE
         if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
-            raise FileLocked("another process is using it") from error
+            raise FileLocked from error
         raise (FileDamaged if code in _DAMAGE else DiskError)(str(error)) from error

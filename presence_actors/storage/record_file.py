@@ -1,6 +1,7 @@
 """Opens, reads and writes one record file: a worker's, or a backup."""
 
 import contextlib
+import fcntl
 import os
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
@@ -9,7 +10,7 @@ from typing import Final, NamedTuple, Self
 
 from presence_actors.core.stored import ShardChanges, ShardKey, StoredShard
 from presence_actors.storage import schema, tables
-from presence_actors.storage.errors import DiskError, FileDamaged, translated_errors
+from presence_actors.storage.errors import DiskError, FileDamaged, FileLocked, translated_errors
 
 __all__ = [
     "Content",
@@ -158,13 +159,23 @@ def read_content(
     return Content(shards, damage)
 
 
-def _connect_read_only(path: Path) -> sqlite3.Connection:
-    """Open a file without a lock and without writing anything, even beside it."""
-    how = "vfs=unix-none" if parts_of(path)[1].exists() else "immutable=1"
-    uri = f"{path.absolute().as_uri()}?mode=ro&{how}"
-    database = sqlite3.connect(uri, uri=True, isolation_level=None)
-    database.execute("PRAGMA locking_mode = EXCLUSIVE")
-    return database
+@contextlib.contextmanager
+def _connected_read_only(path: Path) -> Iterator[sqlite3.Connection]:
+    """Open a file without writing anything, even beside it.
+
+    SQLite can do that only without its locks, and would then delete the log of a running worker if
+    it is empty. So this takes a lock of its own.
+    """
+    with path.open("rb") as file:
+        try:
+            fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except (BlockingIOError, PermissionError) as error:
+            raise FileLocked from error
+        how = "vfs=unix-none" if parts_of(path)[1].exists() else "immutable=1"
+        uri = f"{path.absolute().as_uri()}?mode=ro&{how}"
+        with contextlib.closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as database:
+            database.execute("PRAGMA locking_mode = EXCLUSIVE")
+            yield database
 
 
 def require_readable(path: Path) -> None:
@@ -175,14 +186,14 @@ def require_readable(path: Path) -> None:
     with (
         contextlib.suppress(DiskError),
         translated_errors(),
-        contextlib.closing(_connect_read_only(path)) as database,
+        _connected_read_only(path) as database,
     ):
         schema.version_of(database, path)
 
 
 @contextlib.contextmanager
 def opened_to_read(path: Path) -> Iterator[sqlite3.Connection]:
-    """Open a file that no process writes, and leave it unchanged. Migrate a copy if it is old.
+    """Open a file, and leave it unchanged. Migrate a copy if it is old.
 
     Raises:
         DiskError: The file cannot be opened, or has no records of ours.
@@ -190,8 +201,7 @@ def opened_to_read(path: Path) -> Iterator[sqlite3.Connection]:
     """
     with contextlib.ExitStack() as stack:
         with translated_errors():
-            path.open("rb").close()  # SQLite would not name the cause.
-            database = stack.enter_context(contextlib.closing(_connect_read_only(path)))
+            database = stack.enter_context(_connected_read_only(path))
             version = schema.version_of(database, path)
             if not version:
                 raise FileDamaged("it is empty")

@@ -37,6 +37,8 @@ _log = logging.getLogger(__name__)
 _SUFFIX: Final = ".sqlite"
 #: The previous incarnation may still be exiting.
 _LOCK_SECONDS: Final = 2.0
+#: A worker that starts locks each file for a moment, to read its version.
+_GLANCE_SECONDS: Final = 0.2
 _OWNER_ONLY: Final = 0o700
 
 
@@ -190,7 +192,7 @@ class WorkerDisk:
         """Lock and read the file of a worker that is not on this machine."""
         try:
             with contextlib.ExitStack() as stack:
-                file = stack.enter_context(RecordFile(path))
+                file = stack.enter_context(RecordFile(path, wait_s=_GLANCE_SECONDS))
                 shards, damage = file.read(self._note_progress)
                 if damage is None:
                     self._taken[path.name] = file

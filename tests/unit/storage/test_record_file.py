@@ -3,6 +3,8 @@
 import contextlib
 import shutil
 import sqlite3
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -14,7 +16,12 @@ from presence_actors.core.stored import SessionNote, Sessions, ShardChanges
 from presence_actors.core.values import decode_intent, decode_last_seen, decode_notified
 from presence_actors.storage import schema
 from presence_actors.storage.errors import DiskError, FileDamaged, FileLocked, FileTooNew
-from presence_actors.storage.record_file import RecordFile, opened_to_read, read_content
+from presence_actors.storage.record_file import (
+    RecordFile,
+    opened_to_read,
+    read_content,
+    require_readable,
+)
 from presence_actors.storage.tables import write_changes
 from tests.golden.records import CHANGES, G0, KEY, OTHER_KEY, VALUES, W0, as_changes
 from tests.project_files import ROOT, text_of
@@ -178,3 +185,21 @@ def test_a_file_keeps_the_last_version_with_the_greatest_epoch(user, versions) -
             write_changes(database, [ShardChanges(KEY, [row])])
         (stored,) = read_content(database).shards
     assert list(stored.records) == [max(rows, key=lambda row: row.order)]
+
+
+def test_looking_at_the_file_of_a_running_worker_leaves_its_log_alone(folder: Path) -> None:
+    """SQLite deletes an empty log when it closes a file that it believes to be unused."""
+    script = (
+        "import sys, pathlib; from presence_actors.storage.record_file import RecordFile; "
+        "file = RecordFile(pathlib.Path(sys.argv[1])); print(flush=True); input(); "
+        "sys.exit(not file.is_in_place())"
+    )
+    command = [sys.executable, "-c", script, str(folder / "closed.sqlite")]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as worker:
+        worker.stdout.readline()
+        require_readable(folder / "closed.sqlite")
+        for attempt in (read_only, RecordFile):
+            with pytest.raises(FileLocked):
+                attempt(folder / "closed.sqlite")
+        worker.communicate(b"\n")
+    assert worker.returncode == 0
