@@ -15,7 +15,7 @@ from typing import Final
 from crdt import Key, Row, Rows, VersionVector
 from presence_actors.core.effects import Discard, Save
 from presence_actors.core.events import DiskEvent, DiskRead, SaveAnswered
-from presence_actors.core.ids import NodeName, zone_of
+from presence_actors.core.ids import NodeId, NodeName, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, ShardKey, StoredShard
 from presence_actors.sim.process import Process
@@ -100,6 +100,8 @@ class Disks:
         self.files: dict[NodeName, File] = {}
         #: The workers that cannot write their files.
         self.full: set[NodeName] = set()
+        #: The incarnations that started without their file, because a zombie had it.
+        self.locked_out: set[NodeId] = set()
         #: {worker: the incarnation that has opened its file}.
         self._users: dict[NodeName, Process] = {}
 
@@ -124,7 +126,10 @@ class Disks:
             others = [name for name in self.files if zone_of(name) == zone and name not in seats]
             names = others if process.name == seats[0] else []
             strays = [stored for name in names for stored in self.files[name].read()]
-            self._post(process, DiskRead(self._open(process) or [], strays, [*names]))
+            own = self._open(process)
+            if own is None:
+                self.locked_out.add(process.node)
+            self._post(process, DiskRead(own or [], strays, [*names]))
 
         self._after(self._random.randint(1, _READ_MS_MAX), read)
 

@@ -71,13 +71,11 @@ def synced_replicas_have_all_files(scene: Scene, state: DiskCheckState) -> Itera
     Otherwise a replica with an older copy of its file could reveal an invisible user. Zones do
     not wait for each other's files, so only runs with one zone are checked.
     """
-    world = scene.world
     for group in scene.by_shard() if len(scene.plan.zones) == 1 else ():
         synced = [(name, replica) for name, replica in group if replica.is_ready]
         for name, replica in group:
             place = (replica.node, replica.shard)
-            # A zombie may keep its successor from reading the file.
-            if not synced and world.disks.is_saving(world.processes[name]):
+            if not synced and replica.node not in scene.world.disks.locked_out:
                 state.found.setdefault(place, [*_on_disk(scene, name, replica.shard).values()])
             found = state.found.pop(place, []) if synced else []
             for other_name, other in synced if found else ():

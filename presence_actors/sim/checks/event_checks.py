@@ -25,6 +25,7 @@ from presence_actors.core.ids import name_of, zone_of
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.values import IntentStatus, decode_entry
 from presence_actors.core.vocabulary import Entry, Intent, Set, Unset, UserStatus
+from presence_actors.sim.calm_periods import PROPAGATION_MS
 from presence_actors.sim.checks.justified_leaves import JustifiedLeaves
 from presence_actors.sim.history import Call, CallOutcome, Device
 from presence_actors.sim.scene import Scene
@@ -263,14 +264,19 @@ def was_invisible(scene: Scene, user: str, since_ms: int) -> bool:
             and op.answered_ms is not None
             and scene.was_calm_between(op.answered_ms, other.invoked_ms)
             and not scene.had_zombie(other.answered_ms)
-            # If the later intent is lost, the invisible one comes back from a disk.
-            and not (scene.plan.disks and scene.may_be_lost(other))
+            and not (scene.plan.disks and _may_return_from_disk(scene, op, other))
         ]
         # The other side of a partition may not have received the newer intent yet.
         over = later[0].answered_ms if later else None
         if over is None or over >= since_ms or scene.periods.calm_since_ms >= since_ms:
             return True
     return False
+
+
+def _may_return_from_disk(scene: Scene, invisible: Call, later: Call) -> bool:
+    """Return whether a later intent may be lost, or was taken by a replica with an older file."""
+    was_calm = scene.was_calm_between(later.invoked_ms - PROPAGATION_MS, later.invoked_ms)
+    return scene.may_be_lost(later) or (scene.may_be_lost(invisible) and not was_calm)
 
 
 def i8_departed_users_disappear(scene: Scene, _state: EventCheckState) -> Iterator[str]:
