@@ -260,6 +260,11 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return [name for name in self.hosts if name not in self.dead and name not in self.lost]
 
     @property
+    def has_joint_deaths(self) -> bool:
+        """Whether workers die together with gateways: as nodes, or in a restart of a zone."""
+        return self.nodes or self.disks
+
+    @property
     def retention_ms(self) -> int:
         """The minimum time for which tombstones are kept."""
         knobs = self.knobs

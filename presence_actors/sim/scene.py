@@ -323,7 +323,7 @@ class Scene:
 
     def _note_zone_blackouts(self, now: int) -> None:
         blackouts = self.periods.zone_blackout_ms
-        for zone in map(ZoneId, self.plan.zones if self.plan.nodes or self.plan.disks else ()):
+        for zone in map(ZoneId, self.plan.zones if self.plan.has_joint_deaths else ()):
             ready = {
                 one.shard for name, one in self.replicas() if zone_of(name) == zone and one.is_ready
             }

@@ -10,7 +10,7 @@ from presence_actors.core.commands import Choose
 from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.limits import ENDED_ORIGINS_MAX, GOSSIP_ROWS_MAX, SAVE_INTERVAL_MS
-from presence_actors.core.messages import DURABLE, GossipDelta
+from presence_actors.core.messages import DURABLE, GossipAck, GossipDelta
 from presence_actors.core.replica import handover
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.shared.placement import replicas_of
@@ -320,3 +320,22 @@ def test_an_older_intent_from_the_other_side_of_a_partition_does_not_reveal_a_us
     world.run(3_000)
     assert (joins(watcher), statuses(watcher, "alice")) == ([], ["offline"])
     assert shown(world, ["alice"])[0].status == "offline"
+
+
+def test_dead_origins_that_pass_the_horizon_do_not_interrupt_gossip(monkeypatch) -> None:
+    """Each refusal costs a round, and several in a row would make live peers `unreachable`."""
+    world = started(nodes=3, replicas=3, knobs=HORIZON_KNOBS)
+    for name in W[:3]:
+        world.kill(name, restart_after_ms=100)
+        world.run(330)
+    until_ready(world)
+    acks, send = [], world._send
+
+    def note(sender, to, messages) -> None:
+        acks.extend(one for one in messages if isinstance(one, GossipAck) and not one.accepted)
+        send(sender, to, messages)
+
+    monkeypatch.setattr(world, "_send", note)
+    world.run(HORIZON_KNOBS.horizon_ms + 2_000)
+    assert {one.origins for one in world.worker(0).inspect().replicas} == {3}
+    assert acks == []

@@ -456,9 +456,12 @@ class ShardStore:
         new, vector = base if delta.more else seen, self.maps[which].columns.vector
         full_resync = self.beyond(which, now)
         if full_resync:
-            if any(origin in base for origin in full_resync):
-                return None  # The base has an origin that we have stopped trusting.
-            full_resync = [one for one in full_resync if one in seen and seen[one] >= vector[one]]
+            # An origin without news needs no resync. Otherwise each dead one would stall gossip.
+            if any(one in base and seen[one] > vector[one] for one in full_resync):
+                return None  # The delta omits rows of an origin that we have stopped trusting.
+            full_resync = [
+                one for one in full_resync if one not in base and seen[one] >= max(1, vector[one])
+            ]
         forgotten = self._forgotten(vector, base, new, delta.clock, now)
         if not resync.continues(
             after, full_resync, now.instant, expires_ms=self._horizon.horizon_ms

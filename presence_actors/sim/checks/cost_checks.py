@@ -99,20 +99,17 @@ def i17_repair_traffic_is_bounded(meter: TrafficMeter) -> Iterator[str]:
 def i21_the_cluster_settles(scene: Scene, meter: TrafficMeter) -> Iterator[str]:
     """Check that attachments, refusals and reconnects do not continue after faults end.
 
-    A single refusal is valid: a replica that drops a dead incarnation refuses the next delta that
-    still has that incarnation in its base. Refusals are not counted while several incarnations pass
-    the horizon, as they do after a restart of a zone.
+    A single refusal is valid: a replica refuses a delta that omits rows of an origin which has been
+    silent for the horizon.
     """
     since = scene.now_ms - SETTLED_MS
-    passed_ms = [at + scene.plan.knobs.horizon_ms for at in scene.periods.deaths_ms]
-    is_dropping = sum(since - SETTLED_MS <= at <= scene.now_ms + SETTLED_MS for at in passed_ms) > 1
     late = Counter(
         f"{sent.sender}: {sent.what}"
         for sent in meter.unsettled
         if scene.world.instant - sent.at <= SETTLED_MS
     )
     for what, count in late.items():
-        if count >= _LOOP_REPEATS and not (is_dropping and "refuses deltas" in what):
+        if count >= _LOOP_REPEATS:
             yield f"{what}, {count} times in the last {SETTLED_MS} ms"
     for device in scene.history.devices:
         if device.is_up and (device.up_since_ms or 0) >= since:

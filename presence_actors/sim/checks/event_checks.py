@@ -164,7 +164,7 @@ def _died_with_its_node(scene: Scene, entry: Entry, newest: int) -> bool:
     """Return whether an isolated node took change `newest` of an entry along, with its holder."""
     periods = scene.periods
     return (
-        scene.plan.nodes
+        scene.plan.has_joint_deaths
         and periods.isolated_death_ms >= periods.faults_since_ms
         and not any(
             row.key[1] == entry.key

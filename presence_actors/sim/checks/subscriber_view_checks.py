@@ -130,11 +130,17 @@ def _room_watchers(scene: Scene) -> list[Device]:
 
 
 def _catches_up_ms(scene: Scene, watcher: Device) -> int:
-    """Return how long a watcher may keep changes that were lost with its partitioned node."""
+    """Return how long a watcher may keep what was lost with its node, or wait for a snapshot."""
     died_ms, lost_ms = scene.periods.isolated_death_ms, watcher.lost_ms
-    if scene.plan.nodes and lost_ms is not None and 0 <= died_ms - lost_ms <= SETTLES_MS:
-        return scene.plan.knobs.unreachable_ms_max
-    return 0
+    plan, knobs = scene.plan, scene.plan.knobs
+    if plan.has_joint_deaths and lost_ms is not None and 0 <= died_ms - lost_ms <= SETTLES_MS:
+        return knobs.unreachable_ms_max
+    # After a restart of all replicas, rooms are `starting` while other clients may reconnect.
+    returns_ms = knobs.returns_ms(knobs.reconnect_ms_max)
+    is_starting = (
+        plan.disks and (watcher.up_since_ms or 0) <= scene.periods.blackout_ms + returns_ms
+    )
+    return returns_ms if is_starting and scene.periods.blackout_ms >= 0 else 0
 
 
 def _lasts_ms(scene: Scene, device: Device) -> int:
