@@ -61,3 +61,11 @@ def test_a_file_that_lacks_a_record_in_the_end_is_reported() -> None:
     for file in run.world.disks.files.values():
         file.shards.clear()
     assert "has not saved" in next(disk_checks.files_match_replicas(run.scene))
+
+
+def test_a_tombstone_that_expires_with_the_correction_of_its_clock_is_not_gossiped() -> None:
+    """Worker 1 restarts and writes with a clock far behind, and meets a new peer after the fix."""
+    options = Options(faults=(10, 19, 20), people=22, hosts=6, app=False, disks=True)
+    plan = draw_plan(294, options)
+    assert [fault.kind.value for fault in plan.faults] == ["clock", *2 * ["restart-with-disk"]]
+    assert Run(plan).execute().violation is None

@@ -44,7 +44,7 @@ from presence_actors.core.events import (
     ReplicaEvent,
 )
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, is_newer, name_of, zone_of
-from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.instants import Instant, Now, WallClock, WallMs
 from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
@@ -160,6 +160,7 @@ class ReplicaMachine:
         self._ready_at: Instant | None = now.instant if is_ready else None
         #: When to look next for rows that the horizon allows to drop.
         self._next_cleanup = self._due = now.instant
+        self._wall_clock = WallClock()
         #: Set by a sweep that found nothing silent. Until then, active origins need no sweep.
         self._calm_until = 0
         self._now = now
@@ -729,7 +730,9 @@ class ReplicaMachine:
         """Run the work that is due, and return all effects since the last tick."""
         self._now = now
         self._stall_guard.note(due=self._gossip.next_round, now=now.instant)
-        if now.instant >= self._next_cleanup:
+        # Tombstones may expire when a slow clock is corrected. Otherwise they would supersede rows
+        # only at the peers that receive them before the next cleanup.
+        if self._wall_clock.was_set(now) or now.instant >= self._next_cleanup:
             self._forget()
         if now.instant >= self._gossip.next_round:
             self._round()

@@ -7,14 +7,13 @@ from dataclasses import dataclass, field
 from itertools import combinations
 
 from crdt import LWWMap, Origin, Row, Rows, VersionVector
-from crdt.hlc import WALL_MS_MAX, stamp_wall
+from crdt.hlc import stamp_wall
 from crdt.rows import Key
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.replica import ReplicaMachine
 from presence_actors.core.values import LeaveReason, decode_end
 from presence_actors.sim.history import Gone
-from presence_actors.sim.plan import FaultKind, is_worker
 from presence_actors.sim.scene import Scene
 
 __all__ = ["ReplicaCheckState", "canonical"]
@@ -99,8 +98,6 @@ def i1_equal_vectors_mean_equal_rows(scene: Scene, state: ReplicaCheckState) -> 
                 state.last_equal[pair] = revisions
                 continue
             since = cutoff_ms(scene)
-            if _was_behind_the_horizon(scene):
-                since = WALL_MS_MAX
             its_rows, rows = canonical(ours, cutoff_ms=since), canonical(theirs, cutoff_ms=since)
             if its_rows == rows:
                 state.last_equal[pair] = revisions
@@ -109,19 +106,6 @@ def i1_equal_vectors_mean_equal_rows(scene: Scene, state: ReplicaCheckState) -> 
                     f"shard {replica.shard}: {its_name} and {name} have equal vectors but "
                     f"different rows: {difference(its_rows, rows)}"
                 )
-
-
-def _was_behind_the_horizon(scene: Scene) -> bool:
-    """Return whether a worker has had a clock that was behind by the horizon.
-
-    Its tombstones expire at once. One that has superseded a later tombstone leaves no row at all.
-    """
-    return any(
-        one.fault.kind is FaultKind.CLOCK
-        and one.fault.amount <= -scene.plan.knobs.horizon_ms
-        and any(map(is_worker, one.fault.where))
-        for one in scene.nemesis.injected
-    )
 
 
 def difference(ours: list[Row], theirs: list[Row]) -> str:
