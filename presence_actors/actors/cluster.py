@@ -516,7 +516,7 @@ class Cluster:
         if supervisor is not None:
             # Stop the supervisor first. Otherwise it would re-create the killed actors.
             with contextlib.suppress(RayError):
-                ray.get(supervisor.stop.remote(), timeout=_CALL_SECONDS)
+                ray.get(supervisor.stop.remote(), timeout=2 * _CALL_SECONDS)
             ray.kill(supervisor, no_restart=True)
         for name in actor_factory.actor_names(
             self.config.zone

@@ -59,8 +59,16 @@ class NodeActor:
         return await result if isawaitable(result) else result
 
     async def stop(self) -> None:
-        """Ask the clients to reconnect elsewhere, close their connections, and save all records."""
-        await asyncio.gather(*(one.stop() for one in self._hosted.values()))
+        """Ask the clients to reconnect elsewhere, and close their connections."""
+        for one in self._hosted.values():
+            if isinstance(one, HostedGateway):
+                await one.stop()
+
+    async def save_and_close(self) -> None:
+        """Save all records and close the file. Call this once no gateway has clients."""
+        for one in self._hosted.values():
+            if isinstance(one, HostedWorker):
+                await one.stop()
 
 
 def _host(

@@ -130,8 +130,10 @@ class SupervisorActor:
     async def stop(self) -> None:
         """Stop re-creating actors, and have them close their connections and files cleanly."""
         self._watching.cancel()
-        calls = [self._call(handle, "stop") for handle in self._handles.values()]
-        await asyncio.gather(*calls, return_exceptions=True)
+        # In this order. Otherwise a worker could acknowledge an intent after closing its file.
+        for method in ("stop", "save_and_close"):
+            calls = [self._call(handle, method) for handle in self._handles.values()]
+            await asyncio.gather(*calls, return_exceptions=True)
 
     async def _watch(self) -> None:
         while True:
