@@ -263,8 +263,11 @@ class Cluster:
 
     def inspect(self) -> dict[str, Inspection | None]:
         """Return each seat's inspection by name (`worker-0`), or None if it does not respond."""
+        return self._inspect_seats(seats_of(self.config))
+
+    def _inspect_seats(self, seats: list[Seat]) -> dict[str, Inspection | None]:
         calls: dict[str, Any] = {}
-        for seat in seats_of(self.config):
+        for seat in seats:
             handle = self._find(actor_of(self.config, seat))
             calls[seat.actor_name] = None if handle is None else _inspect(handle, seat)
         deadline = time.monotonic() + _CALL_SECONDS
@@ -490,7 +493,10 @@ class Cluster:
             return self._folder.read_end()
         with contextlib.suppress(RayError, PresenceError):
             self._connect()
-            return SystemClock().now().wall if has_clients(self.inspect().values()) else None
+            # Ray would print a stack trace for the inspection of an older release's worker.
+            gateways = [seat for seat in seats_of(self.config) if seat.role == "gateway"]
+            if has_clients(self._inspect_seats(gateways).values()):
+                return SystemClock().now().wall
         return None
 
     def _end(self) -> None:
