@@ -430,7 +430,7 @@ MUTANTS: Final = (
         "self.awaits_handover or not self._gossip.all_sent_records()",
         "not self._gossip.all_sent_records()",
         "tests/simulation/test_disks.py",
-        "move_to_other or stays_hidden",
+        "stays_hidden",
     ),
     Mutant(
         "discard a file that a receiver could not save",

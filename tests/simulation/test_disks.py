@@ -10,7 +10,7 @@ from presence_actors.core.commands import Choose
 from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.core.limits import ENDED_ORIGINS_MAX, GOSSIP_ROWS_MAX, SAVE_INTERVAL_MS
-from presence_actors.core.messages import DURABLE, GossipAck, GossipDelta
+from presence_actors.core.messages import DURABLE, GossipAck, GossipDelta, Handover
 from presence_actors.core.replica import handover
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.shared.placement import replicas_of
@@ -133,21 +133,30 @@ def test_a_file_is_kept_while_a_receiver_cannot_save_its_records() -> None:
     assert texts(world) == {"kept"}
 
 
-@pytest.mark.parametrize("shards", [2, 3], ids=["an older file", "other shards"])
-def test_a_user_stays_hidden_until_every_file_has_been_heard_of(shards: int) -> None:
-    """Only worker 1 has the intent, and is cut off. The client's own intent was set elsewhere."""
+@pytest.mark.parametrize(
+    ("shards", "lost"), [(2, GossipDelta), (3, Handover)], ids=["an older file", "other shards"]
+)
+def test_a_user_stays_hidden_until_every_file_has_been_heard_of(shards, lost, monkeypatch) -> None:
+    """Only the file of worker 1 has the intent, and the messages that would bring it are lost."""
     world = started()
     older = world.disks.files[W[0]].copy()
     choose(world, ["alice"], "", status="invisible")
     world.run(SAVED_MS)
     world.replace_cluster(cluster(shards=shards))
     world.disks.replace(W[0], older)
-    world.cut([W[0], G[0]], [W[1], G[1]])
+    world.cut([G[0]], [W[1]])
+    send = world._send
+
+    def lose(sender, to, messages) -> None:
+        send(sender, to, [one for one in messages if not isinstance(one, lost)])
+
+    monkeypatch.setattr(world, "_send", lose)
     arrive(world, "alice", [0])
     arrive(world, "bob", [0])
     watcher = watch(world, [0], users=["alice"])
     world.run(5_000)
     assert set(statuses(watcher, "alice")) <= {"unknown"}
+    monkeypatch.undo()
     world.heal()
     until_ready(world)
     world.run(3_000)
