@@ -52,9 +52,10 @@ class Plan(msgspec.Struct, frozen=True):
     users_at_start: int = 1_000_000
     seconds: float = 4.0
     runs: int = 16
+    starts: int = 3
 
 
-QUICK: Final = Plan(users=2_000, users_at_start=20_000, seconds=1.0, runs=1)
+QUICK: Final = Plan(users=2_000, users_at_start=20_000, seconds=1.0, runs=1, starts=1)
 
 
 def measure_cpu(plan: Plan, folder: Path) -> list[Figure]:
@@ -112,18 +113,23 @@ def _cpu_share(service: Service, urls: list[str], plan: Plan, run: int) -> float
 
 def measure_start(plan: Plan, folder: Path) -> list[Figure]:
     """Start a cluster without records, then with many, then with other numbers of everything."""
-    users, data = plan.users_at_start, folder / "data"
-    with _timed_start(data=str(folder / "empty")) as (_, empty_s):
-        pass
+    users, data, plain = plan.users_at_start, folder / "data", folder / "plain"
+    write_files(plain, default_config(), users, webhooks=False)
     size = write_files(data, default_config(), users)
-    with _timed_start(data=str(data)) as (local, full_s):
-        _wait_for_records(local, RECORDS_PER_USER * users)
-        memory = Processes(one.process_id for one in local.cluster.descriptions()).memory / 2
+    starts: dict[Path, list[float]] = {folder / "empty": [], plain: [], data: []}
+    for path in [*starts] * plan.starts:
+        with _timed_start(data=str(path)) as (local, seconds):
+            starts[path].append(seconds)
+            memory = Processes(one.process_id for one in local.cluster.descriptions()).memory / 2
+            if path == data:
+                _wait_for_records(local, RECORDS_PER_USER * users)
+    empty_s, plain_s, full_s = map(statistics.median, starts.values())
     with _timed_start(data=str(data), nodes=3, shards=12) as (local, moved_s):
         _wait_for_records(local, RECORDS_PER_USER * users)
     return [
-        Figure("start without records", 1, empty_s, "s"),
-        Figure("more to load all users", users, full_s - empty_s, "s"),
+        Figure("start without records", plan.starts, empty_s, "s"),
+        Figure("more to load all users", users, plain_s - empty_s, "s"),
+        Figure("the same with webhook records", users, full_s - empty_s, "s"),
         Figure("more to move them to 3 nodes, 12 shards", users, moved_s - empty_s, "s"),
         Figure("file of a worker", users, size / users, "bytes per user"),
         Figure("memory of a node", users, memory / 2**20, "MiB"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -42,10 +43,10 @@ def user_name(number: int) -> str:
     return f"user-{number:07}"
 
 
-def write_files(folder: Path, config: ClusterConfig, users: int) -> int:
+def write_files(folder: Path, config: ClusterConfig, users: int, *, webhooks: bool = True) -> int:
     """Write the files of two workers that have every shard. Return the size of one in bytes.
 
-    Each user has an intent with a text, a last-seen time and a webhook record.
+    Each user has an intent with a text, a last-seen time and, with `webhooks`, a webhook record.
     """
     at = WallMs(SystemClock().now().wall - _DAY_MS)
     origin = Origin(f"{config.zone}/w0/{at:012x}{0:016x}")
@@ -56,10 +57,16 @@ def write_files(folder: Path, config: ClusterConfig, users: int) -> int:
     folder.mkdir(parents=True)
     with RecordFile(folder / f"{config.zone}.w0.sqlite") as file:
         for shard, numbers in by_shard.items():
-            rows = [row for number in numbers for row in _records(number, origin, at)]
+            rows = [
+                row
+                for number in numbers
+                for row in _records(number, origin, at)
+                if webhooks or row.key[2] != NOTIFIED_KEY
+            ]
             vector = VersionVector({origin: max(row.stamp for row in rows)})
             file.write([ShardChanges(ShardKey(config.shards, shard), rows, vector)])
     shutil.copy(file.path, folder / f"{config.zone}.w1.sqlite")
+    os.sync()  # Otherwise the kernel would write the files during the measurement.
     return file.path.stat().st_size
 
 
