@@ -117,6 +117,7 @@ def measure_start(plan: Plan, folder: Path) -> list[Figure]:
     write_files(plain, default_config(), users, webhooks=False)
     size = write_files(data, default_config(), users)
     starts: dict[Path, list[float]] = {folder / "empty": [], plain: [], data: []}
+    memory = 0.0
     for path in [*starts] * plan.starts:
         with _timed_start(data=str(path)) as (local, seconds):
             starts[path].append(seconds)
