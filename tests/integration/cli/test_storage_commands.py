@@ -16,6 +16,7 @@ import pytest
 
 from presence_actors.client import connect
 from presence_actors.client.events import Join, Leave
+from presence_actors.config import Knobs
 from tests.integration.cli.conftest import Operator
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
@@ -25,6 +26,8 @@ GOLDEN = ROOT / "tests/golden/records-v1/closed.sqlite"
 USERS = [f"user{number}" for number in range(100)]
 #: A crash may lose the intents that were acknowledged within this time.
 UNSAVED_S = 0.1
+#: Clients must be back within the 4 s that the settings of `Service.up` allow them.
+EAGER = Knobs(reconnect_jitter_ms=200, reconnect_ms_max=400)
 
 
 class Service:
@@ -110,7 +113,7 @@ def test_down_and_up_with_other_sizes_are_a_pause(operator: Operator, tmp_path_f
         await service.choose(["eve"], "invisible")
         async with contextlib.AsyncExitStack() as stack:
             alice, bob, eve, zoe = [
-                await stack.enter_async_context(connect(service.urls, f"dev:{name}"))
+                await stack.enter_async_context(connect(service.urls, f"dev:{name}", knobs=EAGER))
                 for name in ("alice", "bob", "eve", "zoe")
             ]
             await zoe.join("kitchen")
