@@ -20,7 +20,8 @@ from presence_actors.core.shared.placement import replicas_of
 from presence_actors.core.stored import Restored, ShardChanges
 from presence_actors.errors import Unavailable, UsageError
 from presence_actors.storage.errors import DiskError, FileDamaged, translated_errors
-from presence_actors.storage.record_file import RecordFile, opened_to_read, parts_of, read_content
+from presence_actors.storage.record_file import RecordFile, opened_to_read, read_content
+from presence_actors.storage.worker_disk import files_of_zone
 
 __all__ = ["read_backup", "require_replaceable", "restore", "write_backup"]
 
@@ -31,7 +32,7 @@ def require_replaceable(path: Path) -> None:
         return
     try:
         with opened_to_read(path):
-            if parts_of(path)[1].exists():
+            if path in files_of_zone(path.parent, "*"):
                 raise FileDamaged("it is the file of a worker")
     except DiskError as error:
         raise UsageError(

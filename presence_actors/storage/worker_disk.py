@@ -43,7 +43,7 @@ _OWNER_ONLY: Final = 0o700
 
 
 def files_of_zone(folder: Path, zone: str) -> list[Path]:
-    """Return the files of a zone's workers in a data folder, which may be missing."""
+    """Return the files of a zone's workers (`*` for all) in a data folder, which may be missing."""
     try:
         return sorted(folder.glob(f"{zone}.w*{_SUFFIX}"))
     except OSError:

@@ -204,3 +204,8 @@ def test_a_wrong_path_gets_one_line_and_destroys_nothing(operator, tmp_path, wor
     words = [word.format(notes=notes, folder=tmp_path) for word in words]
     assert error in operator.is_refused_at_once(*words)
     assert (notes.read_text(), [*tmp_path.iterdir()]) == ("my notes\n" * 20, [notes])
+
+
+def test_a_backup_does_not_replace_the_file_of_a_stopped_worker(operator, tmp_path: Path) -> None:
+    path = shutil.copy(GOLDEN, tmp_path / "b.w0.sqlite")
+    assert "it is the file of a worker" in operator.is_refused_at_once("backup", str(path))
