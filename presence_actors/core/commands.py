@@ -7,11 +7,28 @@ from __future__ import annotations
 
 import msgspec
 
+from presence_actors.core.grants import Action
 from presence_actors.core.ids import SessionId, Topic, UserId
+from presence_actors.core.instants import WallMs
 from presence_actors.core.values import Device, Meta
 from presence_actors.core.vocabulary import Intent
 
-__all__ = ["Choose", "Command", "Kick", "Publish", "Withdraw", "http_session_id"]
+__all__ = [
+    "AccessCommand",
+    "CheckAccess",
+    "Choose",
+    "Command",
+    "Hide",
+    "Kick",
+    "Privacy",
+    "Publish",
+    "ReadPrivacy",
+    "Revoke",
+    "RevokeToken",
+    "ShareLastSeen",
+    "Withdraw",
+    "http_session_id",
+]
 
 _HTTP_SESSION_PREFIX = "beat-"
 
@@ -32,6 +49,8 @@ class Kick(msgspec.Struct, frozen=True, tag=True):
     ref: str | None = None
     #: The reason, for display to the user.
     text: str = ""
+    #: Whether to revoke the user's tokens too, like `Revoke`. That ends all sessions.
+    revoke: bool = False
 
 
 class Choose(msgspec.Struct, frozen=True, tag=True):
@@ -64,4 +83,61 @@ class Withdraw(msgspec.Struct, frozen=True, tag=True):
     session: SessionId
 
 
-Command = Kick | Choose | Publish | Withdraw
+class Hide(msgspec.Struct, frozen=True, tag=True):
+    """Hide a user from watchers, or lift these blocks."""
+
+    user: UserId
+    watchers: list[UserId]
+    hidden: bool = True
+
+
+class ShareLastSeen(msgspec.Struct, frozen=True, tag=True):
+    """Show a user's last-seen time to everybody or to nobody."""
+
+    user: UserId
+    shared: bool
+
+
+class ReadPrivacy(msgspec.Struct, frozen=True, tag=True):
+    """Ask for a user's `Privacy`."""
+
+    user: UserId
+
+
+class Privacy(msgspec.Struct, frozen=True):
+    """The watchers from which a user is hidden, sorted, and whether last seen is shown."""
+
+    hidden_from: list[UserId]
+    shares_last_seen: bool
+
+
+class Revoke(msgspec.Struct, frozen=True, tag=True):
+    """Refuse the tokens and permits issued up to the end of the second of `before`.
+
+    Without a user, this applies to the whole namespace. With a room, which needs a user, they stay
+    valid for everything else.
+    """
+
+    user: UserId | None
+    #: Now by default. Refused if it is in the future.
+    before: WallMs | None = None
+    #: A topic without namespace.
+    room: str | None = None
+
+
+class RevokeToken(msgspec.Struct, frozen=True, tag=True):
+    """Refuse the token or permit with this `jti`, which `expires` by itself."""
+
+    token_id: str
+    expires: WallMs
+
+
+class CheckAccess(msgspec.Struct, frozen=True, tag=True):
+    """Do nothing, but be refused if the caller's token is revoked or does not open these topics."""
+
+    action: Action = Action.WATCH
+    topics: list[str] = []
+
+
+AccessCommand = Hide | ShareLastSeen | ReadPrivacy | Revoke | RevokeToken | CheckAccess
+Command = Kick | Choose | Publish | Withdraw | AccessCommand

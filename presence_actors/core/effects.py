@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from presence_actors.core.commands import Privacy
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, RequestId, ShardId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import PeerMessage, Said
@@ -192,9 +193,11 @@ class CommandResult(msgspec.Struct, frozen=True, tag=True):
     """The answer to an `ActRequested`: stored by a replica, or refused without any effect."""
 
     request: RequestId
-    #: For `Kick`, the time up to which sessions are ended. For `Publish`, when the session began.
+    #: For `Kick` and `Revoke`, the time up to which they apply. For `Publish`, the session's start.
     at: WallMs | None = None
     refusal: Err | None = None
+    #: The answer to `ReadPrivacy`.
+    privacy: Privacy | None = None
 
 
 # --- client session -----------------------------------------------------------------------------

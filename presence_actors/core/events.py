@@ -9,6 +9,7 @@ import msgspec
 
 from crdt import Row
 from presence_actors.core.commands import Command
+from presence_actors.core.grants import Permit
 from presence_actors.core.ids import (
     ConnectionId,
     Namespace,
@@ -57,6 +58,7 @@ __all__ = [
     "MessagesReceived",
     "NoticeAnswered",
     "PeerLinked",
+    "PermitShown",
     "QueryDropped",
     "QueryReceived",
     "ReplicaEvent",
@@ -230,6 +232,9 @@ class QueryReceived(msgspec.Struct, frozen=True, tag=True):
     after: str = ""
     #: How old the oldest part of the answer may be.
     max_staleness_ms: int | None = None
+    #: The client's token and permits. Without an identity, the query may see everything.
+    identity: Identity | None = None
+    permits: tuple[Permit, ...] = ()
 
 
 class QueryDropped(msgspec.Struct, frozen=True, tag=True):
@@ -239,10 +244,22 @@ class QueryDropped(msgspec.Struct, frozen=True, tag=True):
 
 
 class BroadcastPosted(msgspec.Struct, frozen=True, tag=True):
-    """A sender without a connection posted broadcasts to rooms of a namespace."""
+    """A sender without a connection posted broadcasts, after `CheckAccess` allowed them."""
 
     namespace: str
     broadcasts: list[Broadcast]
+    sender: UserId | None = None
+
+
+class PermitShown(msgspec.Struct, frozen=True, tag=True):
+    """A client showed a permit with a valid signature, before the request that needs it.
+
+    `request` gets `ok` or `err`. Without one, a permit that does not apply is ignored.
+    """
+
+    connection: ConnectionId
+    permit: Permit
+    request: int | str | None = None
 
 
 class TokenRenewed(msgspec.Struct, frozen=True, tag=True):
@@ -253,11 +270,14 @@ class TokenRenewed(msgspec.Struct, frozen=True, tag=True):
 
 
 class ActRequested(msgspec.Struct, frozen=True, tag=True):
-    """A command arrived over HTTP. It is already authorized."""
+    """A command arrived over HTTP. The caller's scopes have been checked."""
 
     request: RequestId
     namespace: Namespace
     act: Command
+    #: The caller's token and permits. The machine checks revocations and the rooms of `Publish`.
+    identity: Identity | None = None
+    permits: tuple[Permit, ...] = ()
 
 
 class DrainRequested(msgspec.Struct, frozen=True, tag=True):
@@ -335,6 +355,7 @@ GatewayEvent = (
     | QueryDropped
     | BroadcastPosted
     | TokenRenewed
+    | PermitShown
     | ActRequested
     | DrainRequested
     | DrainCancelled

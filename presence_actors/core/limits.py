@@ -6,6 +6,7 @@ from typing import Final
 
 __all__ = [
     "BAD_FRAMES_MAX",
+    "BLOCKS_PER_COMMAND_MAX",
     "BROADCASTS_PER_SECOND_MAX",
     "BROADCAST_BYTES_PER_SECOND_MAX",
     "BROADCAST_DEPTH_MAX",
@@ -42,6 +43,8 @@ __all__ = [
     "NOTIFICATION_RETRY_MS_MIN",
     "NOTIFICATION_SPAN_MS_MAX",
     "PARTS_UNACKNOWLEDGED_MAX",
+    "PERMISSION_MS_MAX",
+    "PERMITS_MAX",
     "QUERY_ENTRIES_MAX",
     "QUERY_TOPICS_MAX",
     "RECONNECTS_PER_SECOND",
@@ -121,6 +124,13 @@ QUERY_TOPICS_MAX: Final = 1_000
 QUERY_ENTRIES_MAX: Final = 1_000
 #: Commands of app servers that wait for a replica's acknowledgement. Beyond: `unavailable`.
 COMMANDS_PENDING_MAX: Final = 1_000
+#: Watchers in one command that sets or lifts blocks. Beyond: `too_many`.
+BLOCKS_PER_COMMAND_MAX: Final = 500
+#: Lifetime of a permit or of a token with permissions: 30 days. The revocation of a room is kept
+#: that long. Beyond: `unauthorized`.
+PERMISSION_MS_MAX: Final = 30 * 24 * 3_600_000
+#: Unexpired permits of one session. Beyond: the one that expires first is dropped.
+PERMITS_MAX: Final = 256
 #: Range of the lease that an HTTP session may request. Beyond: `bad_frame`.
 HTTP_LEASE_MS_MIN: Final = 5_000
 HTTP_LEASE_MS_MAX: Final = 3_600_000

@@ -24,6 +24,12 @@ class Scope(enum.StrEnum):
     INTENT = "presence:intent"
     #: Publish the presence of other users, for devices without a socket.
     PUBLISH = "presence:publish"
+    #: Read and change blocks, and who sees last-seen times.
+    PRIVACY = "presence:privacy"
+    #: Revoke tokens and permits.
+    REVOKE = "presence:revoke"
+    #: Erase all data of a user.
+    FORGET = "presence:forget"
 
 
 def known_scopes(names: Iterable[str]) -> tuple[Scope, ...]:

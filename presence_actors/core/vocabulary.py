@@ -13,6 +13,7 @@ import enum
 
 import msgspec
 
+from presence_actors.core.grants import Action, Grants
 from presence_actors.core.ids import Namespace, SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.scopes import Scope
@@ -65,6 +66,12 @@ class Identity(msgspec.Struct, frozen=True):
     expires: WallMs | None = None
     #: Permissions over other users. Only app servers have any.
     scopes: tuple[Scope, ...] = ()
+    #: The rooms and users that the token opens. None opens the whole namespace.
+    grants: Grants | None = None
+    #: When the token was issued. Without a time, it counts as issued whenever it is shown.
+    issued: WallMs | None = None
+    #: The claim `jti`, by which the token can be revoked.
+    token_id: str = ""
 
 
 class ErrorCode(enum.StrEnum):
@@ -334,12 +341,19 @@ class Ok(msgspec.Struct, frozen=True, tag="ok", kw_only=True, omit_defaults=True
 
 
 class Err(msgspec.Struct, frozen=True, tag="err", kw_only=True, omit_defaults=True):
-    """A refusal, with a machine-readable code and a human-readable message."""
+    """A refusal, with a machine-readable code and a human-readable message.
+
+    For `forbidden`, `topic` and `action` say what is not allowed. Without an `id`, the client had
+    that permission and has lost it: the gateway has ended its entry (`join`), or its subscription
+    and listening (`watch`).
+    """
 
     code: ErrorCode
     message: str
     id: int | str | None = None
     retry_after_ms: int | None = None
+    topic: str | None = None
+    action: Action | None = None
 
 
 class Snap(msgspec.Struct, frozen=True, tag="snap", kw_only=True, omit_defaults=True):

@@ -37,6 +37,7 @@ from presence_actors.core.events import (
     GuestConnected,
     HeartbeatsReceived,
     MessagesReceived,
+    PermitShown,
     QueryDropped,
     QueryReceived,
     TokenRenewed,
@@ -241,7 +242,7 @@ class GatewayMachine:
                 self._admission.send_away_due()
             case DrainCancelled():
                 self._admission.drain.end()
-            case DeadlineReached() | HeartbeatsReceived():
+            case DeadlineReached() | HeartbeatsReceived() | PermitShown():
                 pass
 
     def deadline(self) -> Instant | None:

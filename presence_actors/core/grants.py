@@ -1,0 +1,95 @@
+"""What tokens and permits allow. The edge verifies both; the gateway machine enforces them."""
+
+from __future__ import annotations
+
+import enum
+from bisect import bisect_left
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+
+from presence_actors.core.ids import Namespace, UserId
+from presence_actors.core.instants import WallMs
+
+__all__ = ["Action", "Grants", "Names", "Permit"]
+
+_ROOM: Final = "room:"
+_USER: Final = "user:"
+
+
+class Action(enum.StrEnum):
+    """What a client does in a room. A user's topic can only be watched."""
+
+    JOIN = "join"
+    #: Subscribe, query, or listen to broadcasts.
+    WATCH = "watch"
+    #: Send broadcasts.
+    SAY = "say"
+
+
+class Names(msgspec.Struct, frozen=True, gc=False):
+    """A set of rooms or of users.
+
+    >>> "team:a" in Names.matching(["team:*"]), "team:a" in Names.literal(["team:*"])
+    (True, False)
+    >>> "a-b" in Names.matching(["a*b"]), "a*b" in Names.matching(["a*b"])
+    (False, True)
+    """
+
+    #: Sorted.
+    exact: tuple[str, ...] = ()
+    prefixes: tuple[str, ...] = ()
+
+    @classmethod
+    def literal(cls, names: Iterable[str]) -> Names:
+        """Return exactly these names."""
+        return cls(tuple(sorted(names)))
+
+    @classmethod
+    def matching(cls, patterns: Iterable[str]) -> Names:
+        """Return the names that match a pattern. Only a `*` at the end stands for anything."""
+        given = sorted(patterns)
+        return cls(
+            tuple(one for one in given if not one.endswith("*")),
+            tuple(one[:-1] for one in given if one.endswith("*")),
+        )
+
+    def __contains__(self, name: str) -> bool:
+        index = bisect_left(self.exact, name)
+        return self.exact[index : index + 1] == (name,) or name.startswith(self.prefixes)
+
+
+class Grants(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """The rooms and users that a token or a permit opens, named without a prefix."""
+
+    join: Names = Names()
+    watch: Names = Names()
+    say: Names = Names()
+    users: Names = Names()
+
+    def allows(self, action: Action, topic: str) -> bool:
+        """Return whether an action is allowed on a topic without namespace.
+
+        >>> grants = Grants(join=Names.matching(["*"]))
+        >>> grants.allows(Action.WATCH, "room:lobby"), grants.allows(Action.WATCH, "user:bob")
+        (True, False)
+        """
+        if topic.startswith(_USER):
+            return action is Action.WATCH and topic[len(_USER) :] in self.users
+        room = topic.removeprefix(_ROOM)
+        if action is Action.SAY:
+            return room in self.say
+        return room in self.join or (action is Action.WATCH and room in self.watch)
+
+
+class Permit(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """A verified permit. It adds to what the login token of the same user allows."""
+
+    namespace: Namespace
+    user: UserId
+    issued: WallMs
+    expires: WallMs
+    grants: Grants
+    #: The claim `jti`, by which the permit can be revoked.
+    token_id: str = ""
