@@ -37,10 +37,12 @@ from presence_actors.core.events import (
     DrainRequested,
     GatewayEvent,
     GuestConnected,
+    PermitShown,
     QueryDropped,
     QueryReceived,
     TokenRenewed,
 )
+from presence_actors.core.grants import Permit
 from presence_actors.core.ids import ConnectionId, Namespace, NodeName, UserId
 from presence_actors.core.messages import PeerMessage
 from presence_actors.core.vocabulary import (
@@ -227,7 +229,14 @@ class GatewayDriver:
         return client.id
 
     def opened_watcher(
-        self, conn: Conn, *, adapter: Adapter, identity: Identity, address: str, sub: Sub
+        self,
+        conn: Conn,
+        *,
+        adapter: Adapter,
+        identity: Identity,
+        address: str,
+        sub: Sub,
+        permits: tuple[Permit, ...] = (),
     ) -> ConnectionId:
         """Add a receive-only stream, subscribed to `sub`."""
         client = Client(ConnectionId(next(self._ids)), conn, adapter=adapter, address=address)
@@ -236,6 +245,8 @@ class GatewayDriver:
         self._clients[client.id] = client
         self.counts["opened"] += 1
         self.host.post(ClientConnected(client.id, identity, watches_only=True))
+        for permit in permits:
+            self.host.post(PermitShown(client.id, permit))
         self.host.post(ClientSent(client.id, sub))
         return client.id
 
@@ -301,8 +312,13 @@ class GatewayDriver:
         topics: list[str],
         users: list[UserId],
         options: QueryOptions = _DEFAULT_OPTIONS,
+        *,
+        identity: Identity | None = None,
+        permits: tuple[Permit, ...] = (),
     ) -> Answer:
         """Return the entries of these rooms and the statuses of these users.
+
+        The answer is what `identity` may see with `permits`. Without an identity, it is everything.
 
         Raises:
             GatewayBusy: Too many requests are pending.
@@ -321,6 +337,8 @@ class GatewayDriver:
                     limit=options.limit,
                     after=options.after,
                     max_staleness_ms=options.max_staleness_ms,
+                    identity=identity,
+                    permits=permits,
                 )
             ),
             drop=lambda request: self.host.post(QueryDropped(request)),
@@ -329,7 +347,14 @@ class GatewayDriver:
             limits=self.limits,
         )
 
-    async def command(self, namespace: Namespace, command: Command) -> CommandResult:
+    async def command(
+        self,
+        namespace: Namespace,
+        command: Command,
+        *,
+        identity: Identity | None = None,
+        permits: tuple[Permit, ...] = (),
+    ) -> CommandResult:
         """Run a command. The result confirms that a replica has it, or contains the refusal.
 
         Raises:
@@ -339,7 +364,9 @@ class GatewayDriver:
         self._catch_up()
         return await self._requests.ask(
             CommandResult,
-            lambda request: self.host.post(ActRequested(request, namespace, command)),
+            lambda request: self.host.post(
+                ActRequested(request, namespace, command, identity, permits)
+            ),
             stopped=self.host.stopped,
             limits=self.limits,
         )
