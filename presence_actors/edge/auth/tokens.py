@@ -15,16 +15,23 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 import jwt
 import msgspec
 
+from presence_actors.core.grants import Grants, Names, Permit
 from presence_actors.core.ids import Namespace, UserId
 from presence_actors.core.instants import WallMs
+from presence_actors.core.limits import PERMISSION_MS_MAX
 from presence_actors.core.scopes import Scope, known_scopes
 from presence_actors.core.vocabulary import ErrorCode, Identity
+from presence_actors.edge.auth.permission_claims import (
+    LIFETIME_RULE,
+    PermissionClaims,
+    permission_claims,
+)
 from presence_actors.errors import ConfigError, PresenceError, UsageError
 from presence_actors.wire.identifiers import identifier
 from presence_actors.wire.refusals import FrameRefused
@@ -35,12 +42,15 @@ __all__ = [
     "KEY_BYTES_MIN",
     "OPEN_PREFIX",
     "OPEN_SERVER_PREFIX",
+    "PERMIT_AUDIENCE",
     "TokenRefused",
     "TokenVerifier",
     "mint",
+    "mint_permit",
 ]
 
 AUDIENCE: Final = "presence"
+PERMIT_AUDIENCE: Final = "presence-permit"
 DEFAULT_NAMESPACE: Final = Namespace("default")
 #: RFC 7518, section 3.2: an HS256 key has at least as many bits as the hash.
 KEY_BYTES_MIN: Final = 32
@@ -51,6 +61,8 @@ OPEN_SERVER_PREFIX: Final = "dev-server:"
 
 _ALGORITHM: Final = "HS256"
 _TOKEN_CHARACTERS_MAX: Final = 8 * 1024
+#: Fits 1,000 UUIDs, and leaves room for the rest of a 64 kB frame.
+_PERMIT_CHARACTERS_MAX: Final = 60 * 1024
 _NAMESPACE_CHARACTERS: Final = frozenset(
     "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.-"
 )
@@ -65,9 +77,6 @@ _CLOCK_SKEW_S: Final = 10
 #: Parser errors that PyJWT does not wrap.
 _PARSE_ERRORS: Final = (ValueError, TypeError, OverflowError, RecursionError)
 
-_REFUSED: Final = "the token is not valid for this gateway"
-_SIGNED: Final = "the token has the right signature, but "
-_EXPIRED: Final = "the token has expired; get a new one"
 _OPEN: Final = (
     'this gateway has no key and takes tokens of the form "dev:NAME" only ("dev-server:NAME" for '
     "app servers); "
@@ -89,7 +98,7 @@ class TokenRefused(PresenceError):
         return self.message
 
 
-class _Claims(msgspec.Struct, frozen=True):
+class _Claims(PermissionClaims, frozen=True):
     """The claims that the gateway uses."""
 
     sub: str
@@ -100,6 +109,7 @@ class _Claims(msgspec.Struct, frozen=True):
     ns: str = DEFAULT_NAMESPACE
     scope: str = ""
     iss: object = None
+    jti: object = None
 
 
 class TokenVerifier:
@@ -110,12 +120,23 @@ class TokenVerifier:
             accepted with and without a trailing newline in the key, since most key files end with
             one and some programs sign with it.
         issuer: The required ``iss``; None to accept any.
+        closed: Whether a token without permissions opens nothing instead of its whole namespace.
+            The scope ``presence:read`` still opens all of it.
 
     Raises:
-        ConfigError: The key is too short.
+        ConfigError: The key is too short, or `closed` is set without a key.
     """
 
-    def __init__(self, key: bytes | None, *, issuer: str | None = None) -> None:
+    def __init__(
+        self, key: bytes | None, *, issuer: str | None = None, closed: bool = False
+    ) -> None:
+        if closed and key is None:
+            raise ConfigError(
+                "closed",
+                closed,
+                "needs --jwt-key-file: the tokens of a gateway without a key carry no permissions",
+            )
+        self._closed = closed
         self._keys: list[bytes] = []
         if key is not None:
             _check_key(key)
@@ -137,48 +158,109 @@ class TokenVerifier:
         """
         if self.is_open:
             return _open_identity(token)
-        payload = self._verified_payload(token)
-        try:
-            return self._identity(msgspec.json.decode(payload, type=_Claims))
-        except FrameRefused as refused:
-            raise TokenRefused(ErrorCode.UNAUTHORIZED, _SIGNED + refused.message) from refused
-        except (msgspec.DecodeError, ValueError, RecursionError) as error:
-            raise TokenRefused(ErrorCode.UNAUTHORIZED, f"{_SIGNED}{error}") from error
+        payload = self._verified_payload(token, "token", _TOKEN_CHARACTERS_MAX)
+        with _naming_the_claim("token"):
+            claims = self._claims(payload, "token", AUDIENCE)
+            scopes = known_scopes(claims.scope.split(" "))
+            grants = _grants(claims, patterns=True)
+            if grants is None and self._closed and Scope.READ not in scopes:
+                grants = Grants()
+            return Identity(
+                Namespace(claims.ns),
+                UserId(identifier(claims.sub, what="sub")),
+                _wall(claims.exp),
+                scopes,
+                grants,
+                _wall(claims.iat),
+                _token_id(claims),
+            )
 
-    def _verified_payload(self, token: str) -> bytes:
+    def verify_permit(self, token: str) -> Permit:
+        """Return what a permit opens, and for which user.
+
+        Raises:
+            TokenRefused: The permit is invalid or has expired, or the gateway is open.
+        """
+        if self.is_open:
+            raise TokenRefused(
+                ErrorCode.UNAUTHORIZED,
+                "this gateway has no key, so it cannot check permits and needs none; "
+                "leave the permit out, or start the gateway with a key",
+            )
+        payload = self._verified_payload(token, "permit", _PERMIT_CHARACTERS_MAX)
+        with _naming_the_claim("permit"):
+            claims = self._claims(payload, "permit", PERMIT_AUDIENCE)
+            grants = _grants(claims, patterns=False)
+            if grants is None:
+                raise ValueError("it has neither rooms nor users")
+            return Permit(
+                namespace=Namespace(claims.ns),
+                user=UserId(identifier(claims.sub, what="sub")),
+                issued=_wall(claims.iat),
+                expires=_wall(claims.exp),
+                grants=grants,
+                token_id=_token_id(claims),
+            )
+
+    def _verified_payload(self, token: str, kind: str, characters_max: int) -> bytes:
         """Verify the signature and return the payload."""
-        if len(token) <= _TOKEN_CHARACTERS_MAX:
+        if len(token) <= characters_max:
             with contextlib.suppress(jwt.PyJWTError, *_PARSE_ERRORS):
                 for key in self._keys:
                     with contextlib.suppress(jwt.InvalidSignatureError):
                         payload: bytes = self._signatures.decode(token, key, [_ALGORITHM])
                         return payload
-        raise TokenRefused(ErrorCode.UNAUTHORIZED, _REFUSED)
+        raise TokenRefused(ErrorCode.UNAUTHORIZED, f"the {kind} is not valid for this gateway")
 
-    def _identity(self, claims: _Claims) -> Identity:
-        """Return the claimed identity. Raise `ValueError` or `FrameRefused` for a bad claim."""
+    def _claims(self, payload: bytes, kind: str, audience: str) -> _Claims:
+        """Return the claims if they hold here and now. Raise `ValueError` for a bad claim."""
+        claims = msgspec.json.decode(payload, type=_Claims)
         now = time.time()
         if claims.exp > _EXPIRY_S_MAX or claims.iat > _EXPIRY_S_MAX:
             raise ValueError("exp and iat are seconds since 1970, and not milliseconds")
         if claims.exp <= now:
-            raise TokenRefused(ErrorCode.TOKEN_EXPIRED, _EXPIRED)
+            raise TokenRefused(ErrorCode.TOKEN_EXPIRED, f"the {kind} has expired; get a new one")
         if max(claims.iat, claims.nbf) > now + _CLOCK_SKEW_S:
             raise ValueError("iat or nbf is in the future: check the issuer's clock")
-        if AUDIENCE not in ([claims.aud] if isinstance(claims.aud, str) else claims.aud):
-            raise ValueError(f'aud must be "{AUDIENCE}", or a list with it')
+        audiences = [claims.aud] if isinstance(claims.aud, str) else claims.aud
+        if audience not in audiences:
+            raise ValueError(f'aud must be "{audience}", or a list with it')
+        if AUDIENCE in audiences and PERMIT_AUDIENCE in audiences:
+            raise ValueError(f'aud must not have both "{AUDIENCE}" and "{PERMIT_AUDIENCE}"')
         if self._issuer is not None and claims.iss != self._issuer:
             raise ValueError(f'iss must be "{self._issuer}"')
         if not _is_namespace(claims.ns):
             raise ValueError(f"ns must be {_NAMESPACE_RULE}")
-        return Identity(
-            Namespace(claims.ns),
-            UserId(identifier(claims.sub, what="sub")),
-            WallMs(int(claims.exp * 1_000)),
-            known_scopes(claims.scope.split(" ")),
-        )
+        return claims
 
 
-def mint(
+@contextlib.contextmanager
+def _naming_the_claim(kind: str) -> Iterator[None]:
+    signed = f"the {kind} has the right signature, but "
+    try:
+        yield
+    except FrameRefused as refused:
+        raise TokenRefused(ErrorCode.UNAUTHORIZED, signed + refused.message) from refused
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
+        raise TokenRefused(ErrorCode.UNAUTHORIZED, f"{signed}{error}") from error
+
+
+def _grants(claims: _Claims, *, patterns: bool) -> Grants | None:
+    grants = claims.grants(Names.matching if patterns else Names.literal)
+    if grants is not None and (claims.exp - claims.iat) * 1_000 > PERMISSION_MS_MAX:
+        raise ValueError(f"exp is too long after iat: {LIFETIME_RULE}")
+    return grants
+
+
+def _wall(seconds: float) -> WallMs:
+    return WallMs(int(max(seconds, 0) * 1_000))
+
+
+def _token_id(claims: _Claims) -> str:
+    return str(claims.jti) if isinstance(claims.jti, str | int) else ""
+
+
+def mint(  # noqa: PLR0913  # one for each claim
     user: str,
     *,
     key: bytes | None,
@@ -186,22 +268,27 @@ def mint(
     namespace: str = DEFAULT_NAMESPACE,
     issuer: str | None = None,
     scopes: Iterable[Scope] = (),
+    join: Iterable[str] | None = None,
+    watch: Iterable[str] | None = None,
+    say: Iterable[str] | None = None,
+    users: Iterable[str] | None = None,
+    token_id: str | None = None,
 ) -> str:
     """Return a token for a user. Without a key, return one for an open gateway.
 
     Scopes make it an app server's token. An open gateway grants such a token every scope.
+    With any of `join`, `watch`, `say` and `users`, even an empty one, the token opens only what
+    they name. A `*` at the end of a name stands for anything.
 
     Raises:
         ConfigError: The key is too short.
-        UsageError: The user name is invalid, or the token would never be valid.
+        UsageError: A name is invalid, or the token would never be valid.
     """
-    try:
+    with _as_usage_error():
         user = identifier(user, what="user")
-    except FrameRefused as refused:
-        raise UsageError(refused.message) from refused
-    if not _is_namespace(namespace):
-        raise UsageError(f"namespace {namespace!r}: give {_NAMESPACE_RULE}")
+        permissions = permission_claims(join, watch, say, users)
     granted = known_scopes(scopes)
+    claims = _new_claims(user, ttl_ms, namespace, issuer, token_id, permissions)
     if key is None:
         if namespace != DEFAULT_NAMESPACE:
             raise UsageError(
@@ -209,23 +296,90 @@ def mint(
                 f"{DEFAULT_NAMESPACE!r} only",
                 remedy="give a key",
             )
+        if permissions or token_id:
+            raise UsageError(
+                "a token for an open gateway has no permissions and no id", remedy="give a key"
+            )
         return (OPEN_SERVER_PREFIX if granted else OPEN_PREFIX) + user
-    _check_key(key)
+    if granted:
+        claims["scope"] = " ".join(granted)
+    return _signed({**claims, "aud": AUDIENCE}, key, _TOKEN_CHARACTERS_MAX)
+
+
+def mint_permit(  # noqa: PLR0913  # one for each claim
+    user: str,
+    *,
+    key: bytes,
+    ttl_ms: int = 3_600_000,
+    namespace: str = DEFAULT_NAMESPACE,
+    issuer: str | None = None,
+    join: Iterable[str] | None = None,
+    watch: Iterable[str] | None = None,
+    say: Iterable[str] | None = None,
+    users: Iterable[str] | None = None,
+    token_id: str | None = None,
+) -> str:
+    """Return a permit that opens exactly these rooms and users to the sessions of `user`.
+
+    Raises:
+        ConfigError: The key is too short.
+        UsageError: A name is invalid, or the permit would never be valid.
+    """
+    with _as_usage_error():
+        user = identifier(user, what="user")
+        permissions = permission_claims(join, watch, say, users)
+    if not permissions:
+        raise UsageError("the permit opens nothing", remedy="name a room or a user")
+    claims = _new_claims(user, ttl_ms, namespace, issuer, token_id, permissions)
+    return _signed({**claims, "aud": PERMIT_AUDIENCE}, key, _PERMIT_CHARACTERS_MAX)
+
+
+@contextlib.contextmanager
+def _as_usage_error() -> Iterator[None]:
+    try:
+        yield
+    except FrameRefused as refused:
+        raise UsageError(refused.message) from refused
+
+
+def _new_claims(
+    user: str,
+    ttl_ms: int,
+    namespace: str,
+    issuer: str | None,
+    token_id: str | None,
+    permissions: dict[str, object],
+) -> dict[str, object]:
+    if not _is_namespace(namespace):
+        raise UsageError(f"namespace {namespace!r}: give {_NAMESPACE_RULE}")
     if ttl_ms < 1_000:  # noqa: PLR2004  # claims are in whole seconds
         raise UsageError(f"ttl {ttl_ms} ms: give at least 1s")
+    if permissions and ttl_ms > PERMISSION_MS_MAX:
+        raise UsageError(f"ttl {ttl_ms} ms: {LIFETIME_RULE}")
     now = int(time.time())
     claims: dict[str, object] = {
         "sub": user,
-        "aud": AUDIENCE,
         "iat": now,
         "exp": now + ttl_ms // 1_000,
         "ns": namespace,
+        **permissions,
     }
-    if granted:
-        claims["scope"] = " ".join(granted)
     if issuer is not None:
         claims["iss"] = issuer
-    return jwt.encode(claims, key, algorithm=_ALGORITHM)
+    if token_id is not None:
+        claims["jti"] = token_id
+    return claims
+
+
+def _signed(claims: dict[str, object], key: bytes, characters_max: int) -> str:
+    _check_key(key)
+    token = jwt.encode(claims, key, algorithm=_ALGORITHM)
+    if len(token) > characters_max:
+        raise UsageError(
+            f"the result has {len(token)} characters; gateways take at most {characters_max}",
+            remedy="divide the names among several permits",
+        )
+    return token
 
 
 def _check_key(key: bytes) -> None:

@@ -13,7 +13,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from presence_actors.core.instants import WallMs
 from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.edge.auth.tokens import TokenRefused, TokenVerifier, mint
@@ -61,7 +60,7 @@ def refusal(token: str, verifier: TokenVerifier | None = None) -> TokenRefused:
 def test_a_token_identifies_its_bearer() -> None:
     """User, namespace and expiry come from the claims."""
     identity = TokenVerifier(KEY).verify(forge({**CLAIMS, "ns": "shop-1"}))
-    assert identity == Identity("shop-1", "alice", WallMs(FUTURE * 1_000))  # type: ignore[arg-type]
+    assert identity == Identity("shop-1", "alice", FUTURE * 1_000, issued=PAST * 1_000)
 
 
 def test_a_token_without_a_namespace_is_of_the_default_one() -> None:
