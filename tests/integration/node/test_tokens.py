@@ -14,7 +14,7 @@ pytestmark = pytest.mark.node
 
 
 def test_the_documented_javascript_creates_a_valid_token(node: None, tmp_path: Path) -> None:
-    recipe = re.search(r"```js\n(.*?)```", text_of(ROOT / "docs/security.md"), re.DOTALL)
+    recipe = re.search(r"```js\n(.*?)```", text_of(ROOT / "docs/tokens.md"), re.DOTALL)
     assert recipe is not None
     (tmp_path / "node_modules").symlink_to(FOLDER / "node_modules")
     (tmp_path / "tokens.mjs").write_text(recipe[1] + 'console.log(await tokenOf("Zoë"))\n')

@@ -310,7 +310,7 @@ def test_the_lines_of_the_documents_make_a_token(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     recipe = re.search(
-        r"```python\n(import time.*?)```", text_of(ROOT / "docs/security.md"), re.DOTALL
+        r"```python\n(import time.*?)```", text_of(ROOT / "docs/tokens.md"), re.DOTALL
     )
     assert recipe is not None
     file = tmp_path / "token.key"
