@@ -1,4 +1,4 @@
-"""`presence backup | restore`: copy users' intents and last-seen times to a file, and back."""
+"""`presence backup | restore`: copy users' records to a file, and back."""
 
 from pathlib import Path
 from typing import Annotated
@@ -23,7 +23,7 @@ def backup(
     address: Address = None,
     as_json: AsJson = False,
 ) -> None:
-    """Write the intents, last-seen times and webhook records of a running cluster to a file."""
+    """Write all records of a running cluster to a file: intents, last seen, blocks and more."""
     from presence_actors.actors.backup import require_replaceable, write_backup
     from presence_actors.core.values import INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY
 
@@ -33,12 +33,20 @@ def backup(
     with stages("Backing up"):
         kinds = write_backup(cluster, file)
     intents, last_seen, webhooks = (kinds[key] for key in (INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY))
+    rules = kinds.total() - intents - last_seen - webhooks
     if as_json:
-        print_json({"intents": intents, "last_seen": last_seen, "webhook_records": webhooks})
+        print_json(
+            {
+                "intents": intents,
+                "last_seen": last_seen,
+                "webhook_records": webhooks,
+                "rules": rules,
+            }
+        )
     else:
         say(
             f"wrote {file} (intents: {intents:,}, last-seen times: {last_seen:,}, "
-            f"webhook records: {webhooks:,})"
+            f"webhook records: {webhooks:,}, rules: {rules:,})"
         )
 
 

@@ -42,6 +42,7 @@ __all__ = [
     "REVOKED_ROOM",
     "ends_at",
     "goodbye_in",
+    "holder_of",
     "is_on",
     "is_revocation",
     "is_rule",
@@ -89,6 +90,11 @@ def is_rule(row: Row) -> bool:
 def is_revocation(row: Row) -> bool:
     """Return whether a durable record is a revocation."""
     return row.key[2].startswith(REVOKED)
+
+
+def holder_of(kind: str) -> str:
+    """Return the holder of the rules of a kind: `FOR_ALL` if every gateway receives them."""
+    return FOR_ALL if kind.startswith(REVOKED) else ""
 
 
 def revocation(key: Key, up_to: WallMs, *, ends: WallMs | None) -> Row:

@@ -103,8 +103,7 @@ class RecordFile:
     def is_empty(self) -> bool:
         """Return whether the file has neither records nor sessions."""
         with translated_errors():
-            query = "SELECT 1 FROM users UNION ALL SELECT 1 FROM sessions LIMIT 1"
-            return not self._database.execute(query).fetchall()
+            return tables.is_empty(self._database)
 
     def is_in_place(self) -> bool:
         """Return whether the path still leads to this file. SQLite would not notice otherwise.

@@ -16,10 +16,11 @@ from zlib import crc32
 import numpy as np
 
 from crdt import Key, Origin, Row, Rows
+from presence_actors.core.rules import holder_of, is_rule
 from presence_actors.core.shared.intent_order import intent_epoch
 from presence_actors.core.values import FOR_ALL, INTENT_KEY
 
-__all__ = ["decode_records", "encode_record", "origin_id", "seed_of"]
+__all__ = ["decode_records", "decode_rule", "encode_record", "origin_id", "seed_of"]
 
 _HEAD: Final = struct.Struct(">QQq")
 _HEADS: Final = np.dtype([("epoch", ">u8"), ("stamp", ">u8"), ("origin", ">i8")])
@@ -42,7 +43,17 @@ def seed_of(topic: str) -> int:
 def encode_record(row: Row) -> bytes:
     """Encode a record."""
     body = _HEAD.pack(row.epoch, row.stamp, origin_id(row.origin)) + row.value
-    return body + crc32(body, seed_of(row.key[0])).to_bytes(_CHECKSUM_BYTES, "little")
+    seed = seed_of(row.key[0] + row.key[2] if is_rule(row) else row.key[0])
+    return body + crc32(body, seed).to_bytes(_CHECKSUM_BYTES, "little")
+
+
+def decode_rule(key: Key, blob: bytes, origins: Mapping[int, Origin]) -> Row:
+    """Decode a rule. Raise like `decode_records`."""
+    if crc32(blob, seed_of(key[0] + key[2])) != _RESIDUE:
+        raise ValueError("wrong checksum")
+    epoch, stamp, origin = _HEAD.unpack_from(blob)
+    value = blob[_HEAD.size : -_CHECKSUM_BYTES]
+    return Row(key, stamp, origins[origin], epoch, 1, holder_of(key[2]), value)
 
 
 def decode_records(

@@ -37,6 +37,14 @@ MIGRATIONS: Final[list[str]] = [
         PRIMARY KEY (shards, shard, namespace, user, session)
     ) WITHOUT ROWID;
     """,
+    """
+    CREATE TABLE rules (
+        shards INTEGER NOT NULL, shard INTEGER NOT NULL,
+        namespace TEXT NOT NULL, user TEXT NOT NULL, kind TEXT NOT NULL,
+        record BLOB NOT NULL,
+        PRIMARY KEY (shards, shard, namespace, user, kind)
+    ) WITHOUT ROWID;
+    """,
 ]
 
 

@@ -11,15 +11,23 @@ import msgspec
 from crdt import Key, Origin, Rows, Stamp, VersionVector
 from presence_actors.core.ids import ShardId, user_topic
 from presence_actors.core.instants import WallMs
+from presence_actors.core.rules import is_rule, rule_key
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, ShardKey, StoredShard
 from presence_actors.core.values import INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY
 from presence_actors.runtime.gc_tuning import collector_paused
 from presence_actors.storage.errors import FileDamaged
-from presence_actors.storage.records import decode_records, encode_record, origin_id, seed_of
+from presence_actors.storage.records import (
+    decode_records,
+    decode_rule,
+    encode_record,
+    origin_id,
+    seed_of,
+)
 
-__all__ = ["delete_shard", "read_shard", "shard_keys", "write_changes"]
+__all__ = ["delete_shard", "is_empty", "read_shard", "shard_keys", "write_changes"]
 
 _OF_SHARD: Final = "shards = ? AND shard = ?"
+_CONTENT: Final = ("users", "rules", "sessions")
 #: {kind of record: its column}.
 _COLUMNS: Final = {INTENT_KEY: "intent", LAST_SEEN_KEY: "last_seen", NOTIFIED_KEY: "notified"}
 #: A record is never replaced by a lower epoch, which the worker may have while it is still adopting
@@ -30,6 +38,10 @@ END"""
 _PUT_USER: Final = f"""
     INSERT INTO users VALUES (?, ?, ?, ?, ?, ?, ?) ON CONFLICT (shards, shard, namespace, user)
     DO UPDATE SET {", ".join(map(_NEWER.format, _COLUMNS.values()))}
+"""
+_PUT_RULE: Final = f"""
+    INSERT INTO rules VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (shards, shard, namespace, user, kind)
+    DO UPDATE SET {_NEWER.format("record")}
 """
 _PUT_SHARD: Final = """
     INSERT INTO shards VALUES (?1, ?2, coalesce(?3, '{}'), coalesce(?4, '{}'))
@@ -43,12 +55,16 @@ _JSON: Final = msgspec.json.Encoder()
 def write_changes(database: sqlite3.Connection, changes: Iterable[ShardChanges]) -> None:
     """Apply changes within the caller's transaction."""
     users: list[tuple[object, ...]] = []
+    rules: list[tuple[object, ...]] = []
     shards: list[tuple[object, ...]] = []
     origins: set[str] = set()
     for one in changes:
         blobs: dict[tuple[str, str], dict[str, bytes]] = {}
         for row in one.records:
-            blobs.setdefault(_user_of(row.key), {})[row.key[2]] = encode_record(row)
+            if is_rule(row):
+                rules.append((*one.key, *_user_of(row.key), row.key[2], encode_record(row)))
+            else:
+                blobs.setdefault(_user_of(row.key), {})[row.key[2]] = encode_record(row)
             origins.add(row.origin)
         users += [(*one.key, *user, *map(its.get, _COLUMNS)) for user, its in blobs.items()]
         vector = None if one.vector is None else _text(dict(one.vector.pairs()))
@@ -60,6 +76,7 @@ def write_changes(database: sqlite3.Connection, changes: Iterable[ShardChanges])
         "INSERT OR IGNORE INTO origins VALUES (?, ?)", [(origin_id(one), one) for one in origins]
     )
     database.executemany(_PUT_USER, users)
+    database.executemany(_PUT_RULE, rules)
     database.executemany(_PUT_SHARD, shards)
 
 
@@ -87,8 +104,15 @@ def _write_sessions(database: sqlite3.Connection, key: ShardKey, sessions: Sessi
 
 def delete_shard(database: sqlite3.Connection, key: ShardKey) -> None:
     """Delete a shard within the caller's transaction."""
-    for table in ("users", "sessions", "shards"):
+    for table in (*_CONTENT, "shards"):
         database.execute(f"DELETE FROM {table} WHERE {_OF_SHARD}", key)
+
+
+def is_empty(database: sqlite3.Connection) -> bool:
+    """Return whether a file has neither records nor sessions."""
+    return not any(
+        database.execute(f"SELECT 1 FROM {table} LIMIT 1").fetchall() for table in _CONTENT
+    )
 
 
 def shard_keys(database: sqlite3.Connection) -> list[ShardKey]:
@@ -129,11 +153,14 @@ def read_shard(database: sqlite3.Connection, key: ShardKey) -> StoredShard:
 def _read_records(database: sqlite3.Connection, key: ShardKey) -> Rows:
     query = f"SELECT namespace, user, {', '.join(_COLUMNS.values())} FROM users WHERE {_OF_SHARD}"
     found = database.execute(query, key).fetchall()
-    if not found:
-        return Rows.empty()
+    query = f"SELECT namespace, user, kind, record FROM rules WHERE {_OF_SHARD}"
+    rules = database.execute(query, key).fetchall()
     origins: dict[int, Origin] = dict(database.execute("SELECT id, name FROM origins"))
     with collector_paused():
-        return _decode_users(found, origins)
+        return Rows.concat(
+            _decode_users(found, origins) if found else Rows.empty(),
+            Rows.of(decode_rule(rule_key(*names), blob, origins) for *names, blob in rules),
+        )
 
 
 def _decode_users(found: list[Any], origins: dict[int, Origin]) -> Rows:

@@ -1,6 +1,7 @@
 """The content of the record files in `records-v1`. Never change it: later versions add to it."""
 
 from crdt import Row, VersionVector
+from presence_actors.core import rules
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, ShardKey
 from presence_actors.core.values import (
     Goodbye,
@@ -47,6 +48,18 @@ CHANGES = [
         VersionVector({W0: (AT << 16) + 1}),
         Sessions([], {}),
     ),
+]
+_BLOCK = rules.switched_on(rules.rule_key("default", "bob", "hides/alice"), AT, Goodbye(AT, "left"))
+RULES = [
+    row._replace(stamp=(AT << 16) + 4 + number, origin=W0)
+    for number, row in enumerate(
+        [
+            _BLOCK,
+            rules.switched_off(_BLOCK._replace(key=rules.rule_key("default", "eve", "hides/007"))),
+            rules.revocation(rules.rule_key("default", "alice", "revoked"), AT, ends=None),
+            rules.revocation(rules.rule_key("acme", rules.ALL, "revoked_id/7"), AT, ends=AT + 9),
+        ]
+    )
 ]
 
 

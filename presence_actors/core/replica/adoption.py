@@ -16,11 +16,13 @@ import numpy as np
 from crdt import Key, LWWMap, Row, VersionVector
 from presence_actors.core.limits import DROPPED_ROWS_MAX, ENDED_ORIGINS_MAX
 from presence_actors.core.replica.invisible_intents import reasserted
+from presence_actors.core.rules import is_rule
 from presence_actors.core.shared.intent_order import intent_epoch, made_at, turn_of
 from presence_actors.core.stored import Restored
 from presence_actors.core.values import (
     FOR_ALL,
     INTENT_KEY,
+    LAST_SEEN_KEY,
     NOTIFIED_KEY,
     IntentStatus,
     decode_intent,
@@ -34,7 +36,7 @@ def newer_records(durable: LWWMap, records: Iterable[Row]) -> list[Row]:
     """Return the greatest version of each record that is missing or supersedes the stored one."""
     greatest: dict[Key, Row] = {}
     for row in records:
-        rival = greatest.get(row.key) or (durable.get(row.key) if row.holder == FOR_ALL else None)
+        rival = greatest.get(row.key) or (durable.get(row.key) if _may_hide(row) else None)
         greatest[row.key] = row if rival is None else _greater(row, rival)
     columns = durable.columns
     numbers, _, stored = columns.entries.look_up(columns.hasher.hash_many([*greatest]))
@@ -42,9 +44,14 @@ def newer_records(durable: LWWMap, records: Iterable[Row]) -> list[Row]:
     return list(compress(greatest.values(), ((numbers == 0) | (epochs > stored)).tolist()))
 
 
+def _may_hide(row: Row) -> bool:
+    """Return whether a record is the intent of a user that is or was invisible."""
+    return row.holder == FOR_ALL and row.key[2] == INTENT_KEY
+
+
 def _greater(row: Row, rival: Row) -> Row:
     loser, winner = sorted((row, rival), key=lambda one: one.epoch)
-    return (reasserted(loser, winner) if loser.holder == FOR_ALL else None) or winner
+    return (reasserted(loser, winner) if _may_hide(loser) else None) or winner
 
 
 def records_to_compact(durable: LWWMap, *, running: VersionVector) -> list[Row]:
@@ -68,7 +75,8 @@ def restored_records(
 ) -> tuple[list[Row], Counter[Restored]]:
     """Return the records to write for those of a backup, and how many had each outcome.
 
-    Time decides, not the epoch: a cluster that lost a user's intent has lost its turn too.
+    Time decides, not the epoch: a cluster that lost a user's intent has lost its turn too. Only
+    rules go by their epochs, even with `replace`. Otherwise a backup could undo a revocation.
     """
     written: list[Row] = []
     counts: Counter[Restored] = Counter()
@@ -82,6 +90,8 @@ def restored_records(
 
 
 def _compare(row: Row, stored: Row, *, replace: bool) -> Restored:
+    if is_rule(row) and row.epoch <= stored.epoch:
+        return Restored.EQUAL if row.epoch == stored.epoch else Restored.KEPT
     if _time_of(row) > _time_of(stored):
         return Restored.UPDATED
     if row.value == stored.value:
@@ -94,7 +104,7 @@ def _time_of(row: Row) -> int:
     """Return a number that grows with time. Only records of one kind are comparable."""
     if row.key[2] == INTENT_KEY:
         return made_at(row)
-    return row.epoch if row.key[2] == NOTIFIED_KEY else decode_last_seen(row.value).at
+    return decode_last_seen(row.value).at if row.key[2] == LAST_SEEN_KEY else row.epoch
 
 
 def _superseding(row: Row, stored: Row) -> Row:

@@ -18,7 +18,7 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.replica.user_records import last_seen_record
 from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.stored import SessionNote, Sessions, StoredShard
-from presence_actors.core.values import FOR_ALL, IntentStatus, LeaveReason, entry_intent
+from presence_actors.core.values import FOR_ALL, INTENT_KEY, IntentStatus, LeaveReason, entry_intent
 
 __all__ = ["last_seen_records", "sessions_since"]
 
@@ -58,7 +58,7 @@ def last_seen_records(stored: StoredShard) -> list[Row]:
             times[topic, user] = max(at, times.get((topic, user), at))
     # The holder of a session may have been cut off from the user's intent.
     for place, holder in enumerate(stored.records.holders if times else ()):
-        if holder == FOR_ALL:
+        if holder == FOR_ALL and stored.records.keys[place][2] == INTENT_KEY:
             row = stored.records.row(place)
             at = times.get(row.key[:2], WallMs(0))
             if intent_of([row], at).status == IntentStatus.INVISIBLE:

@@ -23,7 +23,7 @@ from presence_actors.storage.record_file import (
     require_readable,
 )
 from presence_actors.storage.tables import write_changes
-from tests.golden.records import CHANGES, G0, KEY, OTHER_KEY, VALUES, W0, as_changes
+from tests.golden.records import CHANGES, G0, KEY, OTHER_KEY, RULES, VALUES, W0, as_changes
 from tests.project_files import ROOT, text_of
 
 GOLDEN = ROOT / "tests/golden/records-v1"
@@ -62,6 +62,16 @@ def test_a_file_of_version_1_opens_for_ever(folder: Path, name: str) -> None:
     assert values == [VALUES[name] for name in ("invisible", "last_seen", "told", "dnd")]
 
 
+def test_rules_are_kept_with_their_holders_and_tied_to_their_kinds(tmp_path: Path) -> None:
+    older = [row._replace(epoch=row.epoch - 1) for row in RULES]
+    with RecordFile(tmp_path / "file") as file:
+        file.write([ShardChanges(KEY, RULES), ShardChanges(KEY, older)])
+        assert not file.is_empty()
+        assert as_changes(file.read().shards)[0].records == RULES
+    execute(tmp_path / "file", "UPDATE rules SET kind = 'hides/eve' WHERE kind = 'hides/alice'")
+    assert "wrong checksum" in read_only(tmp_path / "file").damage
+
+
 def test_the_page_on_the_format_has_every_table_and_column(tmp_path: Path) -> None:
     page = text_of(ROOT / "docs/internals/file-format.md")
     with RecordFile(tmp_path / "new") as file:
@@ -80,7 +90,7 @@ def test_an_old_file_is_migrated_but_an_old_backup_stays_as_it_is(folder, monkey
     for _ in range(2):
         with RecordFile(folder / "killed.sqlite") as file:
             assert as_changes(file.read().shards) == CHANGES
-            assert file._database.execute("PRAGMA user_version").fetchone() == (2,)
+            assert file._database.execute("PRAGMA user_version").fetchone() == (3,)
 
 
 def test_a_failed_migration_leaves_the_old_version(folder: Path, monkeypatch) -> None:

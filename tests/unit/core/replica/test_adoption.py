@@ -11,7 +11,7 @@ from presence_actors.core.replica.adoption import (
 )
 from presence_actors.core.shared.intent_order import intent_epoch
 from presence_actors.core.values import IntentValue, LastSeenValue, NotifiedValue
-from tests.golden.records import AT, record
+from tests.golden.records import AT, RULES, record
 
 
 def map_of(*rows) -> LWWMap:
@@ -69,6 +69,16 @@ def test_a_restore_keeps_what_is_newer_unless_it_replaces(stored, saved, plain, 
             assert row.epoch > stored.epoch
             assert row.holder == (saved.holder or stored.holder)
             assert restored_records(map_of(row), [saved], replace=True) == ([], {"equal": 1})
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_the_greater_epoch_of_a_rule_wins_even_against_replace(rule) -> None:
+    newer = rule._replace(epoch=rule.epoch + 1)
+    assert newer_records(map_of(rule), [newer, rule]) == [newer]
+    assert newer_records(map_of(newer), [rule]) == []
+    assert restored_records(map_of(rule), [newer], replace=False) == ([newer], {"updated": 1})
+    assert restored_records(map_of(rule), [rule], replace=True) == ([], {"equal": 1})
+    assert restored_records(map_of(newer), [rule], replace=True) == ([], {"kept": 1})
 
 
 def test_the_smallest_ended_origins_are_compacted_beyond_the_limit() -> None:
