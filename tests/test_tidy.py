@@ -158,7 +158,7 @@ def test_no_file_is_too_big_or_has_local_paths_registries_or_unfinished_marks():
     assert not report(broken)
 
 
-def test_locks_pin_each_package_by_hash_and_name_no_source():
+def test_s_supply_locks_pin_each_package_by_hash_and_name_no_source():
     broken = []
     for path in ROOT.glob("requirements*.lock"):
         text = text_of(path)

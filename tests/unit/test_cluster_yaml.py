@@ -56,7 +56,7 @@ def test_each_worker_machine_is_used(cluster: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("place", ["head", "worker"])
-def test_each_node_asks_for_the_token(cluster: dict[str, Any], place: str) -> None:
+def test_s_ray_exp_each_node_asks_for_the_token(cluster: dict[str, Any], place: str) -> None:
     """Without the token, access to any port of Ray allows running code."""
     assert "RAY_AUTH_MODE=token" in start_commands(cluster)[place]
 
@@ -93,7 +93,7 @@ def test_the_head_is_started_with_what_a_local_cluster_needs(
     assert setting in start_commands(cluster)["head"]
 
 
-def test_the_file_contains_no_secret(cluster: dict[str, Any]) -> None:
+def test_s_secrets_the_file_contains_no_secret(cluster: dict[str, Any]) -> None:
     """The token is mounted from the machine that launches and never written into the file."""
     assert cluster["file_mounts"]["~/.ray/auth_token"] == "~/.ray/auth_token"
     assert "RAY_AUTH_TOKEN=" not in CLUSTER_YAML.read_text(encoding="utf-8")

@@ -326,7 +326,9 @@ def test_a_bad_setting_in_the_environment_is_refused_by_its_variable_name(
     assert "PRESENCE_KNOB_HEARTBEAT = 'often'" in line
 
 
-def test_a_key_that_others_can_read_is_refused(operator: Operator, tmp_path: Path) -> None:
+def test_s_secrets_a_key_that_others_can_read_is_refused(
+    operator: Operator, tmp_path: Path
+) -> None:
     key = tmp_path / "key"
     key.write_bytes(b"k" * 32)
     key.chmod(0o644)

@@ -132,7 +132,7 @@ def test_other_refusals_do_not_count_as_bad_frames(play: Play) -> None:
 
 
 @pytest.mark.parametrize("size", [CLIENT_FRAME_BYTES_MAX + 1, 3_000_000])
-def test_a_frame_that_is_too_big_ends_the_connection(play: Play, size: int) -> None:
+def test_s_size_a_frame_that_is_too_big_ends_the_connection(play: Play, size: int) -> None:
     """The frame is never buffered. The client gets an error with the limit, and close 1009."""
 
     async def story() -> None:
@@ -148,7 +148,7 @@ def test_a_frame_that_is_too_big_ends_the_connection(play: Play, size: int) -> N
     play(story)
 
 
-def test_the_size_limit_applies_to_fragmented_messages(play: Play) -> None:
+def test_s_size_the_size_limit_applies_to_fragmented_messages(play: Play) -> None:
     """The limit is enforced before the last fragment arrives."""
 
     async def story() -> None:
@@ -245,7 +245,7 @@ def test_bad_frames_before_hello_are_answered_and_counted(play: Play) -> None:
     play(story)
 
 
-def test_a_client_without_hello_times_out(play: Play) -> None:
+def test_s_preauth_a_client_without_hello_times_out(play: Play) -> None:
     """The close code allows a reconnect."""
 
     async def story() -> None:
@@ -257,7 +257,7 @@ def test_a_client_without_hello_times_out(play: Play) -> None:
     play(story)
 
 
-def test_silent_connections_have_a_limit(play: Play) -> None:
+def test_s_preauth_silent_connections_have_a_limit(play: Play) -> None:
     """A hello or a disconnect frees a slot."""
 
     async def story() -> None:
@@ -325,7 +325,7 @@ def test_without_a_common_protocol_there_is_no_connection(
         pytest.param("http://127.0.0.1", 403, id="our host at another port"),
     ],
 )
-def test_an_origin_must_match_exactly(play: Play, origin: str, status: int) -> None:
+def test_s_cswsh_an_origin_must_match_exactly(play: Play, origin: str, status: int) -> None:
     """This prevents cross-site WebSocket hijacking."""
 
     async def story() -> None:
@@ -337,7 +337,7 @@ def test_an_origin_must_match_exactly(play: Play, origin: str, status: int) -> N
     play(story)
 
 
-def test_an_open_gateway_answers_to_loopback_names_only(play: Play) -> None:
+def test_s_cswsh_an_open_gateway_answers_to_loopback_names_only(play: Play) -> None:
     """After DNS rebinding, a page still sends its own host name."""
 
     async def story() -> None:
@@ -447,7 +447,7 @@ def test_a_body_that_does_not_match_its_headers_is_a_bad_request(
     assert not caplog.records
 
 
-def test_an_incomplete_body_times_out(
+def test_s_slow_an_incomplete_body_times_out(
     play: Play, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Neither the timeout nor a disconnect within the body is logged as a server error."""

@@ -166,7 +166,7 @@ def test_a_reason_that_is_too_long_for_a_closing_frame_is_cut(play: Play) -> Non
     play(story)
 
 
-def test_a_client_that_does_not_read_is_closed_and_the_others_get_all(play: Play) -> None:
+def test_s_slow_a_client_that_does_not_read_is_closed_and_the_others_get_all(play: Play) -> None:
     """The slow client gets close 4513 after its backlog, and delays no other client.
 
     slow   . . . . . (does not read) . . . . . reads ... 4513
@@ -220,7 +220,7 @@ def test_a_client_that_reads_nothing_at_all_does_not_hold_its_socket(play: Play)
     play(story)
 
 
-def test_a_silent_socket_is_pinged_and_dropped(play: Play) -> None:
+def test_s_slow_a_silent_socket_is_pinged_and_dropped(play: Play) -> None:
     """Pings detect a dead peer. A live one answers and stays."""
 
     async def story() -> None:

@@ -17,7 +17,7 @@ from tests.integration.edge.scripted import Gateway, Play
 pytestmark = pytest.mark.sockets
 
 
-def test_clients_beyond_the_burst_get_increasing_retry_delays(play: Play) -> None:
+def test_s_dos_storm_clients_beyond_the_burst_get_increasing_retry_delays(play: Play) -> None:
     """A retry in its slot is admitted. Refused clients never reach the machine."""
 
     async def story() -> None:
@@ -147,7 +147,7 @@ def test_long_poll_sessions_wait_for_admission(play: Play) -> None:
     play(story)
 
 
-def test_open_connections_are_served_during_a_storm(
+def test_s_dos_storm_open_connections_are_served_during_a_storm(
     play: Play, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A ping is answered before fifty simultaneous hellos are all handled.

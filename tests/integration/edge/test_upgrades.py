@@ -147,7 +147,7 @@ def test_frames_sent_with_the_request_are_not_lost(play: Play) -> None:
     play(story)
 
 
-def test_a_head_without_end_gets_no_socket(play: Play) -> None:
+def test_s_size_a_head_without_end_gets_no_socket(play: Play) -> None:
     """The request is refused instead of being buffered without limit."""
 
     async def story() -> None:

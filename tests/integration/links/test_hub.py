@@ -312,7 +312,7 @@ def test_handshakes_above_the_limit_are_refused(play: Play) -> None:
 # ----------------------------------------------------------------------------------------- usage
 
 
-def test_faults_are_refused_off_loopback() -> None:
+def test_s_admin_faults_are_refused_off_loopback() -> None:
     """A hub that is reachable from the network must not inject faults."""
     for host in ("0.0.0.0", "10.1.2.3", "::", "example.org"):  # noqa: S104  # what is refused
         with pytest.raises(ConfigError, match="loopback"):

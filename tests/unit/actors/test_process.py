@@ -200,7 +200,7 @@ def test_a_directory_without_faults_heals() -> None:
     assert faults_of(process) == []
 
 
-def test_without_permission_faults_do_nothing() -> None:
+def test_s_admin_without_permission_faults_do_nothing() -> None:
     """The supervisor refuses them, and the actor has no means to apply them."""
     process, _ = process_of(Seat("a", "worker", 0), faults=False)
     process.set_directory(directory_of(1, Fault("cut", W0, W1)))
@@ -264,7 +264,7 @@ def test_a_delay_within_a_node_postpones_messages(monkeypatch: pytest.MonkeyPatc
     assert gateway_host.events == [MessagesReceived(worker.node, [])]
 
 
-def test_a_secret_does_not_show() -> None:
+def test_s_secrets_a_secret_does_not_show() -> None:
     """Logs and stack traces use `repr`."""
     settings = Settings(config=ClusterConfig(), link_secret=Secret(b"hush"), token_key=Secret(b"k"))
     assert "hush" not in repr(settings)

@@ -13,7 +13,7 @@ def test_ray_2_60_and_newer_is_accepted(version: str) -> None:
 
 
 @pytest.mark.parametrize("version", ["2.59.3", "2.9.0", "1.99.0", "unknown"])
-def test_an_older_ray_is_refused_with_what_is_needed(version: str) -> None:
+def test_s_ray_web_an_older_ray_is_refused_with_what_is_needed(version: str) -> None:
     """One line names the installed version, the required version and the install command."""
     with pytest.raises(UsageError) as refused:
         require_ray(version)

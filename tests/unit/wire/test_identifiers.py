@@ -14,7 +14,7 @@ def test_an_id_that_is_fine_stays_as_it_is() -> None:
         assert identifier(text, what="user") == text
 
 
-def test_two_spellings_that_look_the_same_become_one() -> None:
+def test_s_topic_two_spellings_that_look_the_same_become_one() -> None:
     """An e with a combining diaeresis equals the precomposed letter."""
     assert identifier("Zoe\u0308", what="user") == identifier("Zo\u00eb", what="user")
 
@@ -37,7 +37,7 @@ def test_length_is_measured_after_normalisation() -> None:
         pytest.param("ä" * (ID_CHARACTERS_MAX + 1), ErrorCode.TOO_LONG, id="too long, not ASCII"),
     ],
 )
-def test_a_bad_id_is_refused_by_name(text: str, code: ErrorCode) -> None:
+def test_s_topic_a_bad_id_is_refused_by_name(text: str, code: ErrorCode) -> None:
     """The refusal names the field."""
     with pytest.raises(FrameRefused) as refused:
         identifier(text, what="users[3]")

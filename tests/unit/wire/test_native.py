@@ -273,7 +273,7 @@ def test_what_is_too_long_is_refused_with_the_limit(frame: object, words: list[s
         assert word in refused.message
 
 
-def test_a_frame_may_have_64_kb_and_not_a_byte_more() -> None:
+def test_s_size_a_frame_may_have_64_kb_and_not_a_byte_more() -> None:
     """The limit is on the bytes of the frame, whatever is in it."""
     frame = b'{"type":"bye"}'
     full = frame + b" " * (CLIENT_FRAME_BYTES_MAX - len(frame))
@@ -281,7 +281,7 @@ def test_a_frame_may_have_64_kb_and_not_a_byte_more() -> None:
     assert refusal(full + b" ").code is ErrorCode.TOO_BIG
 
 
-def test_a_meta_may_be_nested_to_the_limit_and_not_deeper() -> None:
+def test_s_decode_a_meta_may_be_nested_to_the_limit_and_not_deeper() -> None:
     """The meta itself is the first level."""
     frame = {"type": "set", "topic": "a", "meta": nested(META_DEPTH_MAX)}
     assert isinstance(decode_client(json.dumps(frame)), Set)
@@ -416,12 +416,12 @@ def test_any_text_is_a_message_or_a_refusal(text: str) -> None:
 
 
 @given(st.binary())
-def test_any_bytes_are_a_message_or_a_refusal(data: bytes) -> None:
+def test_s_decode_any_bytes_are_a_message_or_a_refusal(data: bytes) -> None:
     decode_or_refuse(data)
 
 
 @given(NEARLY_FRAMES)
-def test_any_object_is_a_message_or_a_refusal(frame: dict[str, object]) -> None:
+def test_s_decode_any_object_is_a_message_or_a_refusal(frame: dict[str, object]) -> None:
     """These objects have valid types and field names, but arbitrary values."""
     decode_or_refuse(json.dumps(frame))
 

@@ -166,7 +166,7 @@ def test_both_encodings_are_validated_alike(meta: dict[str, object]) -> None:
 
 
 @given(st.binary() | JSON_VALUES.map(lambda value: json.dumps(value).encode()))
-def test_any_bytes_are_a_message_or_a_refusal(data: bytes) -> None:
+def test_s_decode_any_bytes_are_a_message_or_a_refusal(data: bytes) -> None:
     """Neither side can crash the other."""
     refused: FrameRefused | None = None
     message: ClientMessage | None = None

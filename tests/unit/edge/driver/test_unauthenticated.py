@@ -94,7 +94,7 @@ def test_a_full_frame_queue_is_handled_at_once() -> None:
     play(story, after=after)
 
 
-def test_there_is_a_limit_for_an_address_and_for_all() -> None:
+def test_s_preauth_there_is_a_limit_for_an_address_and_for_all() -> None:
     """An empty address is exempt from the limit per address, and `settle` is idempotent."""
 
     def story(hall: Hall) -> None:

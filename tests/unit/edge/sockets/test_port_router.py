@@ -152,7 +152,7 @@ def test_a_silent_connection_times_out() -> None:
 
 
 @pytest.mark.parametrize("start", [b"P", b"GET / HTTP/1.1\r\nHost: ", b"\x16\x03\x01", b"{}"])
-def test_an_incomplete_head_times_out(start: bytes) -> None:
+def test_s_slow_an_incomplete_head_times_out(start: bytes) -> None:
     """Otherwise a client could keep a socket by sending one byte."""
 
     async def story() -> None:
