@@ -28,6 +28,7 @@ from presence_actors.edge.auth.origins import (
 )
 from presence_actors.edge.driver.connection import Adapter
 from presence_actors.edge.driver.driver import GatewayDriver
+from presence_actors.edge.http.access_rules import AccessRulesApi
 from presence_actors.edge.http.authorization import Authorizer
 from presence_actors.edge.http.commands import CommandsApi
 from presence_actors.edge.http.cors import CorsPolicy
@@ -143,6 +144,7 @@ class EdgeServer:
         self._rest = RestApi(driver, authorizer, origins, beat_ms=beat_ms)
         self._monitoring = MonitoringApi(driver, authorizer, origins, gateway_name=gateway_name)
         self._commands = CommandsApi(driver, authorizer, beat_ms=beat_ms)
+        self._access_rules = AccessRulesApi(driver, authorizer)
         self._upgrade_checks: dict[str, UpgradeCheck] = {
             "/ws": self._check_native,
             "/socket/websocket": self._check_phoenix,
@@ -183,7 +185,12 @@ class EdgeServer:
             ]
         )
         application.add_routes(
-            [*self._monitoring.routes(), *self._rest.routes(), *self._commands.routes()]
+            [
+                *self._monitoring.routes(),
+                *self._rest.routes(),
+                *self._commands.routes(),
+                *self._access_rules.routes(),
+            ]
         )
         application.on_response_prepare.extend([_hide_server, self._cors.add_headers])
         self._runner = web.AppRunner(

@@ -7,15 +7,17 @@ reported immediately, and no request is applied in part.
 from __future__ import annotations
 
 import json
-from typing import Final, TypeVar, cast
+from typing import Final, Literal, TypeVar, cast
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from presence_actors.config import parse_duration
-from presence_actors.core.commands import Publish, http_session_id
+from presence_actors.core.commands import Hide, Publish, Revoke, RevokeToken, http_session_id
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
+    BLOCKS_PER_COMMAND_MAX,
     CLIENT_FRAME_BYTES_MAX,
     HTTP_LEASE_MS_MAX,
     HTTP_LEASE_MS_MIN,
@@ -26,15 +28,20 @@ from presence_actors.core.limits import (
 from presence_actors.core.values import Meta
 from presence_actors.core.vocabulary import ErrorCode, Hello, Intent, Set
 from presence_actors.errors import ConfigError
-from presence_actors.wire.identifiers import plain_text
+from presence_actors.wire.identifiers import identifier, plain_text, room_topic
 from presence_actors.wire.native import decode_client, encode_client
 from presence_actors.wire.native_messages import DuplicateField, unique_fields
 from presence_actors.wire.refusals import FrameRefused, json_error_reason
 
 __all__ = [
+    "BlocksBody",
     "HeartbeatBody",
     "IntentBody",
+    "LastSeenFor",
     "PresenceBody",
+    "PrivacyBody",
+    "RevocationBody",
+    "blocks_of",
     "decode_body",
     "duration_ms_of",
     "heartbeat_of",
@@ -43,14 +50,20 @@ __all__ = [
     "kick_text",
     "presence_of",
     "ref_of",
+    "revocation_of",
     "session_named",
+    "watcher_of",
 ]
 
 Body = TypeVar("Body", bound=msgspec.Struct)
+LastSeenFor = Literal["everybody", "nobody"]
 
 _REF_CHARACTERS: Final = 16
+_TOKEN_ID_CHARACTERS_MAX: Final = 256
 #: A number without a unit is in milliseconds. Below this it is refused as meant in seconds.
 _BARE_MS_MIN: Final = 1_000
+#: A later time (the year 10889) does not fit a stamp, and is refused as meant in milliseconds.
+_SECONDS_MAX: Final = ((1 << 48) - 1) // 1_000
 #: The start of `msgspec`'s error for an unknown field.
 _UNKNOWN: Final = "Object contains unknown field"
 
@@ -81,6 +94,33 @@ class IntentBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     #: The expiry: either a time (`until`) or a duration such as `30m` (`for`).
     until: int | None = None
     lasting: str | None = msgspec.field(default=None, name="for")
+
+
+class BlocksBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The watchers to hide a user from, and the watchers to show the user to again."""
+
+    add: list[str] = []
+    remove: list[str] = []
+
+
+class PrivacyBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The audience of a user's last-seen time."""
+
+    last_seen: LastSeenFor
+
+
+class RevocationBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The tokens and permits to refuse: by `user`, by `issued_before`, by both, or by `jti`.
+
+    A `room` needs a `user`, and a `jti` needs its `exp`. Times are seconds since 1970.
+    """
+
+    # Null is refused. Otherwise a caller's missing user would revoke a whole namespace.
+    user: str | UnsetType = UNSET
+    room: str | UnsetType = UNSET
+    issued_before: float | UnsetType = UNSET
+    jti: str | int | UnsetType = UNSET
+    exp: float | UnsetType = UNSET
 
 
 def decode_body(data: bytes, kind: type[Body]) -> Body:
@@ -179,6 +219,87 @@ def intent_of(body: IntentBody, wall: WallMs) -> Intent:
         until = wall + _duration_ms(body.lasting)
     intent = Intent(status=body.status, text=body.text, emoji=body.emoji, until=until)
     return cast("Intent", decode_client(encode_client(intent)))
+
+
+def watcher_of(name: str, user: UserId, *, what: str = "watcher") -> UserId:
+    """Validate the watcher of a block.
+
+    Raises:
+        FrameRefused: The name is invalid, or is that of the hidden user.
+    """
+    watcher = UserId(identifier(name, what=what))
+    if watcher == user:
+        raise FrameRefused(ErrorCode.BAD_FRAME, f"{what}: a user cannot be hidden from themselves")
+    return watcher
+
+
+def blocks_of(body: BlocksBody, user: UserId) -> tuple[Hide, Hide]:
+    """Convert a body to the command that sets blocks and the command that lifts blocks.
+
+    Raises:
+        FrameRefused: The body names no watcher, too many, an invalid one, or one in both lists.
+    """
+    count = len(body.add) + len(body.remove)
+    if not count:
+        raise FrameRefused(ErrorCode.BAD_FRAME, "name at least one watcher in add or remove")
+    if count > BLOCKS_PER_COMMAND_MAX:
+        raise FrameRefused(
+            ErrorCode.TOO_MANY, f"{count} watchers; at most {BLOCKS_PER_COMMAND_MAX} are allowed"
+        )
+    add, remove = (
+        dict.fromkeys(watcher_of(name, user, what=f"{field}[{i}]") for i, name in enumerate(names))
+        for field, names in (("add", body.add), ("remove", body.remove))
+    )
+    for watcher in add:
+        if watcher in remove:
+            raise FrameRefused(ErrorCode.BAD_FRAME, f"{watcher!r} is in both add and remove")
+    return Hide(user, list(add)), Hide(user, list(remove), hidden=False)
+
+
+def revocation_of(body: RevocationBody) -> Revoke | RevokeToken:
+    """Convert a body to a revocation.
+
+    Raises:
+        FrameRefused: A field is invalid, or the fields do not describe one revocation.
+    """
+    if body.jti is not UNSET or body.exp is not UNSET:
+        return _token_revocation_of(body)
+    if body.user is UNSET and body.room is not UNSET:
+        raise FrameRefused(ErrorCode.BAD_FRAME, "room requires user")
+    if body.user is UNSET and body.issued_before is UNSET:
+        raise FrameRefused(ErrorCode.BAD_FRAME, "give user, issued_before, or jti with exp")
+    return Revoke(
+        None if body.user is UNSET else UserId(identifier(body.user, what="user")),
+        None if body.issued_before is UNSET else _wall_ms("issued_before", body.issued_before),
+        None if body.room is UNSET else room_topic(body.room, what="room"),
+    )
+
+
+def _token_revocation_of(body: RevocationBody) -> RevokeToken:
+    if body.jti is UNSET or body.exp is UNSET:
+        raise FrameRefused(ErrorCode.BAD_FRAME, "give both jti and exp, as they are in the token")
+    if body != RevocationBody(jti=body.jti, exp=body.exp):
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME, "jti names one token; leave out user, room and issued_before"
+        )
+    # Not normalised, since the claim is not.
+    token_id = str(body.jti)
+    if not 0 < len(token_id) <= _TOKEN_ID_CHARACTERS_MAX or not token_id.isprintable():
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME,
+            f"jti must have 1 to {_TOKEN_ID_CHARACTERS_MAX} printable characters; "
+            "revoke other tokens by user",
+        )
+    return RevokeToken(token_id, _wall_ms("exp", body.exp))
+
+
+def _wall_ms(name: str, seconds: float) -> WallMs:
+    if not 0 < seconds <= _SECONDS_MAX:
+        raise FrameRefused(
+            ErrorCode.BAD_FRAME,
+            f"{name} = {seconds:.15g}: give seconds since 1970 as in a token, and not milliseconds",
+        )
+    return WallMs(int(seconds * 1_000))
 
 
 def kick_text(text: str | None) -> str:

@@ -1,4 +1,7 @@
-"""Checks tokens and scopes before an HTTP handler runs, and turns its errors into JSON."""
+"""Checks tokens and scopes before an HTTP handler runs, and turns its errors into JSON.
+
+Revocations and permissions are the machine's to check, so every handler passes the identity on.
+"""
 
 from __future__ import annotations
 
@@ -8,16 +11,19 @@ from typing import Final
 
 from aiohttp import web
 
+from presence_actors.core.grants import Permit
 from presence_actors.core.ids import UserId
+from presence_actors.core.limits import PERMITS_MAX
 from presence_actors.core.scopes import Scope
-from presence_actors.core.vocabulary import ErrorCode, Identity
+from presence_actors.core.vocabulary import Err, ErrorCode, Identity
 from presence_actors.edge.auth.origins import bearer
 from presence_actors.edge.auth.tokens import DEFAULT_NAMESPACE, TokenRefused, TokenVerifier
-from presence_actors.edge.http.responses import failure
+from presence_actors.edge.http.machine_calls import RequestRefused
+from presence_actors.edge.http.responses import refusal
 from presence_actors.errors import Unavailable
 from presence_actors.wire.refusals import FrameRefused
 
-__all__ = ["EVENTS", "TOKEN", "Authorizer"]
+__all__ = ["EVENTS", "PERMIT", "PERMIT_HEADER", "TOKEN", "Authorizer", "require"]
 
 Handler = Callable[[web.Request, Identity], Awaitable[web.StreamResponse]]
 Guarded = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -25,19 +31,12 @@ Guarded = Callable[[web.Request], Awaitable[web.StreamResponse]]
 #: The user id for reads without a token, which only an open gateway allows.
 _ANONYMOUS: Final = UserId("")
 
-#: The HTTP status for each error code. All other codes map to 400.
-_STATUSES: Final = {
-    ErrorCode.FORBIDDEN: 403,
-    ErrorCode.TOO_BIG: 413,
-    ErrorCode.RATE_LIMITED: 429,
-}
-
-
-_TOO_MANY_REQUESTS: Final = 429
-
 #: The route that accepts a token in the URL (`EventSource` cannot set headers), and its parameter.
 EVENTS: Final = "/v1/events"
 TOKEN: Final = "token"  # noqa: S105  # a parameter name
+#: The header for permits, and the parameter that replaces it on that route.
+PERMIT_HEADER: Final = "Presence-Permit"
+PERMIT: Final = "permit"
 #: The longest remaining lifetime of a token in a URL, and how far the issuer's clock may be ahead.
 _URL_TOKEN_S_MAX: Final = 3_600
 _DRIFT_S: Final = 60
@@ -59,13 +58,33 @@ class Authorizer:
         """Wrap a handler that reads. An open gateway requires no token for it."""
         return self._guarded(handler, scope=self._read_scope, allow_anonymous=True)
 
-    def may_read(self, request: web.Request) -> bool:
-        """Return whether `for_reads` would accept this request."""
-        try:
-            _require(self._read_scope, self._identity(request, allow_anonymous=True))
-        except (TokenRefused, FrameRefused):
-            return False
-        return True
+    def reader_of(self, request: web.Request) -> Identity:
+        """Return the identity with which `for_reads` would accept this request.
+
+        Raises:
+            TokenRefused: The token is missing or invalid.
+            FrameRefused: The token lacks the scope.
+        """
+        identity = self._identity(request, allow_anonymous=True)
+        require(self._read_scope, identity)
+        return identity
+
+    def permits_of(self, request: web.Request, identity: Identity) -> tuple[Permit, ...]:
+        """Return the verified permits of a request.
+
+        Raises:
+            FrameRefused: There are too many permits, or one is invalid or belongs to another user.
+        """
+        # Browsers and proxies join repeated headers with commas.
+        texts = ",".join(request.headers.getall(PERMIT_HEADER, [])).split(",")
+        if request.path == EVENTS:
+            texts += request.query.getall(PERMIT, [])
+        distinct = dict.fromkeys(filter(None, map(str.strip, texts)))
+        if len(distinct) > PERMITS_MAX:
+            raise FrameRefused(
+                ErrorCode.TOO_MANY, f"{len(distinct)} permits; at most {PERMITS_MAX} are allowed"
+            )
+        return tuple(self._verify_permit(text, identity) for text in distinct)
 
     def for_scope(self, scope: Scope, handler: Handler) -> Guarded:
         """Wrap a handler for app servers with this scope. Even an open gateway requires a token.
@@ -82,22 +101,15 @@ class Authorizer:
         async def guarded(request: web.Request) -> web.StreamResponse:
             try:
                 identity = self._identity(request, allow_anonymous=allow_anonymous)
-                _require(scope, identity)
+                require(scope, identity)
                 return await handler(request, identity)
-            except TokenRefused as refused:
-                return failure(401, refused.code, refused.message)
-            except FrameRefused as refused:
-                status = _STATUSES.get(refused.code, 400)
-                headers = {"Retry-After": "1"} if status == _TOO_MANY_REQUESTS else None
-                return failure(status, refused.code, refused.message, headers=headers)
-            except Unavailable as unavailable:
-                retry_s = -(-(unavailable.retry_after_ms or 1_000) // 1_000)
-                return failure(
-                    503,
-                    ErrorCode.UNAVAILABLE,
-                    str(unavailable),
-                    headers={"Retry-After": str(retry_s)},
-                )
+            except (TokenRefused, FrameRefused) as refused:
+                return refusal(Err(code=refused.code, message=refused.message))
+            except RequestRefused as refused:
+                return refusal(refused.err)
+            except Unavailable as error:
+                code, retry_ms = ErrorCode.UNAVAILABLE, error.retry_after_ms
+                return refusal(Err(code=code, message=str(error), retry_after_ms=retry_ms))
 
         return guarded
 
@@ -126,8 +138,27 @@ class Authorizer:
             )
         return identity
 
+    def _verify_permit(self, text: str, identity: Identity) -> Permit:
+        """Verify a permit. A bad one is no 401, since a new login token would not help."""
+        try:
+            permit = self._verifier.verify_permit(text)
+        except TokenRefused as refused:
+            if refused.code is ErrorCode.UNAVAILABLE:
+                raise
+            raise FrameRefused(ErrorCode.FORBIDDEN, refused.message) from refused
+        if (permit.namespace, permit.user) != (identity.namespace, identity.user):
+            raise FrameRefused(
+                ErrorCode.FORBIDDEN, "a permit must have the same sub and ns as the token"
+            )
+        return permit
 
-def _require(scope: Scope | None, identity: Identity) -> None:
+
+def require(scope: Scope | None, identity: Identity) -> None:
+    """Check that a token has a scope.
+
+    Raises:
+        FrameRefused: The scope is missing.
+    """
     if scope is not None and scope not in identity.scopes:
         raise FrameRefused(
             ErrorCode.FORBIDDEN, f"this requires an app server's token with the scope {scope}"

@@ -7,24 +7,23 @@ command can be repeated with the same effect as sending it once.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from typing import Final
 
 import msgspec
 from aiohttp import web
 
-from presence_actors.core.commands import Choose, Command, Kick, Publish, Withdraw
-from presence_actors.core.effects import CommandResult
+from presence_actors.core.commands import Choose, Kick, Publish, Withdraw
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX, HTTP_LEASE_MS_MIN
+from presence_actors.core.limits import HTTP_LEASE_MS_MIN
 from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import ErrorCode, Identity, Intent
 from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.http.authorization import Authorizer
-from presence_actors.edge.http.parameters import body_in_time, only, segment
+from presence_actors.edge.http.authorization import Authorizer, require
+from presence_actors.edge.http.machine_calls import run_command
+from presence_actors.edge.http.parameters import body_of, flag_of, only, segment, user_of
 from presence_actors.edge.http.rate_limit import RateLimiter
-from presence_actors.edge.http.responses import answer, failure
+from presence_actors.edge.http.responses import answer
 from presence_actors.errors import GatewayBusy
 from presence_actors.runtime.clock import Clock, SystemClock
 from presence_actors.wire.http_bodies import (
@@ -39,7 +38,6 @@ from presence_actors.wire.http_bodies import (
     ref_of,
     session_named,
 )
-from presence_actors.wire.identifiers import identifier
 from presence_actors.wire.refusals import FrameRefused
 
 __all__ = ["Carried", "Chosen", "CommandsApi", "Ended", "Kicked"]
@@ -132,90 +130,75 @@ class CommandsApi:
         ]
 
     async def _kick(self, request: web.Request, identity: Identity) -> web.Response:
-        only(request.query, known=("reason",))
-        user = _user_of(request)
         ref = request.match_info.get("ref")
+        only(request.query, known=("reason", "revoke"))
+        revoke = flag_of(request.query, "revoke")
+        if revoke:
+            require(Scope.REVOKE, identity)
+        if revoke and ref is not None:
+            raise FrameRefused(
+                ErrorCode.BAD_FRAME, "revoke ends all sessions of the user; leave out the ref"
+            )
+        user = user_of(request)
         text = kick_text(request.query.get("reason"))
-        command = Kick(user, ref=None if ref is None else ref_of(ref), text=text)
-        return await self._run(
-            identity, command, lambda result: Kicked(user, WallMs(result.at or WallMs(0)))
-        )
+        command = Kick(user, ref=None if ref is None else ref_of(ref), text=text, revoke=revoke)
+        result = await run_command(self._driver, identity, command)
+        return answer(Kicked(user, result.at or WallMs(0)))
 
     async def _set_intent(self, request: web.Request, identity: Identity) -> web.Response:
         only(request.query, known=())
-        body = decode_body(await _body_of(request), IntentBody)
+        body = decode_body(await body_of(request), IntentBody)
         return await self._apply_intent(
-            _user_of(request), intent_of(body, self._clock.now().wall), identity
+            user_of(request), intent_of(body, self._clock.now().wall), identity
         )
 
     async def _clear_intent(self, request: web.Request, identity: Identity) -> web.Response:
         only(request.query, known=())
-        return await self._apply_intent(_user_of(request), Intent(), identity)
+        return await self._apply_intent(user_of(request), Intent(), identity)
 
     async def _apply_intent(self, user: UserId, intent: Intent, identity: Identity) -> web.Response:
-        chosen = Chosen(user, intent.status, intent.text, intent.emoji, intent.until)
-        return await self._run(identity, Choose(user, intent), lambda _result: chosen)
+        await run_command(self._driver, identity, Choose(user, intent))
+        return answer(Chosen(user, intent.status, intent.text, intent.emoji, intent.until))
 
     async def _publish(self, request: web.Request, identity: Identity) -> web.Response:
         only(request.query, known=())
         name = request.match_info["session"]
-        body = decode_body(await _body_of(request), PresenceBody)
-        user = _user_of(request)
-        publish = presence_of(body, user, name, lease_ms=self._lease_ms)
-        return await self._run(
-            identity,
-            publish,
-            lambda result: self._session_body(user, name, publish.lease_ms, result),
-        )
+        body = decode_body(await body_of(request), PresenceBody)
+        publish = presence_of(body, user_of(request), name, lease_ms=self._lease_ms)
+        return await self._renew_session(request, name, publish, identity)
 
     async def _withdraw(self, request: web.Request, identity: Identity) -> web.Response:
         only(request.query, known=())
-        return await self._end_session(request.match_info["session"], _user_of(request), identity)
+        return await self._end_session(request.match_info["session"], user_of(request), identity)
 
     async def _beat(self, request: web.Request, identity: Identity) -> web.Response:
         only(request.query, known=())
         self._check_rate(identity)
-        body = decode_body(await _body_of(request), HeartbeatBody)
+        body = decode_body(await body_of(request), HeartbeatBody)
         publish = heartbeat_of(body, identity.user, lease_ms=self._lease_ms)
-        return await self._run(
-            identity,
-            publish,
-            lambda result: self._session_body(
-                identity.user, body.session, publish.lease_ms, result
-            ),
-        )
+        return await self._renew_session(request, body.session, publish, identity)
 
     async def _end(self, request: web.Request, identity: Identity) -> web.Response:
         only(request.query, known=("session",))
         self._check_rate(identity)
         return await self._end_session(request.query.get("session", ""), identity.user, identity)
 
-    async def _end_session(self, name: str, user: UserId, identity: Identity) -> web.Response:
-        command = Withdraw(user, session_named(name))
-        return await self._run(identity, command, lambda _result: Ended(user, name))
-
     # Shared by the handlers.
 
-    async def _run(
-        self, identity: Identity, command: Command, to_body: Callable[[CommandResult], object]
+    async def _renew_session(
+        self, request: web.Request, name: str, publish: Publish, identity: Identity
     ) -> web.Response:
-        full = self._driver.refusal("") if isinstance(command, Publish) else None
+        full = self._driver.refusal("")
         if full is not None:
             raise GatewayBusy(what=full, where="", retry_after_ms=_RETRY_MS)
-        result = await self._driver.command(identity.namespace, command)
-        refusal = result.refusal
-        if refusal is None:
-            return answer(to_body(result))
-        if refusal.code is ErrorCode.UNAVAILABLE:
-            raise GatewayBusy(what=refusal.message, where="", retry_after_ms=_RETRY_MS)
-        status = 409 if refusal.code is ErrorCode.KICKED else 400
-        return failure(status, refusal.code, refusal.message)
+        permits = self._authorizer.permits_of(request, identity)
+        result = await run_command(self._driver, identity, publish, permits)
+        since, beat_ms = result.at or WallMs(0), min(publish.lease_ms // 2, self._beat_ms)
+        return answer(Carried(publish.user, name, since, publish.lease_ms, beat_ms))
 
-    def _session_body(
-        self, user: UserId, session: str, lease_ms: int, result: CommandResult
-    ) -> Carried:
-        beat_ms = min(lease_ms // 2, self._beat_ms)
-        return Carried(user, session, result.at or WallMs(0), lease_ms, beat_ms)
+    async def _end_session(self, name: str, user: UserId, identity: Identity) -> web.Response:
+        await run_command(self._driver, identity, Withdraw(user, session_named(name)))
+        return answer(Ended(user, name))
 
     def _check_rate(self, identity: Identity) -> None:
         name = f"{identity.namespace}/{identity.user}"
@@ -225,19 +208,3 @@ class CommandsApi:
                 ErrorCode.RATE_LIMITED,
                 f"a user's devices may send {_BEATS_PER_SECOND} requests per second in total",
             )
-
-
-def _user_of(request: web.Request) -> UserId:
-    return UserId(identifier(request.match_info["user"], what="user"))
-
-
-async def _body_of(request: web.Request) -> bytes:
-    """Read the body, stopping as soon as it exceeds the size limit."""
-    data = bytearray()
-    async with body_in_time():
-        while len(data) <= CLIENT_FRAME_BYTES_MAX:
-            chunk = await request.content.readany()
-            if not chunk:
-                break
-            data += chunk
-    return bytes(data)

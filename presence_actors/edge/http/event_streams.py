@@ -14,7 +14,7 @@ from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
 from presence_actors.core.vocabulary import CloseCode, ErrorCode, Identity, Sub
 from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.http.authorization import TOKEN
+from presence_actors.edge.http.authorization import PERMIT, TOKEN, Authorizer
 from presence_actors.edge.http.parameters import cursor_of, named_in, only
 from presence_actors.errors import Unavailable
 from presence_actors.wire.event_stream import (
@@ -89,8 +89,9 @@ class EventConn(FlushOnlyConn):
 class EventStreams:
     """Serves ``/v1/events``."""
 
-    def __init__(self, driver: GatewayDriver, *, beat_ms: int) -> None:
+    def __init__(self, driver: GatewayDriver, authorizer: Authorizer, *, beat_ms: int) -> None:
         self._driver = driver
+        self._authorizer = authorizer
         self._adapter = EventAdapter()
         self._beat_ms = beat_ms
 
@@ -99,9 +100,11 @@ class EventStreams:
 
         Raises:
             FrameRefused: The request names no topics or users, too many, or invalid ones.
+            RequestRefused: The token is revoked, or does not open all topics and users.
             Unavailable: The gateway is refusing connections, and `Accept` lacks text/event-stream.
         """
         sub = _subscription_of(request)
+        permits = self._authorizer.permits_of(request, identity)
         full = self._driver.refusal(request.remote or "")
         if full is not None:
             return self._retry_later(request, full)
@@ -114,7 +117,12 @@ class EventStreams:
         conn.write(retry_event(_RETRY_MS))
         conn.flush()
         connection = self._driver.opened_watcher(
-            conn, adapter=self._adapter, identity=identity, address=request.remote or "", sub=sub
+            conn,
+            adapter=self._adapter,
+            identity=identity,
+            address=request.remote or "",
+            sub=sub,
+            permits=permits,
         )
         try:
             await self._keep_alive(conn)
@@ -153,7 +161,8 @@ class EventStreams:
 
 def _subscription_of(request: web.Request) -> Sub:
     query = request.query
-    only(query, known=("topics", "users", "cursor", TOKEN), repeated=("topics", "users"))
+    repeated = ("topics", "users", PERMIT)
+    only(query, known=(*repeated, "cursor", TOKEN), repeated=repeated)
     topics, users = split_watched(named_in(request, "topics"), named_in(request, "users"))
     count = len(topics) + len(users)
     if not count:

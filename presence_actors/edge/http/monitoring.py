@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
+
 from aiohttp import web
 
+from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import ErrorCode, Identity
+from presence_actors.edge.auth.tokens import TokenRefused
 from presence_actors.edge.driver.driver import GatewayDriver
-from presence_actors.edge.http.authorization import Authorizer
+from presence_actors.edge.http.authorization import Authorizer, require
 from presence_actors.edge.http.cors import CorsPolicy
+from presence_actors.edge.http.machine_calls import RequestRefused
 from presence_actors.edge.http.responses import answer, failure
+from presence_actors.wire.refusals import FrameRefused
 
 __all__ = ["MonitoringApi"]
 
@@ -46,13 +52,15 @@ class MonitoringApi:
     async def _readyz(self, request: web.Request) -> web.Response:
         reason = self._driver.unready
         body: dict[str, object] = {"ready": reason is None, "gateway": self._name, "reason": reason}
-        if self._authorizer.may_read(request):
+        with contextlib.suppress(TokenRefused, FrameRefused, RequestRefused):
+            await self._check_reader(self._authorizer.reader_of(request))
             body["machine"] = self._driver.inspect()
         if reason is None:
             return answer(body)
         return answer(body, status=503, headers={"Retry-After": "1"})
 
-    async def _stats(self, _request: web.Request, _identity: Identity) -> web.Response:
+    async def _stats(self, _request: web.Request, identity: Identity) -> web.Response:
+        await self._check_reader(identity)
         driver = self._driver
         return answer(
             {
@@ -65,3 +73,11 @@ class MonitoringApi:
                 "machine": driver.inspect(),
             }
         )
+
+    async def _check_reader(self, identity: Identity) -> None:
+        """Refuse a token that may not see the counters.
+
+        They count all users, so on a quiet gateway they show when a hidden user comes and goes.
+        """
+        if identity.grants is not None:
+            require(Scope.READ, identity)

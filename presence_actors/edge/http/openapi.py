@@ -13,11 +13,27 @@ from typing import Final, Literal
 import msgspec
 
 from presence_actors.core.effects import TopicAnswer
+from presence_actors.core.grants import Action
 from presence_actors.core.limits import QUERY_ENTRIES_MAX
 from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import StatusFrame
+from presence_actors.edge.http.access_rules import (
+    Block,
+    BlockList,
+    BlocksChanged,
+    PrivacySettings,
+    Revoked,
+)
+from presence_actors.edge.http.authorization import PERMIT_HEADER
 from presence_actors.edge.http.commands import Carried, Chosen, Ended, Kicked
-from presence_actors.wire.http_bodies import HeartbeatBody, IntentBody, PresenceBody
+from presence_actors.wire.http_bodies import (
+    BlocksBody,
+    HeartbeatBody,
+    IntentBody,
+    PresenceBody,
+    PrivacyBody,
+    RevocationBody,
+)
 
 __all__ = ["Operation", "document", "operations"]
 
@@ -31,6 +47,9 @@ class Failure(msgspec.Struct, frozen=True):
 
     code: str
     message: str
+    #: For a missing permission: the topic, and the action that is not allowed there.
+    topic: str | None = None
+    action: Action | None = None
 
 
 class Stale(msgspec.Struct, frozen=True):
@@ -106,6 +125,8 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
     scope: str = ""
     #: Query parameters as (name, description, required).
     query: tuple[tuple[str, str, bool], ...] = ()
+    #: Whether permits add to the token's permissions.
+    permits: bool = False
     body: type | None = None
     #: The media type of a request body without a schema.
     takes: str = ""
@@ -114,8 +135,8 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
 
 _REFUSED: Final[dict[int, tuple[str, Body]]] = {
     400: ("A name, parameter or field is invalid.", Failure),
-    401: ("The token is missing or invalid.", Failure),
-    403: ("The token lacks the scope, or the request is forbidden for any token.", Failure),
+    401: ("The token is missing, invalid or revoked.", Failure),
+    403: ("A scope or a permission is missing, or a permit is invalid.", Failure),
     409: ("The session was kicked and cannot continue under this name.", Failure),
     413: ("The body is too big.", Failure),
     429: ("Too many requests; see Retry-After.", Failure),
@@ -127,6 +148,13 @@ _POLL_PARAMETERS: Final = (
     ("max_staleness", "Return 503 if any part of the data is older than this; 4s or more.", False),
 )
 _NAMES: Final = "{}, comma-separated; write a comma in a name as %2C. May be repeated."
+_PERMITS: Final = {
+    "name": PERMIT_HEADER,
+    "in": "header",
+    "required": False,
+    "description": "Permits of the token's user, comma-separated. May be repeated.",
+    "schema": {"type": "string"},
+}
 _READ: Final = Scope.READ.value
 _ANY_USER: Final = "the token of a user"
 _FOREIGN: Final = "The origin is not allowed."
@@ -162,6 +190,7 @@ def _queries() -> list[Operation]:
             path="/v1/topics/{topic}",
             summary="Get a page of a room's entries, or the changes since a cursor.",
             scope=_READ,
+            permits=True,
             query=(
                 ("limit", f"Entries per page, 1 to {QUERY_ENTRIES_MAX}.", False),
                 ("page", "The value of `next` in the previous page.", False),
@@ -174,6 +203,7 @@ def _queries() -> list[Operation]:
             path="/v1/users",
             summary="Get the statuses of users.",
             scope=_READ,
+            permits=True,
             query=(("ids", _NAMES.format("Users"), True), *_POLL_PARAMETERS),
             answers=_answers(400, 401, 403, s200=("The users.", Users), s304=same, s503=stale),
         ),
@@ -182,11 +212,13 @@ def _queries() -> list[Operation]:
             path="/v1/events",
             summary="Stream server-sent events about rooms and users.",
             scope=_READ,
+            permits=True,
             query=(
                 ("topics", _NAMES.format("Rooms"), False),
                 ("users", _NAMES.format("Users"), False),
                 ("cursor", "The id of the last event; or the header Last-Event-ID.", False),
                 ("token", "For EventSource, which sets no headers. Must expire within 1 h.", False),
+                ("permit", "A permit, for EventSource. May be repeated.", False),
             ),
             answers=_answers(400, 401, 403, 503, s200=("The stream.", _EVENTS)),
         ),
@@ -203,6 +235,7 @@ def _queries() -> list[Operation]:
 
 def _commands() -> list[Operation]:
     reason = (("reason", "The reason to show to the user.", False),)
+    revoke = ("revoke", f"true also revokes the user's tokens; needs {Scope.REVOKE}.", False)
     kicked = ("The sessions are being ended.", Kicked)
     return [
         Operation(
@@ -210,7 +243,7 @@ def _commands() -> list[Operation]:
             path="/v1/users/{user}/sessions",
             summary="End all current sessions of a user.",
             scope=Scope.KICK,
-            query=reason,
+            query=(*reason, revoke),
             answers=_answers(400, 401, 403, 503, s200=kicked),
         ),
         Operation(
@@ -241,6 +274,7 @@ def _commands() -> list[Operation]:
             path="/v1/users/{user}/presence/{session}",
             summary="Start or renew an HTTP session for a user's device without a socket.",
             scope=Scope.PUBLISH,
+            permits=True,
             body=PresenceBody,
             answers=_answers(400, 401, 403, 409, 413, 503, s200=("The session.", Carried)),
         ),
@@ -256,6 +290,7 @@ def _commands() -> list[Operation]:
             path="/v1/heartbeat",
             summary="Start or renew the caller's HTTP session, for a device without a socket.",
             scope=_ANY_USER,
+            permits=True,
             body=HeartbeatBody,
             answers=_answers(400, 401, 403, 409, 413, 429, 503, s200=("The session.", Carried)),
         ),
@@ -267,6 +302,31 @@ def _commands() -> list[Operation]:
             query=(("session", "The session name that the device chose.", True),),
             answers=_answers(400, 401, 429, 503, s200=("The session has ended.", Ended)),
         ),
+    ]
+
+
+def _access_rules() -> list[Operation]:
+    blocks, privacy = "/v1/users/{user}/hidden-from", "/v1/users/{user}/privacy"
+    block = blocks + "/{watcher}"
+    rows: list[tuple[str, str, str, type | None, type]] = [
+        ("put", block, "Hide a user from a watcher.", None, Block),
+        ("delete", block, "Show a user to a watcher again.", None, Block),
+        ("get", blocks, "List the watchers from which a user is hidden.", None, BlockList),
+        ("patch", blocks, "Set and lift several blocks of a user.", BlocksBody, BlocksChanged),
+        ("get", privacy, "Get the audience of a user's last seen.", None, PrivacySettings),
+        ("put", privacy, "Set the audience of a user's last seen.", PrivacyBody, PrivacySettings),
+        ("post", "/v1/revocations", "Revoke tokens and permits.", RevocationBody, Revoked),
+    ]
+    return [
+        Operation(
+            method=method,
+            path=path,
+            summary=summary,
+            scope=Scope.REVOKE if result is Revoked else Scope.PRIVACY,
+            body=body,
+            answers=_answers(400, 401, 403, 503, *([413] if body else []), s200=("Done.", result)),
+        )
+        for method, path, summary, body, result in rows
     ]
 
 
@@ -402,7 +462,15 @@ def _open() -> list[Operation]:
 
 def operations() -> list[Operation]:
     """Return all operations of the server."""
-    return [*_queries(), *_commands(), *_sockets(), *_long_polling(), *_broadcasts(), *_open()]
+    return [
+        *_queries(),
+        *_commands(),
+        *_access_rules(),
+        *_sockets(),
+        *_long_polling(),
+        *_broadcasts(),
+        *_open(),
+    ]
 
 
 def document() -> dict[str, object]:
@@ -435,7 +503,7 @@ def document() -> dict[str, object]:
                     "type": "http",
                     "scheme": "bearer",
                     "bearerFormat": "JWT",
-                    "description": "HS256; an app server's token has the claim `scope`.",
+                    "description": "An app server's token has the claim `scope`.",
                 }
             },
         },
@@ -446,7 +514,11 @@ def _operation_object(operation: Operation) -> dict[str, object]:
     spec: dict[str, object] = {
         "operationId": _name_of(operation),
         "summary": operation.summary,
-        "parameters": [*_in_path(operation.path), *_in_query(operation.query)],
+        "parameters": [
+            *_in_path(operation.path),
+            *_in_query(operation.query),
+            *([_PERMITS] if operation.permits else []),
+        ],
         "responses": {
             str(status): _response(description, body)
             for status, (description, body) in sorted(

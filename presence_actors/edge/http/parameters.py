@@ -13,7 +13,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 from multidict import MultiMapping
 
 from presence_actors.core.ids import UserId
-from presence_actors.core.limits import QUERY_ENTRIES_MAX, QUERY_TOPICS_MAX
+from presence_actors.core.limits import CLIENT_FRAME_BYTES_MAX, QUERY_ENTRIES_MAX, QUERY_TOPICS_MAX
 from presence_actors.core.vocabulary import ErrorCode
 from presence_actors.edge.driver.pending_requests import QueryOptions
 from presence_actors.wire.http_bodies import duration_ms_of, is_ref
@@ -23,11 +23,14 @@ from presence_actors.wire.refusals import FrameRefused
 
 __all__ = [
     "body_in_time",
+    "body_of",
     "cursor_of",
+    "flag_of",
     "named_in",
     "only",
     "query_options_of",
     "segment",
+    "user_of",
     "users_of",
 ]
 
@@ -81,6 +84,27 @@ def query_options_of(
 def segment(name: str) -> str:
     """Return a route segment that matches any name. Plain `{name}` rejects names with braces."""
     return f"{{{name}:[^/]+}}"
+
+
+def user_of(request: web.Request) -> UserId:
+    """Return the user in a request's path.
+
+    Raises:
+        FrameRefused: The name is invalid.
+    """
+    return UserId(identifier(request.match_info["user"], what="user"))
+
+
+def flag_of(query: MultiMapping[str], name: str) -> bool:
+    """Return the value of a parameter that is false by default.
+
+    Raises:
+        FrameRefused: The value is neither `true` nor `false`.
+    """
+    text = query.get(name, "false")
+    if text not in ("true", "false"):
+        raise FrameRefused(ErrorCode.BAD_FRAME, f"{name} = {text[:40]!r}: give true or false")
+    return text == "true"
 
 
 def users_of(request: web.BaseRequest) -> list[UserId]:
@@ -147,6 +171,18 @@ async def body_in_time() -> AsyncIterator[None]:
     except ConnectionError as error:
         # Mobile clients often disconnect mid-request. This response is never delivered.
         raise web.HTTPBadRequest(reason="the connection was lost") from error
+
+
+async def body_of(request: web.Request) -> bytes:
+    """Read the body, stopping as soon as it exceeds the size limit."""
+    data = bytearray()
+    async with body_in_time():
+        while len(data) <= CLIENT_FRAME_BYTES_MAX:
+            chunk = await request.content.readany()
+            if not chunk:
+                break
+            data += chunk
+    return bytes(data)
 
 
 def only(

@@ -7,10 +7,23 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-__all__ = ["HEADERS", "answer", "encode", "failure"]
+from presence_actors.core.vocabulary import Err, ErrorCode
+
+__all__ = ["HEADERS", "answer", "encode", "failure", "refusal"]
 
 _ENCODER: Final = msgspec.json.Encoder()
 _UNAUTHORIZED: Final = 401
+#: The HTTP status for each error code. All other codes map to 400.
+_STATUSES: Final = {
+    ErrorCode.UNAUTHORIZED: 401,
+    ErrorCode.TOKEN_EXPIRED: 401,
+    ErrorCode.FORBIDDEN: 403,
+    ErrorCode.KICKED: 409,
+    ErrorCode.TOO_BIG: 413,
+    ErrorCode.RATE_LIMITED: 429,
+    ErrorCode.UNAVAILABLE: 503,
+}
+_RETRIED: Final = (429, 503)
 #: The headers of every JSON response.
 HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 
@@ -40,3 +53,14 @@ def failure(
         # RFC 9110, section 15.5.2: a 401 names the required scheme.
         headers = {"WWW-Authenticate": "Bearer", **(headers or {})}
     return answer({"code": code, "message": message}, status=status, headers=headers)
+
+
+def refusal(err: Err) -> web.Response:
+    """Return the error response for a refusal. A missing permission adds `topic` and `action`."""
+    status = _STATUSES.get(err.code, 400)
+    if err.topic is not None and err.action is not None:
+        body = {"code": err.code, "message": err.message, "topic": err.topic, "action": err.action}
+        return answer(body, status=status)
+    retry_s = -(-(err.retry_after_ms or 1_000) // 1_000)
+    headers = {"Retry-After": str(retry_s)} if status in _RETRIED else None
+    return failure(status, err.code, err.message, headers=headers)

@@ -15,15 +15,15 @@ from presence_actors.core.ids import UserId
 from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.driver.pending_requests import QueryOptions
-from presence_actors.edge.http.authorization import EVENTS, Authorizer
+from presence_actors.edge.http.authorization import EVENTS, PERMIT_HEADER, Authorizer
 from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.event_streams import EventStreams
+from presence_actors.edge.http.machine_calls import raise_refusal
 from presence_actors.edge.http.openapi import document
 from presence_actors.edge.http.parameters import query_options_of, segment, users_of
 from presence_actors.edge.http.responses import HEADERS, answer, encode
 from presence_actors.errors import Unavailable
 from presence_actors.wire.identifiers import room_topic
-from presence_actors.wire.refusals import FrameRefused
 
 __all__ = ["RestApi"]
 
@@ -40,7 +40,8 @@ def _conditional_response(request: web.Request, body: object, tag: str | None) -
     """Return the body, or 304 if If-None-Match matches the tag."""
     if tag is None:
         return answer(body)
-    headers = {"ETag": tag, "Cache-Control": "private, no-cache", "Vary": "Authorization"}
+    vary = f"Authorization, {PERMIT_HEADER}"
+    headers = {"ETag": tag, "Cache-Control": "private, no-cache", "Vary": vary}
     cached_tags = ",".join(request.headers.getall("If-None-Match", []))
     opaque = tag.removeprefix("W/")
     if cached_tags.strip() == "*" or any(
@@ -85,7 +86,7 @@ class RestApi:
         self._driver = driver
         self._authorizer = authorizer
         self._origins = origins
-        self._streams = EventStreams(driver, beat_ms=beat_ms)
+        self._streams = EventStreams(driver, authorizer, beat_ms=beat_ms)
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes to serve."""
@@ -108,17 +109,24 @@ class RestApi:
         return answer(document())
 
     async def _query(
-        self, identity: Identity, topics: list[str], users: list[UserId], options: QueryOptions
+        self,
+        request: web.Request,
+        identity: Identity,
+        topics: list[str],
+        users: list[UserId],
+        options: QueryOptions,
     ) -> Answer:
-        result = await self._driver.query(identity.namespace, topics, users, options)
-        if result.refusal is not None:
-            raise FrameRefused(result.refusal.code, result.refusal.message)
+        permits = self._authorizer.permits_of(request, identity)
+        result = await self._driver.query(
+            identity.namespace, topics, users, options, identity=identity, permits=permits
+        )
+        raise_refusal(result.refusal)
         return result
 
     async def _topic(self, request: web.Request, identity: Identity) -> web.Response:
         topic = room_topic(request.match_info["topic"])
         options = query_options_of(request.query, paged=True)
-        result = await self._query(identity, [topic], [], options)
+        result = await self._query(request, identity, [topic], [], options)
         if not result.topics:
             raise Unavailable(what="no answer", where=topic, retry_after_ms=1_000)
         (room,) = result.topics
@@ -130,7 +138,7 @@ class RestApi:
     async def _users(self, request: web.Request, identity: Identity) -> web.Response:
         options = query_options_of(request.query, paged=False, beside=("ids",))
         users = users_of(request)
-        result = await self._query(identity, [], users, options)
+        result = await self._query(request, identity, [], users, options)
         if result.stale:
             oldest = min((user.as_of for user in result.users if user.as_of), default=None)
             return _too_stale("the users", "partial" if oldest else "starting", oldest)

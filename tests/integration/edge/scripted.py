@@ -11,6 +11,7 @@ import jwt
 import msgspec
 
 from presence_actors.config import SocketLibrary
+from presence_actors.core.commands import Privacy, ReadPrivacy
 from presence_actors.core.effects import Answer, CommandResult, Deliver, GatewayEffect, TopicAnswer
 from presence_actors.core.events import (
     ActRequested,
@@ -105,8 +106,13 @@ class ScriptedMachine:
                 return [] if answer is None else [Deliver([connection], answer)]
             case QueryReceived():
                 return [] if self.mute else [_answer_to(event, stale=self.stale)]
-            case ActRequested(request=request):
-                return [] if self.mute else [CommandResult(request, now.wall, self.refusal)]
+            case ActRequested(request=request, act=command):
+                privacy = (
+                    Privacy([], shares_last_seen=True) if isinstance(command, ReadPrivacy) else None
+                )
+                return (
+                    [] if self.mute else [CommandResult(request, now.wall, self.refusal, privacy)]
+                )
         return []
 
     def deadline(self) -> Instant | None:

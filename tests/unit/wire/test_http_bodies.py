@@ -10,20 +10,25 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from presence_actors.core.commands import Publish, http_session_id
+from presence_actors.core.commands import Hide, Publish, Revoke, RevokeToken, http_session_id
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
+from presence_actors.core.limits import BLOCKS_PER_COMMAND_MAX
 from presence_actors.core.vocabulary import ErrorCode, Intent
 from presence_actors.wire.http_bodies import (
+    BlocksBody,
     HeartbeatBody,
     IntentBody,
     PresenceBody,
+    RevocationBody,
+    blocks_of,
     decode_body,
     heartbeat_of,
     intent_of,
     kick_text,
     presence_of,
     ref_of,
+    revocation_of,
     session_named,
 )
 from presence_actors.wire.refusals import FrameRefused
@@ -186,3 +191,76 @@ def test_a_body_that_readers_may_disagree_on_is_refused(data: bytes, words: str)
     """WebSocket frames follow the same rules."""
     with pytest.raises(FrameRefused, match=words):
         decode_body(data, HeartbeatBody)
+
+
+def blocks(**fields: Any) -> tuple[Hide, Hide]:
+    return blocks_of(decode_body(json.dumps(fields).encode(), BlocksBody), ALICE)
+
+
+def revocation(**fields: Any) -> Revoke | RevokeToken:
+    return revocation_of(decode_body(json.dumps(fields).encode(), RevocationBody))
+
+
+def test_blocks_are_normalised_and_named_once() -> None:
+    assert blocks(add=["Zoe\u0308", "Zo\u00eb", "*"], remove=["bob"]) == (
+        Hide(ALICE, ["Zo\u00eb", "*"]),
+        Hide(ALICE, ["bob"], hidden=False),
+    )
+    most = [f"user-{index}" for index in range(BLOCKS_PER_COMMAND_MAX)]
+    assert blocks(add=most)[0].watchers == most
+
+
+@pytest.mark.parametrize(
+    ("fields", "reason"),
+    [
+        ({}, "at least one watcher"),
+        ({"add": ["bob", "alice"]}, r"add\[1\]: a user cannot be hidden from themselves"),
+        ({"remove": [""]}, r"remove\[0\] is empty"),
+        ({"add": ["bob"], "remove": ["bob"]}, "'bob' is in both"),
+        ({"add": ["bob"] * BLOCKS_PER_COMMAND_MAX, "remove": ["eve"]}, "too_many"),
+        ({"add": "bob"}, "Expected `array`"),
+        ({"hide": ["bob"]}, "expected one of add, remove"),
+    ],
+)
+def test_bad_blocks_are_refused_with_the_cause(fields: dict[str, Any], reason: str) -> None:
+    with pytest.raises(FrameRefused, match=reason):
+        blocks(**fields)
+
+
+@pytest.mark.parametrize(
+    ("fields", "command"),
+    [
+        ({"user": "alice"}, Revoke(ALICE)),
+        ({"user": "alice", "issued_before": 1_764_000_000}, Revoke(ALICE, NOW)),
+        ({"issued_before": 1_764_000_000.5}, Revoke(None, NOW + 500)),
+        ({"user": "alice", "room": "team"}, Revoke(ALICE, room="room:team")),
+        ({"jti": "e\u0308", "exp": 1_764_000_000}, RevokeToken("e\u0308", NOW)),
+        ({"jti": 17, "exp": 1_764_000_000}, RevokeToken("17", NOW)),
+    ],
+)
+def test_each_form_of_a_revocation(fields: dict[str, Any], command: object) -> None:
+    assert revocation(**fields) == command
+
+
+@pytest.mark.parametrize(
+    ("fields", "reason"),
+    [
+        ({}, "give user, issued_before, or jti"),
+        ({"user": None, "issued_before": 1}, "got `null`"),
+        ({"user": "", "issued_before": 1}, "user is empty"),
+        ({"users": ["alice"], "issued_before": 1}, "unknown field"),
+        ({"room": "team", "issued_before": 1}, "room requires user"),
+        ({"user": "alice", "room": "user:bob"}, "is a user topic"),
+        ({"issued_before": NOW}, "issued_before = 1764000000000: give seconds"),
+        ({"issued_before": -1}, "give seconds"),
+        ({"jti": "a", "exp": NOW}, "exp = 1764000000000: give seconds"),
+        ({"jti": "a"}, "give both jti and exp"),
+        ({"user": "alice", "exp": 1}, "give both jti and exp"),
+        ({"user": "alice", "jti": "a", "exp": 1}, "leave out user"),
+        ({"jti": "", "exp": 1}, "1 to 256 printable"),
+        ({"jti": "a\n", "exp": 1}, "1 to 256 printable"),
+    ],
+)
+def test_a_bad_revocation_is_refused_with_the_cause(fields: dict[str, Any], reason: str) -> None:
+    with pytest.raises(FrameRefused, match=reason):
+        revocation(**fields)
