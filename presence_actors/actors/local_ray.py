@@ -33,6 +33,7 @@ LOG_FILE: Final = "ray.log"
 #: `--disable-usage-stats`.
 LAUNCHER_FILE: Final = "ray_bootstrap_config.yaml"
 
+_FOLDER_PREFIX: Final = "presence-ray-"
 _POLL_SECONDS: Final = 0.05
 #: Number of log lines to quote when Ray fails to start.
 _LAST_LINES: Final = 3
@@ -109,7 +110,9 @@ def start(
         Unavailable: Ray failed to start. Nothing is left running.
     """
     write_secret(state_dir / TOKEN_FILE, secrets.token_hex(_TOKEN_BYTES).encode())
-    folder = Path(tempfile.mkdtemp(prefix="presence-ray-"))
+    # Ray opens its folder to all accounts, so a private folder encloses it.
+    folder = Path(tempfile.mkdtemp(prefix=_FOLDER_PREFIX)) / "ray"
+    folder.mkdir()
     (folder / LAUNCHER_FILE).write_text("provider: {type: local}\n")
     log_path = state_dir / LOG_FILE
     _raise_descriptor_limit()
@@ -157,8 +160,11 @@ def stop(ray: LocalRay) -> None:
     child = _children.pop(ray.process_id, None)
     if child is not None:
         child.wait(timeout=_TERMINATE_SECONDS)
-    if Path(ray.folder).name.startswith("presence-ray-"):
-        shutil.rmtree(ray.folder, ignore_errors=True)
+    # An earlier release may have started this Ray, without an enclosing folder.
+    for folder in (Path(ray.folder), Path(ray.folder).parent):
+        if folder.name.startswith(_FOLDER_PREFIX):
+            shutil.rmtree(folder, ignore_errors=True)
+            break
 
 
 def is_running(ray: LocalRay) -> bool:

@@ -105,6 +105,7 @@ class SupervisorActor:
         """
         self._require_faults()
         await self._round_done.wait()
+        _log.warning("FaultsInjected faults=%r", faults)
         self._supervision.inject(faults)
         return await self._publish_directory()
 
@@ -112,6 +113,7 @@ class SupervisorActor:
         """Remove all faults. Return the names of the seats that could not be reached yet."""
         self._require_faults()
         await self._round_done.wait()
+        _log.info("FaultsHealed")
         self._supervision.heal()
         return await self._publish_directory()
 

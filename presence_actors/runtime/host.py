@@ -2,6 +2,7 @@
 
 import itertools
 import logging
+import traceback
 from collections import deque
 from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar
@@ -11,6 +12,7 @@ import msgspec
 from presence_actors.core.instants import Instant, Now
 from presence_actors.runtime.alarm import Alarm
 from presence_actors.runtime.clock import Clock, SystemClock
+from presence_actors.runtime.pseudonyms import Pseudonyms
 from presence_actors.runtime.ticker import TimerFactory
 
 _log = logging.getLogger(__name__)
@@ -131,13 +133,20 @@ class MachineHost(Generic[Event, Effect]):
 
     def _break(self, error: Exception) -> None:
         self.close()
+        # Events and error messages contain user ids and metas. Stack frames, which are indented,
+        # contain only source code.
+        redact = Pseudonyms().redact
+        trace = "".join(
+            part if part.startswith("  ") else redact(part)
+            for part in traceback.format_exception(error)
+        )
         skipped = max(0, len(self._recorder) - _TAIL_EVENTS)
         tail = "\n".join(
-            f"  {entry.now.instant} {entry.event!r}"
+            f"  {entry.now.instant} {redact(repr(entry.event))}"
             for entry in itertools.islice(self._recorder, skipped, None)
         )
         _log.error(
-            "MachineBroken machine=%s; the latest events were\n%s", self._name, tail, exc_info=error
+            "MachineBroken machine=%s; the latest events were\n%s\n%s", self._name, tail, trace
         )
         self._on_broken(error)
 

@@ -15,6 +15,7 @@ from presence_actors.client.events import Interrupted
 from presence_actors.config import ClusterConfig
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.ray.conftest import wait_until_healthy
+from tests.integration.ray.exposure import Exposure
 from tests.integration.ray.ray_stage import RayStage
 from tests.stories.node_stories import NODE_STORIES
 from tests.stories.stage import REAL_KNOBS
@@ -106,3 +107,68 @@ def test_a_client_that_stalls_within_the_lease_keeps_its_connection(
 
     scenario_cluster.wait_ready()
     asyncio.run(scenario())
+
+
+# The threats of docs/security.md that need a real Ray share the cluster of the scenarios.
+_on_a_running_ray = pytest.mark.parametrize("scenario_cluster", ["apart"], indirect=True)
+
+
+@_on_a_running_ray
+def test_s_ray_exp_ray_listens_on_loopback_and_requires_its_token(
+    scenario_cluster: Cluster, tmp_path: Path
+) -> None:
+    exposure = Exposure(scenario_cluster)
+    assert {host for host, _port in exposure.listeners()} <= {"127.0.0.1", "::ffff:127.0.0.1"}
+    assert "AuthenticationError" in exposure.connect_without_token(home=tmp_path)
+
+
+@_on_a_running_ray
+def test_s_ray_web_no_port_of_ray_serves_a_web_page(scenario_cluster: Cluster) -> None:
+    """There is no dashboard. An agent that speaks HTTP asks for the token."""
+    statuses = Exposure(scenario_cluster).http_statuses("/api/jobs/", host="rebound.example")
+    assert statuses
+    assert set(statuses) <= {None, 401, 403}
+
+
+@_on_a_running_ray
+def test_s_token_only_the_owner_reads_the_token_and_the_folder_of_ray(
+    scenario_cluster: Cluster,
+) -> None:
+    exposure = Exposure(scenario_cluster)
+    for path in (exposure.token_file, exposure.ray_folder.parent):
+        assert path.stat().st_mode & 0o077 == 0, path
+    assert exposure.places_with(exposure.token_file.read_bytes()) == []
+
+
+@_on_a_running_ray
+def test_s_secrets_are_in_no_log_argument_variable_or_status(scenario_cluster: Cluster) -> None:
+    settings = scenario_cluster.settings()
+    secrets = [_TOKEN_KEY, settings.link_secret.value]
+    spellings = [
+        spelling
+        for secret in secrets
+        for spelling in (secret, secret.hex().encode(), repr(secret)[2:-1].encode())
+    ]
+    assert Exposure(scenario_cluster).places_with(*spellings) == []
+
+
+@_on_a_running_ray
+def test_s_pii_a_user_is_in_no_log_or_status(scenario_cluster: Cluster) -> None:
+    async def scenario() -> None:
+        async with RayStage(scenario_cluster, _TOKEN_KEY, namespace="private") as stage:
+            person = await stage.person("canary-user", gateway=0)
+            await person.join("canary-room", note="canary-meta")
+            await person.set_intent("dnd", text="canary-text")
+            places = await asyncio.to_thread(Exposure(scenario_cluster).places_with, b"canary-")
+            assert places == []
+
+    scenario_cluster.wait_ready()
+    asyncio.run(scenario())
+
+
+@_on_a_running_ray
+def test_s_admin_an_injected_fault_is_logged(scenario_cluster: Cluster) -> None:
+    scenario_cluster.inject("delay", "w0", "w1", delay_ms=3)
+    scenario_cluster.heal()
+    line = b"FaultsInjected faults=[Fault(kind='delay', source='a/w0', target='a/w1', delay_ms=3,"
+    assert Exposure(scenario_cluster).places_with(line)

@@ -115,7 +115,8 @@ def test_a_machine_that_raises_is_reported_once_and_stopped(
     assert bench.host.stopped
     assert [entry.event.text for entry in bench.host.record()] == ["one", "break"]
     assert len(caplog.records) == 1
-    assert "EchoEvent(text='one')" in caplog.text
+    assert caplog.text.count("EchoEvent(text=#") == 2
+    assert "Error: as asked" in caplog.text
 
 
 def test_a_due_deadline_is_posted() -> None:
