@@ -7,6 +7,8 @@ from typing import Protocol, assert_never, cast
 
 import msgspec
 
+from presence_actors.core.instants import Instant
+from presence_actors.errors import RemoteProtocolError
 from presence_actors.links.fault_gate import FaultGate
 from presence_actors.links.faults import LinkFaults
 from presence_actors.links.limits import LinkLimits
@@ -20,6 +22,7 @@ from presence_actors.links.link import (
     LinkState,
     WriteBytes,
 )
+from presence_actors.links.tls import TlsSession
 from presence_actors.runtime.alarm import Alarm
 from presence_actors.runtime.clock import Clock
 
@@ -47,9 +50,12 @@ class ConnectionOwner(Protocol):
 
 
 class LinkConnection(asyncio.Protocol):
-    """Passes bytes between a socket and a machine, and batches small frames into one write."""
+    """Passes bytes between a socket and a machine, and batches small frames into one write.
 
-    def __init__(
+    With `tls`, the machine starts after the TLS handshake, or when a peer dials in without TLS.
+    """
+
+    def __init__(  # noqa: PLR0913  # the parts of a connection
         self,
         *,
         machine: LinkMachine,
@@ -59,8 +65,11 @@ class LinkConnection(asyncio.Protocol):
         dialled: str | None,
         incoming: bool,
         faults: LinkFaults | None,
+        tls: TlsSession | None = None,
     ) -> None:
         self._machine = machine
+        #: None on a plain connection.
+        self.tls = tls
         self._owner = owner
         self._clock = clock
         self._limits = limits
@@ -142,10 +151,17 @@ class LinkConnection(asyncio.Protocol):
         self.remote_address = _address(transport.get_extra_info("peername"))
         _tune(transport.get_extra_info("socket"), self._limits)
         self._owner.connected(self)
-        self._carry_out(self._machine.start(self._clock.now().instant))
+        now = self._clock.now().instant
+        if self.tls is None:
+            self._carry_out(self._machine.start(now))
+        else:
+            self._alarm.set(Instant(now + self._limits.handshake_ms))
+            self._flush()
 
     def data_received(self, data: bytes) -> None:
-        """Pass received bytes to the machine, through the fault gate if there is one."""
+        """Pass received bytes to the machine, through TLS and the fault gate if there are any."""
+        if self.tls is not None and not (data := self._decrypt(self.tls, data)):
+            return
         if self._gate is None:
             self._deliver(data)
         else:
@@ -167,6 +183,26 @@ class LinkConnection(asyncio.Protocol):
         self._owner.disconnected(self)
 
     # Internals.
+
+    def _decrypt(self, tls: TlsSession, data: bytes) -> bytes:
+        if self.closed is not None:
+            return b""
+        now = self._clock.now().instant
+        if self.incoming and tls.is_plain(data):
+            self.tls = None
+            self._carry_out(self._machine.start(now))
+            return data
+        was_established = tls.peer is not None
+        try:
+            plaintext = tls.decrypt(data)
+        except RemoteProtocolError as error:
+            self.close(error.code, str(error))
+            return b""
+        if not was_established:
+            if tls.peer is not None:
+                self._carry_out(self._machine.start(now, tls.peer.zones))
+            self._flush()
+        return plaintext
 
     def _deliver(self, data: bytes) -> None:
         self._carry_out(self._machine.receive_bytes(data, self._clock.now().instant))
@@ -217,6 +253,9 @@ class LinkConnection(asyncio.Protocol):
         pending = self._pending
         self._pending = []
         self._pending_size = 0
+        if self.tls is not None:
+            self.tls.encrypt(pending)
+            pending = [encrypted] if (encrypted := self.tls.take_output()) else []
         if pending and self._transport is not None and not self._transport.is_closing():
             self._transport.writelines(pending)
 
@@ -279,6 +318,8 @@ class LinkInfo(msgspec.Struct, frozen=True, kw_only=True):
     since: int | None
     #: Why there is no link, when there is none.
     trouble: str | None
+    #: Whether the open link uses TLS.
+    encrypted: bool = False
 
 
 def _tune(sock: socket.socket | None, limits: LinkLimits) -> None:

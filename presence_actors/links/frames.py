@@ -15,6 +15,8 @@ REFUSAL: Final = 3
 KEEP_ALIVE: Final = 4
 DATA: Final = 5
 _KIND_LAST: Final = DATA
+#: The first byte of a TLS connection. No plain link starts with it, because a hello is short.
+TLS_HANDSHAKE: Final = 0x16
 
 _HEADER: Final = struct.Struct(">IB")
 HEADER_SIZE: Final = _HEADER.size

@@ -4,7 +4,10 @@ Each side sends a *hello* immediately and answers the peer's hello with a *proof
 keyed with the cluster's secret, over both hellos and the prover's side. Fresh nonces prevent
 replay, and the side prevents reflection. The proof covers names, incarnations, roles, versions
 and shard counts, so none can be altered in transit. It authenticates only the start of a
-connection, not each frame: on an untrusted network, run links through TLS.
+connection, not each frame: that needs TLS (`links.tls`).
+
+All zones have the cluster's secret, so it proves no zone. In a zone with TLS, a peer proves another
+zone by its certificate, and this zone by a secret that only this zone's processes have.
 
 A hello names the lowest and the highest version of peer frames that its sender speaks, and the link
 uses the highest that both sides do. The versions are read first and unknown fields are ignored,
@@ -18,7 +21,7 @@ from typing import Annotated, Final, Literal, TypeVar, cast
 
 import msgspec
 
-from presence_actors.core.ids import NodeId, NodeName, name_of, zone_of
+from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
 from presence_actors.errors import ConfigError, RemoteProtocolError, VersionRefused
 from presence_actors.wire.peer import VERSION, VERSIONS
 
@@ -81,21 +84,32 @@ class _Version(msgspec.Struct, frozen=True):
 
 
 class LinkIdentity:
-    """This node's identity and the cluster's secret. The secret is never printed.
+    """This node's identity and its secrets, which are never printed.
+
+    With a `zone_secret`, links with other zones need TLS. With `tls_inside`, all links do.
 
     Raises:
         ConfigError: A value is not valid in a hello, or the secret is too short.
     """
 
-    __slots__ = ("cluster", "node", "role", "secret", "shards")
+    __slots__ = ("cluster", "node", "role", "secret", "shards", "tls_inside", "zone_secret")
 
-    def __init__(
-        self, *, cluster: str, node: NodeId, role: str, secret: bytes, shards: int = 0
+    def __init__(  # noqa: PLR0913  # once per process, from configuration
+        self,
+        *,
+        cluster: str,
+        node: NodeId,
+        role: str,
+        secret: bytes,
+        shards: int = 0,
+        zone_secret: bytes | None = None,
+        tls_inside: bool = False,
     ) -> None:
-        if len(secret) < SECRET_SIZE_MIN:
-            raise ConfigError(
-                "secret", f"<{len(secret)} bytes>", f"must have at least {SECRET_SIZE_MIN} bytes"
-            )
+        for one in (secret, zone_secret):
+            if one is not None and len(one) < SECRET_SIZE_MIN:
+                raise ConfigError(
+                    "secret", f"<{len(one)} bytes>", f"must have at least {SECRET_SIZE_MIN} bytes"
+                )
         if role not in ROLES:
             raise ConfigError("role", role, f"must be one of {', '.join(ROLES)}")
         self.cluster = cluster
@@ -103,6 +117,8 @@ class LinkIdentity:
         self.role = cast("Role", role)
         self.secret = secret
         self.shards = shards
+        self.zone_secret = zone_secret
+        self.tls_inside = tls_inside
         try:
             msgspec.convert(msgspec.to_builtins(self.hello(bytes(NONCE_SIZE))), Hello)
         except msgspec.ValidationError as error:
@@ -139,7 +155,48 @@ class LinkIdentity:
             ]
         # Length prefixes make the encoding unambiguous.
         transcript = b"".join(len(part).to_bytes(4, "big") + part for part in parts)
-        return hmac.digest(self.secret, transcript, hashlib.sha256)
+        is_inside = zone_of(dialer.node) == zone_of(listener.node)
+        secret = self.zone_secret if is_inside and self.zone_secret else self.secret
+        return hmac.digest(secret, transcript, hashlib.sha256)
+
+    def needs_tls(self, peer: str | None) -> bool:
+        """Return whether a link with this node needs TLS. None is a seed, in another zone."""
+        is_inside = peer is not None and zone_of(peer) == zone_of(self.node)
+        return self.zone_secret is not None and (self.tls_inside or not is_inside)
+
+    def check_channel(self, hello: Hello, certified: frozenset[ZoneId] | None) -> None:
+        """Check that the connection is fit for the node that the peer claims to be.
+
+        Args:
+            hello: The peer's hello.
+            certified: The zones in the peer's certificate; None on a plain connection.
+
+        Raises:
+            RemoteProtocolError: TLS is missing, the certificate is for another zone, or the link
+                would connect a gateway with another zone.
+        """
+        zone = zone_of(hello.node)
+        if certified is None and self.needs_tls(hello.node):
+            raise RemoteProtocolError(
+                peer=hello.node,
+                code="tls",
+                reason=f"does not use TLS, which zone {zone_of(self.node)} requires",
+                remedy="start all zones with --link-tls",
+            )
+        if certified is not None and zone not in certified:
+            raise RemoteProtocolError(
+                peer=hello.node,
+                code="certificate",
+                reason=f"has a certificate that is not for zone {zone}",
+                remedy=f"make one with: presence cert {zone}",
+            )
+        if zone != zone_of(self.node) and "gateway" in (hello.role, self.role):
+            raise RemoteProtocolError(
+                peer=hello.node,
+                code="role",
+                reason=f"cannot link with {name_of(self.node)}: a gateway links only in its zone",
+                remedy="use the link address of a worker",
+            )
 
     def check_hello(
         self, hello: Hello, *, expected: NodeName | None, is_seed: bool = False

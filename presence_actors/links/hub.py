@@ -3,6 +3,9 @@
 There is one open link per node name. A new link replaces the existing one, since only the new one
 is known to be alive at both ends. However, an older incarnation cannot replace a newer one that is
 linked.
+
+New certificates apply to new links. An open link is closed, and so dialled again, only when the
+peer's certificate expires or a CA is removed from the bundle.
 """
 
 import asyncio
@@ -12,9 +15,10 @@ import random
 import secrets
 from collections.abc import Callable, Collection, Mapping
 
-from presence_actors.core.ids import NodeId, NodeName, is_newer, name_of
+from presence_actors.core.ids import NodeId, NodeName, is_newer, name_of, zone_of
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.errors import ConfigError, UsageError
+from presence_actors.links.certificates import CertificateFolder, CertificateInfo, LinkTls
 from presence_actors.links.connection import LinkConnection, LinkInfo, SeedInfo
 from presence_actors.links.dialer import Dialer
 from presence_actors.links.faults import LinkFaults
@@ -22,6 +26,7 @@ from presence_actors.links.handshake import NONCE_SIZE, LinkIdentity, Side
 from presence_actors.links.limits import LinkLimits
 from presence_actors.links.link import LinkClosed, LinkMachine, LinkPeer
 from presence_actors.links.listener import Listener
+from presence_actors.links.tls import TlsSession
 from presence_actors.runtime.clock import Clock, SystemClock
 
 _log = logging.getLogger(__name__)
@@ -62,6 +67,7 @@ class LinkHub:
         port: The port to listen on; 0 picks a free port.
         on_frame: Called with (node, payload) for each frame. It must not raise or block.
         on_link: Called with (node, is_open, reason) when a link opens or closes.
+        tls: The zone's use of TLS; None for plain links only.
         limits: Timeouts and size limits.
         faults: Faults to inject; only with a loopback `host`.
         rng: Randomness for the reconnect jitter.
@@ -83,6 +89,7 @@ class LinkHub:
         shards: int = 0,
         on_frame: Callable[[NodeId, bytes], None],
         on_link: Callable[[NodeId, bool, str], None] | None = None,
+        tls: LinkTls | None = None,
         limits: LinkLimits | None = None,
         faults: LinkFaults | None = None,
         rng: random.Random | None = None,
@@ -93,8 +100,17 @@ class LinkHub:
         if faults is not None and not _is_loopback(host):
             raise ConfigError("links.faults", host, "are only for a hub that listens on loopback")
         self._identity = LinkIdentity(
-            cluster=cluster, node=node, role=role, secret=secret, shards=shards
+            cluster=cluster,
+            node=node,
+            role=role,
+            secret=secret,
+            shards=shards,
+            zone_secret=None if tls is None else tls.zone_secret,
+            tls_inside=tls is not None and tls.inside,
         )
+        self._tls_folder = None if tls is None else tls.folder
+        self._certificates: CertificateFolder | None = None
+        self._reloading: asyncio.Task[None] | None = None
         self._name = name_of(node)
         self._host = host
         self._port = port
@@ -123,8 +139,10 @@ class LinkHub:
         """Start listening and dialling, and return the bound port.
 
         Raises:
-            ConfigError: The address is in use or not local.
+            ConfigError: The address is in use or not local, or the certificate is unfit.
         """
+        if self._tls_folder is not None:
+            self._certificates = CertificateFolder(self._tls_folder, zone_of(self._name))
         try:
             self._port = await self._listener.start(self._host, self._port)
         except OSError as error:
@@ -134,6 +152,8 @@ class LinkHub:
                 f"cannot be listened on ({error.strerror}); free it or choose another",
             ) from error
         self._started = True
+        if self._certificates is not None:
+            self._reloading = asyncio.create_task(self._reload(self._certificates))
         for name, address in self._targets.items():
             self._dial(name, address)
         for address in self._seeds:
@@ -216,12 +236,18 @@ class LinkHub:
         """Return the state of each address given to `set_seeds`."""
         return [self._seed_info(address) for address in self._seeds]
 
+    def certificate(self) -> CertificateInfo | None:
+        """Return the state of the certificate, or None if this process has none."""
+        return None if self._certificates is None else self._certificates.inspect()
+
     async def close(self) -> None:
         """Stop listening and dialling, close all links, and wait for the sockets to close."""
         if self._closed:
             return
         self._closed = True
         self._listener.stop()
+        if self._reloading is not None:
+            self._reloading.cancel()
         for dialer in (*self._dialers.values(), *self._seed_dialers.values()):
             dialer.close("this node is closing")
         self._dialers.clear()
@@ -267,7 +293,13 @@ class LinkHub:
         traffic.since = self._clock.now().wall
         traffic.failure = None
         address = connection.remote_address
-        _log.info("LinkOpened peer=%s address=%s version=%d", peer.node, address, peer.version)
+        _log.info(
+            "LinkOpened peer=%s address=%s version=%d tls=%s",
+            peer.node,
+            address,
+            peer.version,
+            connection.tls is not None,
+        )
         if self._on_link is not None:
             self._on_link(peer.node, True, "open")  # noqa: FBT003  # the caller's signature
 
@@ -316,15 +348,33 @@ class LinkHub:
             nonce=secrets.token_bytes(NONCE_SIZE),
             limits=self._limits,
         )
+        incoming, tls = side is Side.LISTENER, None
+        if self._certificates is not None and (incoming or self._identity.needs_tls(dialled)):
+            tls = TlsSession(self._certificates.credentials.contexts, is_listener=incoming)
         return LinkConnection(
             machine=machine,
             owner=self,
             clock=self._clock,
             limits=self._limits,
             dialled=dialled,
-            incoming=side is Side.LISTENER,
+            incoming=incoming,
             faults=self._faults,
+            tls=tls,
         )
+
+    async def _reload(self, certificates: CertificateFolder) -> None:
+        """Follow the files of the certificate, and close the links that they no longer back."""
+        while True:
+            await asyncio.sleep(self._limits.certificate_poll_ms / 1000)
+            await asyncio.to_thread(certificates.reload)
+            trusted, wall = certificates.credentials.contexts.authorities, self._clock.now().wall
+            for link in list(self._links.values()):
+                if link.tls is None or link.tls.peer is None:
+                    continue
+                if link.tls.peer.expires < wall:
+                    link.close("closing", "the certificate that opened this link has expired")
+                elif not link.tls.authorities <= trusted:
+                    link.close("closing", f"{self._name} has stopped trusting a CA")
 
     def _dial(self, name: str, address: tuple[str, int]) -> None:
         dialer = Dialer(
@@ -428,6 +478,7 @@ class LinkHub:
             dropped=traffic.dropped,
             since=traffic.since,
             trouble=": ".join(traffic.failure) if traffic.failure is not None else None,
+            encrypted=link is not None and link.tls is not None,
         )
 
 

@@ -22,7 +22,7 @@ class LinkLimits(msgspec.Struct, frozen=True, kw_only=True):
     keepalive_ms: int = 600
     #: The link closes after this much silence. Must exceed two keep-alive intervals.
     silence_ms: int = 1500
-    #: The timeouts for connecting and for the handshake that follows.
+    #: The timeouts for connecting and for each handshake that follows: TLS, then the link's own.
     connect_ms: int = 500
     handshake_ms: int = 500
     #: The interval between attempts to reach a target, with +-20 % jitter.
@@ -35,6 +35,8 @@ class LinkLimits(msgspec.Struct, frozen=True, kw_only=True):
     unacknowledged_ms: int = 1500
     #: Accepted connections that are still in their handshake. Further ones are closed.
     handshakes_max: int = 256
+    #: The interval at which the files of the certificate are read again.
+    certificate_poll_ms: int = 2000
 
     def check(self) -> None:
         """Raise `ConfigError` for the first limit that breaks its constraint."""

@@ -23,7 +23,7 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.core.ids import NodeId, NodeName, name_of
+from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
 from presence_actors.core.instants import Instant
 from presence_actors.errors import LocalProtocolError, RemoteProtocolError
 from presence_actors.links.frames import (
@@ -32,6 +32,7 @@ from presence_actors.links.frames import (
     KEEP_ALIVE,
     PROOF,
     REFUSAL,
+    TLS_HANDSHAKE,
     FrameReader,
     frame,
     frame_header,
@@ -94,8 +95,8 @@ class LinkClosed(msgspec.Struct, frozen=True, tag=True):
 
     Local codes are `silence`, `gone` (the connection ended), `late` (handshake timeout), `closing`,
     `replaced`, `superseded` and `busy`. Refusal codes are `version`, `cluster`, `shards`, `name`,
-    `self`, `zone`, `proof`, `malformed` and `too_long`. If `by_peer` is set, the peer closed the
-    link and supplied the code and reason.
+    `self`, `zone`, `role`, `proof`, `tls`, `certificate`, `malformed` and `too_long`. If `by_peer`
+    is set, the peer closed the link and supplied the code and reason.
     """
 
     code: str
@@ -141,11 +142,13 @@ class LinkMachine:
         self._limits = limits
         self._hello = identity.hello(nonce)
         self._their_hello: Hello | None = None
+        self._certified: frozenset[ZoneId] | None = None
         self._state = LinkState.WAITS_FOR_HELLO
         self._frames = FrameReader(limits.handshake_frame_bytes_max)
         #: The handshake's deadline, and when bytes were last received.
         self._handshake_end = Instant(0)
         self._received_at = Instant(0)
+        self._has_received = False
         #: Set when the silence timeout is extended after a local stall. Cleared by received bytes.
         self._timeout_extended = False
         self._next_keepalive = Instant(0)
@@ -164,10 +167,13 @@ class LinkMachine:
         """The latest measured round trip; None before the first."""
         return self._rtt_ms
 
-    def start(self, now_ms: Instant) -> list[LinkEffect]:
-        """Start the handshake by sending the hello."""
+    def start(
+        self, now_ms: Instant, certified: frozenset[ZoneId] | None = None
+    ) -> list[LinkEffect]:
+        """Send the hello. Over TLS, `certified` has the zones in the peer's certificate."""
         if self._state is LinkState.CLOSED:
             return []
+        self._certified = certified
         self._handshake_end = Instant(now_ms + self._limits.handshake_ms)
         return [WriteBytes(frame(HELLO, msgspec.msgpack.encode(self._hello)))]
 
@@ -175,6 +181,11 @@ class LinkMachine:
         """Process received bytes."""
         if self._state is LinkState.CLOSED:
             return []
+        if not self._has_received and data:
+            self._has_received = True
+            if data[0] == TLS_HANDSHAKE:
+                zone = zone_of(self._identity.node)
+                return self.close("tls", f"peer: uses TLS, and zone {zone} has no --link-tls")
         self._received_at, self._timeout_extended = now_ms, False
         self._frames.feed(data)
         effects: list[LinkEffect] = []
@@ -307,6 +318,7 @@ class LinkMachine:
         theirs = read_hello(payload)
         is_seed = self._side is Side.DIALER and self._expected is None
         self._identity.check_hello(theirs, expected=self._expected, is_seed=is_seed)
+        self._identity.check_channel(theirs, self._certified)
         self._their_hello = theirs
         self._state = LinkState.WAITS_FOR_PROOF
         return [WriteBytes(frame(PROOF, self._proof(self._side, theirs)))]

@@ -1,0 +1,76 @@
+"""`presence cert`: makes a CA and the certificates of zones, for encrypted links."""
+
+import datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from presence_actors.cli.output import say
+from presence_actors.config import check_zone
+from presence_actors.errors import UsageError
+
+if TYPE_CHECKING:
+    from presence_actors.links.authority import KeyPair
+
+_CA_KEY_FILE: Final = "ca.key"
+
+
+def register(app: typer.Typer) -> None:
+    """Add this module's command."""
+    app.command()(cert)
+
+
+def cert(
+    zones: Annotated[list[str], typer.Argument(metavar="ZONE...", help="Zones, such as a b.")],
+    *,
+    folder: Annotated[
+        Path, typer.Option("--dir", help="Folder of the CA; each zone gets a folder in it.")
+    ] = Path("certs"),
+    days: Annotated[int, typer.Option(min=1, max=3650, help="Days until they expire.")] = 365,
+) -> None:
+    """Make or renew the certificates of zones, for up --link-tls. Makes a CA if there is none."""
+    from presence_actors.actors.secret_files import write_secret
+    from presence_actors.links.authority import issue
+    from presence_actors.links.certificates import CA_FILE, CERTIFICATE_FILE, KEY_FILE
+
+    for zone in zones:
+        check_zone(zone)
+    now = datetime.datetime.now(datetime.UTC)
+    try:
+        authority = _authority(folder, now)
+        for zone in zones:
+            pair, path = issue(authority, zone, now, datetime.timedelta(days=days)), folder / zone
+            path.mkdir(mode=0o700, exist_ok=True)
+            write_secret(path / CA_FILE, (folder / CA_FILE).read_bytes())
+            write_secret(path / KEY_FILE, pair.key_pem)
+            write_secret(path / CERTIFICATE_FILE, pair.certificate_pem)
+            until = pair.certificate.not_valid_after_utc.date()
+            say(f"zone {zone}, valid until {until}: presence up --zone {zone} --link-tls {path}")
+    except OSError as error:
+        raise UsageError(f"{error.filename} cannot be used ({error.strerror})") from error
+
+
+def _authority(folder: Path, now: datetime.datetime) -> "KeyPair":
+    """Return the CA in the folder. Make one only if the folder has no part of a CA."""
+    from presence_actors.actors.secret_files import write_secret
+    from presence_actors.links.authority import KeyPair, new_authority
+    from presence_actors.links.certificates import CA_FILE
+
+    certificate, key = folder / CA_FILE, folder / _CA_KEY_FILE
+    if not certificate.exists() and not key.exists():
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        authority = new_authority(now)
+        write_secret(key, authority.key_pem)
+        write_secret(certificate, authority.certificate_pem)
+        say(f"made a CA; keep {key} off the servers, since it can certify any zone")
+        return authority
+    remedy = "make a new CA in another --dir"
+    try:
+        authority = KeyPair.from_pem(certificate.read_bytes(), key.read_bytes())
+    except ValueError as error:
+        reason = f"{certificate} and {key} are not a CA that presence cert made"
+        raise UsageError(reason, remedy=remedy) from error
+    if authority.certificate.not_valid_after_utc <= now:
+        raise UsageError(f"the CA in {certificate} has expired", remedy=remedy)
+    return authority
