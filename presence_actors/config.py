@@ -245,6 +245,11 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     link_port: int = 0
     #: The link addresses (`HOST:PORT`) of other zones to join. Any one worker of a zone is enough.
     join: list[str] = []
+    #: The absolute path, on each machine, of the folder with the zone's `tls.crt`, `tls.key` and
+    #: `ca.crt`. If set, links with other zones need mutual TLS.
+    link_tls: str = ""
+    #: Whether links within the zone need it too.
+    link_tls_inside: bool = False
     #: Whether HTTP reads require an app server's token with the read scope.
     reads_need_scope: bool = False
     #: The URL that is notified when users come online, go offline or change status; empty for none.
@@ -319,6 +324,10 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     def _check_links(self) -> None:
         for text in self.join:
             parse_address("join", text)
+        if self.link_tls and not self.link_tls.startswith("/"):
+            raise ConfigError("link_tls", self.link_tls, "must be an absolute path")
+        if self.link_tls_inside and not self.link_tls:
+            raise ConfigError("link_tls_inside", self.link_tls_inside, "needs --link-tls")
         if not self.link_port:
             return
         if not 1 <= self.link_port <= _PORT_LAST + 1 - self.workers:

@@ -38,6 +38,7 @@ from presence_actors.actors.preconditions import (
     older_release_error,
     require_free_ports,
     require_none_running,
+    require_usable_certificate,
     require_usable_data,
     require_valid_edge,
     require_valid_webhook,
@@ -133,6 +134,7 @@ class Cluster:
         with folder.locked():
             require_none_running(folder)
             if address is None:
+                require_usable_certificate(config)
                 require_free_ports(config)
             watchdog = RayWatchdog(state_dir) if address is None else None
             deadline = time.monotonic() + timeout_s

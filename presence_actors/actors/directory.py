@@ -18,6 +18,7 @@ from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, zone_of
 from presence_actors.core.messages import Worker, ZoneReport
 from presence_actors.errors import UsageError
+from presence_actors.links.certificates import CertificateInfo
 from presence_actors.links.connection import LinkInfo, SeedInfo
 from presence_actors.storage.driver import DiskInfo
 
@@ -185,6 +186,8 @@ class Inspection(msgspec.Struct, frozen=True):
     faults: list[Fault]
     #: Workers: the state of their file; None if records are kept in memory only.
     disk: DiskInfo | None = None
+    #: None if the seat has no encrypted links.
+    certificate: CertificateInfo | None = None
 
 
 def url_for_clients(config: ClusterConfig, seat: Seat, url: str) -> str:

@@ -8,9 +8,11 @@ from pathlib import Path
 from presence_actors.actors import local_ray
 from presence_actors.actors.state_folder import StateFolder, command_for
 from presence_actors.config import ClusterConfig
+from presence_actors.core.ids import ZoneId
 from presence_actors.edge.auth.origins import check_origins, is_loopback
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.errors import ConfigError, UsageError
+from presence_actors.links.certificates import load_credentials
 from presence_actors.storage.record_file import require_readable
 from presence_actors.storage.worker_disk import files_of_zone
 
@@ -107,6 +109,12 @@ def require_usable_data(folder: Path | None, zone: str) -> None:
         raise ConfigError("data", str(folder), "must be a folder, or none")
     for path in files_of_zone(folder, zone):
         require_readable(path)
+
+
+def require_usable_certificate(config: ClusterConfig) -> None:
+    """Raise `ConfigError` if the files of `config.link_tls` on this machine are unfit."""
+    if config.link_tls:
+        load_credentials(Path(config.link_tls), ZoneId(config.zone))
 
 
 def require_valid_webhook(config: ClusterConfig, keys: Sequence[bytes]) -> None:

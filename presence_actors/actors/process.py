@@ -14,6 +14,7 @@ import secrets
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
 from presence_actors.actors.directory import (
@@ -35,6 +36,7 @@ from presence_actors.core.events import ClusterChanged, MessagesReceived, PeerLi
 from presence_actors.core.ids import NodeId, NodeName, mint_node_id, name_of
 from presence_actors.core.messages import PeerMessage
 from presence_actors.errors import PresenceError, RemoteProtocolError
+from presence_actors.links.certificates import LinkTls
 from presence_actors.links.faults import LinkFaults
 from presence_actors.links.hub import LinkHub
 from presence_actors.links.limits import LinkLimits
@@ -118,6 +120,7 @@ class Process:
             shards=config.shards,
             on_frame=self._on_frame,
             on_link=self._on_link if is_worker else None,
+            tls=_link_tls(settings, seat),
             limits=limits,
             faults=self._faults,
             clock=clock,
@@ -219,7 +222,13 @@ class Process:
 
     def inspect(self) -> Inspection:
         """Return this actor's state, for operators and tests."""
-        return Inspection(self.describe(), self._inspect(), self._hub.links(), self._own_faults())
+        return Inspection(
+            self.describe(),
+            self._inspect(),
+            self._hub.links(),
+            self._own_faults(),
+            certificate=self._hub.certificate(),
+        )
 
     def send(self, to: NodeName, messages: list[PeerMessage]) -> None:
         """Send messages in one frame. Without a link they are dropped, which machines tolerate."""
@@ -332,6 +341,19 @@ class HostedSeat:
     def inspect(self) -> Inspection:
         """Return this seat's state, for operators and tests."""
         return self.process.inspect()
+
+
+def _link_tls(settings: Settings, seat: Seat) -> LinkTls | None:
+    """Return a seat's use of TLS. A gateway links only within its zone, so it may need no key."""
+    config = settings.config
+    if not config.link_tls:
+        return None
+    needs_key = seat.role == "worker" or config.link_tls_inside
+    return LinkTls(
+        folder=Path(config.link_tls) if needs_key else None,
+        zone_secret=settings.zone_secret.value,
+        inside=config.link_tls_inside,
+    )
 
 
 def _by_peer(faults: tuple[Fault, ...], name: NodeName) -> dict[NodeName, list[Fault]]:

@@ -1,5 +1,6 @@
 """The settings that every actor receives on creation and keeps across restarts."""
 
+import secrets
 from typing import Final
 
 import msgspec
@@ -30,6 +31,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     config: ClusterConfig
     #: The shared secret that authenticates peer links.
     link_secret: Secret
+    #: With `config.link_tls`: authenticates links within the zone, since other zones lack it.
+    zone_secret: Secret = msgspec.field(default_factory=lambda: Secret(secrets.token_bytes(32)))
     #: The key of client tokens. With None, gateways need no signed token and use loopback only.
     token_key: Secret | None = None
     #: Web origins that may connect, in addition to the gateway's own.

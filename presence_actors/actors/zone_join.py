@@ -9,7 +9,9 @@ from presence_actors.errors import PresenceError, UsageError
 from presence_actors.links.connection import SeedInfo
 
 #: Permanent refusals. Any other failure, such as a closed port or a timeout, may be temporary.
-_FINAL_CODES: Final = frozenset({"version", "cluster", "shards", "proof", "self", "zone"})
+_FINAL_CODES: Final = frozenset(
+    {"version", "cluster", "shards", "proof", "self", "zone", "role", "tls", "certificate"}
+)
 
 
 class Contact:

@@ -1,6 +1,6 @@
 """`presence cert`: makes a CA and the certificates of zones, for encrypted links."""
 
-import datetime
+import datetime as dt
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -14,6 +14,15 @@ if TYPE_CHECKING:
     from presence_actors.links.authority import KeyPair
 
 _CA_KEY_FILE: Final = "ca.key"
+
+#: The options of `presence up` that use the certificates.
+LinkTlsFolder = Annotated[
+    Path | None,
+    typer.Option(metavar="DIR", help="Encrypt links between zones with these files; see `cert`."),
+]
+LinkTlsInside = Annotated[
+    bool, typer.Option("--link-tls-inside", help="Encrypt links within the zone too.")
+]
 
 
 def register(app: typer.Typer) -> None:
@@ -36,11 +45,11 @@ def cert(
 
     for zone in zones:
         check_zone(zone)
-    now = datetime.datetime.now(datetime.UTC)
+    now = dt.datetime.now(dt.UTC)
     try:
         authority = _authority(folder, now)
         for zone in zones:
-            pair, path = issue(authority, zone, now, datetime.timedelta(days=days)), folder / zone
+            pair, path = issue(authority, zone, now, dt.timedelta(days=days)), folder / zone
             path.mkdir(mode=0o700, exist_ok=True)
             write_secret(path / CA_FILE, (folder / CA_FILE).read_bytes())
             write_secret(path / KEY_FILE, pair.key_pem)
@@ -51,7 +60,7 @@ def cert(
         raise UsageError(f"{error.filename} cannot be used ({error.strerror})") from error
 
 
-def _authority(folder: Path, now: datetime.datetime) -> "KeyPair":
+def _authority(folder: Path, now: dt.datetime) -> "KeyPair":
     """Return the CA in the folder. Make one only if the folder has no part of a CA."""
     from presence_actors.actors.secret_files import write_secret
     from presence_actors.links.authority import KeyPair, new_authority

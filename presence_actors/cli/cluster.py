@@ -31,8 +31,9 @@ def status(*, zone: Zone = "a", address: Address = None, as_json: AsJson = False
     If there are problems, lists them first and exits with status 1.
     """
     from presence_actors.actors.directory import actors_of
-    from presence_actors.cli.diagnosis import find_problems, refusals
+    from presence_actors.cli.diagnosis import certificate_problems, find_problems, refusals
     from presence_actors.cli.tables import tables_of
+    from presence_actors.runtime.clock import SystemClock
 
     cluster = attach(zone, address)
     nodes = actors_of(cluster.config) if cluster.config.nodes else {}
@@ -44,6 +45,7 @@ def status(*, zone: Zone = "a", address: Address = None, as_json: AsJson = False
         time.sleep(_RECHECK_SECONDS)
         inspections = cluster.inspect()
     problems = find_problems(inspections, retired, refused_before=refused, nodes=nodes)
+    problems += certificate_problems(inspections, SystemClock().now().wall)
     for problem in problems:
         (_err if as_json else _out).print(f"trouble: {problem}", style="red")
     if as_json:

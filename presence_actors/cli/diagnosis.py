@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
 
 from presence_actors.actors.directory import Inspection, Seat
+from presence_actors.cli.times import utc_text
 from presence_actors.core.ids import zone_of
+from presence_actors.core.instants import WallMs
 from presence_actors.core.views import GatewayView, WorkerView
 
-__all__ = ["find_problems", "refusals"]
+__all__ = ["certificate_problems", "find_problems", "refusals"]
 
 Inspections = Mapping[str, Inspection | None]
+
+_TLS_CODES: Final = ("tls", "certificate")
 
 
 def refusals(inspections: Inspections) -> dict[str, int]:
@@ -68,6 +73,7 @@ def find_problems(
                 why = inspection.description.trouble
                 problems.append(f"{name} is not ready" + (f": {why}" if why else ""))
         problems.extend(_lost_links(name, inspection, inspections))
+    problems.extend(_refused_by_tls(inspections, retired))
     problems.extend(f"zone {zone} is silent" for zone in sorted(silent_zones - {*retired}))
     problems.extend(
         f"{name} refuses deltas from other workers: see its log"
@@ -75,6 +81,42 @@ def find_problems(
         if count > refused_before.get(name, count)
     )
     return problems
+
+
+def certificate_problems(inspections: Inspections, wall: WallMs) -> list[str]:
+    """Return one sentence for each certificate that expires soon, or has unfit new files."""
+    problems: list[str] = []
+    for name, inspection in inspections.items():
+        certificate = None if inspection is None else inspection.certificate
+        if certificate is None:
+            continue
+        if certificate.trouble is not None:
+            problems.append(
+                f"{name} keeps its previous certificate, because in {certificate.folder}, "
+                f"{certificate.trouble}"
+            )
+        if wall >= certificate.renew_by:
+            verb = "expired" if wall > certificate.expires else "expires"
+            problems.append(
+                f"the certificate of {name} {verb} at {utc_text(certificate.expires)}; "
+                f"renew it in {certificate.folder}"
+            )
+    return problems
+
+
+def _refused_by_tls(inspections: Inspections, retired: Iterable[str]) -> list[str]:
+    """Describe the links to other zones that TLS keeps closed, once for each zone or seed."""
+    causes: dict[str, str] = {}
+    for inspection in filter(None, inspections.values()):
+        skipped = {zone_of(inspection.description.name), *retired}
+        for link in inspection.links:
+            code, _, reason = (link.trouble or "").partition(": ")
+            if not link.open and code in _TLS_CODES and zone_of(link.name) not in skipped:
+                causes[f"zone {zone_of(link.name)}"] = reason
+        for seed in inspection.description.seeds:
+            if seed.code in _TLS_CODES and zone_of(seed.name or "") not in skipped:
+                causes[":".join(map(str, seed.address))] = seed.trouble
+    return [f"no link with {peer}: {reason}" for peer, reason in sorted(causes.items())]
 
 
 def _lost_links(name: str, inspection: Inspection, inspections: Inspections) -> list[str]:

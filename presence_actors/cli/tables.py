@@ -10,6 +10,7 @@ from rich.text import Text
 from presence_actors.actors.directory import Inspection, Seat
 from presence_actors.cli.terminal import clean
 from presence_actors.cli.terminal import table as _table
+from presence_actors.cli.times import utc_text
 from presence_actors.core.ids import ZoneId, short_name, zone_of
 from presence_actors.core.views import DeadNotice, GatewayView, PeerLag, WorkerView, zone_lags
 
@@ -20,7 +21,7 @@ def tables_of(
     *,
     nodes: Mapping[str, Sequence[Seat]] | None = None,
 ) -> Iterator[Table]:
-    """Yield tables of workers, gateways, storage and links, and of nodes, zones and faults if any.
+    """Yield tables of workers, gateways, storage and links, and those that only some clusters have.
 
     Args:
         inspections: Each actor's inspection by name.
@@ -36,6 +37,9 @@ def tables_of(
     if zones.row_count:
         yield zones
     yield _links(inspections)
+    certificates = _certificates(inspections)
+    if certificates.row_count:
+        yield certificates
     faults = sorted(
         {
             (fault.source, fault.target, fault.kind, fault.delay_ms, fault.loss)
@@ -228,16 +232,25 @@ def _links(inspections: Mapping[str, Inspection | None]) -> Table:
     table = _table("links", *columns)
     for name, inspection in inspections.items():
         for link in [] if inspection is None else inspection.links:
+            is_open = "yes, TLS" if link.encrypted else "yes"
             table.add_row(
                 name,
                 short_name(link.node) if link.node else link.name,
-                "yes" if link.open else Text("no", style="red"),
+                is_open if link.open else Text("no", style="red"),
                 "" if link.rtt_ms is None else f"{link.rtt_ms} ms",
                 _size(link.bytes_in),
                 _size(link.bytes_out),
                 str(link.dropped),
                 "" if link.open else link.trouble or "",
             )
+    return table
+
+
+def _certificates(inspections: Mapping[str, Inspection | None]) -> Table:
+    table = _table("certificates", "actor", "expires", "folder")
+    for name, inspection in inspections.items():
+        if inspection is not None and (certificate := inspection.certificate) is not None:
+            table.add_row(name, utc_text(certificate.expires), certificate.folder)
     return table
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from presence_actors.cli.cert import LinkTlsFolder, LinkTlsInside
 from presence_actors.cli.cluster_access import Address, Zone, attached_to, state_dir_of
 from presence_actors.cli.gateways import read_secret
 from presence_actors.cli.output import ENDING_SIGNALS, say, stages, warn
@@ -93,6 +94,7 @@ Data = Annotated[
         "Default: in the state folder.",
     ),
 ]
+Knob = Annotated[list[str] | None, typer.Option(help="Timing setting as name=value; repeatable.")]
 Timeout = Annotated[str, typer.Option(help="Abort the start after this time, such as 10m.")]
 Foreground = Annotated[
     bool,
@@ -144,6 +146,8 @@ def up(  # noqa: PLR0913  # each is an option
     zone: Zone = "a",
     join: Join = None,
     secret_file: SecretFile = None,
+    link_tls: LinkTlsFolder = None,
+    link_tls_inside: LinkTlsInside = False,
     address: Address = None,
     data: Data = None,
     faults: Annotated[bool, typer.Option("--faults", help="Allow `presence fault`.")] = False,
@@ -156,9 +160,7 @@ def up(  # noqa: PLR0913  # each is an option
     io_uring: IoUring = True,
     webhook: Webhook = "",
     webhook_key_file: WebhookKeyFile = None,
-    knob: Annotated[
-        list[str] | None, typer.Option(help="Timing setting as name=value; repeatable.")
-    ] = None,
+    knob: Knob = None,
     wait: Annotated[bool, typer.Option(help="Wait until the cluster is ready.")] = True,
     timeout: Timeout = "3m",
     foreground: Foreground = False,
@@ -180,6 +182,8 @@ def up(  # noqa: PLR0913  # each is an option
         public_url=public_url,
         proxies=proxy or [],
         join=join or [],
+        link_tls="" if link_tls is None else str(link_tls.expanduser().absolute()),
+        link_tls_inside=link_tls_inside,
         reads_need_scope=reads_need_scope,
         webhook=webhook,
         faults=faults,
@@ -187,23 +191,34 @@ def up(  # noqa: PLR0913  # each is an option
         knobs=knobs_of(knob or []),
     ).check()
     timeout_s = parse_span("--timeout", timeout) / 1_000
-    from presence_actors.actors.settings import Secret, Settings
-
-    requested = Settings(
-        config=config,
-        link_secret=Secret(b"" if secret_file is None else _link_secret(secret_file)),
-        token_key=None
-        if jwt_key_file is None
-        else Secret(read_secret(jwt_key_file, "jwt-key-file")),
-        allowed_origins=tuple(origin or ()),
-        webhook_keys=() if webhook_key_file is None else _webhook_keys(webhook_key_file),
-    )
+    requested = _settings(config, origin or [], secret_file, jwt_key_file, webhook_key_file)
     cluster = _start(requested, address, wait=wait, timeout_s=timeout_s, tied=foreground)
     announce = partial(_print_started, cluster, is_open=requested.token_key is None, waited=wait)
     if foreground:
         run_in_foreground(cluster, announce)
     else:
         announce()
+
+
+def _settings(
+    config: ClusterConfig,
+    origins: list[str],
+    secret_file: Path | None,
+    jwt_key_file: Path | None,
+    webhook_key_file: Path | None,
+) -> "Settings":
+    """Return the requested settings, with the secrets read from their files."""
+    from presence_actors.actors.settings import Secret, Settings
+
+    return Settings(
+        config=config,
+        link_secret=Secret(b"" if secret_file is None else _link_secret(secret_file)),
+        token_key=None
+        if jwt_key_file is None
+        else Secret(read_secret(jwt_key_file, "jwt-key-file")),
+        allowed_origins=tuple(origins),
+        webhook_keys=() if webhook_key_file is None else _webhook_keys(webhook_key_file),
+    )
 
 
 def _data(option: str | None) -> str:
@@ -286,7 +301,8 @@ def _print_started(cluster: "Cluster", *, is_open: bool, waited: bool) -> None:
     for address, why in cluster.unreached.items() if waited else ():
         warn(f"no contact with {address} yet, and still trying: {why}")
     for address in cluster.link_addresses[:1]:
-        say(f"to join another zone to it: presence up --zone NAME --join {address}")
+        tls = " --link-tls DIR" if config.link_tls else ""
+        say(f"to join another zone to it: presence up --zone NAME --join {address}{tls}")
     say(f"{command_for(config.zone, 'status')} | {command_for(config.zone, 'down')}")
     _warn_if_retired(cluster)
 

@@ -1,6 +1,6 @@
 """Issues the certificates of zones from a CA of its own, for `presence cert`. Keys are P-256."""
 
-import datetime
+import datetime as dt
 from typing import Final, NamedTuple, Self
 
 from cryptography import x509
@@ -11,9 +11,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from presence_actors.links.tls import ZONE_SUFFIX
 
-_AUTHORITY_LIFE: Final = datetime.timedelta(days=3650)
+_AUTHORITY_LIFE: Final = dt.timedelta(days=3650)
 #: A certificate is valid from this long before it is made, for machines whose clocks are behind.
-_BACKDATED: Final = datetime.timedelta(hours=1)
+_BACKDATED: Final = dt.timedelta(hours=1)
 
 
 class KeyPair(NamedTuple):
@@ -54,7 +54,7 @@ class KeyPair(NamedTuple):
         )
 
 
-def new_authority(now: datetime.datetime) -> KeyPair:
+def new_authority(now: dt.datetime) -> KeyPair:
     """Return a new CA. Its name is unique, so that a bundle can hold an old and a new one."""
     key = ec.generate_private_key(ec.SECP256R1())
     key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest.hex()
@@ -63,9 +63,7 @@ def new_authority(now: datetime.datetime) -> KeyPair:
     return KeyPair(builder.sign(key, hashes.SHA256()), key)
 
 
-def issue(
-    authority: KeyPair, zone: str, now: datetime.datetime, life: datetime.timedelta
-) -> KeyPair:
+def issue(authority: KeyPair, zone: str, now: dt.datetime, life: dt.timedelta) -> KeyPair:
     """Return a new key and a certificate for a zone. It expires no later than its CA."""
     key, name = ec.generate_private_key(ec.SECP256R1()), zone + ZONE_SUFFIX
     life = min(life, authority.certificate.not_valid_after_utc - now)
@@ -88,8 +86,8 @@ def _name(common_name: str) -> x509.Name:
 def _builder(
     subject: x509.Name,
     key: ec.EllipticCurvePrivateKey,
-    now: datetime.datetime,
-    end: datetime.datetime,
+    now: dt.datetime,
+    end: dt.datetime,
     *,
     is_authority: bool,
 ) -> x509.CertificateBuilder:

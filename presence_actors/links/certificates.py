@@ -44,6 +44,8 @@ class CertificateInfo(msgspec.Struct, frozen=True, kw_only=True):
 
     folder: str
     expires: WallMs
+    #: When a tenth of the certificate's life is left.
+    renew_by: WallMs
     #: Why the files in the folder are not used; None if they are.
     trouble: str | None = None
 
@@ -112,8 +114,13 @@ class CertificateFolder:
 
     def inspect(self) -> CertificateInfo:
         """Return the expiry of the certificate in use, and any trouble with the files."""
-        expires = self.credentials.certificate.expires
-        return CertificateInfo(folder=str(self._folder), expires=expires, trouble=self._trouble)
+        _, starts, expires = self.credentials.certificate
+        return CertificateInfo(
+            folder=str(self._folder),
+            expires=expires,
+            renew_by=WallMs(expires - (expires - starts) // 10),
+            trouble=self._trouble,
+        )
 
 
 def _read(folder: Path) -> list[bytes]:

@@ -55,7 +55,7 @@ class LinkConnection(asyncio.Protocol):
     With `tls`, the machine starts after the TLS handshake, or when a peer dials in without TLS.
     """
 
-    def __init__(  # noqa: PLR0913  # the parts of a connection
+    def __init__(  # the parts of a connection
         self,
         *,
         machine: LinkMachine,

@@ -94,7 +94,7 @@ class LinkIdentity:
 
     __slots__ = ("cluster", "node", "role", "secret", "shards", "tls_inside", "zone_secret")
 
-    def __init__(  # noqa: PLR0913  # once per process, from configuration
+    def __init__(  # once per process, from configuration
         self,
         *,
         cluster: str,

@@ -32,6 +32,7 @@ class Certificate(NamedTuple):
     """The facts of a verified certificate."""
 
     zones: frozenset[ZoneId]
+    starts: WallMs
     expires: WallMs
 
 
@@ -107,6 +108,7 @@ class TlsSession:
                 for kind, name in fields.get("subjectAltName", ())
                 if kind == "DNS" and name.endswith(ZONE_SUFFIX)
             ),
+            starts=WallMs(ssl.cert_time_to_seconds(fields["notBefore"]) * 1000),
             expires=WallMs(ssl.cert_time_to_seconds(fields["notAfter"]) * 1000),
         )
 

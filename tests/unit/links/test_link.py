@@ -38,10 +38,11 @@ def dialer(
     node: NodeId = DIALER_NODE,
     expected: str | None = "a/w0",
     nonce: bytes = b"d" * 32,
+    role: str = "gateway",
 ) -> LinkMachine:
     """Return the gateway's end of a link."""
     return LinkMachine(
-        identity=LinkIdentity(cluster=cluster, node=node, role="gateway", secret=secret),
+        identity=LinkIdentity(cluster=cluster, node=node, role=role, secret=secret),
         side=Side.DIALER,
         expected=None if expected is None else NodeName(expected),
         nonce=nonce,
@@ -223,9 +224,14 @@ def test_a_dialer_refuses_a_peer_with_an_unexpected_name() -> None:
 def test_a_seed_dialer_accepts_any_authenticated_peer() -> None:
     """A zone joins another by address alone."""
     far = NodeId("b/w0/01")
-    ones, others = shake_hands(dialer(expected=None, node=far), listener())
+    ones, others = shake_hands(dialer(expected=None, node=far, role="worker"), listener())
     assert ones == [LinkOpened(LinkPeer(LISTENER_NODE, "worker"))]
-    assert others == [LinkOpened(LinkPeer(far, "gateway"))]
+    assert others == [LinkOpened(LinkPeer(far, "worker"))]
+
+
+def test_s_fed_id_a_gateway_has_no_link_with_another_zone() -> None:
+    ones, others = shake_hands(dialer(node=NodeId("b/g0/01")), listener())
+    assert [one.code for one in (*ones, *others) if isinstance(one, LinkClosed)] == ["role"] * 2
 
 
 def test_a_seed_dialer_refuses_its_own_zone() -> None:
@@ -243,7 +249,7 @@ def test_a_node_refuses_a_link_with_its_own_name() -> None:
         assert closing(others).code == "self"
 
 
-def test_a_recorded_handshake_opens_nothing() -> None:
+def test_s_fed_id_a_recorded_handshake_opens_nothing() -> None:
     """A listener with a fresh nonce refuses a replay of the dialer's bytes."""
     one, first = dialer(), listener(nonce=b"1" * 32)
     hello = written(one.start(START))
@@ -419,7 +425,7 @@ def test_sending_before_the_opening_raises() -> None:
         dialer().send(b"x")
 
 
-def test_an_announced_frame_above_the_limit_ends_the_link() -> None:
+def test_s_fed_dos_an_announced_frame_above_the_limit_ends_the_link() -> None:
     """The length prefix suffices, and earlier frames are still delivered."""
     one, other = open_pair()
     effects = other.receive_bytes(written(one.send(b"fine")) + frame_header(DATA, 100_001), START)
