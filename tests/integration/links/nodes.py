@@ -6,10 +6,12 @@ from contextlib import asynccontextmanager
 from typing import Any, Self
 
 from presence_actors.core.ids import NodeId
+from presence_actors.links.certificates import LinkTls
 from presence_actors.links.connection import LinkInfo
 from presence_actors.links.faults import LinkFaults
 from presence_actors.links.hub import LinkHub
 from presence_actors.links.limits import LinkLimits
+from presence_actors.runtime.clock import Clock
 
 SECRET = b"a secret of the whole cluster"
 #: The default timeout of a step.
@@ -31,6 +33,8 @@ class Node:
         shards: int = 0,
         limits: LinkLimits | None = None,
         faults: LinkFaults | None = None,
+        tls: LinkTls | None = None,
+        clock: Clock | None = None,
     ) -> None:
         self.frames: asyncio.Queue[tuple[NodeId, bytes]] = asyncio.Queue()
         self.changes: asyncio.Queue[tuple[NodeId, bool, str]] = asyncio.Queue()
@@ -49,6 +53,8 @@ class Node:
             on_link=lambda *change: self.changes.put_nowait(change),
             limits=limits,
             faults=faults,
+            tls=tls,
+            clock=clock,
         )
         report = self.hub._report
 
