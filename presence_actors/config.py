@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 __all__ = [
     "NO_DATA",
     "ClusterConfig",
+    "IdentityProvider",
     "Knobs",
     "SocketLibrary",
     "load_knobs",
@@ -205,6 +206,24 @@ class SocketLibrary(StrEnum):
     AIOHTTP = "aiohttp"
 
 
+class IdentityProvider(msgspec.Struct, frozen=True, kw_only=True):
+    """An issuer of login tokens that is not one's own, such as an OpenID Connect provider."""
+
+    #: The address of its public keys, or a file at the same path on each machine.
+    jwks: str
+    #: The required claims `iss` and `aud`.
+    issuer: str
+    audience: str
+    #: The claim that names the user.
+    user_claim: str = "sub"
+    #: The namespace of all its users. The claim `ns` is ignored.
+    namespace: str = "default"
+    #: Whether a token without permissions opens the whole namespace instead of nothing.
+    open: bool = False
+    #: The scopes that its tokens may carry, such as `presence:kick`. All others are ignored.
+    scopes: list[str] = []
+
+
 class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The configuration of one zone's cluster.
 
@@ -252,6 +271,12 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     link_tls_inside: bool = False
     #: Whether HTTP reads require an app server's token with the read scope.
     reads_need_scope: bool = False
+    #: Whether a token without permissions opens nothing instead of its whole namespace.
+    closed: bool = False
+    #: The address of the public keys of one's own tokens and permits, or a file at the same path on
+    #: each machine; empty for none.
+    jwt_public_keys: str = ""
+    idp: IdentityProvider | None = None
     #: The URL that is notified when users come online, go offline or change status; empty for none.
     webhook: str = ""
     #: Whether faults may be injected into peer links; loopback only.

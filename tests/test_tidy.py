@@ -24,6 +24,10 @@ FILE_BYTES_MAX = 500_000
 LONG_MODULES = {
     "presence_actors/core/replica/machine.py": "handles every message from peers and gateways",
 }
+#: {module::function: why it is longer than FUNCTION_LINES_MAX}
+LONG_FUNCTIONS = {
+    "presence_actors/cli/up.py::up": "declares and passes on each option in a line of its own",
+}
 #: Where an order that depends on hashing would make two equal runs differ.
 DETERMINISTIC = ("crdt", "presence_actors/core", "presence_actors/wire", "presence_actors/sim")
 
@@ -41,10 +45,13 @@ def is_ray(node: ast.AST, *names: str) -> bool:
     return False
 
 
-def problems_of_function(node: ast.FunctionDef | ast.AsyncFunctionDef) -> Iterator[str]:
+def problems_of_function(
+    module: str, node: ast.FunctionDef | ast.AsyncFunctionDef
+) -> Iterator[str]:
     docstring = 0 if ast.get_docstring(node, clean=False) is None else lines_of(node.body[0])
-    if (lines := lines_of(node) - docstring) > FUNCTION_LINES_MAX:
-        yield f"{node.name} has {lines} lines; the limit is {FUNCTION_LINES_MAX}"
+    lines = lines_of(node) - docstring
+    if (lines > FUNCTION_LINES_MAX) != (f"{module}::{node.name}" in LONG_FUNCTIONS):
+        yield f"{node.name} has {lines} lines: over {FUNCTION_LINES_MAX}, or needlessly excepted"
     if isinstance(node, ast.AsyncFunctionDef) and any(
         is_ray(inner, "get", "wait") for inner in ast.walk(node)
     ):
@@ -58,7 +65,7 @@ def problems_of(name: str, tree: ast.Module, length: int) -> Iterator[str]:
                 # Docstrings do not count. Otherwise the limit would reward cryptic ones.
                 length -= lines_of(node)
             case ast.FunctionDef() | ast.AsyncFunctionDef():
-                yield from problems_of_function(node)
+                yield from problems_of_function(name, node)
             case ast.Call(func=func, keywords=keywords) if is_ray(func, "get", "wait"):
                 # In a silent partition Ray raises nothing for a minute or more.
                 if all(keyword.arg != "timeout" for keyword in keywords):

@@ -89,6 +89,7 @@ class Cluster:
         address: str | None = None,
         link_secret: bytes | None = None,
         token_key: bytes | None = None,
+        old_token_key: bytes | None = None,
         allowed_origins: Sequence[str] = (),
         webhook_key: bytes | Sequence[bytes] | None = None,
         wait: bool = True,
@@ -109,6 +110,7 @@ class Cluster:
                 to that of the joined zone, which must then have its state folder next to
                 `state_dir`.
             token_key: The key that client tokens are signed with.
+            old_token_key: A second such key, which is accepted during a change.
             allowed_origins: Web origins that may connect, in addition to the gateways' own.
             webhook_key: Signs webhooks (`config.webhook`). Several keys each sign every request.
             wait: Whether to wait until all gateways are ready.
@@ -125,7 +127,7 @@ class Cluster:
         config.check()
         if link_secret is None and config.join:
             link_secret = find_secret(config, state_dir.parent)
-        require_valid_edge(config, token_key, allowed_origins)
+        require_valid_edge(config, token_key, allowed_origins, old_token_key)
         webhook_keys = [webhook_key] if isinstance(webhook_key, bytes) else webhook_key or ()
         require_valid_webhook(config, webhook_keys)
         folder = StateFolder(state_dir)
@@ -154,6 +156,7 @@ class Cluster:
                     config=config,
                     link_secret=Secret(link_secret or secrets.token_bytes(_LINK_SECRET_BYTES)),
                     token_key=None if token_key is None else Secret(token_key),
+                    old_token_key=None if old_token_key is None else Secret(old_token_key),
                     allowed_origins=tuple(allowed_origins),
                     webhook_keys=tuple(map(Secret, webhook_keys)),
                     ended=folder.read_end(),

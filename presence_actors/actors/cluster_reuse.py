@@ -13,7 +13,7 @@ from presence_actors.errors import UsageError
 __all__ = ["differences", "find_running"]
 
 #: {field of `ClusterConfig`: its command-line option}, where the names differ.
-_OPTIONS: Final = {"proxies": "proxy", "knobs": "knob"}
+_OPTIONS: Final = {"proxies": "proxy", "knobs": "knob", "idp": "idp-*"}
 
 
 def find_running(requested: Settings, *, state_dir: Path, address: str | None) -> Cluster | None:
@@ -61,6 +61,8 @@ def differences(requested: Settings, running: Settings) -> list[str]:
         options.append("--secret-file")
     if requested.token_key != running.token_key:
         options.append("--jwt-key-file")
+    if requested.old_token_key != running.old_token_key:
+        options.append("--jwt-old-key-file")
     if {*requested.allowed_origins} != {*running.allowed_origins}:
         options.append("--origin")
     if requested.webhook_keys != running.webhook_keys:

@@ -40,10 +40,12 @@ class HostedGateway(HostedSeat):
             ended=settings.ended,
             own_worker=own_worker,
         )
-        key = settings.token_key
+        keys = (settings.token_key, settings.old_token_key)
         self._driver = driver = GatewayDriver(
             machine,
-            verifier=TokenVerifier(None if key is None else key.value),
+            verifier=TokenVerifier.of(
+                config, *(None if key is None else key.value for key in keys)
+            ),
             send_peer=process.send,
             on_broken=end_process,
             ticker=ticker,

@@ -81,16 +81,20 @@ def _ports(config: ClusterConfig) -> Iterator[tuple[str, str, int]]:
 
 
 def require_valid_edge(
-    config: ClusterConfig, token_key: bytes | None, allowed_origins: Sequence[str]
+    config: ClusterConfig,
+    token_key: bytes | None,
+    allowed_origins: Sequence[str],
+    old_token_key: bytes | None = None,
 ) -> None:
     """Refuse settings early that each gateway would otherwise refuse only in its own log.
 
     Raises:
         ConfigError: The settings are invalid or unsafe for serving clients.
     """
-    TokenVerifier(token_key)
+    verifier = TokenVerifier.of(config, token_key, old_token_key)
+    verifier.check_files()
     check_origins(allowed_origins)
-    if token_key is None and not is_loopback(config.host):
+    if verifier.is_open and not is_loopback(config.host):
         raise ConfigError(
             "host",
             config.host,

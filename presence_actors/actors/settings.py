@@ -33,8 +33,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     link_secret: Secret
     #: With `config.link_tls`: authenticates links within the zone, since other zones lack it.
     zone_secret: Secret = msgspec.field(default_factory=lambda: Secret(secrets.token_bytes(32)))
-    #: The key of client tokens. With None, gateways need no signed token and use loopback only.
+    #: The key of client tokens. Without this or public keys, gateways are open on loopback.
     token_key: Secret | None = None
+    #: A second such key, which is accepted during a change.
+    old_token_key: Secret | None = None
     #: Web origins that may connect, in addition to the gateway's own.
     allowed_origins: tuple[str, ...] = ()
     #: When the previous cluster stopped, if it had clients that may reconnect; otherwise None.

@@ -13,7 +13,17 @@ from typing import Annotated, Final
 import typer
 
 from presence_actors import demo
-from presence_actors.cli import backup, cert, client_commands, cluster, faults, sim, up, zones
+from presence_actors.cli import (
+    backup,
+    cert,
+    client_commands,
+    cluster,
+    faults,
+    sim,
+    tokens,
+    up,
+    zones,
+)
 from presence_actors.errors import ConfigError, PresenceError, UsageError
 
 #: Exit status for a usage error. Other failures exit with 1.
@@ -33,6 +43,7 @@ cluster.register(app)
 backup.register(app)
 faults.register(app)
 client_commands.register(app)
+tokens.register(app)
 zones.register(app)
 cert.register(app)
 sim.register(app)

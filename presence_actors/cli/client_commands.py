@@ -1,4 +1,4 @@
-"""`presence watch | set | join | who | token`: commands that act as a client."""
+"""`presence watch | set | join | who`: commands that act as a client."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from presence_actors.cli.gateways import (
-    KEY_VARIABLE,
     KeyFile,
     LocalZone,
     Namespace,
@@ -19,7 +18,6 @@ from presence_actors.cli.gateways import (
     Url,
     connected,
     find_gateways,
-    find_key,
     get_topic,
     mint_token,
     token_factory,
@@ -31,10 +29,8 @@ from presence_actors.errors import PresenceError, UsageError
 
 if TYPE_CHECKING:
     from presence_actors.client import Event, EventStream
-    from presence_actors.core.scopes import Scope
 
 _out = console()
-_err = console(stderr=True)
 
 For = Annotated[str | None, typer.Option("--for", help="Exit after this time, such as 10s or 5m.")]
 
@@ -45,7 +41,6 @@ def register(app: typer.Typer) -> None:
     app.command(name="set")(set_intent)
     app.command()(join)
     app.command()(who)
-    app.command()(token)
 
 
 def watch(  # noqa: PLR0913  # each is an option
@@ -201,41 +196,6 @@ def who(
             _out.print(f"the view is {answer.quality}{silent}")
 
     _run(run())
-
-
-def token(
-    user: Annotated[str, typer.Argument(help="User that the token identifies.")],
-    *,
-    ttl: Annotated[str, typer.Option(help="How long the token is valid.")] = "1h",
-    namespace: Namespace = "default",
-    key_file: KeyFile = None,
-    zone: LocalZone = None,
-    scope: Annotated[
-        list[str] | None,
-        typer.Option(help="For an app server: read, kick, intent or publish; repeatable."),
-    ] = None,
-) -> None:
-    """Print a token signed with the gateways' key, for a user or (--scope) an app server."""
-    ttl_ms = parse_duration("--ttl", ttl)
-    scopes = [_scope(name) for name in scope or []]
-    key = find_key(key_file, zone)
-    if key is None:
-        _err.print(
-            f"no key (${KEY_VARIABLE} or --key-file): this token is valid only at an "
-            "open gateway on this machine"
-        )
-    bearer = mint_token(user, key, namespace, ttl_ms=ttl_ms, scopes=scopes)
-    print(bearer, flush=True)  # noqa: T201  # for `$(...)`
-
-
-def _scope(name: str) -> Scope:
-    from presence_actors.core.scopes import Scope
-
-    short = {scope.value.partition(":")[2]: scope for scope in Scope}
-    found = short.get(name.removeprefix("presence:"))
-    if found is None:
-        raise UsageError(f"--scope {name!r}", remedy=f"give one of {', '.join(short)}")
-    return found
 
 
 def _field(text: str) -> tuple[str, object]:

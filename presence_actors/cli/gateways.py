@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -25,7 +25,6 @@ from presence_actors.errors import ConfigError, PresenceError, Unavailable, Usag
 if TYPE_CHECKING:
     from presence_actors.actors.state_folder import StateFolder
     from presence_actors.client import PresenceClient
-    from presence_actors.core.scopes import Scope
 
 __all__ = [
     "Gateways",
@@ -49,7 +48,6 @@ _DEFAULT_URL: Final = "ws://127.0.0.1:4000"
 #: How long a command tries to reach a gateway.
 _CONNECT_S: Final = 3.0
 _OTHERS_MODE: Final = 0o077
-_HOUR_MS: Final = 3_600_000
 
 Url = Annotated[
     list[str] | None,
@@ -63,7 +61,10 @@ LocalZone = Annotated[
 Token = Annotated[str | None, typer.Option("--token", help="Client token. Default: a new one.")]
 KeyFile = Annotated[
     Path | None,
-    typer.Option("--key-file", help=f"File with the key to sign tokens. Or set ${KEY_VARIABLE}."),
+    typer.Option(
+        "--key-file",
+        help=f"File with the secret or private key that signs. Or set ${KEY_VARIABLE}.",
+    ),
 ]
 Namespace = Annotated[str, typer.Option("--ns", help="Namespace (tenant).")]
 
@@ -149,18 +150,12 @@ def _query_urls(zone: str) -> list[str]:
         cluster.disconnect()
 
 
-def mint_token(
-    user: str,
-    key: bytes | None,
-    namespace: str,
-    *,
-    ttl_ms: int = _HOUR_MS,
-    scopes: Sequence[Scope] = (),
-) -> str:
-    """Return a token for a user."""
-    from presence_actors.edge.auth.tokens import mint
+def mint_token(user: str, key: bytes | None, namespace: str) -> str:
+    """Return a token for a user that opens all rooms and users, also at a closed gateway."""
+    from presence_actors.edge.auth.minting import mint
 
-    return mint(user, key=key, ttl_ms=ttl_ms, namespace=namespace, scopes=scopes)
+    everything = None if key is None else ["*"]
+    return mint(user, key=key, namespace=namespace, join=everything, users=everything)
 
 
 def token_factory(user: str, key: bytes | None, namespace: str) -> Callable[[], str]:

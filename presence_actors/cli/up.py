@@ -16,6 +16,21 @@ from presence_actors.cli.cluster_access import Address, Zone, attached_to, state
 from presence_actors.cli.gateways import read_secret
 from presence_actors.cli.output import ENDING_SIGNALS, say, stages, warn
 from presence_actors.cli.times import parse_span
+from presence_actors.cli.token_options import (
+    Closed,
+    IdpAudience,
+    IdpIssuer,
+    IdpJwks,
+    IdpNamespace,
+    IdpOpen,
+    IdpScope,
+    IdpUserClaim,
+    JwtKeyFile,
+    JwtOldKeyFile,
+    JwtPublicKeys,
+    identity_provider,
+    key_source,
+)
 from presence_actors.config import NO_DATA, ClusterConfig, Knobs, SocketLibrary, load_knobs
 from presence_actors.errors import ConfigError, PresenceError, UsageError
 
@@ -59,10 +74,6 @@ Origin = Annotated[
 LinkHost = Annotated[
     str | None,
     typer.Option(help="Host that peer links listen on; `node` for each Ray node's address."),
-]
-JwtKeyFile = Annotated[
-    Path | None,
-    typer.Option(help="File with the key of client tokens, 32 bytes or more, mode 0600."),
 ]
 PublicUrl = Annotated[
     str, typer.Option(help="Public URL of gateways behind proxies; {n} is the gateway's index.")
@@ -152,6 +163,16 @@ def up(  # noqa: PLR0913  # each is an option
     data: Data = None,
     faults: Annotated[bool, typer.Option("--faults", help="Allow `presence fault`.")] = False,
     jwt_key_file: JwtKeyFile = None,
+    jwt_old_key_file: JwtOldKeyFile = None,
+    jwt_public_keys: JwtPublicKeys = "",
+    closed: Closed = False,
+    idp_jwks: IdpJwks = None,
+    idp_issuer: IdpIssuer = None,
+    idp_audience: IdpAudience = None,
+    idp_user_claim: IdpUserClaim = None,
+    idp_namespace: IdpNamespace = None,
+    idp_open: IdpOpen = False,
+    idp_scope: IdpScope = None,
     origin: Origin = None,
     public_url: PublicUrl = "",
     proxy: Proxy = None,
@@ -185,15 +206,30 @@ def up(  # noqa: PLR0913  # each is an option
         link_tls="" if link_tls is None else str(link_tls.expanduser().absolute()),
         link_tls_inside=link_tls_inside,
         reads_need_scope=reads_need_scope,
+        closed=closed,
+        jwt_public_keys=key_source(jwt_public_keys),
+        idp=identity_provider(
+            jwks=idp_jwks,
+            issuer=idp_issuer,
+            audience=idp_audience,
+            user_claim=idp_user_claim,
+            namespace=idp_namespace,
+            open=idp_open,
+            scopes=idp_scope,
+        ),
         webhook=webhook,
         faults=faults,
         data=_data(data),
         knobs=knobs_of(knob or []),
     ).check()
     timeout_s = parse_span("--timeout", timeout) / 1_000
-    requested = _settings(config, origin or [], secret_file, jwt_key_file, webhook_key_file)
+    requested = _settings(
+        config, origin or [], secret_file, jwt_key_file, jwt_old_key_file, webhook_key_file
+    )
     cluster = _start(requested, address, wait=wait, timeout_s=timeout_s, tied=foreground)
-    announce = partial(_print_started, cluster, is_open=requested.token_key is None, waited=wait)
+    announce = partial(
+        _print_started, cluster, has_key=requested.token_key is not None, waited=wait
+    )
     if foreground:
         run_in_foreground(cluster, announce)
     else:
@@ -205,6 +241,7 @@ def _settings(
     origins: list[str],
     secret_file: Path | None,
     jwt_key_file: Path | None,
+    jwt_old_key_file: Path | None,
     webhook_key_file: Path | None,
 ) -> "Settings":
     """Return the requested settings, with the secrets read from their files."""
@@ -213,9 +250,8 @@ def _settings(
     return Settings(
         config=config,
         link_secret=Secret(b"" if secret_file is None else _link_secret(secret_file)),
-        token_key=None
-        if jwt_key_file is None
-        else Secret(read_secret(jwt_key_file, "jwt-key-file")),
+        token_key=_token_key(jwt_key_file, "jwt-key-file"),
+        old_token_key=_token_key(jwt_old_key_file, "jwt-old-key-file"),
         allowed_origins=tuple(origins),
         webhook_keys=() if webhook_key_file is None else _webhook_keys(webhook_key_file),
     )
@@ -275,6 +311,9 @@ def _start(
             address=address,
             link_secret=requested.link_secret.value or None,
             token_key=None if requested.token_key is None else requested.token_key.value,
+            old_token_key=None
+            if requested.old_token_key is None
+            else requested.old_token_key.value,
             allowed_origins=requested.allowed_origins,
             webhook_key=[key.value for key in requested.webhook_keys],
             wait=wait,
@@ -284,14 +323,14 @@ def _start(
         )
 
 
-def _print_started(cluster: "Cluster", *, is_open: bool, waited: bool) -> None:
+def _print_started(cluster: "Cluster", *, has_key: bool, waited: bool) -> None:
     from presence_actors.actors.addresses import is_wildcard
     from presence_actors.actors.state_folder import command_for
     from presence_actors.edge.auth.origins import is_loopback_host
 
     config, urls = cluster.config, cluster.gateway_urls
     say(f"cluster {config.zone} {'is up' if waited else 'is starting'}: {', '.join(urls)}")
-    if is_open and urls:
+    if urls and not (has_key or config.jwt_public_keys or config.idp):
         say(f"open to all users of this machine; web page: http{urls[0].removeprefix('ws')}/")
     if urls and is_wildcard(config.host) and not config.public_url:
         if any(is_loopback_host(url.partition("//")[2]) for url in urls):
@@ -367,6 +406,12 @@ def _warn_if_retired(ours: "Cluster") -> None:
                 warn(
                     f"zone {other} has retired zone {zone}, and hides its users; undo with: {undo}"
                 )
+
+
+def _token_key(path: Path | None, option: str) -> "Secret | None":
+    from presence_actors.actors.settings import Secret
+
+    return None if path is None else Secret(read_secret(path, option))
 
 
 def _link_secret(path: Path) -> bytes:

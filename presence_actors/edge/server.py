@@ -206,6 +206,7 @@ class EdgeServer:
             handler_cancellation=True,
         )
         await self._runner.setup()
+        await self._driver.verifier.start()
         self._acceptor = Acceptor(
             listener, self._protocol_factory(self._runner), per_turn=limits.accepts_per_turn
         )
@@ -228,6 +229,7 @@ class EdgeServer:
         if self._runner is not None:
             await self._runner.cleanup()
             self._runner = None
+        await self._driver.verifier.stop()
 
     def _protocol_factory(self, runner: web.AppRunner) -> Callable[[], asyncio.BaseProtocol]:
         http = runner.server

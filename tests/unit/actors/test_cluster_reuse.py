@@ -13,6 +13,7 @@ from presence_actors.actors.settings import Secret, Settings
 from presence_actors.actors.state_folder import ClusterState, StateFolder
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.errors import UsageError
+from tests.key_pairs import provider
 
 RUNNING = Settings(
     config=ClusterConfig(port=5000),
@@ -69,6 +70,11 @@ def test_a_cluster_of_an_older_release_is_refused_with_a_remedy(tmp_path: Path) 
         ),
         (asked(link_secret=Secret(b"t" * 32)), ["--secret-file"]),
         (asked(token_key=None, allowed_origins=()), ["--jwt-key-file", "--origin"]),
+        (asked(old_token_key=Secret(b"o" * 32)), ["--jwt-old-key-file"]),
+        (
+            asked(config=ClusterConfig(port=5000, closed=True, idp=provider("keys"))),
+            ["--closed", "--idp-*"],
+        ),
         (asked(webhook_keys=(Secret(b"w" * 32),)), ["--webhook-key-file"]),
     ],
 )

@@ -1,0 +1,159 @@
+"""The claims of tokens and permits, and the rules that they must meet."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+import msgspec
+
+from presence_actors.core.grants import Grants, Names, Permit
+from presence_actors.core.ids import Namespace, UserId
+from presence_actors.core.instants import WallMs
+from presence_actors.core.limits import PERMISSION_MS_MAX
+from presence_actors.core.scopes import Scope, known_scopes
+from presence_actors.core.vocabulary import ErrorCode, Identity
+from presence_actors.edge.auth.permission_claims import LIFETIME_RULE, PermissionClaims
+from presence_actors.errors import PresenceError
+from presence_actors.wire.identifiers import identifier
+from presence_actors.wire.refusals import FrameRefused
+
+__all__ = [
+    "AUDIENCE",
+    "DEFAULT_NAMESPACE",
+    "NAMESPACE_RULE",
+    "PERMIT_AUDIENCE",
+    "Claims",
+    "TokenRefused",
+    "is_namespace",
+    "naming_the_claim",
+]
+
+AUDIENCE: Final = "presence"
+PERMIT_AUDIENCE: Final = "presence-permit"
+DEFAULT_NAMESPACE: Final = Namespace("default")
+
+_NAMESPACE_CHARACTERS: Final = frozenset(
+    "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.-"
+)
+_NAMESPACE_CHARACTERS_MAX: Final = 64
+NAMESPACE_RULE: Final = f"1 to {_NAMESPACE_CHARACTERS_MAX} of A-Z a-z 0-9 _ . -"
+#: Expiry beyond this (the year 10889) is a mistake, and does not fit a stamp.
+_EXPIRY_S_MAX: Final = ((1 << 48) - 1) // 1000
+#: The tolerated clock skew: the issuer's clock may be ahead, and a new token is used at once.
+_CLOCK_SKEW_S: Final = 10
+
+
+class TokenRefused(PresenceError):
+    """Raised for an invalid token. `code` and `message` are safe to send to any client.
+
+    With the code `unavailable`, the same token may be accepted later.
+    """
+
+    definite = True
+
+    def __init__(self, code: ErrorCode, message: str) -> None:
+        super().__init__()
+        self.code = code
+        self.message = message
+
+    def __str__(self) -> str:
+        return self.message
+
+
+class Claims(PermissionClaims, frozen=True):
+    """The claims that the gateway uses. Call the methods within `naming_the_claim`."""
+
+    sub: str
+    aud: str | list[str]
+    iat: float
+    exp: float
+    nbf: float = 0
+    ns: str = DEFAULT_NAMESPACE
+    scope: str = ""
+    iss: object = None
+    jti: object = None
+
+    def check(self, kind: str, *, audience: str, issuer: str | None) -> None:
+        """Check that the claims hold here and now. An `issuer` of None accepts any."""
+        now = time.time()
+        if self.exp > _EXPIRY_S_MAX or self.iat > _EXPIRY_S_MAX:
+            raise ValueError("exp and iat are seconds since 1970, and not milliseconds")
+        if self.exp <= now:
+            raise TokenRefused(ErrorCode.TOKEN_EXPIRED, f"the {kind} has expired; get a new one")
+        if max(self.iat, self.nbf) > now + _CLOCK_SKEW_S:
+            raise ValueError("iat or nbf is in the future: check the issuer's clock")
+        audiences = [self.aud] if isinstance(self.aud, str) else self.aud
+        if audience not in audiences:
+            raise ValueError(f'aud must be "{audience}", or a list with it')
+        other = AUDIENCE if audience == PERMIT_AUDIENCE else PERMIT_AUDIENCE
+        if other in audiences:
+            raise ValueError(f'aud must not have both "{audience}" and "{other}"')
+        if issuer is not None and self.iss != issuer:
+            raise ValueError(f'iss must be "{issuer}"')
+        if not is_namespace(self.ns):
+            raise ValueError(f"ns must be {NAMESPACE_RULE}")
+
+    def identity(self, *, closed: bool) -> Identity:
+        """Return the bearer of a login token. See `TokenVerifier` for `closed`."""
+        scopes = known_scopes(self.scope.split(" "))
+        grants = self._short_lived_grants(Names.matching)
+        if grants is None and closed and Scope.READ not in scopes:
+            grants = Grants()
+        return Identity(
+            Namespace(self.ns),
+            UserId(identifier(self.sub, what="sub")),
+            _wall(self.exp),
+            scopes,
+            grants,
+            _wall(self.iat),
+            self._token_id(),
+        )
+
+    def permit(self) -> Permit:
+        """Return what a permit opens."""
+        grants = self._short_lived_grants(Names.literal)
+        if grants is None:
+            raise ValueError("it has neither rooms nor users")
+        return Permit(
+            namespace=Namespace(self.ns),
+            user=UserId(identifier(self.sub, what="sub")),
+            issued=_wall(self.iat),
+            expires=_wall(self.exp),
+            grants=grants,
+            token_id=self._token_id(),
+        )
+
+    def _short_lived_grants(self, names: Callable[[Iterable[str]], Names]) -> Grants | None:
+        grants = self.grants(names)
+        if grants is not None and (self.exp - self.iat) * 1_000 > PERMISSION_MS_MAX:
+            raise ValueError(f"exp is too long after iat: {LIFETIME_RULE}")
+        return grants
+
+    def _token_id(self) -> str:
+        return str(self.jti) if isinstance(self.jti, str | int) else ""
+
+
+@contextlib.contextmanager
+def naming_the_claim(kind: str) -> Iterator[None]:
+    """Turn the error about a claim of a correctly signed token or permit into `TokenRefused`."""
+    signed = f"the {kind} has the right signature, but "
+    try:
+        yield
+    except FrameRefused as refused:
+        raise TokenRefused(ErrorCode.UNAUTHORIZED, signed + refused.message) from refused
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
+        raise TokenRefused(ErrorCode.UNAUTHORIZED, f"{signed}{error}") from error
+
+
+def is_namespace(namespace: str) -> bool:
+    """Return whether a text meets `NAMESPACE_RULE`."""
+    return 0 < len(namespace) <= _NAMESPACE_CHARACTERS_MAX and _NAMESPACE_CHARACTERS.issuperset(
+        namespace
+    )
+
+
+def _wall(seconds: float) -> WallMs:
+    return WallMs(int(max(seconds, 0) * 1_000))

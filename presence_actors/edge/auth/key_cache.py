@@ -1,0 +1,162 @@
+"""Keeps the public keys of a file or an address in memory, and loads them in the background."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from http import HTTPStatus
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+import aiohttp
+
+from presence_actors.edge.auth.keys import KEY_RULE, Key, public_keys
+from presence_actors.edge.auth.origins import is_loopback
+from presence_actors.errors import ConfigError
+
+__all__ = ["KeyCache", "is_address"]
+
+_log = logging.getLogger(__name__)
+
+#: The least time between two loads, whatever tokens arrive. A file is read that often.
+_PAUSE_S: Final = 30
+#: The time between two loads of an address that answers. A removed key is accepted that long.
+_REFRESH_S: Final = 300
+_LOAD_S_MAX: Final = 10
+#: How long the start of a gateway waits for the first load.
+_START_S_MAX: Final = 1
+_DOCUMENT_BYTES_MAX: Final = 256 * 1024
+
+
+def is_address(source: str) -> bool:
+    """Return whether a source of keys is an address, and not a file."""
+    return "://" in source
+
+
+class KeyCache:
+    """The last keys that were loaded from a source. A failed load changes nothing.
+
+    Args:
+        setting: The name of the source in errors and in the log.
+        source: A file, or an address with https. Loopback may use http.
+
+    Raises:
+        ConfigError: The address is invalid.
+    """
+
+    def __init__(self, setting: str, source: str) -> None:
+        if is_address(source) and not _is_protected(source):
+            raise ConfigError(
+                setting, source, "must be a file, or an https address without user and password"
+            )
+        self._setting = setting
+        self._source = source
+        self._keys: list[Key] = []
+        #: When the last load began, in seconds since 1970. Set by a successful load, and cleared
+        #: at the end of the pause after it.
+        self._fresh_as_of: float | None = None
+        #: Set by a token with an unknown key; cleared by the next load.
+        self._wanted = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+
+    def check_file(self) -> None:
+        """Raise `ConfigError` if the source is a file without usable keys. This blocks."""
+        if is_address(self._source):
+            return
+        try:
+            keys = public_keys(self._read())
+        except (OSError, ValueError) as error:
+            raise ConfigError(self._setting, self._source, f"cannot be used: {error}") from error
+        if not keys:
+            raise ConfigError(self._setting, self._source, f"must have a signing key: {KEY_RULE}")
+
+    async def start(self) -> None:
+        """Start loading, and wait briefly for the first keys."""
+        first = asyncio.create_task(self._load())
+        self._task = asyncio.create_task(self._reload(first))
+        await asyncio.wait([first], timeout=_START_S_MAX)
+
+    async def stop(self) -> None:
+        """Stop loading."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    def matching(self, kid: str | None) -> list[Key]:
+        """Return the keys that a token's `kid` may mean. A missing `kid` matches on either side."""
+        return [key for key in self._keys if kid is None or key.kid in (kid, None)]
+
+    def request_load(self, issued: float) -> bool:
+        """Ask for a load, for a token without a matching key. Return whether it may bring the key.
+
+        It cannot if the keys are fresh and newer than the token, which was `issued` at this time.
+        """
+        if self._fresh_as_of is not None and issued <= self._fresh_as_of:
+            return False
+        self._wanted.set()
+        return True
+
+    async def _reload(self, first: asyncio.Task[bool]) -> None:
+        loaded = await first
+        while True:
+            await asyncio.sleep(_PAUSE_S)
+            self._fresh_as_of = None
+            if loaded and is_address(self._source):
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(_REFRESH_S - _PAUSE_S):
+                        await self._wanted.wait()
+            loaded = await self._load()
+
+    async def _load(self) -> bool:
+        began = time.time()
+        try:
+            async with asyncio.timeout(_LOAD_S_MAX):
+                fetch = self._fetch() if is_address(self._source) else asyncio.to_thread(self._read)
+                keys = await asyncio.to_thread(public_keys, await fetch)
+        except (aiohttp.ClientError, OSError, ValueError) as error:
+            reason = str(error) or type(error).__name__
+            _log.warning("KeysNotLoaded setting=%s reason=%r", self._setting, reason)
+            return False
+        if not keys:
+            _log.warning("NoUsableKeys setting=%s", self._setting)
+        self._keys, self._fresh_as_of = keys, began
+        self._wanted.clear()
+        return True
+
+    def _read(self) -> bytes:
+        with Path(self._source).open("rb") as file:
+            return _bounded(file.read(_DOCUMENT_BYTES_MAX + 1))
+
+    async def _fetch(self) -> bytes:
+        # A redirect could leave https, and a compressed body could grow without bound.
+        async with (
+            aiohttp.ClientSession(auto_decompress=False) as session,
+            session.get(
+                self._source, allow_redirects=False, headers={"Accept-Encoding": "identity"}
+            ) as response,
+        ):
+            if response.status != HTTPStatus.OK:
+                raise ValueError(f"HTTP {response.status}")
+            document = b""
+            async for chunk in response.content.iter_any():
+                document = _bounded(document + chunk)
+            return document
+
+
+def _bounded(document: bytes) -> bytes:
+    if len(document) > _DOCUMENT_BYTES_MAX:
+        raise ValueError(f"it has more than {_DOCUMENT_BYTES_MAX} bytes")
+    return document
+
+
+def _is_protected(address: str) -> bool:
+    try:
+        parts = urlsplit(address)
+    except ValueError:
+        return False
+    if not parts.hostname or "@" in parts.netloc:
+        return False
+    return parts.scheme == "https" or (parts.scheme == "http" and is_loopback(parts.hostname))

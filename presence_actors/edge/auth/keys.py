@@ -1,0 +1,143 @@
+"""Parses keys, and binds each to the one algorithm that its type implies (RFC 8725, 3.1)."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from typing import Any, Final, NamedTuple
+
+import jwt
+import msgspec
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+
+from presence_actors.errors import ConfigError
+
+__all__ = [
+    "KEY_BYTES_MIN",
+    "KEY_RULE",
+    "PUBLIC_ALGORITHMS",
+    "SECRET_ALGORITHM",
+    "Key",
+    "public_keys",
+    "secret_keys",
+    "signing_key",
+]
+
+SECRET_ALGORITHM: Final = "HS256"  # noqa: S105  # a name, not a secret
+PUBLIC_ALGORITHMS: Final = ("RS256", "ES256", "EdDSA")
+#: RFC 7518, section 3.2: an HS256 key has at least as many bits as the hash.
+KEY_BYTES_MIN: Final = 32
+#: RFC 7518, section 3.3.
+_RSA_BITS_MIN: Final = 2048
+KEY_RULE: Final = f"RSA with {_RSA_BITS_MIN} bits or more, P-256 or Ed25519"
+
+_PEM: Final = b"-----BEGIN "
+_PEM_PUBLIC_KEY: Final = re.compile(rb"-----BEGIN PUBLIC KEY-----[^-]+-----END PUBLIC KEY-----")
+_PRIVATE: Final = "it has a private key; give gateways the public keys only"
+
+
+class Key(NamedTuple):
+    """A key with its algorithm."""
+
+    algorithm: str
+    #: The bytes of a secret, or a key object of `cryptography`.
+    material: Any
+    kid: str | None = None
+
+    def __repr__(self) -> str:
+        return f"Key({self.algorithm}, kid={self.kid!r})"
+
+
+class _KeySet(msgspec.Struct):
+    keys: list[dict[str, Any]]
+
+
+def secret_keys(secret: bytes, setting: str = "jwt_key") -> list[Key]:
+    """Return a secret with and without a trailing newline.
+
+    Most key files end with one, and some programs sign with it.
+
+    Raises:
+        ConfigError: The secret is too short, or is a PEM key.
+    """
+    _check_secret(secret, setting)
+    line = secret.removesuffix(b"\n")
+    return [Key(SECRET_ALGORITHM, one) for one in (line, line + b"\n") if len(one) >= KEY_BYTES_MIN]
+
+
+def signing_key(key: bytes) -> Key:
+    """Return the key to sign with, from a secret or from a private key in PEM.
+
+    Raises:
+        ConfigError: The key is unusable.
+    """
+    if _PEM not in key:
+        _check_secret(key, "jwt_key")
+        return Key(SECRET_ALGORITHM, key)
+    with contextlib.suppress(ValueError, TypeError, UnsupportedAlgorithm):
+        private = serialization.load_pem_private_key(key, password=None)
+        if algorithm := _algorithm_of(private.public_key()):
+            return Key(algorithm, private)
+    raise ConfigError("jwt_key", "PEM", f"must be a private key without a password: {KEY_RULE}")
+
+
+def public_keys(document: bytes) -> list[Key]:
+    """Return the usable keys of a JWKS (RFC 7517), or of a series of public keys in PEM.
+
+    Other keys are skipped: providers also publish keys for encryption and for other algorithms.
+
+    Raises:
+        ValueError: The document has neither format, or has a private key.
+    """
+    if b"PRIVATE KEY-----" in document:
+        raise ValueError(_PRIVATE)
+    if blocks := _PEM_PUBLIC_KEY.findall(document):
+        return [key for block in blocks if (key := _from_pem(block))]
+    try:
+        members = msgspec.json.decode(document, type=_KeySet).keys
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise ValueError(f"it is neither a JWKS nor public keys in PEM ({error})") from error
+    if any("d" in member for member in members):
+        raise ValueError(_PRIVATE)
+    return [key for member in members if (key := _from_jwk(member))]
+
+
+def _from_pem(block: bytes) -> Key | None:
+    with contextlib.suppress(UnsupportedAlgorithm):
+        material = serialization.load_pem_public_key(block)
+        if algorithm := _algorithm_of(material):
+            return Key(algorithm, material)
+    return None
+
+
+def _from_jwk(jwk: dict[str, Any]) -> Key | None:
+    with contextlib.suppress(jwt.PyJWTError, UnsupportedAlgorithm, ValueError, TypeError, KeyError):
+        if jwk.get("use", "sig") != "sig" or "verify" not in jwk.get("key_ops", ["verify"]):
+            return None
+        material = jwt.PyJWK({**jwk, "alg": None}).key
+        algorithm = _algorithm_of(material)
+        if algorithm is not None and jwk.get("alg", algorithm) == algorithm:
+            return Key(algorithm, material, jwk.get("kid"))
+    return None
+
+
+def _algorithm_of(public: object) -> str | None:
+    if isinstance(public, rsa.RSAPublicKey) and public.key_size >= _RSA_BITS_MIN:
+        return "RS256"
+    if isinstance(public, ec.EllipticCurvePublicKey) and isinstance(public.curve, ec.SECP256R1):
+        return "ES256"
+    return "EdDSA" if isinstance(public, ed25519.Ed25519PublicKey) else None
+
+
+def _check_secret(secret: bytes, setting: str) -> None:
+    # Report only the length or the format, because errors end up in logs.
+    if len(secret) < KEY_BYTES_MIN:
+        raise ConfigError(
+            setting,
+            f"{len(secret)} bytes",
+            f"must have at least {KEY_BYTES_MIN} bytes; make one with: openssl rand -hex 32",
+        )
+    if _PEM in secret:
+        raise ConfigError(setting, "PEM", "must be a secret; for a key pair use --jwt-public-keys")
