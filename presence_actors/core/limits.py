@@ -7,6 +7,7 @@ from typing import Final
 __all__ = [
     "BAD_FRAMES_MAX",
     "BLOCKS_PER_COMMAND_MAX",
+    "BLOCKS_PER_USER_MAX",
     "BROADCASTS_PER_SECOND_MAX",
     "BROADCAST_BYTES_PER_SECOND_MAX",
     "BROADCAST_DEPTH_MAX",
@@ -44,7 +45,8 @@ __all__ = [
     "NOTIFICATION_SPAN_MS_MAX",
     "PARTS_UNACKNOWLEDGED_MAX",
     "PERMISSION_MS_MAX",
-    "PERMITS_MAX",
+    "PERMITS_PER_TOPIC_MAX",
+    "PERMITTED_TOPICS_MAX",
     "QUERY_ENTRIES_MAX",
     "QUERY_TOPICS_MAX",
     "RECONNECTS_PER_SECOND",
@@ -129,8 +131,12 @@ BLOCKS_PER_COMMAND_MAX: Final = 500
 #: Lifetime of a permit or of a token with permissions: 30 days. The revocation of a room is kept
 #: that long. Beyond: `unauthorized`.
 PERMISSION_MS_MAX: Final = 30 * 24 * 3_600_000
-#: Unexpired permits of one session. Beyond: the one that expires first is dropped.
-PERMITS_MAX: Final = 256
+#: A session's permits for one room or user. Beyond: the one that expires first is dropped.
+PERMITS_PER_TOPIC_MAX: Final = 4
+#: Rooms and users that the permits of one session name. Beyond: `too_many`.
+PERMITTED_TOPICS_MAX: Final = 5_000
+#: Watchers from which one user is hidden. Beyond: `too_many`.
+BLOCKS_PER_USER_MAX: Final = 10_000
 #: Range of the lease that an HTTP session may request. Beyond: `bad_frame`.
 HTTP_LEASE_MS_MIN: Final = 5_000
 HTTP_LEASE_MS_MAX: Final = 3_600_000

@@ -322,6 +322,8 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
     event: str
     payload: bytes
     binary: bool = False
+    #: The user who sent it. Watchers from which this user is hidden do not receive it.
+    sender: str | None = None
 
 
 class Broadcasts(msgspec.Struct, frozen=True, tag=True):

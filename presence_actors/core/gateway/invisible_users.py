@@ -18,6 +18,7 @@ from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.values import (
     FOR_ALL,
+    INTENT_KEY,
     IntentStatus,
 )
 
@@ -50,7 +51,8 @@ class InvisibleUsers:
     def merge(self, row: Row, now: Now) -> None:
         """Store a durable record, if it affects visibility and is newer than the stored one."""
         stored = self._intents.get(row.key[0])
-        if row.holder == FOR_ALL and (stored is None or stored.order < row.order):
+        is_intent = row.holder == FOR_ALL and row.key[2] == INTENT_KEY
+        if is_intent and (stored is None or stored.order < row.order):
             self._intents[row.key[0]] = row
             self._update_visibility(row, now)
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from crdt import Key, Row
 from presence_actors.core.shared.intent_order import intent_epoch, made_at, turn_of
-from presence_actors.core.values import FOR_ALL, IntentStatus, decode_intent
+from presence_actors.core.values import FOR_ALL, INTENT_KEY, IntentStatus, decode_intent
 
 __all__ = ["InvisibleIntents", "reasserted"]
 
@@ -39,7 +39,7 @@ class InvisibleIntents:
         """Take the changed records of the durable map, and return the records to write."""
         again: list[Row] = []
         for row in records:
-            if row.holder != FOR_ALL:
+            if row.holder != FOR_ALL or row.key[2] != INTENT_KEY:
                 continue
             before = self._intents.pop(row.key, None)
             if before is not None and (record := reasserted(before, row)) is not None:

@@ -78,6 +78,7 @@ from presence_actors.core.replica.user_records import (
     intent_records,
     intents_to_repeat,
     records_of_last_seen,
+    rule_records,
 )
 from presence_actors.core.shared.end_requests import end_request_of
 from presence_actors.core.shared.placement import replicas_of
@@ -542,7 +543,7 @@ class ReplicaMachine:
         if not self.is_ready:
             self._early_records.update((row.key, row) for row in intents)
         self._write_entries(attachment, body.rows)
-        self._write_urgent(intents)
+        self._write_urgent([*intents, *rule_records(self._store.durable, body.durable)])
         self._write(PRESENCE, body.end_requests)
         for topic in body.watch:
             self._attached.watch(attachment, topic)

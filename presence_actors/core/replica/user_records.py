@@ -1,13 +1,15 @@
-"""Builds the records of the durable map: users' intents and last-seen times."""
+"""Builds the records of the durable map: users' intents, last-seen times and rules."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import filterfalse
 
 import msgspec
 
 from crdt import LWWMap, Origin, Row, Stamp, VersionVector
 from presence_actors.core.instants import WallMs
+from presence_actors.core.rules import is_rule, rule_over
 from presence_actors.core.shared.intent_order import intent_epoch, made_at, ordered_after, turn_of
 from presence_actors.core.shared.user_status import goodbye_of, intent_of
 from presence_actors.core.values import (
@@ -22,7 +24,13 @@ from presence_actors.core.values import (
     encode_value,
 )
 
-__all__ = ["intent_records", "intents_to_repeat", "last_seen_record", "records_of_last_seen"]
+__all__ = [
+    "intent_records",
+    "intents_to_repeat",
+    "last_seen_record",
+    "records_of_last_seen",
+    "rule_records",
+]
 
 
 def intent_records(
@@ -34,7 +42,7 @@ def intent_records(
     """
     presence, durable = maps
     records: list[Row] = []
-    for received in intents:
+    for received in filterfalse(is_rule, intents):
         # Only a gateway that has reached no worker yet can date an intent in the future.
         made = made_at(received) if made_at(received) <= wall + 2 * drift_ms_max else wall
         dated = received._replace(epoch=intent_epoch(turn_of(received), made))
@@ -52,6 +60,12 @@ def intent_records(
                 records.append(last_seen_record(topic, user, wall, instead.reason, after=last))
         records.append(row._replace(holder=FOR_ALL if turn_of(row) else "", value=value))
     return records
+
+
+def rule_records(durable: LWWMap, records: Iterable[Row]) -> list[Row]:
+    """Return the unstamped records for those of a gateway's rules that supersede stored ones."""
+    ordered = (rule_over(row, durable.get(row.key)) for row in records if is_rule(row))
+    return [row for row in ordered if row is not None]
 
 
 def intents_to_repeat(durable: LWWMap, records: Iterable[Row], wall: WallMs) -> list[Row]:
