@@ -18,15 +18,17 @@ from crdt.horizon import Horizon
 from presence_actors.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
 __all__ = [
     "NO_DATA",
+    "AbuseLimits",
     "ClusterConfig",
     "IdentityProvider",
     "Knobs",
     "SocketLibrary",
     "load_knobs",
+    "load_limits",
     "parse_address",
     "parse_duration",
     "parse_network",
@@ -40,6 +42,7 @@ _PORT_LAST: Final = 65_535
 #: The default of a count that depends on the other counts. `ClusterConfig` replaces it at once.
 _DERIVED: Final = cast("int", msgspec.UNSET)
 _COUNT_DEFAULT: Final = 2
+_LIMIT_MAX: Final = 10_000_000
 _PUBLIC_URL: Final = r"wss?://([^\s@#?{}]|\{n\})+"
 
 _UNITS: Final = {
@@ -199,6 +202,41 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
             raise ConfigError(name, value, f"must be at least {formula} = {least}")
 
 
+class AbuseLimits(msgspec.Struct, frozen=True, kw_only=True):
+    """What one user or one address may do at each gateway. None lifts a limit.
+
+    A rate is per minute, and a minute's worth may come at once.
+    """
+
+    #: A user's sockets, event streams and waiting queries, and the rate of new connections.
+    user_connections: int | None = 1_000
+    user_connects: int | None = 6_000
+    #: The rates of a user's requests on sockets, queries over HTTP, and broadcasts on sockets.
+    user_requests: int | None = 60_000
+    user_reads: int | None = 30_000
+    user_broadcasts: int | None = 30_000
+    #: The different users that a user watches in a day.
+    user_watched: int | None = 20_000
+    #: An address's sockets and event streams, and the rate of its attempts to connect.
+    address_connections: int | None = 20_000
+    address_connects: int | None = 60_000
+    #: The rates of an address's HTTP requests, and of its frames other than native heartbeats.
+    address_requests: int | None = 120_000
+    address_frames: int | None = 600_000
+
+    def check(self) -> AbuseLimits:
+        """Validate the limits and return them.
+
+        Raises:
+            ConfigError: Names the limit and its value.
+        """
+        for name in self.__struct_fields__:
+            value = getattr(self, name)
+            if value is not None and not (isinstance(value, int) and 0 < value <= _LIMIT_MAX):
+                raise ConfigError(name, value, f"must be from 1 to {_LIMIT_MAX}, or off")
+        return self
+
+
 class SocketLibrary(StrEnum):
     """The library that serves a gateway's WebSockets. aiohttp serves HTTP in either case."""
 
@@ -285,6 +323,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     #: zone's state folder. With `NO_DATA`, records are kept in memory only.
     data: str = ""
     knobs: Knobs = Knobs()
+    limits: AbuseLimits = AbuseLimits()
 
     def __post_init__(self) -> None:
         """Derive the counts that were not given.
@@ -344,6 +383,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
             parse_network("proxies", text)
         self._check_links()
         self.knobs.check()
+        self.limits.check()
         return self
 
     def _check_links(self) -> None:
@@ -452,3 +492,27 @@ def load_knobs(settings: Mapping[str, str], *, prefix: str = "PRESENCE_KNOB_") -
             raise ConfigError(key, settings[key], f"is not a setting; choose one of {names}")
         values[name] = parse_duration(key, settings[key])
     return Knobs(**values).check()
+
+
+def load_limits(texts: Iterable[str]) -> AbuseLimits:
+    """Build `AbuseLimits` from texts such as ``user_watched=5000``. The name `all` sets each.
+
+    >>> limits = load_limits(["all=off", "user-watched=5000"])
+    >>> limits.user_watched, limits.user_connections
+    (5000, None)
+
+    Raises:
+        ConfigError: A name is unknown, or a value is neither a positive number nor `off`.
+    """
+    names = AbuseLimits.__struct_fields__
+    values: dict[str, int | None] = {}
+    for text in texts:
+        match = re.fullmatch(r"([\w-]+)=(off|[0-9]{1,20})", text.strip())
+        if match is None:
+            raise ConfigError("--limit", text, "must be name=number or name=off")
+        name = match[1].replace("-", "_")
+        if name not in (*names, "all"):
+            raise ConfigError("--limit", text, f"must name all, or one of {', '.join(names)}")
+        value = None if match[2] == "off" else int(match[2])
+        values |= dict.fromkeys(names if name == "all" else [name], value)
+    return AbuseLimits(**values).check()

@@ -13,7 +13,7 @@ from presence_actors.errors import UsageError
 __all__ = ["differences", "find_running"]
 
 #: {field of `ClusterConfig`: its command-line option}, where the names differ.
-_OPTIONS: Final = {"proxies": "proxy", "knobs": "knob", "idp": "idp-*"}
+_OPTIONS: Final = {"proxies": "proxy", "knobs": "knob", "limits": "limit", "idp": "idp-*"}
 
 
 def find_running(requested: Settings, *, state_dir: Path, address: str | None) -> Cluster | None:

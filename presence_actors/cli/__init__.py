@@ -19,6 +19,7 @@ from presence_actors.cli import (
     client_commands,
     cluster,
     faults,
+    pseudonyms,
     sim,
     tokens,
     up,
@@ -45,6 +46,7 @@ faults.register(app)
 client_commands.register(app)
 tokens.register(app)
 zones.register(app)
+pseudonyms.register(app)
 cert.register(app)
 sim.register(app)
 demo.register(app)

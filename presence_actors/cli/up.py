@@ -31,7 +31,14 @@ from presence_actors.cli.token_options import (
     identity_provider,
     key_source,
 )
-from presence_actors.config import NO_DATA, ClusterConfig, Knobs, SocketLibrary, load_knobs
+from presence_actors.config import (
+    NO_DATA,
+    ClusterConfig,
+    Knobs,
+    SocketLibrary,
+    load_knobs,
+    load_limits,
+)
 from presence_actors.errors import ConfigError, PresenceError, UsageError
 
 if TYPE_CHECKING:
@@ -106,6 +113,10 @@ Data = Annotated[
     ),
 ]
 Knob = Annotated[list[str] | None, typer.Option(help="Timing setting as name=value; repeatable.")]
+Limit = Annotated[
+    list[str] | None,
+    typer.Option(help="Limit per user or address as name=number, name=off or all=off; repeatable."),
+]
 Timeout = Annotated[str, typer.Option(help="Abort the start after this time, such as 10m.")]
 Foreground = Annotated[
     bool,
@@ -182,6 +193,7 @@ def up(  # noqa: PLR0913  # each is an option
     webhook: Webhook = "",
     webhook_key_file: WebhookKeyFile = None,
     knob: Knob = None,
+    limit: Limit = None,
     wait: Annotated[bool, typer.Option(help="Wait until the cluster is ready.")] = True,
     timeout: Timeout = "3m",
     foreground: Foreground = False,
@@ -221,6 +233,7 @@ def up(  # noqa: PLR0913  # each is an option
         faults=faults,
         data=_data(data),
         knobs=knobs_of(knob or []),
+        limits=load_limits(limit or []),
     ).check()
     timeout_s = parse_span("--timeout", timeout) / 1_000
     requested = _settings(
