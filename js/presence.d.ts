@@ -21,6 +21,14 @@ export interface KeyRange {
   end?: string
 }
 
+export interface PermitOption {
+  /**
+   * Opens the room or the users, if the token does not. A function is called at first, before its
+   * permit expires, and if a gateway refuses that permit after a reconnect.
+   */
+  permit?: string | (() => string | Promise<string>)
+}
+
 /**
  * The completeness of a room's state. The entries in `unreachable` may be out of date. While no
  * gateway confirms the state, it is `partial`, and `as_of` gives its time.
@@ -75,6 +83,9 @@ export class PresenceError extends Error {
   /** As in docs/protocol.md; `left` if a room was left before it was ready. */
   readonly code: string | number
   readonly retryAfterMs?: number
+  /** For `forbidden`: the topic, `room:NAME` or `user:NAME`, and what is not allowed there. */
+  readonly target?: string
+  readonly action?: "join" | "watch"
 }
 
 /** A room that this client has joined or only observes. Handlers receive only net changes. */
@@ -117,7 +128,7 @@ export interface Watch {
   readonly users: ReadonlySet<string>
   readonly statuses: Map<string, Status>
   onStatus(handler: (event: StatusEvent) => void): Stop
-  add(users: string[]): Promise<unknown>
+  add(users: string[], options?: PermitOption): Promise<unknown>
   close(): void
 }
 
@@ -141,14 +152,14 @@ export interface Client {
   readonly welcome: { session: string; gateway: string; server_ms: number } | null
   /** Why the session ended; null until it ends. */
   readonly ended: { code: number; message: string } | null
-  /** Join a room and watch it. With `keys`, watch only that range of users. */
-  join(room: string, meta?: Meta, keys?: KeyRange): Room
+  /** Join a room and watch it. With `start` or `end`, watch only that range of users. */
+  join(room: string, meta?: Meta, options?: KeyRange & PermitOption): Room
   /**
-   * Watch a room without joining it, or only the users in `keys`. Call it again to change the
+   * Watch a room without joining it, or only a range of users. Call it again to change the
    * range: it returns the same `Room`, and users outside the range leave with an empty reason.
    */
-  observe(room: string, keys?: KeyRange): Room
-  watch(users: string | string[]): Watch
+  observe(room: string, options?: KeyRange & PermitOption): Room
+  watch(users: string | string[], options?: PermitOption): Watch
   /** Set the status of this device, in all rooms. */
   setStatus(status: "online" | "away" | "dnd"): Promise<void>
   /** Set the status that the user shows on all devices. `online` clears it. */
@@ -159,7 +170,10 @@ export interface Client {
     until?: number
   }): Promise<void>
   onLink(handler: (event: LinkEvent) => void): Stop
-  /** Fires for refusals without a promise: of a `join`, a `watch`, or state resent on reconnect. */
+  /**
+   * Fires for refusals without a promise: of a `join`, a `watch`, or state resent on reconnect. Also
+   * fires when a permission ends. The client has then dropped `target`.
+   */
   onRefused(handler: (error: PresenceError) => void): Stop
   /** End the session. Subscribers see this device leave at once. */
   close(): void

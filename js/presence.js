@@ -15,6 +15,9 @@ const GREETING_MS_MAX = 20_000
 const RESEND_MS_MIN = 1_000
 const ANSWER_MS = 5_000
 const REFRESH_MS_MIN = 500
+const PERMIT_FETCH_MS = 10_000
+/** A revocation also covers the tokens that are issued later in its second. */
+const REVOKED_MS = 1_000
 /** A timer with a longer delay fires at once. */
 const TIMER_MS_MAX = 2 ** 31 - 1
 const NAMES_PER_FRAME = 50
@@ -22,14 +25,15 @@ const WAITING_MAX = 1_000
 const TOO_BIG = 1009
 const DRAINED = 1012
 const OPEN = 1
+/** A lane is a sequence of frames that must keep their order: one per room, and this one. */
+const USERS = "users"
 
 export class PresenceError extends Error {
   name = "PresenceError"
 
-  constructor({ code, message, retry_after_ms: retryAfterMs }) {
+  constructor({ code, message, retry_after_ms: retryAfterMs, target, action }) {
     super(message)
-    this.code = code
-    this.retryAfterMs = retryAfterMs
+    Object.assign(this, { code, retryAfterMs, target, action })
   }
 }
 
@@ -172,6 +176,12 @@ class Room extends Emitter {
     this.#client._sub(this)
   }
 
+  /** Empty the room, because this client may no longer watch it. */
+  _clear() {
+    this._unsync()
+    this.#change([...this.entries.values()], [])
+  }
+
   _unsync() {
     this.synced = this.#viewReceived = false
   }
@@ -263,9 +273,11 @@ class Watch extends Emitter {
 
   onStatus = this._on("status")
 
-  add(users) {
-    const fresh = users.map((user) => user.normalize()).filter((user) => !this.users.has(user))
+  add(users, { permit } = {}) {
+    const names = users.map((user) => user.normalize())
+    const fresh = names.filter((user) => !this.users.has(user))
     for (const user of fresh) this.users.add(user)
+    this.#client._permit(permit, USERS, names.map(userTopic))
     const asked = inParts(fresh).map((part) =>
       this.#client._request({ type: "sub", users: part }).catch((error) => {
         // Drop them. Otherwise a restated `sub` would also fail for the other users in it.
@@ -278,6 +290,12 @@ class Watch extends Emitter {
 
   close() {
     this.#client._unwatch(this)
+  }
+
+  /** Remove a user that this client may no longer watch. */
+  _drop(user) {
+    this._status({ user, status: "unknown", reason: "forbidden" })
+    for (const collection of [this.users, this.statuses, this.#fresh]) collection.delete(user)
   }
 
   _status({ type, ...status }) {
@@ -339,6 +357,12 @@ class Client extends Emitter {
   #flights = new Map()
   #observed = new Map()
   #watches = new Set()
+  /** The permit of each room and user: {topic: {source, lane, text, renewAt, error}}. */
+  #permits = new Map()
+  /** The timer for the next renewal of a permit. */
+  #permitTimer
+  /** The frames that wait on this connection until a permit is answered: {lane, frames}. */
+  #holds = new Set()
   connected = false
   welcome = null
   ended = null
@@ -366,8 +390,8 @@ class Client extends Emitter {
     return this.welcome?.user
   }
 
-  join(name, meta, keys) {
-    const room = this.observe(name, keys)
+  join(name, meta, options) {
+    const room = this.observe(name, options)
     room.set(meta).catch((error) => {
       room._reject(error)
       this._fire("refused", error)
@@ -375,20 +399,21 @@ class Client extends Emitter {
     return room
   }
 
-  observe(name, keys) {
+  observe(name, options) {
+    const { permit, ...range } = options ?? {}
+    const keys = Object.keys(range).length ? range : undefined
     const topic = `room:${name.replace(/^room:/, "")}`.normalize()
     const room = this.#observed.get(topic) ?? new Room(this, topic)
-    if (!room.ready || !isSame(room.keys, keys)) {
-      this.#observed.set(topic, room)
-      room._resubscribe(keys)
-    }
+    this.#observed.set(topic, room)
+    this._permit(permit, topic, [topic])
+    if (!room.ready || !isSame(room.keys, keys)) room._resubscribe(keys)
     return room
   }
 
-  watch(users) {
+  watch(users, options) {
     const watch = new Watch(this)
     this.#watches.add(watch)
-    watch.add([users].flat()).catch((error) => this._fire("refused", error))
+    watch.add([users].flat(), options).catch((error) => this._fire("refused", error))
     return watch
   }
 
@@ -440,7 +465,7 @@ class Client extends Emitter {
   }
 
   _request(frame) {
-    if (frame.type !== "sub") frame.at = this.#usedAt = now()
+    if (frame.type !== "sub" && !frame.permit) frame.at = this.#usedAt = now()
     const answer = new Promise((resolve, reject) => {
       JSON.stringify(frame, finiteOnly)
       const done = (error) => {
@@ -483,9 +508,90 @@ class Client extends Emitter {
   /** Send a frame, even to an unresponsive gateway, which may only be slow. */
   #send(frame) {
     if (!this.#socket) return
+    const lane = frame.users ? USERS : (frame.topic ?? frame.topics?.[0])
+    const hold = [...this.#holds].find((one) => one.lane === lane)
+    if (hold) return hold.frames.push(frame)
     // Treat a sent `unset` as done. Otherwise a reconnect would take the entry over again.
     if (frame.type === "unset") this.#rooms.delete(frame.topic)
     this.#socket.send(textOf(aged(frame)))
+  }
+
+  // Permits.
+
+  /** Use a permit for these topics. `source` is its text, or a function that fetches one. */
+  _permit(source, lane, topics) {
+    const isInUse = (permit) => permit?.source === source && !permit.error
+    if (!source || topics.every((topic) => isInUse(this.#permits.get(topic)))) return
+    const permit = { source, lane }
+    for (const topic of topics) this.#permits.set(topic, permit)
+    if (this.#socket) this.#show(permit)
+  }
+
+  /** Drop the permits that no room or user needs, and return the others. */
+  #neededPermits() {
+    const users = this.#watched().map(userTopic)
+    const needed = new Set([...this.#observed.keys(), ...this.#rooms.keys(), ...users])
+    for (const topic of this.#permits.keys()) if (!needed.has(topic)) this.#permits.delete(topic)
+    return [...new Set(this.#permits.values())]
+  }
+
+  /** Show a permit before further frames of its lane. Fetch one only if the last is of no use. */
+  async #show(permit) {
+    const hold = { lane: permit.lane, frames: [] }
+    this.#holds.add(hold)
+    if (permit.text) await this.#present(permit, permit.text)
+    const expiresNow = typeof permit.source === "function" && !permit.renewAt
+    if (!permit.text || permit.error || expiresNow) await this.#present(permit, permit.source)
+    if (this.#holds.delete(hold)) for (const frame of hold.frames) this.#send(frame)
+  }
+
+  async #present(permit, source) {
+    permit.renewAt = undefined
+    try {
+      const text = typeof source === "function" ? await fetched(source) : source
+      await this._request({ type: "permit", permit: text })
+      permit.text = text
+      permit.error = undefined
+    } catch (error) {
+      permit.error = error.message
+    }
+    // After a failure, this plans another attempt within the lifetime of the last good permit.
+    const ms = expiryOf(permit.text) - this._now
+    if (typeof permit.source === "function" && ms >= REFRESH_MS_MIN) {
+      permit.renewAt = now() + this.#mostOf(ms)
+    }
+    this.#renewPermits()
+  }
+
+  /** Renew the permits that are due, and set the timer for the next one. */
+  #renewPermits() {
+    clearTimeout(this.#permitTimer)
+    let next = Infinity
+    for (const permit of this.ended ? [] : this.#neededPermits()) {
+      if (permit.renewAt <= now()) this.#present(permit, permit.source)
+      else if (permit.renewAt < next) next = permit.renewAt
+    }
+    if (next < Infinity) this.#permitTimer = setTimeout(() => this.#renewPermits(), next - now())
+  }
+
+  /** Return the error for a refusal. It names the failure of a permit that should have applied. */
+  #errorOf(refusal) {
+    const cause = this.#permits.get(refusal.target)?.error
+    const message = cause ? `${refusal.message} (${cause})` : refusal.message
+    return new PresenceError({ ...refusal, message })
+  }
+
+  /** Drop the entry or the subscription that the gateway no longer allows. */
+  #forbidden(refusal) {
+    const { target, action } = refusal
+    const error = this.#errorOf(refusal)
+    const room = this.#observed.get(target)
+    if (action === "join") this.#rooms.delete(target)
+    // A pending `sub` gets its own answer.
+    else if (action !== "watch" || this.#flights.has(room?._subId)) return
+    else if (target.startsWith("user:")) for (const one of this.#watches) one._drop(target.slice(5))
+    else if (this.#drop(target, error)) room._clear()
+    this._fire("refused", error)
   }
 
   // Connections.
@@ -558,11 +664,16 @@ class Client extends Emitter {
   #refreshWithin(ms) {
     clearTimeout(this.#refreshTimer)
     if (!this.#canRefresh || !(ms >= REFRESH_MS_MIN)) return
-    const wait = Math.min(ms * (0.8 + 0.1 * this.#options.random()), TIMER_MS_MAX)
+    const wait = this.#mostOf(ms)
     this.#refreshTimer = setTimeout(() => {
       this.#refreshWithin(ms - wait)
       this.#token().then((token) => this.#send({ type: "hello", token }), () => {})
     }, wait)
+  }
+
+  /** Return the delay until the renewal of a token or permit that expires in `ms`. */
+  #mostOf(ms) {
+    return Math.min(ms * (0.8 + 0.1 * this.#options.random()), TIMER_MS_MAX)
   }
 
   /** Handle a lost connection or a failed attempt. Without a code, the client abandons it. */
@@ -587,6 +698,7 @@ class Client extends Emitter {
     }
     this.#attempt = null
     if (code === DRAINED) this.#closeHint.jitter_ms ??= QUICK_MS * 10
+    if (this.#closeHint.code === "unauthorized") this.#closeHint.retry_after_ms ??= REVOKED_MS
     const wait = this.#waitMs()
     this.#closeHint = {}
     // For an unresponsive gateway, `#onUnresponsive` has already chosen the next one.
@@ -659,6 +771,7 @@ class Client extends Emitter {
     if (this.ended) return
     clearTimeout(this.#timer)
     clearTimeout(this.#refreshTimer)
+    clearTimeout(this.#permitTimer)
     this.#attempt?.close()
     this.#socket?.close()
     this.#attempt = this.#socket = null
@@ -708,6 +821,7 @@ class Client extends Emitter {
       case "ok":
       case "err":
         if (frame.id) this.#answered(frame.id, frame)
+        else if (frame.target) this.#forbidden(frame)
         else this.#closeHint = frame
         break
       case "snap":
@@ -752,11 +866,13 @@ class Client extends Emitter {
 
   /** Resend the desired state, with the requests for each room merged. Each gets its answer. */
   #restate() {
-    const before = [...this.#flights.values()]
+    const before = [...this.#flights.values()].filter(({ frame }) => !frame.permit)
     const topics = new Set([...this.#rooms.keys(), ...before.map(({ frame }) => frame.topic)])
     // Send leaves first. Otherwise the joins could exceed the limit on rooms.
     const left = [...topics].filter((topic) => !this._meta(topic))
     this.#flights.clear()
+    this.#holds.clear()
+    for (const permit of this.#neededPermits()) this.#show(permit)
     for (const topic of new Set([...left, ...topics])) if (topic) this.#restateRoom(topic, before)
     for (const { frame, waiting } of before) {
       if (!frame.topic && waiting.length) this.#enqueue(frame, waiting)
@@ -797,7 +913,7 @@ class Client extends Emitter {
     const { frame, waiting, instead } = flight
     const isStanding = !waiting.length
     const isTemporary = ["unavailable", "rate_limited"].includes(answer.code)
-    if (isTemporary && (isStanding || frame.type === "sub")) {
+    if (isTemporary && (isStanding || frame.type === "sub" || frame.permit)) {
       // After a reconnect the id is gone, because the frame was restated under a new one.
       setTimeout(() => {
         if (this.#flights.has(id)) this.#send({ ...frame, id })
@@ -807,10 +923,16 @@ class Client extends Emitter {
     this.#flights.delete(id)
     // A refused `unset` counts as success, since the session is not in the room.
     const isGranted = answer.type === "ok" || frame.type === "unset"
-    const error = isGranted ? null : new PresenceError(answer)
+    const error = isGranted ? null : this.#errorOf(answer)
     for (const done of waiting) done(error)
     if (isGranted) this.#granted(frame, answer)
-    else if (isStanding) {
+    else if (isStanding && answer.target) {
+      this.#forbidden(answer)
+      // One forbidden user fails a whole `sub`, so ask again for the others.
+      const watched = this.#watched()
+      const users = frame.users?.filter((user) => watched.includes(user))
+      if (users?.length) this.#enqueue({ type: "sub", users })
+    } else if (isStanding) {
       this.#rooms.delete(frame.topic)
       this.#drop(frame.topics?.[0], error)
       this._fire("refused", error)
@@ -837,6 +959,34 @@ const textOf = (frame) => JSON.stringify(frame, (_, value) => value?.toWellForme
 const metaAfter = (meta, { type, meta: given }) => {
   if (type === "set") return given
   return type === "patch" ? merged(meta, given) : undefined
+}
+
+const userTopic = (user) => `user:${user}`
+
+/** Call the application's function for a permit, with a timeout. */
+const fetched = async (source) => {
+  let timer
+  const timeout = new Promise((_, reject) => {
+    timer = setTimeout(() => reject(new Error("timed out")), PERMIT_FETCH_MS)
+  })
+  try {
+    const text = await Promise.race([source(), timeout])
+    if (text && typeof text === "string") return text
+    throw new Error("the function returned no string")
+  } catch (error) {
+    throw new Error(`no permit: ${error?.message}`)
+  } finally {
+    clearTimeout(timer)
+  }
+}
+
+/** Return the `exp` of a permit in milliseconds, or NaN if it has none. */
+const expiryOf = (text) => {
+  try {
+    return JSON.parse(atob(text.split(".")[1].replace(/-/g, "+").replace(/_/g, "/"))).exp * 1_000
+  } catch {
+    return NaN
+  }
 }
 
 const inParts = (names) =>

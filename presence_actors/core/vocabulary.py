@@ -44,6 +44,7 @@ __all__ = [
     "Quality",
     "ServerMessage",
     "Set",
+    "ShowPermit",
     "Snap",
     "StatusFrame",
     "Sub",
@@ -179,6 +180,8 @@ class Sub(msgspec.Struct, frozen=True, tag="sub", kw_only=True, omit_defaults=Tr
     cursor: str | None = None
     counts: bool = False
     keys: KeyRange | None = None
+    #: As in `ShowPermit`.
+    permit: str | None = None
 
 
 class Unsub(msgspec.Struct, frozen=True, tag="unsub", kw_only=True, omit_defaults=True):
@@ -202,6 +205,18 @@ class Set(msgspec.Struct, frozen=True, tag="set", kw_only=True, omit_defaults=Tr
     since: int | None = None
     #: The age of the request, if the client could not send it at once.
     age_ms: int = 0
+    #: As in `ShowPermit`.
+    permit: str | None = None
+
+
+class ShowPermit(msgspec.Struct, frozen=True, tag="permit", kw_only=True, omit_defaults=True):
+    """Add what a permit opens to the permissions of this connection, until the permit expires.
+
+    The driver verifies the text and gives the machine only the result, as `PermitShown`.
+    """
+
+    id: int | str | None = None
+    permit: str
 
 
 class Patch(msgspec.Struct, frozen=True, tag="patch", kw_only=True, omit_defaults=True):
@@ -277,7 +292,7 @@ class Bye(msgspec.Struct, frozen=True, tag="bye", kw_only=True):
     """End the session at once, without a grace period."""
 
 
-ClientMessage = Hello | Sub | Unsub | Set | Patch | Unset | Intent | Ping | Bye
+ClientMessage = Hello | Sub | Unsub | Set | Patch | Unset | Intent | ShowPermit | Ping | Bye
 #: The messages for broadcasts, which the native protocol does not support.
 Talk = Listen | Unlisten | Broadcast
 
@@ -352,7 +367,8 @@ class Err(msgspec.Struct, frozen=True, tag="err", kw_only=True, omit_defaults=Tr
     message: str
     id: int | str | None = None
     retry_after_ms: int | None = None
-    topic: str | None = None
+    #: Has another name in frames: released clients take any frame with a `topic` for room data.
+    topic: str | None = msgspec.field(default=None, name="target")
     action: Action | None = None
 
 

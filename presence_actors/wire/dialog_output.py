@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from presence_actors.core.grants import Permit
 from presence_actors.core.values import Device, Meta
 from presence_actors.core.vocabulary import ClientMessage, Identity, Talk
 
@@ -30,5 +31,7 @@ class Turn(msgspec.Struct, kw_only=True):
     identity: Identity | None = None
     #: Precedes the first message of a connection, and the first after a change of user.
     introduction: Introduction | None = None
+    #: Verified permits, each with the id of the request that gets the answer, if any.
+    permits: list[tuple[Permit, int | None]] = []
     #: Messages for the machine.
     messages: list[ClientMessage | Talk] = []

@@ -33,6 +33,7 @@ from presence_actors.core.vocabulary import (
     Patch,
     Ping,
     Set,
+    ShowPermit,
     Sub,
     Unset,
     Unsub,
@@ -246,7 +247,7 @@ def _checked(message: ClientMessage) -> ClientMessage:
             return msgspec.structs.replace(message, topic=room_topic(message.topic))
         case Intent():
             return _checked_intent(message)
-        case Ping() | Bye():
+        case Ping() | Bye() | ShowPermit():
             return message
 
 

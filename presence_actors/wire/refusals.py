@@ -23,15 +23,24 @@ class FrameRefused(PresenceError):
         code: The machine-readable cause.
         message: A human-readable account of what is wrong, where, and what is allowed.
         id: The frame's request id, if it could be read.
+        retry_after_ms: The delay after which the same frame may succeed.
     """
 
     definite = True
 
-    def __init__(self, code: ErrorCode, message: str, id: int | str | None = None) -> None:  # noqa: A002  # its name on the wire
+    def __init__(
+        self,
+        code: ErrorCode,
+        message: str,
+        id: int | str | None = None,  # noqa: A002  # its name on the wire
+        *,
+        retry_after_ms: int | None = None,
+    ) -> None:
         super().__init__()
         self.code = code
         self.message = message
         self.id = id
+        self.retry_after_ms = retry_after_ms
 
     def __str__(self) -> str:
         return f"{self.code}: {self.message}"

@@ -7,6 +7,7 @@ previous release.
 
 from typing import Final
 
+from presence_actors.core.grants import Action
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import (
@@ -30,6 +31,7 @@ from presence_actors.core.vocabulary import (
     Quality,
     ServerMessage,
     Set,
+    ShowPermit,
     Snap,
     StatusFrame,
     Sub,
@@ -74,6 +76,9 @@ NATIVE_CLIENT: Final[dict[str, ClientMessage]] = {
     "sub-cursor": Sub(id=2, topics=["room:lobby"], cursor="MS5hLmI"),
     "unsub": Unsub(id=3, topics=["room:design"], users=["carol"]),
     "set": Set(id=4, topic="room:lobby", meta={"mood": "curious"}),
+    "permit": ShowPermit(id=13, permit="PERMIT"),
+    "set-permit": Set(id=14, topic="room:team", permit="PERMIT"),
+    "sub-permit": Sub(id=15, users=["bob", "carol"], permit="PERMIT"),
     "set-again": Set(
         id=5,
         topic="room:lobby",
@@ -109,6 +114,12 @@ NATIVE_SERVER: Final[dict[str, ServerMessage]] = {
     "ok-set": Ok(id=4, since=WallMs(1_764_000_000_000)),
     "err": Err(
         id=8, code=ErrorCode.NOT_JOINED, message="room:lobby is not joined; join it with set first"
+    ),
+    "err-forbidden": Err(
+        code=ErrorCode.FORBIDDEN,
+        message="the permission has ended",
+        topic="room:team",
+        action=Action.WATCH,
     ),
     "err-retry": Err(
         id=4,

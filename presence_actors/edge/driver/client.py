@@ -7,6 +7,7 @@ import asyncio
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.vocabulary import Identity
 from presence_actors.edge.driver.connection import Adapter, Conn, Dialog
+from presence_actors.edge.driver.permit_gate import PermitGate
 
 __all__ = ["Client"]
 
@@ -30,6 +31,7 @@ class Client:
         "identity",
         "lagging",
         "pending",
+        "permit_gate",
         "queued_frames",
         "registered",
     )
@@ -56,6 +58,8 @@ class Client:
         #: The identity, if the token was verified before the first frame.
         self.identity = identity
         self.bad_frames = 0
+        #: Created for the first permit of a native client. A dialog has its own.
+        self.permit_gate: PermitGate | None = None
         #: The timeout for `hello`, until it arrives.
         self.deadline: asyncio.TimerHandle | None = None
         #: Whether the connection counts as unauthenticated.

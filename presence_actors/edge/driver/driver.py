@@ -55,23 +55,25 @@ from presence_actors.core.vocabulary import (
     Hello,
     Identity,
     Ping,
-    ServerMessage,
-    Snap,
+    Set,
+    ShowPermit,
     Sub,
 )
 from presence_actors.edge.auth.tokens import TokenRefused, TokenVerifier
 from presence_actors.edge.driver.admission_rate import AdmissionRate
 from presence_actors.edge.driver.client import Client
 from presence_actors.edge.driver.connection import Adapter, Conn, Dialog
+from presence_actors.edge.driver.delivery import Delivery
 from presence_actors.edge.driver.fair_queue import FairQueue
 from presence_actors.edge.driver.heartbeat_batch import HeartbeatBatch
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.driver.machine_interface import GatewayLike, GatewayState
 from presence_actors.edge.driver.pending_requests import PendingRequests, QueryOptions
+from presence_actors.edge.driver.permit_gate import PermitGate
 from presence_actors.edge.driver.slow_reader_detection import SlowReaderDetector
 from presence_actors.edge.driver.unauthenticated import UnauthenticatedClients
 from presence_actors.edge.driver.write_queue import WriteQueue
-from presence_actors.runtime.clock import Clock
+from presence_actors.runtime.clock import Clock, SystemClock
 from presence_actors.runtime.host import MachineHost
 from presence_actors.runtime.ticker import Ticker
 from presence_actors.wire.dialog_output import Introduction, Turn
@@ -116,6 +118,7 @@ class GatewayDriver:
         self._ticker = ticker
         self._verifier = verifier
         self._send_peer = send_peer
+        self._clock: Clock = clock if clock is not None else SystemClock()
         self.limits = limits if limits is not None else EdgeLimits()
         #: Post events that are not from clients here: peer messages and cluster changes.
         self.host: MachineHost[GatewayEvent, GatewayEffect] = MachineHost(
@@ -123,7 +126,7 @@ class GatewayDriver:
             carry_out=self._carry_out,
             deadline_reached=DeadlineReached(),
             on_broken=on_broken,
-            clock=clock,
+            clock=self._clock,
             timer=None if ticker is None else ticker.timer_for("gateway"),
             name=name,
         )
@@ -146,6 +149,15 @@ class GatewayDriver:
         self.counts: Counter[str] = Counter()
         self._heartbeats = HeartbeatBatch(self.host.post, self.counts)
         self._write_queue = WriteQueue(self.counts, rings=rings)
+        self._delivery = Delivery(
+            self._clients,
+            limits=lambda: self.limits,
+            counts=self.counts,
+            write_queue=self._write_queue,
+            slow_readers=self._slow_readers,
+            apply_turn=self._apply_turn,
+            disconnect=self._disconnect,
+        )
 
     # --- called by the server -------------------------------------------------------------------
 
@@ -163,6 +175,10 @@ class GatewayDriver:
     def unauthenticated(self) -> int:
         """The number of unauthenticated connections."""
         return len(self._unauthenticated)
+
+    def new_permit_gate(self) -> PermitGate:
+        """Return a verifier for the permits of one connection."""
+        return PermitGate(self._verifier, self._clock)
 
     def inspect(self) -> GatewayState:
         """Return a summary of the machine's state."""
@@ -388,7 +404,7 @@ class GatewayDriver:
         self.drain(reason)
         for client in list(self._clients.values()):
             if client.registered:
-                self._write(client, Goaway(reason=reason))
+                self._delivery.write(client, Goaway(reason=reason))
             if not client.closing:
                 self._close(client, CloseCode.DRAIN, reason)
         self._slow_readers.stop()
@@ -405,9 +421,30 @@ class GatewayDriver:
         if not client.registered:
             self._fail(client, Err(code=ErrorCode.UNAUTHORIZED, message="send hello first"))
             return
+        if isinstance(message, Set | Sub | ShowPermit) and message.permit is not None:
+            self._handle_permit(client, message, message.permit)
+            return
         self.host.post(ClientSent(client.id, message))
         if isinstance(message, Bye):
             self._disconnect(client, CloseCode.NORMAL, "bye", orderly=True)
+
+    def _handle_permit(self, client: Client, message: Set | Sub | ShowPermit, text: str) -> None:
+        """Verify a permit, and post it before the request that carries it."""
+        client.permit_gate = client.permit_gate or self.new_permit_gate()
+        try:
+            permit = client.permit_gate(text)
+        except FrameRefused as refused:
+            refused.id = message.id
+            self._refuse(client, refused)
+            return
+        if isinstance(message, ShowPermit):
+            self.host.post(PermitShown(client.id, permit, message.id))
+            # Every frame counts as a heartbeat.
+            self.host.post(ClientSent(client.id, Ping(quiet=True)))
+            return
+        self.host.post(PermitShown(client.id, permit))
+        # Strip the text, because events are kept in the flight recorder.
+        self.host.post(ClientSent(client.id, msgspec.structs.replace(message, permit=None)))
 
     def _handle_hello(self, client: Client, hello: Hello) -> None:
         """Authenticate a client. A later hello renews the token, or changes nothing if refused."""
@@ -428,7 +465,7 @@ class GatewayDriver:
         try:
             identity = self._verifier.verify(token)
         except TokenRefused as refused:
-            refuse = self._write if client.registered else self._fail
+            refuse = self._delivery.write if client.registered else self._fail
             refuse(client, Err(code=refused.code, message=refused.message))
             return
         if client.registered:
@@ -440,7 +477,7 @@ class GatewayDriver:
         """Refuse a client that exceeds the admission rate, and send it a retry delay."""
         self.counts["turned_away"] += 1
         reason = f"too many clients are connecting: retry after {wait_ms} ms"
-        self._write(
+        self._delivery.write(
             client, Err(code=ErrorCode.RATE_LIMITED, message=reason, retry_after_ms=wait_ms)
         )
         self._disconnect(client, CloseCode.TOO_MANY, reason)
@@ -458,7 +495,7 @@ class GatewayDriver:
     def _apply_turn(self, client: Client, turn: Turn, *, from_client: bool = False) -> None:
         """Send the frames of a dialog's turn, and post its events."""
         for frame in turn.frames:
-            self._buffer(client, frame, binary=turn.binary)
+            self._delivery.buffer(client, frame, binary=turn.binary)
         if client.closing:
             return
         if turn.introduction is not None:
@@ -471,6 +508,8 @@ class GatewayDriver:
         if turn.introduction is not None:
             self._introduce(client, turn.introduction)
         if client.registered:
+            for permit, request in turn.permits:
+                self.host.post(PermitShown(client.id, permit, request))
             for message in turn.messages:
                 self.host.post(ClientSent(client.id, message))
             if from_client and not turn.messages:
@@ -497,11 +536,16 @@ class GatewayDriver:
 
     def _refuse(self, client: Client, refused: FrameRefused) -> None:
         self.counts["refused"] += 1
-        err = Err(code=refused.code, message=refused.message, id=refused.id)
+        err = Err(
+            code=refused.code,
+            message=refused.message,
+            id=refused.id,
+            retry_after_ms=refused.retry_after_ms,
+        )
         if closing_code(refused.code) is not None:
             self._fail(client, err)
             return
-        self._write(client, err)
+        self._delivery.write(client, err)
         if refused.code is not ErrorCode.BAD_FRAME or refused.id is not None:
             # Count only unreadable frames. A client is not faulty for being newer than this
             # gateway, or for an invalid request that got its error reply.
@@ -514,7 +558,7 @@ class GatewayDriver:
 
     def _fail(self, client: Client, err: Err) -> None:
         """Send an error and close the connection."""
-        self._write(client, err)
+        self._delivery.write(client, err)
         code = closing_code(err.code)
         self._disconnect(client, code if code is not None else CloseCode.BAD, err.message)
 
@@ -538,15 +582,15 @@ class GatewayDriver:
     def _carry_out(self, effect: GatewayEffect) -> None:
         match effect:
             case Deliver():
-                self._deliver(effect)
+                self._delivery.deliver(effect)
             case PassOn():
-                self._deliver_broadcast(effect)
+                self._delivery.deliver_broadcast(effect)
             case Send():
                 self._send_peer(effect.to, effect.messages)
             case Mark():
                 client = self._clients.get(effect.connection)
                 if client is not None and not client.closing:
-                    self._buffer(client, mark_event(effect.cursor))
+                    self._delivery.buffer(client, mark_event(effect.cursor))
             case CloseClient():
                 client = self._clients.get(effect.connection)
                 if client is not None:
@@ -555,71 +599,6 @@ class GatewayDriver:
                 self._requests.answered(effect)
             case _:
                 assert_never(effect)
-
-    def _deliver(self, effect: Deliver) -> None:
-        """Deliver a message, encoded once per protocol. This is the hot path of a fan-out."""
-        clients = self._clients
-        encoded: dict[Adapter, bytes] = {}
-        message, enqueue = effect.message, self._write_queue.add
-        if isinstance(message, Snap):
-            recipients = (clients.get(connection) for connection in effect.connections)
-            self._slow_readers.excuse(recipients, self.limits)
-        last, data, binary = None, b"", False
-        for client in map(clients.get, effect.connections):
-            if client is None or client.closing:
-                continue
-            adapter = client.adapter
-            if adapter is None:
-                self._write(client, message)
-                continue
-            if adapter is not last:
-                cached = encoded.get(adapter)
-                if cached is None:
-                    cached = encoded[adapter] = adapter.encode(message)
-                data, binary, last = cached, adapter.binary, adapter
-            if client.dirty:
-                client.conn.write(data, binary=binary)
-            elif client.backlog_min is None and not client.conn.is_backed_up:
-                enqueue(client)
-                client.conn.write(data, binary=binary)
-            else:
-                self._buffer(client, data, binary=binary)
-        if isinstance(message, Snap) and not message.last:
-            # Send this part of a large snapshot while the next parts are encoded.
-            for connection in effect.connections:
-                if connection in clients:
-                    clients[connection].conn.flush()
-
-    def _deliver_broadcast(self, effect: PassOn) -> None:
-        """Deliver a broadcast. Slow readers miss it, since it is not worth a backlog."""
-        for connection in effect.connections:
-            client = self._clients.get(connection)
-            if client is None or client.closing or client.dialog is None:
-                continue
-            if client.conn.unsent_bytes > self.limits.lag_bytes_max:
-                self.counts["broadcasts_missed"] += 1
-            else:
-                self._apply_turn(client, client.dialog.on_broadcast(effect.said))
-
-    def _write(self, client: Client, message: ServerMessage) -> None:
-        if client.closing:
-            return
-        if client.dialog is not None:
-            self._apply_turn(client, client.dialog.on_message(message))
-        else:
-            adapter = client.shared
-            self._buffer(client, adapter.encode(message), binary=adapter.binary)
-
-    def _buffer(self, client: Client, data: bytes, *, binary: bool = False) -> None:
-        if not client.dirty:
-            # Check once per flush: one batch, such as a large snapshot, may exceed the limit.
-            has_backlog = client.conn.is_backed_up or client.backlog_min is not None
-            if has_backlog and self._slow_readers.is_too_slow(client, self.limits):
-                self.counts["too_slow"] += 1
-                self._disconnect(client, CloseCode.TOO_SLOW, "too slow to read")
-                return
-            self._write_queue.add(client)
-        client.conn.write(data, binary=binary)
 
     def _close(self, client: Client, code: int, reason: str) -> None:
         client.closing = True

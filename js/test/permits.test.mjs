@@ -1,0 +1,117 @@
+// Permits and ended permissions, against a scripted gateway under a virtual clock.
+
+import assert from "node:assert/strict"
+import { beforeEach, mock, test } from "node:test"
+
+import { Peer, entry, settled, told } from "./peer.mjs"
+
+const TEAM = "room:team"
+/** No ping falls due during a test. */
+const QUIET = { heartbeat_ms: 1e9, server_ms: 1_000_000 }
+
+beforeEach(() => {
+  mock.timers.reset()
+  mock.timers.enable({ apis: ["setTimeout", "Date"], now: 1_000_000 })
+  mock.method(performance, "now", () => Date.now())
+})
+
+const permitFor = (seconds) =>
+  `h.${Buffer.from(JSON.stringify({ sub: "ÿÿÿ", exp: Date.now() / 1000 + seconds })).toString("base64url")}.s`
+const forbidden = (target, action, id) => ({ type: "err", code: "forbidden", message: "no", target, action, id })
+const types = (frames) => frames.map(({ type }) => type)
+const accept = async (peer, frames = peer.said()) => {
+  await peer.tell(...frames.map(({ id }) => ({ type: "ok", id })))
+  await settled()
+  return frames
+}
+
+/** Return a client that is in the room by a permit for 100 s. */
+const joined = async (options) => {
+  const peer = new Peer("ws://one", options)
+  const refusals = []
+  peer.client.onRefused((error) => refusals.push(error))
+  const permit = mock.fn(async () => permitFor(100))
+  const room = peer.client.join("team", {}, { permit })
+  assert.deepEqual(types(await accept(peer, await peer.stand(QUIET))), ["permit"])
+  assert.deepEqual(types(await accept(peer)), ["set", "sub"])
+  await peer.tell({ type: "snap", topic: TEAM, state: [entry("bob")] })
+  return { peer, room, permit, refusals }
+}
+
+test("a permit is renewed before it expires, also after a failure, until the room is left", async () => {
+  const { peer, room, permit } = await joined()
+  permit.mock.mockImplementationOnce(() => Promise.reject(new Error("down")))
+  await peer.pass(85_000)
+  await settled()
+  assert.deepEqual([permit.mock.callCount(), peer.said()], [2, []])
+  await peer.pass(13_000)
+  const [renewed] = await accept(peer)
+  assert.equal(renewed.permit, permitFor(100))
+  room.leave()
+  await accept(peer, peer.said().filter(({ id }) => id))
+  await peer.pass(100_000)
+  assert.equal(permit.mock.callCount(), 3)
+})
+
+test("a reconnect shows the last permit first, and fetches one only if that is refused", async () => {
+  const { peer, permit } = await joined()
+  assert.deepEqual(types(await accept(peer, await peer.returns(QUIET))), ["permit"])
+  assert.deepEqual(types(await accept(peer)), ["set", "sub"])
+  assert.equal(permit.mock.callCount(), 1)
+  const [stale] = await peer.returns(QUIET)
+  await peer.tell({ type: "err", code: "forbidden", message: "revoked", id: stale.id })
+  await settled()
+  assert.deepEqual(types(await accept(peer)), ["permit"])
+  assert.deepEqual([types(peer.said()), permit.mock.callCount()], [["set", "sub"], 2])
+})
+
+test("a function that hangs delays only its own room, and the refusal names it", async () => {
+  const peer = new Peer()
+  await peer.stand(QUIET)
+  const room = peer.client.observe("team", { permit: () => new Promise(() => {}) })
+  peer.client.observe("lobby")
+  assert.deepEqual(peer.said().map(({ topics }) => topics), [["room:lobby"]])
+  await peer.pass(10_000)
+  await peer.tell(forbidden(TEAM, "watch", peer.said()[0].id))
+  await assert.rejects(room.ready, { target: TEAM, action: "watch", message: "no (no permit: timed out)" })
+})
+
+test("when a permission ends, the room is dropped and not restated", async () => {
+  const { peer, room, refusals } = await joined()
+  const heard = told(room)
+  await peer.tell(forbidden(TEAM, "join"))
+  assert.deepEqual([room.meta, room.entries.size], [undefined, 1])
+  await peer.tell(forbidden(TEAM, "watch"))
+  assert.deepEqual(heard, ["-bob ", "sync"])
+  assert.deepEqual(refusals.map(({ action }) => action), ["join", "watch"])
+  assert.deepEqual(await peer.returns(QUIET), [])
+})
+
+test("a forbidden user is dropped, and the other users stay watched", async () => {
+  const peer = new Peer()
+  const watch = peer.client.watch(["bob", "carol", "dave"], { permit: permitFor(100) })
+  const statuses = []
+  watch.onStatus(({ user, status }) => statuses.push(`${user} ${status.status}`))
+  await accept(peer, await peer.stand(QUIET))
+  await accept(peer)
+  await peer.tell({ type: "status", user: "bob", status: "online" }, forbidden("user:bob", "watch"))
+  assert.deepEqual([statuses, watch.statuses.size], [["bob online", "bob unknown"], 0])
+  await accept(peer, await peer.returns(QUIET))
+  const [sub] = peer.said()
+  assert.deepEqual(sub.users, ["carol", "dave"])
+  await peer.tell(forbidden("user:carol", "watch", sub.id))
+  assert.deepEqual([peer.said()[0].users, [...watch.users]], [["dave"], ["dave"]])
+})
+
+test("a revoked token is replaced once, after the second of the revocation", async () => {
+  const { peer } = await joined({ token: () => "a token" })
+  const revoked = { type: "err", code: "unauthorized", message: "the token is revoked" }
+  await peer.tell(revoked)
+  await peer.lose(4401)
+  assert.ok(peer.links.at(-1).retryMs >= 1_000)
+  await peer.pass(2_000)
+  await peer.open()
+  await peer.tell(revoked)
+  await peer.lose(4401)
+  assert.deepEqual(peer.client.ended, { code: 4401, message: revoked.message })
+})
