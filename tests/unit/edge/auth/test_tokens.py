@@ -161,7 +161,7 @@ WRONG: dict[str, tuple[object, str]] = {
 
 
 @pytest.mark.parametrize("name", FORGED)
-def test_a_forged_token_is_refused_and_does_not_learn_why(name: str) -> None:
+def test_s_jwt_alg_a_forged_token_is_refused_and_does_not_learn_why(name: str) -> None:
     """All forgeries get the same message."""
     refused = refusal(FORGED[name]())
     assert refused.code is ErrorCode.UNAUTHORIZED
