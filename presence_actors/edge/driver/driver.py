@@ -559,8 +559,8 @@ class GatewayDriver:
     def _fail(self, client: Client, err: Err) -> None:
         """Send an error and close the connection."""
         self._delivery.write(client, err)
-        code = closing_code(err.code)
-        self._disconnect(client, code if code is not None else CloseCode.BAD, err.message)
+        otherwise = CloseCode.BUSY if err.code is ErrorCode.UNAVAILABLE else CloseCode.BAD
+        self._disconnect(client, closing_code(err.code) or otherwise, err.message)
 
     def _hello_missed(self, client: Client) -> None:
         self.counts["hello_missed"] += 1
