@@ -19,9 +19,10 @@ _TLS_CODES: Final = ("tls", "certificate")
 
 
 def refusals(inspections: Inspections) -> dict[str, int]:
-    """Return the number of refused deltas for each worker that has refused any."""
+    """Return the number of refused deltas and messages for each worker that has refused any."""
     counts = {
-        name: sum(replica.deltas_refused for replica in inspection.view.replicas)
+        name: inspection.view.messages_refused
+        + sum(replica.deltas_refused for replica in inspection.view.replicas)
         for name, inspection in inspections.items()
         if inspection is not None and isinstance(inspection.view, WorkerView)
     }

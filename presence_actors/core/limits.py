@@ -68,6 +68,8 @@ __all__ = [
     "TOMBSTONES_PER_TOPIC_VIEW_MAX",
     "TOPICS_PER_SEGMENT_MAX",
     "UNSENT_BYTES_MAX",
+    "WORKERS_REPORTED_MAX",
+    "ZONES_MAX",
 ]
 
 #: Bytes of one frame from a client. Beyond: close 1009.
@@ -161,6 +163,10 @@ GOSSIP_LISTED_MAX: Final = 64
 #: Rows in one part of a gossip delta. Beyond: further parts. One tick can send a part for each
 #: shard, and in a node the clients wait for that tick.
 GOSSIP_ROWS_MAX: Final = 1_000
+#: Zones that a worker keeps reports of. Beyond: it ignores further zones.
+ZONES_MAX: Final = 64
+#: Workers in the report of another zone. Beyond: the report is refused.
+WORKERS_REPORTED_MAX: Final = 1_024
 #: Rows that a replica drops in one step. Beyond: the rest follow a moment later.
 DROPPED_ROWS_MAX: Final = 2_000
 #: Rows of one shard in a segment between a gateway and a worker. Beyond: further segments. A

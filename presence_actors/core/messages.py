@@ -18,11 +18,12 @@ A receiver skips fields that it does not know, so a later release may add fields
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
 from crdt import PackedRows, Row, Rows, Stamp, VersionVector
+from crdt.hlc import WALL_MS_MAX
 from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId
 from presence_actors.core.instants import Instant, WallMs
 
@@ -57,6 +58,13 @@ DURABLE = 1
 #: The object shared by all empty batches, so that the encoder recognises the default and omits it.
 NO_ROWS: Final = Rows.empty()
 
+# The ranges of numbers. The decoder refuses a frame with a number outside its range.
+_Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
+_Map = Annotated[int, msgspec.Meta(ge=PRESENCE, le=DURABLE)]
+_Stamp = Annotated[Stamp, msgspec.Meta(ge=0)]
+_Wall = Annotated[WallMs, msgspec.Meta(ge=0, le=WALL_MS_MAX)]
+_Instant = Annotated[Instant, msgspec.Meta(ge=-WALL_MS_MAX, le=WALL_MS_MAX)]
+
 
 class Worker(msgspec.Struct, frozen=True, array_like=True):
     """A worker of a zone: a process that owns replicas of several shards."""
@@ -83,7 +91,7 @@ class ZoneReport(msgspec.Struct, frozen=True, tag=True):
     """The workers of a zone, according to its supervisor. A greater version is newer."""
 
     zone: ZoneId
-    version: int
+    version: _Number
     workers: list[Worker]
 
 
@@ -92,7 +100,7 @@ class GatewayReport(msgspec.Struct, frozen=True, array_like=True):
 
     gateway: NodeId
     #: None while the gateway sends beats; otherwise the wall time of its last message.
-    silent_since: WallMs | None
+    silent_since: _Wall | None
 
 
 class GossipDelta(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -104,22 +112,22 @@ class GossipDelta(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
 
     shard: ShardId
     receiver: NodeId
-    map: int
+    map: _Map
     #: The receiver's vector, as the sender knows it.
     base: VersionVector
     #: The sender's vector, without origins beyond the horizon.
     seen: VersionVector
-    clock: Stamp
+    clock: _Stamp
     #: The start and end of the range. Contiguous ranges from 0 contain all rows of an origin.
-    stretch: tuple[int, int]
+    stretch: tuple[_Number, _Number]
     #: Whether the sender has synced since it started. Until then a missing row proves nothing.
     ready: bool
     #: The number of this delta, or 0 if it has no rows and so needs no acknowledgement.
-    transfer: int = 0
+    transfer: _Number = 0
     #: The number of the unacknowledged delta that this one continues, or 0 if there is none.
-    follows: int = 0
+    follows: _Number = 0
     #: The number of the receiver's newest delta that the sender has accepted.
-    accepted: int = 0
+    accepted: _Number = 0
     #: The rows of the range that `base` does not cover: a few as a list, many in columns.
     rows: list[Row] = []
     packed: PackedRows | None = None
@@ -132,10 +140,10 @@ class GossipDelta(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
 class Position(msgspec.Struct, frozen=True, array_like=True):
     """The fields of an empty `GossipDelta` that differ between shards and maps."""
 
-    accepted: int
-    follows: int = 0
+    accepted: _Number
+    follows: _Number = 0
     #: None if the sender promises nothing: it has rows left to send, or no news.
-    stretch: tuple[int, int] | None = None
+    stretch: tuple[_Number, _Number] | None = None
 
 
 class GossipPromise(msgspec.Struct, frozen=True, tag=True):
@@ -146,7 +154,7 @@ class GossipPromise(msgspec.Struct, frozen=True, tag=True):
     """
 
     receiver: NodeId | None
-    clock: Stamp
+    clock: _Stamp
     #: One per map, as in `GossipDelta`.
     bases: tuple[VersionVector, VersionVector]
     seen: tuple[VersionVector, VersionVector]
@@ -162,8 +170,8 @@ class GossipAck(msgspec.Struct, frozen=True, tag=True):
 
     shard: ShardId
     receiver: NodeId
-    map: int
-    transfer: int
+    map: _Map
+    transfer: _Number
     #: False if the delta was refused, so that the sender must start again from another base.
     accepted: bool
     seen: VersionVector
@@ -176,7 +184,7 @@ class Handover(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
 
     shard: ShardId = ShardId(0)
     #: The number of this batch, or 0 if the sender has no more for the receiver.
-    number: int = 0
+    number: _Number = 0
     records: list[Row] = []
 
 
@@ -184,7 +192,7 @@ class HandoverAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """The answer to a batch. Without a receiver, it only asks whether there are more."""
 
     receiver: NodeId | None = None
-    number: int = 0
+    number: _Number = 0
     #: False if the batch is only in memory, so that the receiver must keep its file.
     is_saved: bool = False
 
@@ -193,11 +201,11 @@ class Beat(msgspec.Struct, frozen=True, tag=True):
     """A gateway's heartbeat to one worker, for all shards attached there."""
 
     #: The number of the gateway's stream to this worker, or 0 if it has none.
-    stream: int
+    stream: _Number
     #: The shards that have answered their `Attach` in this stream.
     shards: list[ShardId]
     #: The gateway's monotonic time, which the answer echoes.
-    sent: Instant = Instant(0)
+    sent: _Instant = Instant(0)
 
 
 class BeatAck(msgspec.Struct, frozen=True, tag=True):
@@ -210,13 +218,13 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True):
     worker: NodeId
     #: The synced shards.
     ready: list[ShardId]
-    lags: dict[ZoneId, int | None] = {}
+    lags: dict[ZoneId, _Number | None] = {}
     #: `Beat.sent`, and the worker's time when it answered; see `core.gateway.cluster_clock`.
-    beat_sent: Instant = Instant(0)
-    wall: WallMs | None = None
+    beat_sent: _Instant = Instant(0)
+    wall: _Wall | None = None
     #: A gateway incarnation and the number of its stream, if the worker has lost an attachment of
     #: that stream. The gateway must attach again.
-    lost: tuple[NodeId, int] | None = None
+    lost: tuple[NodeId, _Number] | None = None
 
 
 class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -228,7 +236,7 @@ class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
 
     shard: ShardId
     gateway: NodeId
-    number: int
+    number: _Number
     rows: Rows
     topics: list[Topic]
     #: The gateway's version vectors for this shard. The replica sends only the difference.
@@ -306,10 +314,10 @@ class Segment(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """
 
     receiver: NodeId
-    stream: int
-    sequence: int
+    stream: _Number
+    sequence: _Number
     #: The sequence number up to which the sender has received the other direction.
-    ack: int
+    ack: _Number
     bodies: list[Body] = []
     #: Whether the sender waits for the acknowledgement.
     urgent: bool = False

@@ -89,6 +89,8 @@ class WorkerView(msgspec.Struct, frozen=True):
     replicas: list[ReplicaView]
     #: Records from disk that are still on their way to the replicas of their shards.
     handing_over: int = 0
+    #: Messages that their senders had no right to send (`core.replica.authorship`).
+    messages_refused: int = 0
 
 
 class AttachmentView(msgspec.Struct, frozen=True):

@@ -13,12 +13,13 @@ in long deltas between replicas, which are encoded in columns (`crdt.packed_rows
 from __future__ import annotations
 
 import zlib
-from typing import Annotated, Final, cast
+from collections.abc import Iterable
+from typing import Annotated, Final, cast, get_args
 
 import msgspec
 
 from crdt import Origin, PackedRows, Row, Rows, Stamp, VersionVector
-from presence_actors.core.messages import PeerMessage
+from presence_actors.core.messages import PeerMessage, Segment
 from presence_actors.errors import RemoteProtocolError, VersionRefused
 
 __all__ = ["VERSION", "VERSIONS", "decode_frame", "encode_frame"]
@@ -53,9 +54,22 @@ def decode_frame(data: bytes, *, peer: str = "peer") -> list[PeerMessage]:
     if zlib.crc32(body) != checksum:
         raise _malformed(peer, ValueError("checksum mismatch"))
     try:
-        return _BODY.decode(body)
+        messages = _BODY.decode(body)
+        _check_rows(messages)
     except (msgspec.DecodeError, ValueError, OverflowError, RecursionError) as error:
         raise _malformed(peer, error) from error
+    return messages
+
+
+def _check_rows(messages: Iterable[PeerMessage]) -> None:
+    """Raise `ValueError` if a number in a list of rows does not fit its column."""
+    for message in messages:
+        if isinstance(message, Segment):
+            _check_rows(message.bodies)
+        for field in _ROW_LISTS.get(type(message), ()):
+            for row in getattr(message, field):
+                if (row.stamp | row.epoch) >> 64 or row.status >> 8:
+                    raise ValueError(f"a number in `{field}` is out of range")
 
 
 def _malformed(peer: str, error: Exception) -> RemoteProtocolError:
@@ -105,6 +119,11 @@ def _rows_of(rows: list[Row]) -> Rows:
     return Rows.of(rows)
 
 
+#: {kind of message: its fields that are lists of rows}. `Row` cannot carry ranges for msgspec.
+_ROW_LISTS: Final = {
+    kind: [field.name for field in msgspec.structs.fields(kind) if field.type == list[Row]]
+    for kind in get_args(PeerMessage)
+}
 _ENCODER: Final = msgspec.msgpack.Encoder(enc_hook=_to_plain)
 _HEAD: Final = msgspec.msgpack.Decoder(tuple[int, msgspec.Raw])
 _BODY: Final = cast(

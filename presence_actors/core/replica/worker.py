@@ -1,8 +1,8 @@
 """The machine of a worker, which runs the replicas of several shards in one process.
 
-The worker itself decides only which shards it hosts. It routes each message to its replica, and
-answers the beats of gateways. On a tick it runs the replicas that are due, and combines their
-messages into one frame per node.
+The worker itself decides only which shards it hosts. It routes each message that `Authorship`
+admits to its replica, and answers the beats of gateways. On a tick it runs the replicas that are
+due, and combines their messages into one frame per node.
 
 With a disk, the replicas start once the driver has read it, one in each tick. The worker answers no
 beats until then, so that gateways use other workers.
@@ -53,6 +53,7 @@ from presence_actors.core.messages import (
     Segment,
     ZoneReport,
 )
+from presence_actors.core.replica.authorship import Authorship
 from presence_actors.core.replica.gateway_streams import GatewayStreams
 from presence_actors.core.replica.machine import ReplicaMachine
 from presence_actors.core.replica.persistence import Persistence
@@ -110,6 +111,7 @@ class WorkerMachine:
         self._now = now
         self._cluster = ClusterChanged([])
         self._zones = ZoneDirectory(node)
+        self._authorship = Authorship(node, knobs, now)
         self._dialled: dict[NodeName, tuple[str, int]] = {}
         #: Limits the bandwidth of broadcasts on the link to each node.
         self._broadcast_limits: dict[NodeName, TokenBucket] = {}
@@ -162,6 +164,7 @@ class WorkerMachine:
             ready=not self._unstarted and all(one.is_ready for one in self._replicas.values()),
             replicas=[replica.inspect() for _, replica in sorted(self._replicas.items())],
             handing_over=0 if self._disk is None else self._disk.handing_over,
+            messages_refused=self._authorship.refused,
         )
 
     @property
@@ -311,14 +314,18 @@ class WorkerMachine:
         sender = event.sender
         reports: list[ZoneReport] = []
         for message in event.messages:
+            if not self._authorship.admits(sender, message):
+                continue
             match message:
-                case GossipDelta() | GossipAck() | Broadcasts():
+                case GossipDelta():
+                    self._on_gossip(message.shard, sender, message)
+                case GossipAck() | Broadcasts():
                     self._receive(message.shard, sender, message)
                 case Segment():
                     self._on_segment(sender, message, batch)
                 case GossipPromise():
                     for shard in message.shards:
-                        self._receive(shard, sender, message)
+                        self._on_gossip(shard, sender, message)
                 case Beat() if not self._unstarted:
                     self._on_beat(sender, message, batch)
                 case Handover() | HandoverAck() if self._disk is not None:
@@ -330,6 +337,18 @@ class WorkerMachine:
                     pass  # Meant for a gateway.
         if reports:
             self._on_reports(sender, reports, batch)
+        batch.take(self._authorship.take_reports())
+
+    def _on_gossip(
+        self, shard: ShardId, sender: NodeId, gossip: GossipDelta | GossipPromise
+    ) -> None:
+        replica = self._replicas.get(shard)
+        if replica is None:
+            return
+        if (screened := self._authorship.screened(sender, gossip, replica, self._now)) is not None:
+            self._receive(shard, sender, screened)
+        if self._zones.has_others and isinstance(gossip, GossipPromise):
+            self._authorship.note_promise(sender, gossip, replica, self._now)
 
     def _on_reports(self, sender: NodeId, reports: list[ZoneReport], batch: _Batch) -> None:
         zones = len(self._zones.reports())

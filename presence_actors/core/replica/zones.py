@@ -17,6 +17,7 @@ from collections.abc import Iterator
 
 from presence_actors.core.events import ClusterChanged, Worker
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
+from presence_actors.core.limits import ZONES_MAX
 from presence_actors.core.messages import ZoneReport
 
 __all__ = ["ZoneDirectory"]
@@ -50,6 +51,8 @@ class ZoneDirectory:
         """Store a report of another zone if it is newer, and return whether it was stored."""
         stored = self._reports.get(report.zone)
         if report.zone == self._zone or (stored is not None and stored.version >= report.version):
+            return False
+        if stored is None and len(self._reports) >= ZONES_MAX:
             return False
         self._reports[report.zone] = report
         self._update_targets()

@@ -1,6 +1,7 @@
 """Tests that golden peer frames decode and that bad input raises only the documented errors."""
 
 import zlib
+from collections.abc import Iterator
 from pathlib import Path
 from typing import get_args
 
@@ -10,10 +11,16 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from crdt import PackedRows, Rows, VersionVector
-from presence_actors.core.messages import Attach, GossipDelta, PeerMessage, Segment
+from presence_actors.config import Knobs
+from presence_actors.core.effects import Send
+from presence_actors.core.events import ClusterChanged, DeadlineReached, MessagesReceived
+from presence_actors.core.ids import name_of
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.messages import Attach, GossipDelta, PeerMessage, Segment, Worker
+from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.errors import RemoteProtocolError, VersionRefused
 from presence_actors.wire.peer import VERSION, decode_frame, encode_frame
-from tests.golden.peer_frames import ALICE, HASHER, LOBBY, PEER, UNSTAMPED
+from tests.golden.peer_frames import ALICE, GATEWAY, HASHER, LOBBY, OTHER, PEER, UNSTAMPED, WORKER
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "peer-v10"
 FRAMES = [encode_frame(messages) for messages in PEER.values()]
@@ -184,3 +191,46 @@ def test_any_damage_to_a_frame_gives_messages_or_a_protocol_error(
         damaged[place % len(damaged)] = value
     decode_or_refuse(bytes(damaged))
     decode_or_refuse(bytes(damaged[:length]))
+
+
+def with_each_number(plain: object, number: int) -> Iterator[object]:
+    """Yield copies of plain data in which one integer is replaced."""
+    if type(plain) is int:
+        yield number
+    elif isinstance(plain, list):
+        for place, item in enumerate(plain):
+            for changed in with_each_number(item, number):
+                yield [*plain[:place], changed, *plain[place + 1 :]]
+    elif isinstance(plain, dict):
+        for key, item in plain.items():
+            for changed in with_each_number(item, number):
+                yield {**plain, key: changed}
+
+
+@pytest.mark.parametrize("number", [-(2**63), -1, 2, 256, 2**62 - 1, 2**64 - 1])
+def test_s_fed_dos_any_number_in_a_message_is_refused_or_handled(number: int) -> None:
+    """The worker has the attachment and the peers that the golden messages need."""
+    now = Now(Instant(0), WallMs(1_764_000_000_000))
+    opening = msgspec.structs.replace(PEER["segment-attach"][0], sequence=1)
+    workers = ClusterChanged([Worker(name_of(node), node) for node in (WORKER, OTHER)])
+    for name, frame in zip(PEER, FRAMES, strict=True):
+        plain = msgspec.msgpack.decode(frame)[1][1]
+        for changed in with_each_number(plain, number):
+            try:
+                messages = decode_frame(summed(msgspec.msgpack.encode(changed)))
+            except RemoteProtocolError:
+                continue
+            if name.startswith("segment"):
+                ours, sender = WORKER, GATEWAY
+            else:
+                ours, sender = (WORKER, OTHER) if "ack" in name else (OTHER, WORKER)
+            worker = WorkerMachine(
+                ours, shards=9, replicas=2, knobs=Knobs(), hasher=HASHER, first=True, now=now
+            )
+            worker.handle(workers, now)
+            if name in ("segment-operations", "segment-end-requests"):
+                messages = [opening, msgspec.structs.replace(messages[0], sequence=2)]
+            for event in (MessagesReceived(sender, messages), DeadlineReached()):
+                for effect in worker.handle(event, now):
+                    if isinstance(effect, Send):
+                        decode_frame(encode_frame(effect.messages))
