@@ -82,6 +82,11 @@ class Grants(msgspec.Struct, frozen=True, kw_only=True, gc=False):
             return room in self.say
         return room in self.join or (action is Action.WATCH and room in self.watch)
 
+    def topics(self) -> list[str]:
+        """Return the topics that are named literally, without namespace."""
+        rooms = (*self.join.exact, *self.watch.exact, *self.say.exact)
+        return [*(_ROOM + room for room in rooms), *(_USER + user for user in self.users.exact)]
+
 
 class Permit(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A verified permit. It adds to what the login token of the same user allows."""

@@ -10,9 +10,11 @@ from presence_actors.core.events import (
 )
 from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.connections import Connections
+from presence_actors.core.gateway.credentials import Credentials
 from presence_actors.core.gateway.drain import RECONNECT_STEP_MS, Drain, reconnect_groups
 from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.heartbeats import Heartbeats
+from presence_actors.core.gateway.permissions import Permissions
 from presence_actors.core.gateway.restart_grace import RestartGrace
 from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.sessions import Session, mint_session, welcome_of
@@ -38,7 +40,7 @@ __all__ = ["Admission"]
 class Admission:
     """Binds connections to sessions, and sends clients away while the gateway drains."""
 
-    def __init__(  # each is a part of the gateway
+    def __init__(  # noqa: PLR0913  # each is a part of the gateway
         self,
         context: EventContext,
         *,
@@ -46,6 +48,7 @@ class Admission:
         connections: Connections,
         heartbeats: Heartbeats,
         registry: SessionRegistry,
+        permissions: Permissions,
         restart_grace: RestartGrace,
         knobs: Knobs,
         rng: Rng,
@@ -55,6 +58,7 @@ class Admission:
         self._connections = connections
         self._heartbeats = heartbeats
         self._registry = registry
+        self._permissions = permissions
         self._restart_grace = restart_grace
         self._knobs = knobs
         self._rng = rng
@@ -65,19 +69,21 @@ class Admission:
     def on_connected(self, event: ClientConnected | GuestConnected) -> None:
         """Open a connection. A guest gets its session at once, since it sends no `hello`."""
         lease_ms = self._knobs.client_lease_ms
+        credentials = Credentials(event.identity, self._context.now.wall)
         if self.drain.reason is not None:
             self._send_away([event.connection])
+        elif not self._permissions.admits(event.connection, event.identity):
+            self._connections.close(event.connection, CloseCode.UNAUTHORIZED, "token revoked")
         elif isinstance(event, ClientConnected):
-            connection = Connection(
-                event.identity, lease_ms=None if event.watches_only else lease_ms
-            )
+            connection = Connection(credentials, lease_ms=None if event.watches_only else lease_ms)
             self._connections.open(event.connection, connection)
         else:
             lease_ms = max(lease_ms, GUEST_LEASE_MS_MIN)
-            connection = Connection(event.identity, lease_ms=lease_ms, supports_counts=False)
+            connection = Connection(credentials, lease_ms=lease_ms, supports_counts=False)
             self._connections.open(event.connection, connection)
             session = self._registry.admit_guest(event, self._context.now)
             connection.session = session.key
+            self._permissions.resume(connection, session)
             self._connections.close_kicked(session.topic)
 
     def on_hello(self, connection_id: ConnectionId, connection: Connection, hello: Hello) -> None:
@@ -110,26 +116,31 @@ class Admission:
                 )
             self._registry.resume(session, hello, status, self._context.now)
         self._registry.connect(session, connection_id)
+        self._permissions.resume(connection, session)
         connection.session, connection.hello_at = session.key, self._context.now
         self._welcome(connection_id, session)
         self._connections.close_kicked(session.topic)
 
     def on_token_renewed(self, connection_id: ConnectionId, identity: Identity) -> None:
-        """Accept a newer token on an open connection."""
+        """Accept a newer token on an open connection. Its permissions replace the old ones."""
         connection = self._connections.by_id.get(connection_id)
         if connection is None:
             return
         # Guests may change their user, and their protocols have no `welcome`.
-        if connection.hello_at is None:
-            self._connections.note_token(connection_id, identity)
-            return
-        current = connection.identity
-        if (identity.namespace, identity.user) != (current.namespace, current.user):
+        current, is_guest = connection.identity, connection.hello_at is None
+        if identity.namespace != current.namespace or not (
+            is_guest or identity.user == current.user
+        ):
             error = f"this token is not {current.user}'s: open another connection"
             self._context.refuse(connection_id, None, ErrorCode.FORBIDDEN, error)
             return
-        self._heartbeats.renew(connection_id, connection)
+        if not self._permissions.admits(connection_id, identity):
+            return
         self._connections.note_token(connection_id, identity)
+        self._permissions.renew(connection_id, connection, identity)
+        if is_guest:
+            return
+        self._heartbeats.renew(connection_id, connection)
         session = self._connections.session_of(connection)
         if session is not None:
             self._welcome(connection_id, session)

@@ -24,6 +24,7 @@ from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.slow_reader_policy import SlowReaderPolicy
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstreams import Upstreams
+from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, ShardId, Topic
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import (
@@ -58,6 +59,7 @@ class Broadcaster:
         upstreams: Carries broadcasts to other gateways.
         subscriptions: Stores the listeners, and watches their rooms at the replicas.
         slow_readers: Identifies paused clients, which receive no broadcasts.
+        watchers: Decides which senders a listener may hear.
         knobs: The batching delay, and how long a `listen` waits for its room.
     """
 
@@ -66,11 +68,13 @@ class Broadcaster:
         upstreams: Upstreams,
         subscriptions: Subscriptions,
         slow_readers: SlowReaderPolicy,
+        watchers: Watchers,
         knobs: Knobs,
     ) -> None:
         self._upstreams = upstreams
         self._subscriptions = subscriptions
         self._slow_readers = slow_readers
+        self._watchers = watchers
         self._knobs = knobs
         self._quotas: dict[ConnectionId, _Quota] = {}
         self._outbound_quota = TokenBucket(RELAYED_BYTES_PER_SECOND_MAX)
@@ -100,13 +104,19 @@ class Broadcaster:
                 self._unlisten(topic, connection_id, now)
                 return []
             case Broadcast():
-                return self._broadcast(connection_id, topic, message, now)
+                return self._broadcast(
+                    connection_id,
+                    _to_broadcast(topic, message, connection.identity.user),
+                    message,
+                    now,
+                )
 
     def post(self, event: BroadcastPosted, now: Now) -> list[GatewayEffect]:
         """Deliver broadcasts that were posted over HTTP."""
         effects: list[GatewayEffect] = []
         for message in event.broadcasts:
-            broadcast = _to_broadcast(Topic(f"{event.namespace}/{message.topic}"), message)
+            topic = Topic(f"{event.namespace}/{message.topic}")
+            broadcast = _to_broadcast(topic, message, event.sender)
             self.counts["said"] += 1
             effects += self._fan_out(broadcast, exclude=None, now=now)
         return effects
@@ -136,7 +146,7 @@ class Broadcaster:
         view.subscribers.listeners[connection_id] = None
         if message.id is None:
             return []
-        if view.loaded:
+        if view.loaded and not self._watchers.is_held(connection_id):
             return [Deliver([connection_id], Ok(id=message.id))]
         until = Instant(now.instant + self._knobs.snapshot_wait_ms)
         self._waiting[connection_id, topic] = (message.id, until)
@@ -149,9 +159,8 @@ class Broadcaster:
             self._subscriptions.settle(view, now)
 
     def _broadcast(
-        self, connection_id: ConnectionId, topic: Topic, message: Broadcast, now: Now
+        self, connection_id: ConnectionId, broadcast: Said, message: Broadcast, now: Now
     ) -> list[GatewayEffect]:
-        broadcast = _to_broadcast(topic, message)
         quota = self._quotas.get(connection_id)
         if quota is None:
             quota = self._quotas[connection_id] = _Quota()
@@ -205,7 +214,9 @@ class Broadcaster:
             recipients = [
                 listener
                 for listener in (() if view is None else view.subscribers.listeners)
-                if listener != exclude and not self._slow_readers.is_paused(listener)
+                if listener != exclude
+                and not self._slow_readers.is_paused(listener)
+                and self._watchers.may_hear(listener, broadcast.sender)
             ]
             if recipients:
                 effects.append(PassOn(recipients, broadcast))
@@ -222,7 +233,8 @@ class Broadcaster:
         answers: list[GatewayEffect] = []
         for (connection_id, topic), (request, until) in list(self._waiting.items()):
             view = self._subscriptions.get(topic)
-            if (view is not None and view.loaded) or now.instant >= until:
+            is_loaded = view is not None and view.loaded
+            if (is_loaded and not self._watchers.is_held(connection_id)) or now.instant >= until:
                 del self._waiting[connection_id, topic]
                 answers.append(Deliver([connection_id], Ok(id=request)))
         return answers
@@ -236,5 +248,5 @@ class Broadcaster:
                 yield upstream.worker, Broadcasts(shard, batch)
 
 
-def _to_broadcast(topic: Topic, message: Broadcast) -> Said:
-    return Said(topic, message.event, message.payload, message.binary)
+def _to_broadcast(topic: Topic, message: Broadcast, sender: str | None) -> Said:
+    return Said(topic, message.event, message.payload, message.binary, sender)

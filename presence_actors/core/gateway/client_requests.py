@@ -12,10 +12,12 @@ from presence_actors.core.gateway.guest_slots import left_in
 from presence_actors.core.gateway.heartbeats import Heartbeats
 from presence_actors.core.gateway.intents import intent_error
 from presence_actors.core.gateway.pending_acks import PendingAcks
+from presence_actors.core.gateway.revocations import Revocations
 from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.sessions import Session
 from presence_actors.core.gateway.subscription_requests import SubscriptionRequests
 from presence_actors.core.gateway.subscriptions import Subscriptions
+from presence_actors.core.grants import Action
 from presence_actors.core.ids import ConnectionId, NodeId, Topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
@@ -39,6 +41,7 @@ from presence_actors.core.vocabulary import (
     Patch,
     Ping,
     Set,
+    ShowPermit,
     Sub,
     Talk,
     Unlisten,
@@ -61,6 +64,7 @@ class ClientRequests:
         heartbeats: Heartbeats,
         admission: Admission,
         registry: SessionRegistry,
+        revocations: Revocations,
         subscriptions: Subscriptions,
         subscription_requests: SubscriptionRequests,
         broadcaster: Broadcaster,
@@ -74,6 +78,7 @@ class ClientRequests:
         self._heartbeats = heartbeats
         self._admission = admission
         self._registry = registry
+        self._revocations = revocations
         self._subscriptions = subscriptions
         self._subscription_requests = subscription_requests
         self._broadcaster = broadcaster
@@ -89,7 +94,7 @@ class ClientRequests:
         self._heartbeats.renew(connection_id, connection)
         if connection.lease_ms is None:
             # An event stream can only subscribe.
-            if isinstance(message, Sub):
+            if isinstance(message, Sub) and self._is_allowed(connection_id, connection, message):
                 self._subscription_requests.on_sub(connection_id, connection, message)
             return
         if isinstance(message, Hello):
@@ -104,12 +109,36 @@ class ClientRequests:
         if not is_exempt and not connection.allow_request(self._context.now.instant):
             self._slow_down(connection_id, message)
             return
+        if not self._is_allowed(connection_id, connection, message):
+            return
         is_restatement = connection.is_restatement(
             message, self._context.now, drift_ms_max=self._knobs.drift_ms_max
         )
         if isinstance(message, Set | Patch | Unset | Intent) and not is_restatement:
             self._registry.note_use(session, self._context.now, age_ms=message.age_ms)
         self._on_request(connection_id, connection, session, message)
+
+    def _is_allowed(
+        self, connection_id: ConnectionId, connection: Connection, message: ClientMessage | Talk
+    ) -> bool:
+        """Return whether the client's credentials allow a request. Refuse it if they do not."""
+        match message:
+            case Set(topic=str(topic)) if not topic.startswith("user:"):
+                action, topics = Action.JOIN, [topic]
+            case Sub():
+                users = (f"user:{user}" for user in message.users)
+                action, topics = Action.WATCH, [*message.topics, *users]
+            case Listen():
+                action, topics = Action.WATCH, [message.topic]
+            case Broadcast():
+                action, topics = Action.SAY, [message.topic]
+            case _:
+                return True
+        wall = self._context.now.wall
+        err = self._revocations.refusal(connection.credentials, action, topics, wall, message.id)
+        if err is not None:
+            self._context.send(connection_id, err)
+        return err is None
 
     def _on_request(
         self,
@@ -140,8 +169,8 @@ class ClientRequests:
                 self._context.effects.extend(effects)
             case Bye():
                 self._connections.on_disconnected(connection_id, orderly=True)
-            case Hello():
-                pass  # Handled by `on_frame`.
+            case Hello() | ShowPermit():
+                pass  # `on_frame` handles the first, and the driver turns the second into an event.
 
     def _on_set(self, connection_id: ConnectionId, session: Session, message: Set) -> None:
         """Apply a `set` completely or not at all."""

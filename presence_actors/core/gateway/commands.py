@@ -5,6 +5,7 @@ is then written, and answered when every affected replica has acknowledged it. A
 take effect after its caller has timed out. All commands are idempotent, so the caller can retry.
 
 * `Choose` writes an intent as if the user had sent it.
+* An `AccessCommand` writes or reads rules (`rule_commands`).
 * `Kick` writes an end request (`core.shared.end_requests`), which reaches the session's holder.
 * `Publish` starts or renews an HTTP session, which has no connection and ends with its lease. A
   post to another gateway resumes the session there, with a resume number from the wall clock, and
@@ -13,25 +14,38 @@ take effect after its caller has timed out. All commands are idempotent, so the 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from crdt import Row, epoch_resume
 from presence_actors.config import Knobs
 from presence_actors.core.client_entries import entry_ref
-from presence_actors.core.commands import Choose, Kick, Publish, Withdraw
+from presence_actors.core.commands import (
+    AccessCommand,
+    CheckAccess,
+    Choose,
+    Kick,
+    Publish,
+    Revoke,
+    Withdraw,
+)
 from presence_actors.core.effects import CommandResult
 from presence_actors.core.events import ActRequested
+from presence_actors.core.gateway.credentials import Credentials
 from presence_actors.core.gateway.guest_slots import guest_resume, row_in, since_in
 from presence_actors.core.gateway.pending_acks import PendingAcks
+from presence_actors.core.gateway.revocations import Revocations
+from presence_actors.core.gateway.rule_commands import RuleCommands
 from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.session_states import State
 from presence_actors.core.gateway.sessions import Session, SessionKey
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstreams import Upstreams
+from presence_actors.core.grants import Action
 from presence_actors.core.ids import RequestId, Topic, user_topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import COMMANDS_PENDING_MAX, HTTP_SESSIONS_PER_USER_MAX
 from presence_actors.core.messages import PRESENCE
+from presence_actors.core.scopes import Scope
 from presence_actors.core.shared.end_requests import (
     end_request_row,
     end_requests_in,
@@ -80,12 +94,17 @@ class Commands:
         subscriptions: Subscriptions,
         registry: SessionRegistry,
         pending_acks: PendingAcks,
+        revocations: Revocations,
+        check_soon: Callable[[Topic], None],
         knobs: Knobs,
     ) -> None:
         self._upstreams = upstreams
         self._subscriptions = subscriptions
         self._registry = registry
         self._pending_acks = pending_acks
+        self._revocations = revocations
+        self._check_soon = check_soon
+        self._rules = RuleCommands(upstreams, subscriptions)
         self._knobs = knobs
         self._waiting: dict[RequestId, _Waiting] = {}
         self._deadlines: LeaseTable[RequestId] = LeaseTable()
@@ -127,11 +146,19 @@ class Commands:
         """
         due = dict.fromkeys(self._deadlines.take_expired(now.instant))
         for request, waiting in list(self._waiting.items()):
-            if request not in due and not self._is_ready(waiting):
+            is_loaded, identity = self._is_ready(waiting), waiting.event.identity
+            can_check = identity is None or self._revocations.are_loaded(identity)
+            if request not in due and not (is_loaded and can_check):
                 continue
             del self._waiting[request]
             self._deadlines.release(request)
-            self._execute(waiting.event, now)
+            if not can_check:
+                error = "this gateway has not loaded the revocations yet; try again"
+                self._refuse(waiting.event, ErrorCode.UNAVAILABLE, error)
+            elif (refusal := self._refusal(waiting.event, now)) is not None:
+                self._results.append(CommandResult(request, refusal=refusal))
+            else:
+                self._execute(waiting.event, now, is_loaded=is_loaded)
             for topic in waiting.topics:
                 view = self._subscriptions.want(topic)
                 view.pins -= 1
@@ -148,6 +175,8 @@ class Commands:
     def _required_topics(self, event: ActRequested) -> list[Topic]:
         """Return the topics that must be loaded before the command runs."""
         command = event.act
+        if isinstance(command, AccessCommand):
+            return self._rules.required_topics(event.namespace, command)
         if isinstance(command, Choose):
             return []  # An intent is dated when it runs, so it must not wait.
         own = user_topic(event.namespace, command.user)
@@ -160,10 +189,38 @@ class Commands:
 
     # Execution.
 
-    def _execute(self, event: ActRequested, now: Now) -> None:
+    def _refusal(self, event: ActRequested, now: Now) -> Err | None:
+        """Return the error if the caller's token is revoked, or does not open the rooms."""
+        if event.identity is None:
+            return None
+        command, action, topics = event.act, Action.JOIN, list[str]()
+        if isinstance(command, CheckAccess):
+            action, topics = command.action, command.topics
+        elif isinstance(command, Publish) and Scope.PUBLISH not in event.identity.scopes:
+            topics = list(command.rooms)
+        credentials = Credentials(event.identity, now.wall, event.permits)
+        return self._revocations.refusal(credentials, action, topics, now.wall)
+
+    def _change_rules(
+        self, event: ActRequested, command: AccessCommand, now: Now, *, is_loaded: bool
+    ) -> None:
+        outcome = self._rules.execute(event.namespace, command, now.wall, is_loaded=is_loaded)
+        if isinstance(outcome, Err):
+            self._results.append(CommandResult(event.request, refusal=outcome))
+        elif outcome.topics:
+            self._await(event, outcome.topics, outcome.at or now.wall, None)
+        else:
+            self._results.append(CommandResult(event.request, now.wall, privacy=outcome.privacy))
+
+    def _execute(self, event: ActRequested, now: Now, *, is_loaded: bool) -> None:
+        if isinstance(event.act, AccessCommand):
+            self._change_rules(event, event.act, now, is_loaded=is_loaded)
+            return
         topic = user_topic(event.namespace, event.act.user)
         match event.act:
-            case Kick(user=user, ref=ref, text=text):
+            case Kick(user=user, ref=ref, text=text, revoke=revoke):
+                if revoke:
+                    self._rules.execute(event.namespace, Revoke(user), now.wall, is_loaded=True)
                 until = max([now.wall, *self._start_times(topic)])
                 row = end_request_row(
                     topic, user, reason=LeaveReason.KICKED, until=until, ref=ref, text=text
@@ -235,6 +292,11 @@ class Commands:
                 self._registry.set_entry(session, room, min(since, stored_since or since), meta)
                 touched.append(room)
         self._registry.renew_http(session, command.lease_ms, now)
+        session.credentials = None
+        if event.identity is not None and Scope.PUBLISH not in event.identity.scopes:
+            session.credentials = Credentials(event.identity, now.wall, event.permits)
+            if event.permits:
+                self._check_soon(topic)
         if any(written.session == session.key for written in self._written.values()):
             # A repeated post must not be answered before the first one is acknowledged.
             touched = list(session.entries)
@@ -295,13 +357,18 @@ class Commands:
             now=now,
         )
 
-    def _confirm(self, event: ActRequested, session: Session, topics: Iterable[Topic]) -> None:
+    def _confirm(self, event: ActRequested, session: Session, topics: list[Topic]) -> None:
         """Answer the command once the replicas of these topics have acknowledged the writes."""
-        upstreams = {upstream.shard: upstream for upstream in map(self._upstreams.of, topics)}
-        if not upstreams:
+        if topics:
+            self._await(event, topics, session.since, session.key)
+        else:
             self._results.append(CommandResult(event.request, session.since))
-            return
-        self._written[event.request] = _Written(session.since, len(upstreams), session.key)
+
+    def _await(
+        self, event: ActRequested, topics: list[Topic], at: WallMs, session: SessionKey | None
+    ) -> None:
+        upstreams = {upstream.shard: upstream for upstream in map(self._upstreams.of, topics)}
+        self._written[event.request] = _Written(at, len(upstreams), session)
         for upstream in upstreams.values():
             upstream.confirm(self._pending_acks.add_command(event.request))
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from crdt import VersionVector
+from presence_actors.core.gateway.credentials import Credentials
 from presence_actors.core.gateway.sessions import SessionKey
 from presence_actors.core.ids import (
     Topic,
@@ -35,8 +37,9 @@ class Connection:
         "_intent_made",
         "_requests",
         "bad_frames",
+        "credentials",
+        "held",
         "hello_at",
-        "identity",
         "lease_ms",
         "listening",
         "session",
@@ -45,9 +48,9 @@ class Connection:
     )
 
     def __init__(
-        self, identity: Identity, *, lease_ms: int | None, supports_counts: bool = True
+        self, credentials: Credentials, *, lease_ms: int | None, supports_counts: bool = True
     ) -> None:
-        self.identity = identity
+        self.credentials = credentials
         #: Whether the client's protocol has count frames.
         self.supports_counts = supports_counts
         #: How long the client may be silent. None for an event stream, which cannot send frames.
@@ -58,12 +61,19 @@ class Connection:
         self.hello_at: Now | None = None
         #: The subscribed topics.
         self.topics: dict[Topic, Subscription] = {}
+        #: While the connection is held: each subscription's cursor, and whether it is new.
+        self.held: dict[Topic, tuple[VersionVector | None, bool]] | None = None
         #: The rooms in which the client listens to broadcasts.
         self.listening: dict[Topic, None] = {}
         self.bad_frames = 0
         self._intent_made: Instant | None = None
         #: The request rate limit. Created on first use, since most clients send few requests.
         self._requests: TokenBucket | None = None
+
+    @property
+    def identity(self) -> Identity:
+        """The identity in the newest token."""
+        return self.credentials.identity
 
     def allow_request(self, now: Instant) -> bool:
         """Count a request, and return whether it is within the rate limit."""

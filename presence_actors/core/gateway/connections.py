@@ -13,6 +13,7 @@ from presence_actors.core.gateway.sessions import Session
 from presence_actors.core.gateway.slow_reader_policy import SlowReaderPolicy
 from presence_actors.core.gateway.stream_cursors import StreamCursors
 from presence_actors.core.gateway.subscriptions import Subscriptions
+from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.limits import (
     BAD_FRAMES_MAX,
@@ -32,7 +33,7 @@ __all__ = ["Connections"]
 class Connections:
     """The authenticated connections of one gateway. Closing one releases all that it used."""
 
-    def __init__(  # each is a part of the gateway
+    def __init__(  # noqa: PLR0913  # each is a part of the gateway
         self,
         context: EventContext,
         *,
@@ -43,6 +44,7 @@ class Connections:
         pending_acks: PendingAcks,
         slow_readers: SlowReaderPolicy,
         stream_cursors: StreamCursors,
+        watchers: Watchers,
     ) -> None:
         self._context = context
         self._heartbeats = heartbeats
@@ -52,6 +54,7 @@ class Connections:
         self._pending_acks = pending_acks
         self._slow_readers = slow_readers
         self._stream_cursors = stream_cursors
+        self._watchers = watchers
         self.by_id: dict[ConnectionId, Connection] = {}
         #: When the token of each connection expires, if it does.
         self.tokens: LeaseTable[ConnectionId] = LeaseTable()
@@ -59,6 +62,7 @@ class Connections:
     def open(self, connection_id: ConnectionId, connection: Connection) -> None:
         """Add a connection."""
         self.by_id[connection_id] = connection
+        self._watchers.add(connection_id, connection, self._context.now)
         self._heartbeats.renew(connection_id, connection)
         if connection.lease_ms is None:
             self._stream_cursors.add_stream(connection_id)
@@ -91,10 +95,11 @@ class Connections:
         for topic in connection.topics:
             self._subscriptions.unsubscribe(topic, connection_id, self._context.now)
         self._broadcaster.forget(connection_id, connection, self._context.now)
+        self._watchers.remove(connection_id, connection, self._context.now)
         session = self.session_of(connection)
         if session is None or session.connection != connection_id:
             return
-        session.connection = None
+        session.connection, session.credentials = None, connection.credentials
         if orderly:
             self._registry.end(session, LeaveReason.LEFT, self._context.now)
         else:
@@ -110,10 +115,12 @@ class Connections:
         if connection.bad_frames > BAD_FRAMES_MAX:
             self.close(connection_id, CloseCode.BAD, "too many bad frames")
 
-    def close(self, connection_id: ConnectionId, code: int, reason: str) -> None:
-        """Close a connection and treat it as lost, without waiting for the driver."""
+    def close(
+        self, connection_id: ConnectionId, code: int, reason: str, *, ends_session: bool = False
+    ) -> None:
+        """Close a connection without waiting for the driver. By default it counts as lost."""
         self._context.effects.append(CloseClient(connection_id, code, reason))
-        self.on_disconnected(connection_id, orderly=False)
+        self.on_disconnected(connection_id, orderly=ends_session)
 
     def close_kicked(self, topic: Topic) -> None:
         """End the sessions of this user that have an end request, and close their connections."""

@@ -30,7 +30,11 @@ class IntentExpiry:
         the user would stay invisible. Call it again when due, because the wall clock may have been
         set back.
         """
-        until = intent_expiry(view.rows[DURABLE].values(), now.wall)
+        ends = [intent_expiry(view.rows[DURABLE].values(), now.wall)]
+        # The goodbye in a block may have a text that expires, too.
+        goodbyes = (mask.hidden.get(view.user or "") for mask in view.subscribers.masks.values())
+        ends += (goodbye.until for goodbye in goodbyes if goodbye is not None)
+        until = min((end for end in ends if end is not None and end > now.wall), default=None)
         if until is not None:
             self._expiries.renew(view.topic, Instant(now.instant + until - now.wall))
 

@@ -13,6 +13,8 @@ Rules:
   resume number means that the session has moved, and the gateway drops it silently.
 * If a replica is silent for `peer_silence_ms`, the gateway fails over. It sends the next replica
   all its entries and a cursor, so that only the difference comes back.
+* A client sees what its token and permits allow (`permissions`), without the users that are hidden
+  from it (`watchers`, `masks`).
 * Nothing blocks on a shard. A topic that does not load is reported as `starting`.
 """
 
@@ -50,7 +52,9 @@ from presence_actors.core.gateway.connections import Connections
 from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.heartbeats import Heartbeats
 from presence_actors.core.gateway.pending_acks import PendingAcks
+from presence_actors.core.gateway.permissions import Permissions
 from presence_actors.core.gateway.queries import Queries
+from presence_actors.core.gateway.revocations import Revocations
 from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.slow_reader_policy import SlowReaderPolicy
 from presence_actors.core.gateway.stream_cursors import StreamCursors, cursor_of, mark_for
@@ -58,6 +62,7 @@ from presence_actors.core.gateway.subscription_requests import SubscriptionReque
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.gateway.upstreams import Upstreams
+from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.ids import (
     NodeId,
     NodeName,
@@ -121,23 +126,21 @@ class GatewayMachine:
             own_worker=own_worker,
         )
         self._subscriptions = subscriptions = Subscriptions(node, upstreams, knobs)
-        self._registry = registry = SessionRegistry(node, upstreams, subscriptions, knobs)
-        self._queries = Queries(subscriptions, upstreams, knobs)
+        self._registry = SessionRegistry(node, upstreams, subscriptions, knobs)
+        self._revocations = revocations = Revocations(upstreams)
+        self._watchers = watchers = Watchers(upstreams, subscriptions, revocations)
+        self._queries = Queries(subscriptions, upstreams, revocations, watchers, knobs)
         self._pending_acks = PendingAcks()
-        self._commands = Commands(
-            upstreams=upstreams,
-            subscriptions=subscriptions,
-            registry=registry,
-            pending_acks=self._pending_acks,
-            knobs=knobs,
-        )
         self._slow_readers = SlowReaderPolicy()
         self._stream_cursors = StreamCursors()
-        self._broadcaster = Broadcaster(upstreams, subscriptions, self._slow_readers, knobs)
+        self._broadcaster = Broadcaster(
+            upstreams, subscriptions, self._slow_readers, watchers, knobs
+        )
         self._heartbeats = Heartbeats(context, lease_ms=knobs.client_lease_ms)
-        self._build_client_side(rng)
+        self._build_connections()
+        self._build_requests(rng)
 
-    def _build_client_side(self, rng: Rng) -> None:
+    def _build_connections(self) -> None:
         self._connections = Connections(
             self._context,
             heartbeats=self._heartbeats,
@@ -147,16 +150,7 @@ class GatewayMachine:
             pending_acks=self._pending_acks,
             slow_readers=self._slow_readers,
             stream_cursors=self._stream_cursors,
-        )
-        self._admission = Admission(
-            self._context,
-            node=self._node,
-            connections=self._connections,
-            heartbeats=self._heartbeats,
-            registry=self._registry,
-            restart_grace=self._upstreams.restart_grace,
-            knobs=self._knobs,
-            rng=rng,
+            watchers=self._watchers,
         )
         self._subscription_requests = SubscriptionRequests(
             self._context,
@@ -164,6 +158,39 @@ class GatewayMachine:
             subscriptions=self._subscriptions,
             slow_readers=self._slow_readers,
             upstreams=self._upstreams,
+            watchers=self._watchers,
+            wait_ms=self._knobs.snapshot_wait_ms,
+        )
+        self._permissions = Permissions(
+            self._context,
+            revocations=self._revocations,
+            watchers=self._watchers,
+            connections=self._connections,
+            registry=self._registry,
+            subscription_requests=self._subscription_requests,
+            broadcaster=self._broadcaster,
+        )
+
+    def _build_requests(self, rng: Rng) -> None:
+        self._commands = Commands(
+            upstreams=self._upstreams,
+            subscriptions=self._subscriptions,
+            registry=self._registry,
+            pending_acks=self._pending_acks,
+            revocations=self._revocations,
+            check_soon=self._permissions.check_soon,
+            knobs=self._knobs,
+        )
+        self._admission = Admission(
+            self._context,
+            node=self._node,
+            connections=self._connections,
+            heartbeats=self._heartbeats,
+            registry=self._registry,
+            permissions=self._permissions,
+            restart_grace=self._upstreams.restart_grace,
+            knobs=self._knobs,
+            rng=rng,
         )
         self._requests = ClientRequests(
             self._context,
@@ -171,6 +198,7 @@ class GatewayMachine:
             connections=self._connections,
             heartbeats=self._heartbeats,
             admission=self._admission,
+            revocations=self._revocations,
             registry=self._registry,
             subscriptions=self._subscriptions,
             subscription_requests=self._subscription_requests,
@@ -208,7 +236,7 @@ class GatewayMachine:
             return True
         return False
 
-    def _dispatch(self, event: GatewayEvent) -> None:  # noqa: C901  # one arm per event
+    def _dispatch(self, event: GatewayEvent) -> None:  # noqa: C901, PLR0912  # one arm per event
         match event:
             case ClientSent(connection=connection, message=message):
                 self._requests.on_frame(connection, message)
@@ -219,6 +247,8 @@ class GatewayMachine:
                 self._admission.on_connected(event)
             case TokenRenewed():
                 self._admission.on_token_renewed(event.connection, event.identity)
+            case PermitShown():
+                self._permissions.on_permit(event)
             case ClientDisconnected():
                 self._connections.on_disconnected(event.connection, orderly=event.orderly)
             case ClientRefused():
@@ -242,7 +272,7 @@ class GatewayMachine:
                 self._admission.send_away_due()
             case DrainCancelled():
                 self._admission.drain.end()
-            case DeadlineReached() | HeartbeatsReceived() | PermitShown():
+            case DeadlineReached() | HeartbeatsReceived():
                 pass
 
     def deadline(self) -> Instant | None:
@@ -259,6 +289,8 @@ class GatewayMachine:
             self._admission.drain,
             self._slow_readers,
             self._broadcaster,
+            self._permissions,
+            self._subscription_requests,
         )
         for part in parts:
             instant = part.deadline()
@@ -334,9 +366,13 @@ class GatewayMachine:
         if not upstream.attached:
             upstream.attached = True
             for which, vector in enumerate(changed.vectors):
-                beyond = self._subscriptions.rows_beyond(upstream.shard, which, vector)
+                beyond = self._subscriptions.rows_beyond(
+                    upstream.shard, which, vector, self._revocations.rows
+                )
                 upstream.forward(which, beyond)
+        self._permissions.note_records(changed.durable)
         for view in self._subscriptions.merge(upstream, changed, self._context.now):
+            self._watchers.note_records(view, self._context.now)
             self._registry.note_intent(view, self._context.now)
             self._connections.close_kicked(view.topic)
         for row in changed.superseding:
@@ -387,6 +423,7 @@ class GatewayMachine:
         if may_expire:
             self._connections.close_expired()
             self._registry.run_due(now)
+        self._permissions.run_due()
         self._subscription_requests.run_due()
         self._admission.send_away_due()
         outgoing = self._upstreams.take_beats(now, may_leave=may_expire)

@@ -15,27 +15,51 @@ from presence_actors.config import Knobs
 from presence_actors.core.client_entries import checksum_of
 from presence_actors.core.effects import Answer, TopicAnswer
 from presence_actors.core.events import QueryReceived
+from presence_actors.core.gateway.blocks import NO_BLOCKS, Blocks
+from presence_actors.core.gateway.credentials import Credentials
+from presence_actors.core.gateway.masks import without_users
+from presence_actors.core.gateway.revocations import Revocations
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.gateway.upstreams import Upstreams
+from presence_actors.core.gateway.watchers import Watchers
+from presence_actors.core.grants import Action
 from presence_actors.core.ids import RequestId, Topic, user_topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.shared.cursors import mark_of, read_cursor, read_mark, write_cursor
 from presence_actors.core.shared.lease import LeaseTable
-from presence_actors.core.vocabulary import Err, ErrorCode, Quality, StatusFrame, UserStatus
+from presence_actors.core.vocabulary import (
+    Err,
+    ErrorCode,
+    Quality,
+    StatusFrame,
+    UserStatus,
+    ViewFrame,
+)
 
 __all__ = ["Queries"]
 
 Part = TypeVar("Part", TopicAnswer, StatusFrame)
 
 
-class _Query:
-    __slots__ = ("event", "load_by", "rooms", "until", "users")
+class _BlocksMark(msgspec.Struct):
+    version: int
 
-    def __init__(self, event: QueryReceived, *, load_by: Instant, until: Instant) -> None:
+
+class _Query:
+    __slots__ = ("credentials", "event", "load_by", "pinned", "rooms", "until", "users")
+
+    def __init__(
+        self, event: QueryReceived, wall: WallMs, *, load_by: Instant, until: Instant
+    ) -> None:
         self.event = event
         self.rooms = [Topic(f"{event.namespace}/{name}") for name in event.topics]
         self.users = [user_topic(event.namespace, user) for user in event.users]
+        identity = event.identity
+        self.credentials = None if identity is None else Credentials(identity, wall, event.permits)
+        #: The topics to load: those asked for, and the one with the client's blocks.
+        own = [user_topic(identity.namespace, identity.user)] if identity and identity.user else []
+        self.pinned = list(dict.fromkeys([*self.rooms, *self.users, *own]))
         #: The deadlines for loading the topics, and for waiting for changes.
         self.load_by = load_by
         self.until = until
@@ -44,7 +68,16 @@ class _Query:
 class Queries:
     """Tracks waiting queries. The connections of the HTTP server bound their number."""
 
-    def __init__(self, subscriptions: Subscriptions, upstreams: Upstreams, knobs: Knobs) -> None:
+    def __init__(
+        self,
+        subscriptions: Subscriptions,
+        upstreams: Upstreams,
+        revocations: Revocations,
+        watchers: Watchers,
+        knobs: Knobs,
+    ) -> None:
+        self._revocations = revocations
+        self._watchers = watchers
         self._subscriptions = subscriptions
         self._upstreams = upstreams
         self._knobs = knobs
@@ -61,13 +94,15 @@ class Queries:
         """Queue a query, and request the topics that are not loaded."""
         query = _Query(
             event,
+            now.wall,
             load_by=Instant(now.instant + self._knobs.snapshot_wait_ms),
             until=Instant(now.instant + event.wait_ms),
         )
-        for topic in (*query.rooms, *query.users):
-            if event.request not in self._by_topic.setdefault(topic, {}):
-                self._by_topic[topic][event.request] = None
-                self._subscriptions.want(topic).pins += 1
+        if self._refusal(query, now) is not None:
+            query.pinned = []
+        for topic in query.pinned:
+            self._by_topic.setdefault(topic, {})[event.request] = None
+            self._subscriptions.want(topic).pins += 1
         self._waiting[event.request] = query
         self._fresh[event.request] = None
 
@@ -106,18 +141,24 @@ class Queries:
     def _answer(self, query: _Query, now: Now) -> Answer | None:
         """Return the answer, or set a deadline and return None if the query must wait."""
         event = query.event
-        if event.max_staleness_ms is not None and event.max_staleness_ms < self._detection_ms:
-            return Answer(
-                event.request, [], [], refusal=self._staleness_error(event.max_staleness_ms)
-            )
+        refusal = self._refusal(query, now)
+        if refusal is not None:
+            return Answer(event.request, [], [], refusal=refusal)
+        blocks = NO_BLOCKS if event.identity is None else self._watchers.blocks_of(event.identity)
         rooms = [self._subscriptions.want(topic) for topic in query.rooms]
         users = [self._subscriptions.want(topic) for topic in query.users]
         settled = all(self._subscriptions.is_settled(view) for view in (*rooms, *users))
-        if not settled and now.instant < query.load_by:
+        if not (settled and blocks is not None) and now.instant < query.load_by:
             self._deadlines.renew(event.request, query.load_by)
             return None
-        topics = [self._answer_topic(view, event, now) for view in rooms]
-        statuses = [self._subscriptions.status(view, now) for view in users]
+        if blocks is None:
+            topics = [_starting(view) for view in rooms]
+            statuses = [StatusFrame(user=user, status=UserStatus.UNKNOWN) for user in event.users]
+        else:
+            topics = [self._answer_topic(view, event, blocks, now) for view in rooms]
+            statuses = [
+                self._subscriptions.reporter.status(view, now, blocks.hidden) for view in users
+            ]
         cursor = f"~{mark_of(*statuses)}" if statuses else None
         oldest = None if event.max_staleness_ms is None else now.wall - event.max_staleness_ms
         statuses = [
@@ -138,6 +179,19 @@ class Queries:
             self._deadlines.renew(event.request, query.until)
             return None
         return Answer(event.request, topics, statuses, cursor)
+
+    def _refusal(self, query: _Query, now: Now) -> Err | None:
+        """Return why a query is refused. A permission may end while the query waits."""
+        event, credentials = query.event, query.credentials
+        if event.max_staleness_ms is not None and event.max_staleness_ms < self._detection_ms:
+            return self._staleness_error(event.max_staleness_ms)
+        if credentials is None:
+            return None
+        expires = credentials.identity.expires
+        if expires is not None and expires <= now.wall:
+            return Err(code=ErrorCode.TOKEN_EXPIRED, message="the token has expired; get a new one")
+        topics = [*event.topics, *(f"user:{user}" for user in event.users)]
+        return self._revocations.refusal(credentials, Action.WATCH, topics, now.wall)
 
     def _staleness_error(self, requested_ms: int) -> Err:
         return Err(
@@ -166,12 +220,15 @@ class Queries:
             return status
         return msgspec.structs.replace(status, as_of=min(since, status.as_of or since))
 
-    def _answer_topic(self, view: TopicView, event: QueryReceived, now: Now) -> TopicAnswer:
+    def _answer_topic(
+        self, view: TopicView, event: QueryReceived, blocks: Blocks, now: Now
+    ) -> TopicAnswer:
         """Return a room's changes since the cursor, or else one page of the room."""
         upstream = self._upstreams.of(view.topic)
-        frame = self._subscriptions.view_frame(view)
-        invisible, ours = view.invisible_leaves(), self._subscriptions.published_vector(view)
-        mark = mark_of(frame, *invisible)
+        hidden, ours = blocks.hidden, self._subscriptions.published_vector(view)
+        frame = self._subscriptions.reporter.view_frame(view, hidden)
+        invisible = [leave for leave in view.invisible_leaves() if leave.key not in hidden]
+        mark = mark_of(frame, *invisible, *([_BlocksMark(blocks.version)] if hidden else ()))
         # An unsynced view gets an empty cursor. Otherwise the client would never get the rest.
         is_synced = self._subscriptions.is_authoritative(view)
         theirs = read_cursor(event.cursor).get(upstream.shard)
@@ -188,19 +245,23 @@ class Queries:
         diff, advanced = resumed or (None, ours)
         if diff is not None and read_mark(event.cursor) != mark:
             diff = msgspec.structs.replace(diff, leaves=[*diff.leaves, *invisible])
+            if blocks.changed_at:
+                diff = None  # The blocks may have changed; see `Blocks.may_resume`.
+        if diff is not None and hidden:
+            diff = without_users(diff, hidden)
         if diff is not None and len(diff.updates) + len(diff.leaves) <= event.limit:
             return msgspec.structs.replace(
                 answer,
                 entries=diff.updates,
                 leaves=diff.leaves,
                 resumed=True,
-                check=checksum_of(entry.ref for entry in view.published.entries.values()),
+                check=checksum_of(entry.ref for entry in view.visible_entries(hidden)),
                 cursor=write_cursor(
                     {upstream.shard: ours.merge(advanced)} if is_synced else {}, mark=mark
                 ),
             )
         # Sort by ref, because any gateway may serve the next page.
-        remaining = (entry for entry in view.published.entries.values() if entry.ref > event.after)
+        remaining = (entry for entry in view.visible_entries(hidden) if entry.ref > event.after)
         entries = heapq.nsmallest(event.limit + 1, remaining, key=lambda entry: entry.ref)
         refs = {entry.ref for entry in entries[: event.limit]}
         return msgspec.structs.replace(
@@ -214,16 +275,21 @@ class Queries:
         request = query.event.request
         del self._waiting[request]
         self._deadlines.release(request)
-        for topic in (*query.rooms, *query.users):
-            others = self._by_topic.get(topic)
-            if others is None or request not in others:
-                continue  # Named twice.
+        for topic in query.pinned:
+            others = self._by_topic[topic]
             del others[request]
             if not others:
                 del self._by_topic[topic]
             view = self._subscriptions.want(topic)
             view.pins -= 1
             self._subscriptions.settle(view, now)
+
+
+def _starting(view: TopicView) -> TopicAnswer:
+    """Return the answer for a client with blocks that have not loaded."""
+    frame = ViewFrame(scope=view.name, quality=Quality.STARTING)
+    cursor = write_cursor({}, mark=mark_of(frame))
+    return TopicAnswer(view.name, frame.quality, [], None, [], [], cursor)
 
 
 def _has_changes(event: QueryReceived, topics: list[TopicAnswer], cursor: str | None) -> bool:

@@ -96,6 +96,10 @@ class SessionRegistry:
         """Return the session, if this gateway holds it."""
         return self._table.get(key)
 
+    def of_user(self, topic: Topic) -> list[Session]:
+        """Return the sessions of the user with this topic."""
+        return self._table.of_user(topic)
+
     # Lifecycle.
 
     def admit(

@@ -9,6 +9,7 @@ from typing import Final, Never, TypeVar
 from crdt import Origin, Row, Stamp, epoch_resume
 from presence_actors.config import Knobs
 from presence_actors.core.epochs import entry_epoch, refuting_epoch
+from presence_actors.core.gateway.credentials import Credentials
 from presence_actors.core.gateway.session_states import Announcement, State
 from presence_actors.core.ids import (
     ConnectionId,
@@ -105,6 +106,7 @@ class Session:
     __slots__ = (
         "announcement",
         "connection",
+        "credentials",
         "device",
         "ended",
         "entries",
@@ -150,6 +152,8 @@ class Session:
         self.since = since
         self.state = State.OPENING
         self.connection: ConnectionId | None = None
+        #: What the client last showed, while it has no connection. An app server shows nothing.
+        self.credentials: Credentials | None = None
         self.entries: dict[Topic, SessionEntry] = {}
         #: The epochs of the most recently ended entries, in case the session rejoins their topics.
         self.ended: Mapping[Topic, int] = NO_TOPICS

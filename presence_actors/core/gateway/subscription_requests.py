@@ -1,4 +1,7 @@
-"""Handles `sub` and `unsub`, and resubscribes a slow reader at each of its steps."""
+"""Handles `sub` and `unsub`, and resubscribes a slow reader at each of its steps.
+
+The subscriptions of a held connection (`watchers`) are paused until it is released.
+"""
 
 from __future__ import annotations
 
@@ -9,17 +12,24 @@ from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.slow_reader_policy import LagStep, SlowReaderPolicy
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstreams import Upstreams
+from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.ids import ConnectionId, Topic
+from presence_actors.core.instants import Instant
 from presence_actors.core.limits import (
     SUBSCRIPTIONS_PER_CONNECTION_MAX,
 )
 from presence_actors.core.shared.cursors import read_cursor
+from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.vocabulary import (
     CloseCode,
     ErrorCode,
     Lag,
+    Quality,
+    StatusFrame,
     Sub,
     Unsub,
+    UserStatus,
+    ViewFrame,
 )
 
 __all__ = ["SubscriptionRequests"]
@@ -36,12 +46,18 @@ class SubscriptionRequests:
         subscriptions: Subscriptions,
         slow_readers: SlowReaderPolicy,
         upstreams: Upstreams,
+        watchers: Watchers,
+        wait_ms: int,
     ) -> None:
         self._context = context
         self._connections = connections
         self._subscriptions = subscriptions
         self._slow_readers = slow_readers
         self._upstreams = upstreams
+        self._watchers = watchers
+        self._wait_ms = wait_ms
+        #: When each held connection is sent `starting` for the topics that have not had it.
+        self._warn_at: LeaseTable[ConnectionId] = LeaseTable()
 
     def on_sub(self, connection_id: ConnectionId, connection: Connection, message: Sub) -> None:
         """Subscribe a connection to topics, from its cursor if it has one."""
@@ -73,9 +89,37 @@ class SubscriptionRequests:
     def on_unsub(self, connection_id: ConnectionId, connection: Connection, message: Unsub) -> None:
         """Unsubscribe a connection from topics."""
         for topic in connection.named(message):
-            connection.topics.pop(topic, None)
-            self._subscriptions.unsubscribe(topic, connection_id, self._context.now)
+            self.drop(connection_id, connection, topic)
         self._context.accept(connection_id, message.id, None)
+
+    def drop(self, connection_id: ConnectionId, connection: Connection, topic: Topic) -> None:
+        """End one subscription."""
+        connection.topics.pop(topic, None)
+        if connection.held:
+            connection.held.pop(topic, None)
+        self._subscriptions.unsubscribe(topic, connection_id, self._context.now)
+
+    def release(self, connection_id: ConnectionId) -> None:
+        """Start the subscriptions of a connection that was held, if it is still open."""
+        self._warn_at.release(connection_id)
+        connection = self._connections.by_id.get(connection_id)
+        if connection is None:
+            return
+        held, connection.held = connection.held or {}, None
+        for topic, subscription in connection.topics.items():
+            cursor, is_new = held.get(topic, (None, False))
+            if not self._slow_readers.is_paused(connection_id):
+                self._subscribe(topic, connection_id, cursor, subscription, is_new=is_new)
+
+    def resubscribe(self, connection_id: ConnectionId) -> None:
+        """Send a client all its topics again, from the start."""
+        if not self._slow_readers.is_paused(connection_id):
+            for topic, subscription in self._connections.by_id[connection_id].topics.items():
+                self._subscribe(topic, connection_id, None, subscription)
+
+    def deadline(self) -> Instant | None:
+        """Return when the next held connection is due for `starting`."""
+        return self._warn_at.deadline()
 
     def on_lagging(self, connection_id: ConnectionId) -> None:
         """Pause the subscriptions of a client that has fallen behind, or close it."""
@@ -109,14 +153,29 @@ class SubscriptionRequests:
         for connection_id in self._slow_readers.take_recovered(now.instant):
             self._take_step(connection_id, LagStep.WHOLE, 0)
         for connection_id in self._slow_readers.take_due_snapshots(now.instant):
-            for topic in self._connections.by_id[connection_id].topics:
-                self._subscriptions.refresh_paused(topic, connection_id, now)
+            if not self._watchers.is_held(connection_id):
+                for topic in self._connections.by_id[connection_id].topics:
+                    self._subscriptions.refresh_paused(topic, connection_id, now)
+        for connection_id in self._warn_at.take_expired(now.instant):
+            if self._watchers.is_held(connection_id):
+                self._warn(connection_id)
+
+    def _warn(self, connection_id: ConnectionId) -> None:
+        """Send a held connection what it would get for topics that have not loaded."""
+        for view in map(self._subscriptions.want, self._connections.by_id[connection_id].topics):
+            if connection_id not in view.subscribers.warned:
+                view.subscribers.warned[connection_id] = None
+                self._context.send(
+                    connection_id,
+                    ViewFrame(scope=view.name, quality=Quality.STARTING)
+                    if view.user is None
+                    else StatusFrame(user=view.user, status=UserStatus.UNKNOWN),
+                )
 
     def _take_step(self, connection_id: ConnectionId, step: LagStep, behind_ms: int) -> None:
         """Send the `lag` frame, and resubscribe the client to all its topics at the new step."""
         self._context.send(connection_id, Lag(step=step, behind_ms=behind_ms))
-        for topic, subscription in self._connections.by_id[connection_id].topics.items():
-            self._subscribe(topic, connection_id, None, subscription)
+        self.resubscribe(connection_id)
 
     def _subscribe(
         self,
@@ -128,6 +187,14 @@ class SubscriptionRequests:
         is_new: bool = False,
     ) -> None:
         """Subscribe as requested, or with only counts or snapshots for a slow reader."""
+        if self._watchers.is_held(connection_id):
+            connection = self._connections.by_id[connection_id]
+            connection.held = connection.held or {}
+            connection.held[topic] = cursor, is_new
+            self._subscriptions.pause(topic, connection_id)
+            if connection_id not in self._warn_at:
+                self._warn_at.renew(connection_id, self._context.after(self._wait_ms))
+            return
         counts = subscription.counts or self._slow_readers.is_counting(connection_id)
         self._subscriptions.subscribe(
             topic,

@@ -14,8 +14,10 @@ import msgspec
 from crdt import Row, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver
+from presence_actors.core.gateway.blocks import NO_BLOCKS, Blocks
 from presence_actors.core.gateway.intent_expiry import IntentExpiry
 from presence_actors.core.gateway.invisible_users import InvisibleUsers
+from presence_actors.core.gateway.masks import MaskedTick, mask_subscriber, new_mask
 from presence_actors.core.gateway.publish_schedule import PublishSchedule
 from presence_actors.core.gateway.resumed_topics import ResumedTopics
 from presence_actors.core.gateway.subscriber_frames import (
@@ -27,6 +29,7 @@ from presence_actors.core.gateway.subscriber_frames import (
     view_frames,
     view_frames_for_counts,
 )
+from presence_actors.core.gateway.topic_reporter import TopicReporter
 from presence_actors.core.gateway.topic_subscribers import (
     PendingSubscriber,
     keep_pending,
@@ -40,15 +43,12 @@ from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
 from presence_actors.core.shared.cursors import (
     is_stale,
-    mark_of_range,
     with_forgotten,
-    write_cursor,
     write_shard_cursor,
 )
 from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.shared.lease import LeaseTable, earliest_deadline
-from presence_actors.core.shared.user_status import fold_user
-from presence_actors.core.vocabulary import Diff, KeyRange, Quality, StatusFrame, ViewFrame
+from presence_actors.core.vocabulary import Count, Diff, KeyRange, Quality, ViewFrame
 
 __all__ = ["Subscriptions"]
 
@@ -71,12 +71,15 @@ class Subscriptions:
         #: Unused topics, and when each is dropped.
         self._unwanted: LeaseTable[Topic] = LeaseTable()
         self._intent_expiry = IntentExpiry()
+        self.reporter = TopicReporter(node, upstreams, self._intent_expiry)
         self._invisible = InvisibleUsers()
         self._resumed = ResumedTopics(upstreams, knobs)
         #: Topics that published a count less than a second ago.
         self._counting: LeaseTable[Topic] = LeaseTable()
         #: Topics with subscribers that wait for them to load.
         self._loading: LeaseTable[Topic] = LeaseTable()
+        #: The blocks of all and only the connections of users that ever had one.
+        self.blocks: dict[ConnectionId, Blocks] = {}
         self.deliveries = 0
         self.frames = 0
 
@@ -171,10 +174,25 @@ class Subscriptions:
         view.subscribers.pending[connection] = pending
         if keys is not None and view.user is None:
             view.subscribers.ranges[connection] = keys
+        hidden = self.blocks.get(connection, NO_BLOCKS).hidden
+        if view.hides(hidden):
+            view.subscribers.masks[connection] = new_mask(view, hidden, is_warned=pending.warned)
         if view.topic not in self._loading:
             self._loading.renew(topic, until)
         if view.loaded:
             self._touch(view, now)
+
+    def set_blocks(
+        self, connection: ConnectionId, blocks: Blocks, topics: Iterable[Topic], now: Now
+    ) -> None:
+        """Hide users from a client in the topics that it has subscribed to, from the next tick."""
+        self.blocks.pop(connection, None)
+        if blocks is not NO_BLOCKS:
+            self.blocks[connection] = blocks
+        # Users go first, as they do when a user disconnects.
+        for view in sorted(map(self.want, topics), key=lambda view: view.user is None):
+            if mask_subscriber(view, connection, blocks.hidden):
+                self._touch(view, now)
 
     def pause(self, topic: Topic, connection: ConnectionId) -> None:
         """Stop sending a topic to a client until it subscribes again."""
@@ -314,7 +332,9 @@ class Subscriptions:
         for view in affected:
             self._touch(view, now, upstream.progress.before)
 
-    def rows_beyond(self, shard: ShardId, which: int, theirs: VersionVector) -> Iterator[Row]:
+    def rows_beyond(
+        self, shard: ShardId, which: int, theirs: VersionVector, revocations: Iterable[Row] = ()
+    ) -> Iterator[Row]:
         """Yield the stored rows of a shard that the vector `theirs` does not cover.
 
         Skips this gateway's own live entries, which are announced anyway.
@@ -327,7 +347,7 @@ class Subscriptions:
                 ):
                     yield row
         # These go last, because a view that was opened later may have an older intent, or none.
-        for row in self._invisible.intents if which == DURABLE else ():
+        for row in (*self._invisible.intents, *revocations) if which == DURABLE else ():
             is_here = self._upstreams.of(Topic(row.key[0])).shard == shard
             if is_here and not theirs.covers(row.origin, row.stamp):
                 yield row
@@ -390,14 +410,21 @@ class Subscriptions:
         ticked, self._ticked = self._ticked, {}
         return list(ticked)
 
-    def _tick(self, view: TopicView, now: Now) -> Iterator[Deliver]:
-        return self._tick_room(view, now) if view.user is None else self._tick_user(view, now)
+    def _tick(self, view: TopicView, now: Now) -> Iterable[Deliver]:
+        tick = self._tick_room if view.user is None else self._tick_user
+        if not view.subscribers.masks:
+            return tick(view, now)
+        may_count = view.topic not in self._counting
+        frames = MaskedTick(view, self.reporter, now, may_count=may_count).apply(tick(view, now))
+        if may_count and any(isinstance(frame.message, Count) for frame in frames):
+            self._counting.renew(view.topic, Instant(now.instant + _COUNT_INTERVAL_MS))
+        return frames
 
     def _tick_user(self, view: TopicView, now: Now) -> Iterator[Deliver]:
         if not view.subscribers.total:
             view.reach_changed = False
             return  # Most user topics are needed only by the user's own sessions.
-        status = self.status(view, now)
+        status = self.reporter.status(view, now)
         live = list(view.subscribers.live)
         if live and status != view.published.status:
             yield Deliver(live, status)
@@ -423,11 +450,11 @@ class Subscriptions:
                 yield Deliver(live, msgspec.structs.replace(diff, cursor=cursor))
             return
         for group, theirs, part in [] if diff is None else diffs_by_cursor(view, live, diff, ours):
-            cursor = self._cursor(view, theirs, view.subscribers.ranges.get(group[0]))
+            cursor = self.reporter.cursor(view, theirs, view.subscribers.ranges.get(group[0]))
             yield Deliver(group, msgspec.structs.replace(part, cursor=cursor))
         yield from frames_for_resumed(view, upstream, now, self._knobs.unreachable_ms_max)
         if view.reach_changed or diff is not None or view.published.view is None:
-            frame = self.view_frame(view)
+            frame = self.reporter.view_frame(view)
             if frame != view.published.view:
                 yield from view_frames(view, live, frame, before=view.published.view)
                 yield from view_frames_for_counts(view, frame, before=view.published.view)
@@ -476,7 +503,8 @@ class Subscriptions:
         for connection, pending in fresh.items():
             theirs, keys = pending.cursor, view.subscribers.ranges.get(connection)
             resumed = self.resumption(view, theirs, now, checked=True)
-            if resumed is None:
+            blocks = self.blocks.get(connection, NO_BLOCKS)
+            if resumed is None or not blocks.may_resume(theirs or VersionVector()):
                 need_snapshot.append(connection)
             else:
                 diff, advanced = resumed
@@ -487,11 +515,11 @@ class Subscriptions:
                     connection, advanced, newest, diff.leaves, covered=theirs or advanced
                 )
                 self._resumed.note(view.topic, now)
-                after = self._cursor(view, advanced, keys)
+                after = self.reporter.cursor(view, advanced, keys)
                 diff = msgspec.structs.replace(filter_diff(diff, keys), cursor=after)
                 yield Deliver([connection], diff)
         for group, keys in view.subscribers.by_range(need_snapshot):
-            for part in view.snapshot(self._cursor(view, None, keys), keys):
+            for part in view.snapshot(self.reporter.cursor(view, None, keys), keys):
                 yield Deliver(group, part)
         view.enter(fresh)
 
@@ -531,46 +559,5 @@ class Subscriptions:
             self._loading.release(view.topic)
         return taken
 
-    # Status and view quality.
-
-    def status(self, view: TopicView, now: Now) -> StatusFrame:
-        """Return the status of the topic's user, and schedule the expiry of the intent."""
-        user = view.user
-        if user is None:
-            raise TypeError(f"{view.topic} is not a user's topic")
-        self._intent_expiry.note(view, now)
-        entries, durable = view.user_rows()
-        upstream = self._upstream(view)
-        return fold_user(
-            user,
-            entries,
-            durable,
-            doubt=lambda row: self._unreachable_since(upstream, row),
-            is_synced=view.loaded and upstream.is_synced and not upstream.cut_off,
-            silent_since=min(upstream.reach.zones.values(), default=None),
-            wall=now.wall,
-        )
-
-    def view_frame(self, view: TopicView) -> ViewFrame:
-        """Return the frame that reports how complete this gateway's view of a room is."""
-        upstream = self._upstream(view)
-        return view.view_frame(
-            (lambda row: self._unreachable_since(upstream, row))
-            if upstream.has_unreachable
-            else None,
-            upstream.silent(),
-            is_synced=upstream.is_synced,
-            silent_since=upstream.silent_since,
-        )
-
-    def _unreachable_since(self, upstream: Upstream, row: Row) -> WallMs | None:
-        return None if row.holder == self._node else upstream.unreachable_since(row)
-
     def _upstream(self, view: TopicView) -> Upstream:
         return self._upstreams.by_shard[view.shard]
-
-    def _cursor(self, view: TopicView, theirs: VersionVector | None, keys: KeyRange | None) -> str:
-        """Return a cursor for a range of users that covers both our vector and `theirs`."""
-        upstream = self._upstream(view)
-        both = upstream.progress.vectors[PRESENCE].merge(theirs or VersionVector())
-        return write_cursor({upstream.shard: both}, mark=mark_of_range(keys))

@@ -5,13 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from crdt import VersionVector
+from presence_actors.core.gateway.blocks import Hidden
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
 from presence_actors.core.vocabulary import (
+    Count,
     KeyRange,
+    StatusFrame,
+    ViewFrame,
 )
 
-__all__ = ["PendingSubscriber", "TopicSubscribers", "keep_pending", "take_pending"]
+__all__ = ["Mask", "PendingSubscriber", "TopicSubscribers", "keep_pending", "take_pending"]
 
 
 class PendingSubscriber:
@@ -41,10 +45,34 @@ class PendingSubscriber:
         self.warned = False
 
 
+class Mask:
+    """The users that are hidden from one subscriber, and the frames that it was last sent."""
+
+    __slots__ = ("applied", "count", "hidden", "status", "view")
+
+    def __init__(self, hidden: Hidden, view: ViewFrame | None) -> None:
+        self.hidden = hidden
+        #: The hidden users as of the last tick.
+        self.applied = hidden
+        #: None stands for a frame that differs from every other.
+        self.view = view
+        self.count: Count | None = None
+        self.status: StatusFrame | None = None
+
+
 class TopicSubscribers:
     """Each subscriber is in exactly one of `pending`, `live`, `counts_only` and `paused`."""
 
-    __slots__ = ("counts_only", "listeners", "live", "paused", "pending", "ranges", "warned")
+    __slots__ = (
+        "counts_only",
+        "listeners",
+        "live",
+        "masks",
+        "paused",
+        "pending",
+        "ranges",
+        "warned",
+    )
 
     def __init__(self) -> None:
         #: Subscribers that wait for their first frame.
@@ -58,6 +86,8 @@ class TopicSubscribers:
         self.warned: dict[ConnectionId, None] = {}
         #: The range of users, for subscribers to a part of the room.
         self.ranges: dict[ConnectionId, KeyRange] = {}
+        #: The subscribers from which a user may be hidden in this topic.
+        self.masks: dict[ConnectionId, Mask] = {}
         #: Connections that receive the room's broadcasts, whether they subscribe or not.
         self.listeners: dict[ConnectionId, None] = {}
 
@@ -74,6 +104,7 @@ class TopicSubscribers:
         self.paused.pop(connection, None)
         self.warned.pop(connection, None)
         self.ranges.pop(connection, None)
+        self.masks.pop(connection, None)
 
     def by_range(
         self, connections: Iterable[ConnectionId]

@@ -8,7 +8,7 @@ all continue from the same state.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import Final
 
@@ -16,6 +16,7 @@ from crdt import Key, Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX
 from crdt.rows import order_of
 from presence_actors.core.client_entries import entry_of, leave_of
+from presence_actors.core.gateway.blocks import NO_BLOCKS, Hidden
 from presence_actors.core.gateway.resumed_subscribers import ResumedSubscribers
 from presence_actors.core.gateway.snapshots import is_short, ranges_max, snapshot
 from presence_actors.core.gateway.topic_subscribers import PendingSubscriber, TopicSubscribers
@@ -79,6 +80,8 @@ class TopicView:
         "_invisible",
         "_outlasts_ms",
         "_removed",
+        "blocks",
+        "has_blocks",
         "loaded",
         "name",
         "pins",
@@ -115,7 +118,11 @@ class TopicView:
         self.loaded = False
         #: Set when the reachability of the rows may have changed; cleared by the next tick.
         self.reach_changed = False
-        #: The number of sessions, queries and commands that need the topic.
+        #: The users that are hidden from the topic's user. `has_blocks` is set once they have come
+        #: from a synced replica, and never cleared.
+        self.blocks = NO_BLOCKS
+        self.has_blocks = False
+        #: The number of connections, sessions, queries and commands that need the topic.
         self.pins = 0
         self.published = Published()
         self.subscribers = TopicSubscribers()
@@ -138,6 +145,10 @@ class TopicView:
     def is_wanted(self) -> bool:
         """Whether this gateway needs the topic."""
         return bool(self.pins or self.subscribers.total or self.subscribers.listeners)
+
+    def hides(self, hidden: Hidden) -> bool:
+        """Return whether these blocks can affect the topic."""
+        return bool(hidden) if self.user is None else self.user in hidden
 
     def enter(self, served: dict[ConnectionId, PendingSubscriber]) -> None:
         """Make subscribers live, or pause them, after their first frame."""
@@ -248,11 +259,19 @@ class TopicView:
         self.published.version += 1
         return Diff(topic=self.name, joins=joins, updates=updates, leaves=leaves)
 
-    def snapshot(self, cursor: str | None, keys: KeyRange | None = None) -> list[Snap]:
+    def snapshot(
+        self, cursor: str | None, keys: KeyRange | None = None, hidden: Collection[str] = ()
+    ) -> list[Snap]:
         """Return the published entries in parts. A range of users is sorted by name."""
-        return snapshot(
-            self.name, self.published.entries, self.rows[PRESENCE], cursor=cursor, keys=keys
-        )
+        entries = self.published.entries
+        if hidden:
+            entries = {key: entry for key, entry in entries.items() if key[1] not in hidden}
+        return snapshot(self.name, entries, self.rows[PRESENCE], cursor=cursor, keys=keys)
+
+    def visible_entries(self, hidden: Collection[str]) -> Iterable[Entry]:
+        """Return the published entries without those of hidden users."""
+        entries = self.published.entries.values()
+        return (entry for entry in entries if entry.key not in hidden) if hidden else entries
 
     def resumption(
         self, theirs: VersionVector, *, ours: VersionVector

@@ -68,6 +68,8 @@ class Upstream:
         self.reach_received_at: Instant | None = None
         self.progress = ShardProgress()
         self.reach = _NOT_READY
+        #: Set once a synced replica has sent all records that go to every gateway.
+        self.was_synced = False
         #: Since when there is no replica with a current `Reach`, and the time of the last contact.
         self.lost_at: Instant | None = now.instant
         self.last_contact_wall: WallMs = now.wall
@@ -99,6 +101,11 @@ class Upstream:
     def is_synced(self) -> bool:
         """Whether a missing entry proves that a user is absent."""
         return self.reach.ready and not self.in_restart_grace
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the replica that is attached now has reported that it is synced."""
+        return self.lost_at is None and self.reach.ready
 
     @property
     def silent_since(self) -> WallMs | None:
@@ -151,7 +158,7 @@ class Upstream:
         self._queued[self.shard] = self
 
     def write_durable(self, row: Row) -> None:
-        """Queue an intent, in place of an unsent one of the same user."""
+        """Queue an intent or a rule, in place of an unsent one with the same key."""
         self._durable[row.key] = row
         self._queued[self.shard] = self
 
@@ -287,6 +294,7 @@ class Upstream:
         which may have restarted with no state.
         """
         self.reach = reach
+        self.was_synced |= reach.ready
         self.lost_at = None
         incarnations = (self.node or "", *self.progress.vectors[PRESENCE].origins())
         self.began = WallMs(min(map(started_wall, incarnations)))

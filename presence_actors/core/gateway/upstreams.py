@@ -114,7 +114,7 @@ class Upstreams:
     @property
     def is_ready(self) -> bool:
         """Whether every shard is attached to a synced replica."""
-        return all(upstream.lost_at is None and upstream.reach.ready for upstream in self.by_shard)
+        return all(upstream.is_current for upstream in self.by_shard)
 
     def inspect(self) -> list[AttachmentView]:
         """Return a summary of each attachment for operators and metrics."""
@@ -336,9 +336,7 @@ class Upstreams:
         state = None if upstream.worker is None else self._workers[upstream.worker]
         if state is None or state.stream is None:
             return False  # The next announcement queues the upstream again.
-        is_synced = upstream.shard in state.ready or (
-            upstream.lost_at is None and upstream.reach.ready
-        )
+        is_synced = upstream.shard in state.ready or upstream.is_current
         is_young = now.instant - state.since < self._knobs.startup_grace_ms
         return upstream.send(state.stream, holds_intents=is_young and not is_synced)
 

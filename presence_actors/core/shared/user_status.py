@@ -3,7 +3,8 @@
 The status is deterministic, computed on read and never stored. The first matching rule applies:
 
 1. An `invisible` user appears to have said goodbye when choosing it. The intent's record stores
-   that goodbye. The user's entries are marked too, for nodes that lack the record.
+   that goodbye. The user's entries are marked too, for nodes that lack the record. A user that is
+   hidden from one watcher appears the same to that watcher.
 2. An entry with a reachable origin and holder makes the user present. The status is the intent
    (away, dnd) if there is one, otherwise the highest among the devices (dnd > online > away).
 3. If all entries are unreachable, the status is `unreachable`, with the newest `as_of`.
@@ -21,6 +22,7 @@ import msgspec
 from crdt import Row
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
+from presence_actors.core.rules import LAST_SEEN_PRIVATE, is_on
 from presence_actors.core.values import (
     INTENT_KEY,
     LAST_SEEN_KEY,
@@ -38,7 +40,7 @@ from presence_actors.core.values import (
 )
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
 
-__all__ = ["fold_user", "goodbye_of", "has_expiry", "intent_expiry", "intent_of"]
+__all__ = ["as_shared", "fold_user", "goodbye_of", "has_expiry", "intent_expiry", "intent_of"]
 
 _NO_INTENT = IntentValue("", "", "", None)
 
@@ -65,7 +67,7 @@ def has_expiry(durable: Iterable[Row]) -> bool:
     return any(decode_intent(row.value).until is not None for row in intents)
 
 
-def fold_user(
+def fold_user(  # each is an input of the rules above
     user: UserId,
     entries: Iterable[Row],
     durable: Iterable[Row],
@@ -74,6 +76,7 @@ def fold_user(
     is_synced: bool,
     wall: WallMs,
     silent_since: WallMs | None = None,
+    instead: Goodbye | None = None,
 ) -> StatusFrame:
     """Return the status that subscribers see for a user.
 
@@ -86,10 +89,11 @@ def fold_user(
         wall: The current time, for the expiry of intents.
         silent_since: Since when a whole zone has been unreachable, if one is. The user may be
             there.
+        instead: The goodbye to show, if the user is hidden from the watcher.
     """
     records = list(durable)
     intent = intent_of(records, wall)
-    is_invisible = intent.status == IntentStatus.INVISIBLE
+    is_invisible = instead is not None or intent.status == IntentStatus.INVISIBLE
     visible = [
         row
         for row in entries
@@ -106,7 +110,7 @@ def fold_user(
         return _present(user, UserStatus.UNREACHABLE, visible, intent, as_of=as_of)
     if not is_synced:
         return StatusFrame(user=user, status=UserStatus.UNKNOWN)
-    goodbye = _gone(records, intent)
+    goodbye = as_shared(instead or _gone(records, intent), records)
     is_expired = goodbye.until is not None and goodbye.until <= wall
     return StatusFrame(
         user=user,
@@ -127,6 +131,13 @@ def goodbye_of(entries: Iterable[Row], durable: Iterable[Row], wall: WallMs) -> 
     if intent.status == IntentStatus.INVISIBLE or not any(row.live for row in entries):
         return goodbye
     return msgspec.structs.replace(goodbye, last_seen=wall, reason=LeaveReason.LEFT)
+
+
+def as_shared(goodbye: Goodbye, durable: Iterable[Row]) -> Goodbye:
+    """Return a goodbye without its time and reason, if the user keeps last seen private."""
+    if any(row.key[2] == LAST_SEEN_PRIVATE and is_on(row) for row in durable):
+        return msgspec.structs.replace(goodbye, last_seen=None, reason=None)
+    return goodbye
 
 
 def _gone(records: list[Row], intent: IntentValue) -> Goodbye:

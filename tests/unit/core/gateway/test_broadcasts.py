@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from presence_actors.core.effects import Deliver, GatewayEffect, PassOn, Send
 from presence_actors.core.events import (
     BroadcastPosted,
@@ -22,7 +24,7 @@ from presence_actors.core.vocabulary import Broadcast, Err, ErrorCode, Listen, O
 from tests.unit.core.builders import LOBBY, SHARD, at
 from tests.unit.core.gateway.gateway_stage import Stage, only, told
 
-HELLO = Said(LOBBY, "hello", b'{"n":1}')
+HELLO = Said(LOBBY, "hello", b'{"n":1}', sender="alice")
 WORD = Broadcast(topic="room:lobby", event="hello", payload=b'{"n":1}')
 
 
@@ -77,7 +79,9 @@ def test_broadcasts_within_one_tick_are_batched() -> None:
     alice = listening(stage, "alice")
     more = Broadcast(topic="room:lobby", event="stroke", payload=b"\x00", binary=True)
     said = sent(stage, ClientSent(alice, WORD), ClientSent(alice, more))
-    assert said == [Broadcasts(SHARD, [HELLO, Said(LOBBY, "stroke", b"\x00", binary=True)])]
+    assert said == [
+        Broadcasts(SHARD, [HELLO, Said(LOBBY, "stroke", b"\x00", binary=True, sender="alice")])
+    ]
 
 
 def test_broadcasts_are_accepted_only_from_the_attached_replica() -> None:
@@ -131,7 +135,7 @@ def test_broadcasts_over_the_rate_limit_are_dropped() -> None:
     assert (answer.id, answer.code) == (9, ErrorCode.RATE_LIMITED)
     assert stage.says(alice, WORD) == []
     # The limit is per client, and refills within a second.
-    assert stage.says(bob, WORD) == [PassOn([alice], HELLO)]
+    assert stage.says(bob, WORD) == [PassOn([alice], replace(HELLO, sender="bob"))]
     stage.passes(1_000)
     assert stage.says(alice, WORD) == [PassOn([bob], HELLO)]
 
@@ -146,7 +150,7 @@ def test_too_many_bytes_a_second_are_refused_too() -> None:
         heard += 1
     assert 0 < heard <= BROADCAST_BYTES_PER_SECOND_MAX // CLIENT_FRAME_BYTES_MAX
     assert stage.machine.inspect().broadcasts == {"refused": 1, "said": heard}
-    assert stage.says(bob, WORD) == [PassOn([alice], HELLO)]
+    assert stage.says(bob, WORD) == [PassOn([alice], replace(HELLO, sender="bob"))]
 
 
 def test_a_paused_client_receives_no_broadcast() -> None:
@@ -175,7 +179,7 @@ def test_without_a_replica_a_broadcast_stays_local() -> None:
 def test_a_posted_broadcast_reaches_the_listeners_of_its_namespace() -> None:
     stage = Stage()
     alice = listening(stage, "alice")
-    assert stage.happens(BroadcastPosted("default", [WORD])) == [PassOn([alice], HELLO)]
+    assert stage.happens(BroadcastPosted("default", [WORD], "alice")) == [PassOn([alice], HELLO)]
     assert stage.happens(BroadcastPosted("elsewhere", [WORD])) == []
 
 

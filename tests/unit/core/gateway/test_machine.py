@@ -543,7 +543,7 @@ def test_inspect_counts_connections_sessions_topics_and_traffic() -> None:
     view = stage.machine.inspect()
     assert (view.node, view.ready) == (G0, True)
     assert (view.connections, view.sessions, view.lingering) == (2, 1, 0)
-    assert (view.subscriptions, view.topics, view.heartbeats) == (1, 1, 1)
+    assert (view.subscriptions, view.topics, view.heartbeats) == (1, 2, 1)
     assert (view.changes_in, view.frames_out, view.deliveries_out) == (1, 1, 1)
 
 

@@ -122,5 +122,5 @@ def test_a_partial_room_has_no_snapshot_until_the_next_replica_has_sent_it() -> 
     (waiting,) = told(stage.passes(KNOBS.snapshot_wait_ms), watchers[-1])
     assert isinstance(waiting, ViewFrame)
     assert waiting.quality == Quality.STARTING
-    stage.hears(stage.replica.says(loaded=[LOBBY]))
+    stage.hears(stage.replica.says(loaded=[LOBBY, "default/user:carol1"]))
     assert [type(message) for message in told(stage.ticks(), watchers[-1])] == [ViewFrame, Snap]

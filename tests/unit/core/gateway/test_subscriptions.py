@@ -335,8 +335,8 @@ def test_a_subscriber_that_is_ahead_gets_leaves_of_unpublished_entries() -> None
 def test_a_room_is_starting_until_it_has_loaded() -> None:
     """Subscribers get one `starting` frame and one `complete` frame."""
     stage = Stage()
-    stage.replica.loads = False
     carol = stage.enters("carol")
+    stage.replica.loads = False
     stage.says(carol, ROOM)
     assert stage.passes(KNOBS.snapshot_wait_ms - 1) == []
     assert stage.passes(1) == [Deliver([carol], view(Quality.STARTING))]
@@ -494,8 +494,8 @@ def test_a_status_is_sent_on_subscribing_and_when_it_changes() -> None:
 def test_a_user_is_unknown_if_the_topic_does_not_load_in_time() -> None:
     """The real status follows as a change."""
     stage = Stage()
-    stage.replica.loads = False
     carol = stage.enters("carol")
+    stage.replica.loads = False
     stage.says(carol, Sub(users=["bob"]))
     unknown = StatusFrame(user=UserId("bob"), status=UserStatus.UNKNOWN)
     assert stage.passes(KNOBS.snapshot_wait_ms - 1) == []
@@ -541,4 +541,4 @@ def test_a_status_is_asked_of_users_only() -> None:
     room = stage.machine._subscriptions.get(LOBBY)
     assert room is not None
     with pytest.raises(TypeError, match="is not a user's topic"):
-        stage.machine._subscriptions.status(room, at(stage.at))
+        stage.machine._subscriptions.reporter.status(room, at(stage.at))

@@ -1,0 +1,242 @@
+"""Removes hidden users from the frames of one tick, for the subscribers that have blocks.
+
+A topic's frames are built once, as if there were no blocks. A subscriber with a `Mask` stays among
+the recipients of a frame unless that frame involves a user that is hidden from it. It then gets its
+own frame, or none if nothing that it may see has changed.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from functools import cached_property
+
+from msgspec.structs import replace
+
+from presence_actors.core.client_entries import checksum_of, leave_of
+from presence_actors.core.effects import Deliver
+from presence_actors.core.gateway.blocks import Hidden
+from presence_actors.core.gateway.subscriber_frames import filter_diff, is_warned
+from presence_actors.core.gateway.topic_reporter import TopicReporter
+from presence_actors.core.gateway.topic_subscribers import Mask
+from presence_actors.core.gateway.topic_view import TopicView
+from presence_actors.core.ids import ConnectionId
+from presence_actors.core.instants import Now
+from presence_actors.core.vocabulary import (
+    Count,
+    Diff,
+    Entry,
+    Quality,
+    ServerMessage,
+    Snap,
+    StatusFrame,
+    ViewFrame,
+)
+
+__all__ = ["MaskedTick", "mask_subscriber", "new_mask", "without_users"]
+
+
+def new_mask(view: TopicView, hidden: Hidden, *, is_warned: bool) -> Mask:
+    """Return the mask of a pending subscriber. A client takes a room as complete until warned."""
+    return Mask(hidden, None if is_warned else ViewFrame(scope=view.name, quality=Quality.COMPLETE))
+
+
+def mask_subscriber(view: TopicView, connection: ConnectionId, hidden: Hidden) -> bool:
+    """Change the users that are hidden from a subscriber. Return whether the topic needs a tick."""
+    subscribers, published = view.subscribers, view.published
+    mask = subscribers.masks.get(connection)
+    if connection in subscribers.paused:
+        subscribers.paused[connection] = None  # Its snapshot is outdated.
+    if mask is None:
+        if connection in subscribers.paused or not view.hides(hidden):
+            return False
+        mask = new_mask(view, {}, is_warned=is_warned(view, connection))
+        if connection not in subscribers.pending:
+            mask.count, mask.status = published.count, published.status
+        subscribers.masks[connection] = mask
+    mask.hidden = hidden
+    return True
+
+
+def without_users(diff: Diff, hidden: Hidden) -> Diff:
+    """Return a diff without the changes of these users."""
+    return replace(
+        diff,
+        joins=[entry for entry in diff.joins if entry.key not in hidden],
+        updates=[entry for entry in diff.updates if entry.key not in hidden],
+        leaves=[leave for leave in diff.leaves if leave.key not in hidden],
+    )
+
+
+class MaskedTick:
+    """One tick of a topic that has masks. Create it before the tick changes what is published."""
+
+    def __init__(
+        self, view: TopicView, reporter: TopicReporter, now: Now, *, may_count: bool
+    ) -> None:
+        self._view = view
+        self._reporter = reporter
+        self._now = now
+        self._may_count = may_count
+        self._masks = view.subscribers.masks
+        #: {subscriber with changed blocks: the users that were hidden from it until now}.
+        self._changed: dict[ConnectionId, Hidden] = {}
+        #: The subscribers that need no mask after this tick.
+        self._lifted = [one for one, mask in self._masks.items() if not view.hides(mask.hidden)]
+        for connection, mask in self._masks.items():
+            if mask.applied is not mask.hidden:
+                if connection in view.subscribers.live:
+                    self._changed[connection] = mask.applied
+                mask.applied = mask.hidden
+        self._before = self._entries_of_changed()
+
+    def apply(self, frames: Iterable[Deliver]) -> list[Deliver]:
+        """Return the frames of the tick as each subscriber may see them."""
+        masked = [part for frame in list(frames) for part in self._split(frame)]
+        masked += self._own_frames()
+        for connection in self._lifted:
+            # A count may have to wait for a later tick.
+            if self._may_count or connection not in self._view.subscribers.counts_only:
+                del self._masks[connection]
+        return masked
+
+    # The shared frames.
+
+    def _split(self, frame: Deliver) -> Iterator[Deliver]:
+        message = frame.message
+        affected = self._affected_by(message)
+        rest = frame.connections
+        if affected:
+            rest = [one for one in rest if one not in affected]
+        if rest:
+            yield Deliver(rest, message)
+        for connection in filter(affected.__contains__, frame.connections) if affected else ():
+            for own in self._own_version(connection, self._masks[connection], message):
+                yield Deliver([connection], own)
+
+    def _affected_by(self, message: ServerMessage) -> dict[ConnectionId, None]:
+        """Return the subscribers that may need their own version of a frame."""
+        users: set[str]
+        if isinstance(message, Diff) and message.check is None:
+            users = {one.key for one in (*message.joins, *message.updates)}
+            users.update(leave.key for leave in message.leaves)
+        elif isinstance(message, Diff | Snap):
+            users = set(self._devices)
+        else:
+            return dict.fromkeys(self._masks)
+        touched = (one for one, mask in self._masks.items() if not users.isdisjoint(mask.hidden))
+        return dict.fromkeys([*touched, *self._changed])
+
+    def _own_version(
+        self, connection: ConnectionId, mask: Mask, message: ServerMessage
+    ) -> Iterable[ServerMessage]:
+        match message:
+            case Diff():
+                return self._diff(connection, mask, message)
+            case Snap() if message.last:
+                keys = self._view.subscribers.ranges.get(connection)
+                return self._view.snapshot(message.cursor, keys, mask.hidden)
+            case ViewFrame():
+                return self._view_frame(connection, mask)
+            case Count():
+                return self._count(mask)
+            case StatusFrame():
+                return self._status(mask)
+            case _:
+                return ()  # An earlier part of a snapshot.
+
+    def _diff(self, connection: ConnectionId, mask: Mask, diff: Diff) -> Iterator[Diff]:
+        # A user that stops being hidden joins with `_change_of`, after the shared frames.
+        hidden = {**self._changed.get(connection, {}), **mask.hidden}
+        own = without_users(diff, hidden)
+        if diff.check is not None:
+            if connection in self._changed:
+                yield from self._change_of(connection, mask)
+            keys = self._view.subscribers.ranges.get(connection)
+            visible = self._view.visible_entries(mask.hidden)
+            refs = (entry.ref for entry in visible if keys is None or entry.key in keys)
+            yield replace(own, check=checksum_of(refs))
+        elif own.resumed or own.joins or own.updates or own.leaves:
+            yield own
+
+    # Frames that depend on the mask. Each is sent only if it differs from the last one.
+
+    def _own_frames(self) -> Iterator[Deliver]:
+        subscribers, is_user = self._view.subscribers, self._view.user is not None
+        frames: list[ServerMessage]
+        for connection, mask in self._masks.items():
+            if connection in subscribers.counts_only:
+                frames = [*self._view_frame(connection, mask)]
+                frames += self._count(mask) if self._may_count else ()
+            elif is_user and connection in subscribers.live:
+                frames = [*self._status(mask)]
+            elif connection in self._changed:
+                frames = [*self._change_of(connection, mask), *self._view_frame(connection, mask)]
+            else:
+                continue
+            yield from (Deliver([connection], frame) for frame in frames)
+
+    def _change_of(self, connection: ConnectionId, mask: Mask) -> Iterator[Diff]:
+        """Yield the leaves of the users that became hidden, and the joins of the others, once."""
+        before = self._changed[connection]
+        self._changed[connection] = mask.hidden
+        leaves = [
+            leave_of(key, None)
+            for key in self._before
+            if key[1] in mask.hidden and key[1] not in before
+        ]
+        lifted = {user for user in before if user not in mask.hidden}
+        entries = self._view.published.entries.values() if lifted else ()
+        joins = [entry for entry in entries if entry.key in lifted]
+        diff = Diff(topic=self._view.name, joins=joins, leaves=leaves)
+        diff = filter_diff(diff, self._view.subscribers.ranges.get(connection))
+        if diff.joins or diff.leaves:
+            yield replace(diff, cursor=self._reporter.cursor_for(self._view, connection))
+
+    def _view_frame(self, connection: ConnectionId, mask: Mask) -> Iterator[ViewFrame]:
+        subscribers, frame = self._view.subscribers, self._view.published.view
+        if frame is None:
+            return
+        if frame.unreachable:
+            frame = self._reporter.view_frame(self._view, mask.hidden)
+            keys = subscribers.ranges.get(connection)
+            outside = self._refs(lambda entry: keys is not None and entry.key not in keys)
+            refs = [ref for ref in frame.unreachable if ref not in outside]
+            pending = subscribers.pending.get(connection)
+            is_brief = connection in subscribers.counts_only or (pending and pending.counts)
+            frame = replace(frame, unreachable=[] if is_brief else refs)
+        if frame != mask.view:
+            mask.view = frame
+            yield frame
+
+    def _count(self, mask: Mask) -> Iterator[Count]:
+        devices = [self._devices[user] for user in mask.hidden if user in self._devices]
+        count = Count(
+            topic=self._view.name,
+            users=len(self._devices) - len(devices),
+            devices=len(self._view.published.entries) - sum(devices),
+        )
+        if count != mask.count:
+            mask.count = count
+            yield count
+
+    def _status(self, mask: Mask) -> Iterator[StatusFrame]:
+        status = self._reporter.status(self._view, self._now, mask.hidden)
+        if status != mask.status:
+            mask.status = status
+            yield status
+
+    # The room.
+
+    @cached_property
+    def _devices(self) -> Counter[str]:
+        """The number of published entries of each user."""
+        return Counter(key[1] for key in self._view.published.entries)
+
+    def _refs(self, matches: Callable[[Entry], bool]) -> set[str]:
+        return {entry.ref for entry in self._view.published.entries.values() if matches(entry)}
+
+    def _entries_of_changed(self) -> list[tuple[str, str, str]]:
+        """Return the published keys of the users that are hidden from a changed subscriber."""
+        users = {user for connection in self._changed for user in self._masks[connection].hidden}
+        return [key for key in self._view.published.entries if key[1] in users] if users else []

@@ -1,0 +1,233 @@
+"""Takes permits and renewed tokens, and ends what a client's credentials have stopped allowing.
+
+Requests are checked when they arrive. After a revocation, an expiry, a renewal or a resume, all
+that the user has at this gateway is checked again, before the next frames are published.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final
+
+from crdt import Row
+from presence_actors.core.events import PermitShown
+from presence_actors.core.gateway.broadcasts import Broadcaster
+from presence_actors.core.gateway.connection_state import Connection
+from presence_actors.core.gateway.connections import Connections
+from presence_actors.core.gateway.credentials import Credentials
+from presence_actors.core.gateway.event_context import EventContext
+from presence_actors.core.gateway.revocations import TOKEN_REVOKED, Revocations
+from presence_actors.core.gateway.session_registry import SessionRegistry
+from presence_actors.core.gateway.sessions import Session
+from presence_actors.core.gateway.subscription_requests import SubscriptionRequests
+from presence_actors.core.gateway.watchers import Watchers
+from presence_actors.core.grants import Action
+from presence_actors.core.ids import ConnectionId, Topic
+from presence_actors.core.instants import Instant, WallMs
+from presence_actors.core.limits import DUE_AT_ONCE, PERMITTED_TOPICS_MAX
+from presence_actors.core.rules import ALL, REVOKED_ID
+from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.values import LeaveReason
+from presence_actors.core.vocabulary import CloseCode, Err, ErrorCode, Identity, Unlisten
+
+__all__ = ["Permissions"]
+
+#: The minimum time between two scans for revoked token ids. Each scan visits all clients.
+_SCAN_INTERVAL_MS: Final = 500
+_USERS_AT_ONCE: Final = 10 * DUE_AT_ONCE
+
+
+class Permissions:
+    """Keeps the connections and sessions of a gateway within their permissions."""
+
+    def __init__(  # each is a part of the gateway
+        self,
+        context: EventContext,
+        *,
+        revocations: Revocations,
+        watchers: Watchers,
+        connections: Connections,
+        registry: SessionRegistry,
+        subscription_requests: SubscriptionRequests,
+        broadcaster: Broadcaster,
+    ) -> None:
+        self._context = context
+        self._revocations = revocations
+        self._watchers = watchers
+        self._connections = connections
+        self._registry = registry
+        self._subscription_requests = subscription_requests
+        self._broadcaster = broadcaster
+        #: The users to check on the next tick, by topic.
+        self._due: dict[Topic, None] = {}
+        #: When the first permit of each user expires.
+        self._expiries: LeaseTable[Topic] = LeaseTable()
+        #: The token ids and the namespaces that were revoked since the last scan.
+        self._token_ids: dict[str, None] = {}
+        self._namespaces: dict[str, None] = {}
+        self._next_scan_at = Instant(0)
+
+    # Credentials.
+
+    def admits(self, connection_id: ConnectionId, identity: Identity) -> bool:
+        """Return whether a token is unrevoked. Send the error if it is revoked."""
+        issued = self._context.now.wall if identity.issued is None else identity.issued
+        is_revoked = self._revocations.is_revoked(identity, issued)
+        if is_revoked:
+            self._context.send(connection_id, TOKEN_REVOKED)
+        return not is_revoked
+
+    def renew(self, connection_id: ConnectionId, connection: Connection, token: Identity) -> None:
+        """Replace a connection's token. The permits stay, unless the user changes."""
+        now, old = self._context.now, connection.credentials
+        new = Credentials(token, now.wall)
+        new.inherit(old)
+        if new.topic == old.topic:
+            connection.credentials = new
+        else:
+            self._watchers.remove(connection_id, connection, now)
+            connection.credentials = new
+            self._watchers.add(connection_id, connection, now)
+            self._subscription_requests.resubscribe(connection_id)
+        self._due[new.topic] = None
+
+    def resume(self, connection: Connection, session: Session) -> None:
+        """Pass the permits of a session to its new connection, which may have a narrower token."""
+        if session.credentials is not None:
+            connection.credentials.inherit(session.credentials)
+            session.credentials = None
+            self._due[session.topic] = None
+
+    def on_permit(self, event: PermitShown) -> None:
+        """Keep a permit that a client has shown."""
+        connection, permit = self._connections.by_id.get(event.connection), event.permit
+        if connection is None:
+            return
+        credentials = connection.credentials
+        if not credentials.is_for(permit):
+            code, error = ErrorCode.FORBIDDEN, "the permit's ns and sub are not this session's"
+        elif self._revocations.is_revoked(permit, permit.issued):
+            code, error = ErrorCode.FORBIDDEN, "the permit has been revoked; get a new one"
+        elif not credentials.add(permit):
+            code = ErrorCode.TOO_MANY
+            error = f"the permits of a session may name {PERMITTED_TOPICS_MAX} rooms and users"
+        else:
+            self._check_by(credentials.topic, permit.expires)
+            self._context.accept(event.connection, event.request, None)
+            return
+        if event.request is not None:
+            self._context.refuse(event.connection, event.request, code, error)
+
+    def check_soon(self, user: Topic) -> None:
+        """Check all that a user has at this gateway on the next tick."""
+        self._due[user] = None
+
+    def note_records(self, records: Iterable[Row]) -> None:
+        """Take the revocations among durable records."""
+        for row in self._revocations.merge(records, self._context.now):
+            topic, user, kind = row.key
+            if kind.startswith(REVOKED_ID):
+                self._token_ids[kind[len(REVOKED_ID) :]] = None
+            elif user == ALL:
+                self._namespaces[topic.partition("/")[0]] = None
+            else:
+                self._due[Topic(topic)] = None
+
+    # Ticks.
+
+    def deadline(self) -> Instant | None:
+        """Return when the next check is due."""
+        if self._due:
+            return self._context.now.instant
+        expiry = self._expiries.deadline()
+        if not (self._token_ids or self._namespaces):
+            return expiry
+        return self._next_scan_at if expiry is None else min(expiry, self._next_scan_at)
+
+    def run_due(self) -> None:
+        """Check the users that are due, and start the subscriptions of released connections."""
+        now = self._context.now
+        self._revocations.drop_ended(now)
+        self._due.update(dict.fromkeys(self._expiries.take_expired(now.instant)))
+        if (self._token_ids or self._namespaces) and now.instant >= self._next_scan_at:
+            self._scan()
+        for user in list(islice(self._due, _USERS_AT_ONCE)):
+            del self._due[user]
+            self._check_user(user)
+        for connection_id in self._watchers.take_released():
+            # The revocations that released the connection may be waiting for a scan.
+            self._check_connection(connection_id, self._connections.by_id[connection_id])
+            self._subscription_requests.release(connection_id)
+
+    def _scan(self) -> None:
+        """Make the users due that a revocation without a user may concern."""
+        self._next_scan_at = self._context.after(_SCAN_INTERVAL_MS)
+        for one in self._all_credentials():
+            if one.identity.namespace in self._namespaces or one.names_any(self._token_ids):
+                self._due[one.topic] = None
+        self._token_ids, self._namespaces = {}, {}
+
+    def _all_credentials(self) -> Iterator[Credentials]:
+        yield from (connection.credentials for connection in self._connections.by_id.values())
+        yield from filter(None, (session.credentials for session in self._registry))
+
+    def _check_by(self, user: Topic, expiry: WallMs | None) -> None:
+        if expiry is not None:
+            due = self._context.after(max(0, expiry - self._context.now.wall))
+            self._expiries.renew(user, min(due, self._expiries.expiry_of(user) or due))
+
+    def _check_user(self, user: Topic) -> None:
+        for connection_id, connection in self._watchers.of_user(user):
+            self._check_connection(connection_id, connection)
+        for session in self._registry.of_user(user):
+            credentials = session.credentials
+            if credentials is None:
+                continue
+            if self._revocations.is_revoked(credentials.identity, credentials.issued):
+                self._registry.end(session, LeaveReason.LEFT, self._context.now)
+            else:
+                self._check_by(user, credentials.drop_expired(self._context.now.wall))
+                self._leave_forbidden(session, credentials)
+
+    def _check_connection(self, connection_id: ConnectionId, connection: Connection) -> None:
+        now, credentials = self._context.now, connection.credentials
+        if self._revocations.is_revoked(credentials.identity, credentials.issued):
+            self._context.send(connection_id, TOKEN_REVOKED)
+            self._connections.close(
+                connection_id, CloseCode.UNAUTHORIZED, "token revoked", ends_session=True
+            )
+            return
+        self._check_by(credentials.topic, credentials.drop_expired(now.wall))
+        session = self._connections.session_of(connection)
+        for topic in [] if session is None else self._leave_forbidden(session, credentials):
+            self._report(connection_id, Action.JOIN, topic)
+        watched = {**connection.topics, **connection.listening}
+        for topic in self._forbidden(credentials, Action.WATCH, watched):
+            self._subscription_requests.drop(connection_id, connection, topic)
+            self._broadcaster.on_frame(connection_id, connection, Unlisten(topic=_name(topic)), now)
+            self._report(connection_id, Action.WATCH, topic)
+
+    def _leave_forbidden(self, session: Session, credentials: Credentials) -> list[Topic]:
+        rooms = self._forbidden(credentials, Action.JOIN, session.rooms())
+        for topic in rooms:
+            self._registry.end_entry(session, topic, LeaveReason.LEFT)
+        return rooms
+
+    def _forbidden(
+        self, shown: Credentials, action: Action, topics: Iterable[Topic]
+    ) -> list[Topic]:
+        allows, wall = self._revocations.allows, self._context.now.wall
+        return [topic for topic in topics if not allows(shown, action, _name(topic), wall)]
+
+    def _report(self, connection: ConnectionId, action: Action, topic: Topic) -> None:
+        name = _name(topic)
+        message = f"the permission to {action} {name} has ended"
+        self._context.send(
+            connection, Err(code=ErrorCode.FORBIDDEN, message=message, topic=name, action=action)
+        )
+
+
+def _name(topic: Topic) -> str:
+    """Return a topic without its namespace."""
+    return topic.partition("/")[2]

@@ -1,0 +1,128 @@
+"""Keeps all revocations, and decides what a client's token and permits allow.
+
+Replicas send every revocation to every attached gateway. A revoked token is therefore refused at
+once, without a round trip.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from crdt import Key, Row
+from presence_actors.core.gateway.credentials import Credentials
+from presence_actors.core.gateway.upstreams import Upstreams
+from presence_actors.core.grants import Action, Permit
+from presence_actors.core.ids import user_topic
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.rules import (
+    ALL,
+    REVOKED,
+    REVOKED_ID,
+    REVOKED_ROOM,
+    ends_at,
+    is_revocation,
+    rule_key,
+)
+from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.vocabulary import Err, ErrorCode, Identity
+
+__all__ = ["TOKEN_REVOKED", "Revocations"]
+
+TOKEN_REVOKED: Final = Err(
+    code=ErrorCode.UNAUTHORIZED, message="the token has been revoked; get a new one"
+)
+_VERBS: Final = {Action.JOIN: "joining", Action.WATCH: "watching", Action.SAY: "broadcasting in"}
+
+
+class Revocations:
+    """The revocations of all namespaces, until they end."""
+
+    def __init__(self, upstreams: Upstreams) -> None:
+        self._upstreams = upstreams
+        self._rows: dict[Key, Row] = {}
+        self._ends: LeaseTable[Key] = LeaseTable()
+
+    @property
+    def rows(self) -> Iterable[Row]:
+        """The newest version of each revocation."""
+        return self._rows.values()
+
+    def merge(self, records: Iterable[Row], now: Now) -> list[Row]:
+        """Store the revocations among durable records, and return those that are new."""
+        new: list[Row] = []
+        for row in filter(is_revocation, records):
+            stored = self._rows.get(row.key)
+            if stored is None or stored.order < row.order:
+                self._rows[row.key] = row
+                self._schedule_end(row, now)
+                new.append(row)
+        return new
+
+    def drop_ended(self, now: Now) -> None:
+        """Drop the revocations that outlived all tokens that they apply to."""
+        for key in self._ends.take_expired(now.instant):
+            if key in self._rows:
+                self._schedule_end(self._rows[key], now)
+
+    def _schedule_end(self, row: Row, now: Now) -> None:
+        end = ends_at(row)
+        if end is not None and end <= now.wall:
+            del self._rows[row.key]
+        elif end is not None:
+            self._ends.renew(row.key, Instant(now.instant + end - now.wall))
+
+    def are_loaded(self, identity: Identity) -> bool:
+        """Return whether the shards with this token's revocations have ever been synced here."""
+        if identity.issued is None:
+            return True  # The token counts as new, so no earlier revocation applies.
+        topics = (user_topic(identity.namespace, user) for user in (identity.user, ALL))
+        return all(self._upstreams.of(topic).was_synced for topic in topics)
+
+    def is_revoked(self, token: Identity | Permit, issued: WallMs) -> bool:
+        """Return whether a token or a permit is revoked as a whole."""
+        return bool(self._rows) and (
+            self._covers(rule_key(token.namespace, token.user, REVOKED), issued)
+            or self._covers(rule_key(token.namespace, ALL, REVOKED), issued)
+            or rule_key(token.namespace, ALL, REVOKED_ID + token.token_id) in self._rows
+        )
+
+    def allows(self, credentials: Credentials, action: Action, topic: str, wall: WallMs) -> bool:
+        """Return whether an unrevoked token, or one of its permits, opens a topic."""
+        identity = credentials.identity
+        if identity.grants is None and not self._rows:
+            return True
+        room = rule_key(identity.namespace, identity.user, REVOKED_ROOM + topic)
+        is_granted = identity.grants is None or identity.grants.allows(action, topic)
+        return (is_granted and not self._covers(room, credentials.issued)) or any(
+            permit.expires > wall
+            and permit.grants.allows(action, topic)
+            and not (self._covers(room, permit.issued) or self.is_revoked(permit, permit.issued))
+            for permit in credentials.permits_for(topic)
+        )
+
+    def refusal(
+        self,
+        credentials: Credentials,
+        action: Action,
+        topics: Iterable[str],
+        wall: WallMs,
+        request: int | str | None = None,
+    ) -> Err | None:
+        """Return the error for a revoked token or for the first forbidden topic, if any."""
+        if self.is_revoked(credentials.identity, credentials.issued):
+            return Err(code=TOKEN_REVOKED.code, message=TOKEN_REVOKED.message, id=request)
+        for topic in topics:
+            if not self.allows(credentials, action, topic, wall):
+                return Err(
+                    code=ErrorCode.FORBIDDEN,
+                    message=f"neither the token nor a valid permit allows {_VERBS[action]} {topic}",
+                    id=request,
+                    topic=topic,
+                    action=action,
+                )
+        return None
+
+    def _covers(self, key: Key, issued: WallMs) -> bool:
+        row = self._rows.get(key)
+        return row is not None and issued <= row.epoch

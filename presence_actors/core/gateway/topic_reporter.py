@@ -1,0 +1,75 @@
+"""Computes a user's status, the completeness of a room, and cursors, from a topic and its shard."""
+
+from __future__ import annotations
+
+from crdt import Row, VersionVector
+from presence_actors.core.gateway.blocks import NO_BLOCKS, Hidden
+from presence_actors.core.gateway.intent_expiry import IntentExpiry
+from presence_actors.core.gateway.topic_view import TopicView
+from presence_actors.core.gateway.upstream import Upstream
+from presence_actors.core.gateway.upstreams import Upstreams
+from presence_actors.core.ids import ConnectionId, NodeId
+from presence_actors.core.instants import Now, WallMs
+from presence_actors.core.messages import PRESENCE
+from presence_actors.core.shared.cursors import mark_of_range, write_cursor
+from presence_actors.core.shared.user_status import fold_user
+from presence_actors.core.vocabulary import KeyRange, StatusFrame, ViewFrame
+
+__all__ = ["TopicReporter"]
+
+
+class TopicReporter:
+    """Describes topics to subscribers and queries. `hidden` is from the watcher's blocks."""
+
+    def __init__(self, node: NodeId, upstreams: Upstreams, intent_expiry: IntentExpiry) -> None:
+        self._node = node
+        self._upstreams = upstreams
+        self._intent_expiry = intent_expiry
+
+    def status(self, view: TopicView, now: Now, hidden: Hidden = NO_BLOCKS.hidden) -> StatusFrame:
+        """Return the status of the topic's user, and schedule the expiry of the intent."""
+        user = view.user
+        if user is None:
+            raise TypeError(f"{view.topic} is not a user's topic")
+        self._intent_expiry.note(view, now)
+        entries, durable = view.user_rows()
+        upstream = self._upstream(view)
+        return fold_user(
+            user,
+            entries,
+            durable,
+            doubt=lambda row: self._unreachable_since(upstream, row),
+            is_synced=view.loaded and upstream.is_synced and not upstream.cut_off,
+            silent_since=min(upstream.reach.zones.values(), default=None),
+            wall=now.wall,
+            instead=hidden.get(user),
+        )
+
+    def view_frame(self, view: TopicView, hidden: Hidden = NO_BLOCKS.hidden) -> ViewFrame:
+        """Return the frame that reports how complete this gateway's view of a room is."""
+        upstream = self._upstream(view)
+        return view.view_frame(
+            (lambda row: None if row.key[1] in hidden else self._unreachable_since(upstream, row))
+            if upstream.has_unreachable
+            else None,
+            upstream.silent(),
+            is_synced=upstream.is_synced,
+            silent_since=upstream.silent_since,
+        )
+
+    def _unreachable_since(self, upstream: Upstream, row: Row) -> WallMs | None:
+        return None if row.holder == self._node else upstream.unreachable_since(row)
+
+    def _upstream(self, view: TopicView) -> Upstream:
+        return self._upstreams.by_shard[view.shard]
+
+    def cursor_for(self, view: TopicView, connection: ConnectionId) -> str:
+        """Return the cursor for a subscriber that has had the frames of this tick."""
+        ((_, theirs),) = view.resumed.by_cursor([connection])
+        return self.cursor(view, theirs, view.subscribers.ranges.get(connection))
+
+    def cursor(self, view: TopicView, theirs: VersionVector | None, keys: KeyRange | None) -> str:
+        """Return a cursor for a range of users that covers both our vector and `theirs`."""
+        upstream = self._upstream(view)
+        both = upstream.progress.vectors[PRESENCE].merge(theirs or VersionVector())
+        return write_cursor({upstream.shard: both}, mark=mark_of_range(keys))
