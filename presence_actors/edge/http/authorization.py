@@ -13,7 +13,6 @@ from aiohttp import web
 
 from presence_actors.core.grants import Permit
 from presence_actors.core.ids import UserId
-from presence_actors.core.limits import PERMITS_MAX
 from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import Err, ErrorCode, Identity
 from presence_actors.edge.auth.origins import bearer
@@ -23,7 +22,7 @@ from presence_actors.edge.http.responses import refusal
 from presence_actors.errors import Unavailable
 from presence_actors.wire.refusals import FrameRefused
 
-__all__ = ["EVENTS", "PERMIT", "PERMIT_HEADER", "TOKEN", "Authorizer", "require"]
+__all__ = ["EVENTS", "PERMIT", "PERMITS_MAX", "PERMIT_HEADER", "TOKEN", "Authorizer", "require"]
 
 Handler = Callable[[web.Request, Identity], Awaitable[web.StreamResponse]]
 Guarded = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -37,6 +36,8 @@ TOKEN: Final = "token"  # noqa: S105  # a parameter name
 #: The header for permits, and the parameter that replaces it on that route.
 PERMIT_HEADER: Final = "Presence-Permit"
 PERMIT: Final = "permit"
+#: Permits in one request. Each costs the check of a signature. Beyond: `too_many`.
+PERMITS_MAX: Final = 100
 #: The longest remaining lifetime of a token in a URL, and how far the issuer's clock may be ahead.
 _URL_TOKEN_S_MAX: Final = 3_600
 _DRIFT_S: Final = 60

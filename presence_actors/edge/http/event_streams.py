@@ -10,11 +10,13 @@ from typing import Final
 
 from aiohttp import HttpVersion11, web
 
+from presence_actors.core.commands import CheckAccess
 from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
 from presence_actors.core.vocabulary import CloseCode, ErrorCode, Identity, Sub
 from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.authorization import PERMIT, TOKEN, Authorizer
+from presence_actors.edge.http.machine_calls import check_access
 from presence_actors.edge.http.parameters import cursor_of, named_in, only
 from presence_actors.errors import Unavailable
 from presence_actors.wire.event_stream import (
@@ -24,7 +26,7 @@ from presence_actors.wire.event_stream import (
     retry_event,
     retry_later_stream,
 )
-from presence_actors.wire.identifiers import split_watched
+from presence_actors.wire.identifiers import USER, split_watched
 from presence_actors.wire.refusals import FrameRefused
 
 __all__ = ["EventConn", "EventStreams"]
@@ -105,6 +107,9 @@ class EventStreams:
         """
         sub = _subscription_of(request)
         permits = self._authorizer.permits_of(request, identity)
+        # This turns a refusal into an HTTP status. The machine checks the subscription again.
+        watched = [*sub.topics, *(USER + user for user in sub.users)]
+        await check_access(self._driver, identity, CheckAccess(topics=watched), permits)
         full = self._driver.refusal(request.remote or "")
         if full is not None:
             return self._retry_later(request, full)

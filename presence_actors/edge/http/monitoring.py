@@ -6,13 +6,14 @@ import contextlib
 
 from aiohttp import web
 
+from presence_actors.core.commands import CheckAccess
 from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.edge.auth.tokens import TokenRefused
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.authorization import Authorizer, require
 from presence_actors.edge.http.cors import CorsPolicy
-from presence_actors.edge.http.machine_calls import RequestRefused
+from presence_actors.edge.http.machine_calls import RequestRefused, check_access
 from presence_actors.edge.http.responses import answer, failure
 from presence_actors.wire.refusals import FrameRefused
 
@@ -81,3 +82,6 @@ class MonitoringApi:
         """
         if identity.grants is not None:
             require(Scope.READ, identity)
+        # A gateway that is starting cannot check revocations, and an operator needs to see why.
+        if self._driver.unready != "starting":
+            await check_access(self._driver, identity, CheckAccess())

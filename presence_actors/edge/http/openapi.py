@@ -48,7 +48,7 @@ class Failure(msgspec.Struct, frozen=True):
     code: str
     message: str
     #: For a missing permission: the topic, and the action that is not allowed there.
-    topic: str | None = None
+    target: str | None = None
     action: Action | None = None
 
 

@@ -56,10 +56,10 @@ def failure(
 
 
 def refusal(err: Err) -> web.Response:
-    """Return the error response for a refusal. A missing permission adds `topic` and `action`."""
+    """Return the error response for a refusal. A missing permission adds `target` and `action`."""
     status = _STATUSES.get(err.code, 400)
     if err.topic is not None and err.action is not None:
-        body = {"code": err.code, "message": err.message, "topic": err.topic, "action": err.action}
+        body = {"code": err.code, "message": err.message, "target": err.topic, "action": err.action}
         return answer(body, status=status)
     retry_s = -(-(err.retry_after_ms or 1_000) // 1_000)
     headers = {"Retry-After": str(retry_s)} if status in _RETRIED else None

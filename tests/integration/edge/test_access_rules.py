@@ -13,9 +13,9 @@ import aiohttp
 import jwt
 import pytest
 
-from presence_actors.core.limits import PERMITS_MAX
 from presence_actors.core.scopes import Scope
 from presence_actors.edge.auth.tokens import mint, mint_permit
+from presence_actors.edge.http.authorization import PERMITS_MAX
 from presence_actors.edge.http.openapi import operations
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway
 from tests.integration.edge.test_openapi import FINE
@@ -110,7 +110,7 @@ def test_a_missing_permission_is_named_and_a_permit_supplies_it() -> None:
                     await api.done(request, body, token=LIMITED, permits=permits)
                 status, error = await api.ask(request, body, token=LIMITED)
                 assert (status, error["code"]) == (403, "forbidden"), request
-                assert (error["topic"], error["action"]) == (topic, action)
+                assert (error["target"], error["action"]) == (topic, action)
             in_url = f"topics=team&users=alice&permit={TEAM}&permit={FRIENDS}"
             async with api.send(f"GET /v1/events?{in_url}", token=LIMITED) as stream:
                 assert (await next_event(stream, "snap"))["topic"] == "room:team"
@@ -261,7 +261,7 @@ def test_a_stream_loses_a_revoked_room_and_ends_with_its_token() -> None:
             await next_event(stream, "snap")
             await api.done("POST /v1/revocations", {"user": "bob", "room": "team"})
             lost = await next_event(stream, "err")
-            assert (lost["code"], lost["topic"]) == ("forbidden", "room:team")
+            assert (lost["code"], lost["target"]) == ("forbidden", "room:team")
             assert (await api.ask("GET /v1/topics/team", token=LIMITED, permits=[TEAM]))[0] == 403
             await api.done("PUT /v1/users/alice/presence/desk", {"rooms": {"lobby": {}}})
             assert (await next_event(stream, "diff"))["topic"] == "room:lobby"
