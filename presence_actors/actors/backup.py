@@ -5,6 +5,7 @@ import os
 import tempfile
 from collections import Counter
 from collections.abc import Iterator
+from itertools import filterfalse
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +14,10 @@ from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.directory import cluster_changed, find_seat
 from presence_actors.actors.state_folder import command_for
 from presence_actors.core.ids import ShardId
+from presence_actors.core.markers import is_marker
 from presence_actors.core.replica.disk_writer import SavedUpTo
 from presence_actors.core.replica.handover import batches_by_shard
+from presence_actors.core.replica.receipts import is_receipt
 from presence_actors.core.replica.session_notes import last_seen_records
 from presence_actors.core.shared.placement import replicas_of
 from presence_actors.core.stored import Restored, ShardChanges
@@ -56,13 +59,18 @@ def write_backup(cluster: Cluster, path: Path) -> Counter[str]:
                     keys: set[tuple[str, str, str]] = set()
                     for changes in shards.export(shard):
                         file.write([changes])
-                        keys.update(row.key for row in changes.records)
+                        keys.update(row.key for row in changes.records if _counts(row, shard))
                     counts.update(kind for _, _, kind in keys)
                 file.sync()
             file.path.replace(path)
     except DiskError as error:
         raise UsageError(f"{path} cannot be written ({error})") from error
     return counts
+
+
+def _counts(record: Row, shard: ShardId) -> bool:
+    """Return whether to count a record for the operator. Each marker is in every shard."""
+    return not (is_receipt(record) or (shard and is_marker(record)))
 
 
 def read_backup(path: Path) -> list[Row]:
@@ -100,8 +108,11 @@ def restore(cluster: Cluster, records: list[Row], *, replace: bool) -> Counter[R
     """
     shards = _Shards(cluster)
     counts: Counter[Restored] = Counter()
-    for shard, rows in batches_by_shard(records, shards=cluster.config.shards):
-        counts.update(shards.ask(shard, "restore", rows, replace))
+    # All markers go first. Otherwise an interrupted restore could bring a forgotten user back.
+    for some in (filter(is_marker, records), filterfalse(is_marker, records)):
+        for shard, rows in batches_by_shard(some, shards=cluster.config.shards):
+            outcomes = shards.ask(shard, "restore", rows, replace)
+            counts.update(outcomes if _counts(rows[0], shard) else ())
     return counts
 
 

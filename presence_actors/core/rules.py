@@ -11,6 +11,8 @@ kind                   in the topic of    meaning
 ``revoked``            a user, or `ALL`   Tokens and permits issued up to a time are refused
 ``revoked_room/ROOM``  the user           The same, for one room
 ``revoked_id/JTI``     `ALL`              One token or permit is refused
+``forgotten/HASH``     `ALL`              A user is forgotten (`core.markers`)
+``erased_by/WORKER``   `ALL`              A worker has erased users (`core.replica.receipts`)
 =====================  =================  ==================================================
 
 The first three are *switches*. Switching on has the epoch 2 x its time, and switching off adds one
@@ -34,6 +36,8 @@ from presence_actors.core.values import FOR_ALL, INTENT_KEY, LAST_SEEN_KEY, NOTI
 
 __all__ = [
     "ALL",
+    "ERASED_BY",
+    "FORGOTTEN",
     "HIDDEN_FROM",
     "HIDES",
     "LAST_SEEN_PRIVATE",
@@ -60,6 +64,8 @@ LAST_SEEN_PRIVATE: Final = "last_seen_private"
 REVOKED: Final = "revoked"
 REVOKED_ROOM: Final = "revoked_room/"
 REVOKED_ID: Final = "revoked_id/"
+FORGOTTEN: Final = "forgotten/"
+ERASED_BY: Final = "erased_by/"
 #: Stands for all users of a namespace. No user id has a control character.
 ALL: Final = UserId("\x1f")
 
@@ -94,7 +100,7 @@ def is_revocation(row: Row) -> bool:
 
 def holder_of(kind: str) -> str:
     """Return the holder of the rules of a kind: `FOR_ALL` if every gateway receives them."""
-    return FOR_ALL if kind.startswith(REVOKED) else ""
+    return FOR_ALL if kind.startswith((REVOKED, FORGOTTEN)) else ""
 
 
 def revocation(key: Key, up_to: WallMs, *, ends: WallMs | None) -> Row:

@@ -27,6 +27,8 @@ class SessionNote(NamedTuple):
     key: Key
     origin: str
     holder: str
+    #: The generation of the user (`core.markers`).
+    generation: int = 0
 
 
 class Sessions(msgspec.Struct, frozen=True):
@@ -38,6 +40,8 @@ class Sessions(msgspec.Struct, frozen=True):
     ended: list[Key] = []
     #: Whether `notes` replaces all stored notes.
     is_whole: bool = True
+    #: Whether one of the sessions ended because its user was forgotten.
+    has_erased: bool = False
 
 
 class StoredShard(msgspec.Struct, frozen=True):
@@ -45,7 +49,7 @@ class StoredShard(msgspec.Struct, frozen=True):
 
     key: ShardKey
     records: Rows
-    #: The file has every record that this vector covers, or a greater version of it.
+    #: The file has every record that this vector covers, or a greater version of it, unless void.
     vector: VersionVector
     sessions: Sessions
 
@@ -57,6 +61,8 @@ class ShardChanges(msgspec.Struct, frozen=True):
     records: list[Row]
     vector: VersionVector | None = None
     sessions: Sessions | None = None
+    #: The keys of records to delete, before `records` are written.
+    dropped: list[Key] = []
 
 
 class Restored(enum.StrEnum):
@@ -71,3 +77,5 @@ class Restored(enum.StrEnum):
     #: The cluster's record was newer, and was overwritten on request.
     REPLACED = "replaced"
     EQUAL = "equal"
+    #: The record's user has been forgotten since, or it is a rule that has ended.
+    VOID = "void"

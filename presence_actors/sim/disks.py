@@ -44,6 +44,8 @@ class File:
         """Apply changes."""
         for one in changes:
             shard = self.shards.setdefault(one.key, _Shard())
+            for key in one.dropped:
+                shard.records.pop(key, None)
             for row in one.records:
                 if row.epoch >= shard.records.get(row.key, row).epoch:
                     shard.records[row.key] = row

@@ -100,6 +100,15 @@ class RecordFile:
         with translated_errors():
             self._database.execute("PRAGMA wal_checkpoint").fetchall()
 
+    def purge(self) -> None:
+        """Write the file anew and empty its log, so that no byte of a deleted record remains.
+
+        `PRAGMA secure_delete` would miss the copies that moving a row leaves in its former page.
+        """
+        with translated_errors():
+            self._database.execute("VACUUM")
+            self._database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+
     def is_empty(self) -> bool:
         """Return whether the file has neither records nor sessions."""
         with translated_errors():

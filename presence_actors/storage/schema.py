@@ -44,6 +44,7 @@ MIGRATIONS: Final[list[str]] = [
         record BLOB NOT NULL,
         PRIMARY KEY (shards, shard, namespace, user, kind)
     ) WITHOUT ROWID;
+    ALTER TABLE sessions ADD COLUMN generation INTEGER NOT NULL DEFAULT 0;
     """,
 ]
 

@@ -59,6 +59,8 @@ def write_changes(database: sqlite3.Connection, changes: Iterable[ShardChanges])
     shards: list[tuple[object, ...]] = []
     origins: set[str] = set()
     for one in changes:
+        for key in one.dropped:
+            _delete_record(database, one.key, key)
         blobs: dict[tuple[str, str], dict[str, bytes]] = {}
         for row in one.records:
             if is_rule(row):
@@ -80,6 +82,16 @@ def write_changes(database: sqlite3.Connection, changes: Iterable[ShardChanges])
     database.executemany(_PUT_SHARD, shards)
 
 
+def _delete_record(database: sqlite3.Connection, shard: ShardKey, key: Key) -> None:
+    of_user, user = f"{_OF_SHARD} AND namespace = ? AND user = ?", (*shard, *_user_of(key))
+    if key[2] not in _COLUMNS:
+        database.execute(f"DELETE FROM rules WHERE {of_user} AND kind = ?", (*user, key[2]))
+        return
+    database.execute(f"UPDATE users SET {_COLUMNS[key[2]]} = NULL WHERE {of_user}", user)
+    has_none = f"coalesce({', '.join(_COLUMNS.values())}) IS NULL"
+    database.execute(f"DELETE FROM users WHERE {of_user} AND {has_none}", user)
+
+
 def _user_of(key: Key) -> tuple[str, str]:
     """Return the namespace and the user of a key in a user's own topic."""
     return key[0].partition("/")[0], key[1]
@@ -97,8 +109,8 @@ def _write_sessions(database: sqlite3.Connection, key: ShardKey, sessions: Sessi
         [(*key, *_user_of(ended), ended[2]) for ended in sessions.ended],
     )
     database.executemany(
-        "REPLACE INTO sessions VALUES (?, ?, ?, ?, ?, ?, ?)",
-        [(*key, *_user_of(one), one[2], origin, holder) for one, origin, holder in sessions.notes],
+        "REPLACE INTO sessions VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
+        [(*key, *_user_of(one), one[2], *rest) for one, *rest in sessions.notes],
     )
 
 
@@ -130,18 +142,17 @@ def read_shard(database: sqlite3.Connection, key: ShardKey) -> StoredShard:
     try:
         heads = database.execute(f"SELECT vector, contacts FROM shards WHERE {_OF_SHARD}", key)
         vector, contacts = map(_TIMES.decode, heads.fetchone())
-        found = database.execute(
-            f"SELECT namespace, user, session, origin, holder FROM sessions WHERE {_OF_SHARD}", key
-        )
-        sessions = msgspec.convert(found.fetchall(), list[tuple[str, str, str, str, str]])
+        columns = "namespace, user, session, origin, holder, generation"
+        found = database.execute(f"SELECT {columns} FROM sessions WHERE {_OF_SHARD}", key)
+        sessions = msgspec.convert(found.fetchall(), list[tuple[str, str, str, str, str, int]])
         return StoredShard(
             key,
             _read_records(database, key),
             VersionVector({Origin(origin): Stamp(stamp) for origin, stamp in vector.items()}),
             Sessions(
                 [
-                    SessionNote((user_topic(space, user), user, session), origin, holder)
-                    for space, user, session, origin, holder in sessions
+                    SessionNote((user_topic(space, user), user, session), *rest)
+                    for space, user, session, *rest in sessions
                 ],
                 {node: WallMs(at) for node, at in contacts.items()},
             ),

@@ -147,6 +147,8 @@ class WorkerDisk:
 
     def _write(self, file: RecordFile, save: Save) -> None:
         file.write(save.changes)
+        if save.purges:
+            file.purge()
         self._is_dirty |= any(one.records for one in save.changes)
         if save.is_whole and self._is_dirty:
             file.sync()

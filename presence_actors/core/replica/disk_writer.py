@@ -6,12 +6,17 @@ save is repeated from the same positions.
 
 Records that must not be lost (`ReplicaMachine.urgent_position`) go out within `SAVE_URGENT_MS`.
 All other changes, and the session notes, go out every `SAVE_INTERVAL_MS`.
+
+After users were forgotten, such a save also *purges* the file. That rewrites all of it and delays
+other saves, so purges take at most a twentieth of the time.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Final, NamedTuple
+
+import msgspec
 
 from crdt import VersionVector
 from presence_actors.core.effects import Save
@@ -30,6 +35,9 @@ from presence_actors.core.stored import ShardChanges, ShardKey
 __all__ = ["DiskWriter", "SavedUpTo", "changes_since"]
 
 _NOTHING_SEEN: Final = VersionVector()
+#: The pause after a purge, in multiples of its duration, and after one that failed.
+_PURGE_PAUSE: Final = 19
+_PURGE_RETRY_MS: Final = 30_000
 
 
 class SavedUpTo(NamedTuple):
@@ -82,6 +90,13 @@ class DiskWriter:
         self._next_whole = Instant(0)
         #: Set by a failed save. Cleared by a successful one.
         self._has_failed = False
+        #: {shard: the number of its dropped keys in the save that is under way}.
+        self._deleting: dict[ShardId, int] = {}
+        #: {shard: the vector of its sweep} if the save that is under way purges; otherwise None.
+        self._purging: dict[ShardId, VersionVector] | None = None
+        self._next_purge = Instant(0)
+        #: Set by deleting the note of a forgotten user's session. Cleared by a purge.
+        self._has_erased_notes = False
 
     def note_loaded(self, shard: ShardId) -> None:
         """Record that a replica has just been loaded, so that the file has all its records."""
@@ -91,7 +106,7 @@ class DiskWriter:
         """Save everything again, because the file is new or was out of reach."""
         self._saved, self._has_failed = {}, False
         if self._saving is not None:
-            self._saving = {}
+            self._saving, self._deleting, self._purging = {}, {}, None
         self.flush(now)
 
     def flush(self, now: Now) -> None:
@@ -101,12 +116,24 @@ class DiskWriter:
     def note_answer(self, now: Now, *, is_saved: bool) -> None:
         """Record the outcome of the save that was under way."""
         saving, self._saving, self._has_failed = self._saving or {}, None, not is_saved
+        if self._purging is not None:
+            self._end_purge(self._purging, now, is_saved=is_saved)
         if is_saved:
             self._saved.update(saving)
+            for shard, count in self._deleting.items():
+                del self._replicas[shard].erasure.dropped[:count]
             return
         # Tombstones may be dropped before the disk recovers.
         self._saved = {shard: SavedUpTo(saved.records) for shard, saved in self._saved.items()}
         self._next_whole = Instant(now.instant + SAVE_INTERVAL_MS)
+
+    def _end_purge(self, swept: dict[ShardId, VersionVector], now: Now, *, is_saved: bool) -> None:
+        pause_ms = _PURGE_PAUSE * (now.instant - self._began) if is_saved else _PURGE_RETRY_MS
+        self._purging, self._next_purge = None, Instant(now.instant + pause_ms)
+        if is_saved:
+            self._has_erased_notes = False
+            for shard, vector in swept.items():
+                self._replicas[shard].erasure.note_purged(vector)
 
     def has_saved(self, shard: ShardId, position: int) -> bool:
         """Return whether the file has a shard's records up to a log position."""
@@ -129,15 +156,15 @@ class DiskWriter:
             return self._next_whole
         return min(self._next_whole, Instant(self._began + SAVE_URGENT_MS))
 
-    def take_save(self, now: Now) -> Save | None:
-        """Return the save that is due, if any."""
+    def take_save(self, now: Now, *, has_strays: bool = False) -> Save | None:
+        """Return the save that is due, if any. A purge waits until the strays are discarded."""
         due = self.deadline()
         if due is None or now.instant < due:
             return None
         is_whole = now.instant >= self._next_whole
         if is_whole:
             self._next_whole = now.next_multiple(SAVE_INTERVAL_MS, after_ms=JITTER_MS)
-        self._began, self._saving = now.instant, {}
+        self._began, self._saving, self._deleting = now.instant, {}, {}
         changes: list[ShardChanges] = []
         room = SAVED_ROWS_MAX
         for shard in dict.fromkeys([*self._urgent(), *(self._replicas if is_whole else ())]):
@@ -148,12 +175,28 @@ class DiskWriter:
                 limit=room,
                 with_sessions=is_whole,
             )
+            if dropped := self._replicas[shard].erasure.dropped.copy():
+                one = msgspec.structs.replace(one, dropped=dropped)
+                self._deleting[shard] = len(dropped)
+            self._has_erased_notes |= one.sessions is not None and one.sessions.has_erased
             changes.append(one)
             room -= len(one.records)
             if not room:
                 self._next_whole = now.instant
                 break
-        return Save(changes, is_whole=is_whole)
+        if is_whole and not has_strays and now.instant >= self._next_purge:
+            swept = self._swept(changes)
+            self._purging = swept if swept or self._has_erased_notes else None
+        return Save(changes, is_whole=is_whole, purges=self._purging is not None)
+
+    def _swept(self, changes: list[ShardChanges]) -> dict[ShardId, VersionVector]:
+        """Return the sweeps that wait for a purge, and whose session notes are in `changes`."""
+        return {
+            one.key.shard: erasure.unpurged
+            for one in changes
+            if (erasure := self._replicas[one.key.shard].erasure).unpurged is not None
+            and one.sessions is not None
+        }
 
     def _urgent(self) -> list[ShardId]:
         return [

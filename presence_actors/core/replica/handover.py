@@ -17,26 +17,35 @@ from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from crdt import Row
+from crdt import Key, Row
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Send
 from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, name_of
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import HANDOVER_ROWS_MAX
+from presence_actors.core.markers import is_marker
 from presence_actors.core.messages import Handover, HandoverAck, Worker
 from presence_actors.core.replica.disk_writer import DiskWriter
 from presence_actors.core.replica.machine import ReplicaMachine
+from presence_actors.core.replica.receipts import is_receipt
 from presence_actors.core.shared.placement import replicas_of, shard_of
 
 __all__ = ["HandoverReceiver", "HandoverSender", "batches_by_shard"]
 
 
 def batches_by_shard(records: Iterable[Row], *, shards: int) -> Iterator[tuple[ShardId, list[Row]]]:
-    """Yield batches of records that are of one shard. A user's records follow each other."""
+    """Yield batches of records that are of one shard. A user's records follow each other.
+
+    Markers go to every shard, ahead of the records that they erase. Receipts go nowhere.
+    """
     by_topic: dict[str, list[Row]] = {}
+    markers: list[Row] = []
     for row in records:
-        by_topic.setdefault(row.key[0], []).append(row)
-    by_shard: dict[ShardId, list[Row]] = {}
+        if is_marker(row):
+            markers.append(row)
+        elif not is_receipt(row):
+            by_topic.setdefault(row.key[0], []).append(row)
+    by_shard = {ShardId(shard): markers.copy() for shard in range(shards) if markers}
     for topic, rows in by_topic.items():
         by_shard.setdefault(shard_of(Topic(topic), shards=shards), []).extend(rows)
     for shard, rows in by_shard.items():
@@ -65,6 +74,8 @@ class HandoverSender:
         #: {worker: the number of batches that it has yet to acknowledge}.
         self._owed: Counter[NodeName] = Counter()
         self._number = 0
+        #: The key and epoch of each marker that was queued. Every stray has a copy of each.
+        self._markers: set[tuple[Key, int]] = set()
         #: Cleared for good by a receiver that could not save a batch.
         self.is_all_saved = True
 
@@ -76,12 +87,19 @@ class HandoverSender:
     def add(self, records: Iterable[Row], workers: Sequence[Worker], now: Now) -> None:
         """Queue records for the replicas of their shards."""
         late = {worker.name for worker in workers if not worker.has_started}
-        for shard, rows in batches_by_shard(records, shards=self._shards):
+        for shard, rows in batches_by_shard(filter(self._is_new, records), shards=self._shards):
             self._number += 1
             names = replicas_of(shard, workers, replicas=self._replicas)
             names.sort(key=late.__contains__)
             self._owed.update(names)
             self._queue(_Batch(Handover(shard, self._number, rows), names), now)
+
+    def _is_new(self, record: Row) -> bool:
+        if not is_marker(record):
+            return True
+        is_new = (record.key, record.epoch) not in self._markers
+        self._markers.add((record.key, record.epoch))
+        return is_new
 
     def _queue(self, batch: _Batch, now: Now) -> None:
         self._queues.setdefault(batch.receivers[0], deque()).append(batch)

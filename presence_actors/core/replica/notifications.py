@@ -20,6 +20,7 @@ time.
   inspect.
 * Nothing is sent while a user's status is uncertain (unreachable, or the replica is not synced).
 * After a restart of all replicas, `offline` waits until the user has had time to reconnect.
+* Nothing more is sent about a forgotten user, unless the user signs up again.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ import hashlib
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
-from itertools import islice
+from itertools import filterfalse, islice
 
 import msgspec
 
@@ -37,7 +38,7 @@ from crdt.hlc import stamp_wall
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
-from presence_actors.core.ids import NodeId, ShardId, Topic, UserId, started_wall
+from presence_actors.core.ids import NodeId, ShardId, Topic, UserId, started_wall, user_topic
 from presence_actors.core.instants import Instant, Now, WallClock, WallMs
 from presence_actors.core.limits import (
     DEAD_NOTIFICATIONS_MAX,
@@ -47,6 +48,7 @@ from presence_actors.core.limits import (
     NOTIFICATION_SPAN_MS_MAX,
     NOTIFICATIONS_IN_FLIGHT_MAX,
 )
+from presence_actors.core.markers import STATE_BITS, Markers, generation_of
 from presence_actors.core.messages import DURABLE, Reach
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.shared.lease import LeaseTable
@@ -99,9 +101,10 @@ class _Delivery:
 class Notifications:
     """Tracks the notifications that a replica sends, or would send if it were the sender."""
 
-    def __init__(self, shard: ShardId, store: ShardStore, knobs: Knobs) -> None:
+    def __init__(self, shard: ShardId, store: ShardStore, knobs: Knobs, markers: Markers) -> None:
         self._shard = shard
         self._store = store
+        self._markers = markers
         self._debounce_ms = knobs.webhook_debounce_ms
         self._returns_ms = knobs.returns_ms(knobs.reconnect_ms_max)
         #: Until then, a user without any row may be reconnecting. Set by `note_all`.
@@ -179,7 +182,7 @@ class Notifications:
             span_ms = min(answer.retry_after_ms, NOTIFICATION_SPAN_MS_MAX)
             self._paused_until = max(self._paused_until, Instant(now.instant + span_ms))
         key = next((k for k, f in self._deliveries.items() if f.notify.id == answer.id), None)
-        if key is None:
+        if key is None or self._drop_if_forgotten(key):
             return
         delivery = self._deliveries[key]
         if answer.taken:
@@ -194,6 +197,7 @@ class Notifications:
         notified = decode_notified(row.value)
         if (
             number == epoch_resume(row.epoch)
+            and not self._markers.erases(row)
             and status != notified.status
             and notified.state != DISPUTED
         ):
@@ -241,6 +245,8 @@ class Notifications:
         waiting = list(islice(self._backlog, room)) if may_send else []
         for key in dict.fromkeys([*self._checks.take_expired(now.instant), *waiting]):
             self._backlog.pop(key, None)
+            if self._drop_if_forgotten(key):
+                continue
             if key in self._deliveries:
                 continue  # Checked again when that delivery ends.
             status = status_of(key)
@@ -271,6 +277,8 @@ class Notifications:
         is_sender: bool,
     ) -> list[Notify]:
         """Handle a delivery that has timed out or finished its backoff."""
+        if self._drop_if_forgotten(key):
+            return []
         delivery = self._deliveries[key]
         if not delivery.is_waiting:
             self._fail(key, delivery, "no answer", now)
@@ -285,6 +293,21 @@ class Notifications:
                 delivery.notify = self._announce(key, status)
             return [self._send(key, delivery, now)]
         return []
+
+    def _drop_if_forgotten(self, key: _UserKey) -> bool:
+        """Drop all state of a user who is forgotten and has not returned. Return whether so."""
+        markers = self._markers
+        if markers.forgotten_at(*key) is None or self._last_notified(key)[1]:
+            return False
+        if not all(map(markers.ends, self._store.presence.topic_rows(key[0]))):
+            return False
+        for table in (self._differs_since, self._last_sent, self._deliveries, self._unwritten):
+            table.pop(key, None)
+        self._retries.release(key)
+        self._intent_expiries.release(key)
+        dead = [one for one in self._dead if user_topic(one.namespace, one.user) != key[0]]
+        self._dead = deque(dead, maxlen=DEAD_NOTIFICATIONS_MAX)
+        return True
 
     def _is_delivered(self, key: _UserKey, status: UserStatus) -> bool:
         notified, _ = self._last_notified(key)
@@ -323,7 +346,7 @@ class Notifications:
         frame = fold_user(
             UserId(user),
             self._store.presence.topic_rows(topic),
-            self._store.durable.topic_rows(topic),
+            filterfalse(self._markers.erases, self._store.durable.topic_rows(topic)),
             doubt=doubt,
             is_synced=is_synced,
             wall=now.wall,
@@ -332,7 +355,7 @@ class Notifications:
 
     def _last_notified(self, key: _UserKey) -> tuple[NotifiedValue, int]:
         row = self._store.durable.get((*key, NOTIFIED_KEY))
-        if row is None:
+        if row is None or self._markers.erases(row):
             return _NEVER_NOTIFIED, 0
         return decode_notified(row.value), epoch_resume(row.epoch)
 
@@ -427,11 +450,12 @@ class Notifications:
         self._record(key, notify.number, notified)
 
     def _record(self, key: _UserKey, number: int, notified: NotifiedValue) -> None:
+        generation = generation_of(self._markers.forgotten_at(*key))
         row = Row(
             key=(*key, NOTIFIED_KEY),
             stamp=Stamp(0),
             origin=Origin(""),
-            epoch=pack_epoch(number, notified.state),
+            epoch=pack_epoch(number, generation << STATE_BITS | notified.state),
             status=1,
             holder="",
             value=encode_value(notified),

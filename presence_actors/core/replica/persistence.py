@@ -136,9 +136,10 @@ class Persistence:
         effects: list[Send | Save | Discard] = [*self._deliver_own(sends, now)]
         for replica in waiting if waiting and not self._receiver.awaited(self.workers) else ():
             replica.awaits_handover = False
-        if (save := self.writer.take_save(now)) is not None:
+        has_strays = bool(self._discard.shards or self._discard.files)
+        if (save := self.writer.take_save(now, has_strays=has_strays)) is not None:
             effects.append(save)
-        if self._discard.shards or self._discard.files:
+        if has_strays:
             effects += self._take_discard()
         return effects
 

@@ -15,47 +15,66 @@ from crdt import Key, LWWMap, Row, VersionVector
 from crdt.hlc import stamp_wall
 from presence_actors.core.ids import NodeId
 from presence_actors.core.instants import WallMs
+from presence_actors.core.markers import Markers, generation_of
 from presence_actors.core.replica.user_records import last_seen_record
+from presence_actors.core.shared.intent_order import intent_epoch, turn_of
 from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.stored import SessionNote, Sessions, StoredShard
-from presence_actors.core.values import FOR_ALL, INTENT_KEY, IntentStatus, LeaveReason, entry_intent
+from presence_actors.core.values import (
+    FOR_ALL,
+    INTENT_KEY,
+    LAST_SEEN_KEY,
+    IntentStatus,
+    LeaveReason,
+    decode_end,
+    entry_intent,
+)
 
 __all__ = ["last_seen_records", "sessions_since"]
 
 
-def sessions_since(presence: LWWMap, after: int, *, silent: Mapping[NodeId, WallMs]) -> Sessions:
+def sessions_since(
+    presence: LWWMap, after: int, *, silent: Mapping[NodeId, WallMs], markers: Markers
+) -> Sessions:
     """Return how the visible sessions have changed since a log position; 0 for all of them.
 
     Args:
         presence: The presence map.
         after: The position in its log.
         silent: The last contact with each silent gateway.
+        markers: The forgotten users.
     """
     notes: list[SessionNote] = []
     ended: list[Key] = []
+    has_erased = False
     numbers, _, _ = presence.columns.missing_rows(VersionVector(), after=after)
     ids = presence.columns.entries.table.ids
     if ids is not None and len(numbers):
         # Most changes are in rooms, so filter before building rows.
         is_own = [topic.endswith(f"/user:{user}") for topic, user, _ in ids.take(numbers).tolist()]
         for row in presence.rows_at(numbers[np.array(is_own)]):
-            if row.live and entry_intent(row.status) != IntentStatus.INVISIBLE:
-                notes.append(SessionNote(row.key, row.origin, row.holder))
+            is_visible = row.live and entry_intent(row.status) != IntentStatus.INVISIBLE
+            if is_visible and not markers.ends(row):
+                generation = generation_of(markers.forgotten_at(*row.key[:2]))
+                notes.append(SessionNote(row.key, row.origin, row.holder, generation))
             elif after:
                 ended.append(row.key)
+                has_erased |= not row.live and decode_end(row.value).reason == LeaveReason.ERASED
     contacts: dict[str, WallMs] = {o: WallMs(stamp_wall(at)) for o, at in presence.vector.items()}
     contacts.update(silent.items())
-    return Sessions(notes, contacts, ended, is_whole=not after)
+    return Sessions(notes, contacts, ended, is_whole=not after, has_erased=has_erased)
 
 
 def last_seen_records(stored: StoredShard) -> list[Row]:
     """Return an unstamped last-seen record for each noted user that was not invisible."""
     contacts = stored.sessions.contacts
     times: dict[tuple[str, str], WallMs] = {}
-    for (topic, user, _), origin, holder in stored.sessions.notes:
+    generations: dict[tuple[str, str], int] = {}
+    for (topic, user, _), origin, holder, generation in stored.sessions.notes:
         if origin in contacts:
             at = min(contacts[origin], contacts.get(holder, contacts[origin]))
             times[topic, user] = max(at, times.get((topic, user), at))
+            generations[topic, user] = max(generation, generations.get((topic, user), 0))
     # The holder of a session may have been cut off from the user's intent.
     for place, holder in enumerate(stored.records.holders if times else ()):
         if holder == FOR_ALL and stored.records.keys[place][2] == INTENT_KEY:
@@ -63,4 +82,15 @@ def last_seen_records(stored: StoredShard) -> list[Row]:
             at = times.get(row.key[:2], WallMs(0))
             if intent_of([row], at).status == IntentStatus.INVISIBLE:
                 times.pop(row.key[:2], None)
-    return [last_seen_record(*key, at, LeaveReason.GATEWAY_LOST) for key, at in times.items()]
+    # A generation outlives its marker.
+    for place in np.flatnonzero(stored.records.epochs >= intent_epoch(1, 0)).tolist():
+        topic, user, kind = stored.records.keys[place]
+        if kind == LAST_SEEN_KEY and (topic, user) in times:
+            generation = turn_of(stored.records.row(place))
+            generations[topic, user] = max(generation, generations[topic, user])
+    return [
+        last_seen_record(*key, at, LeaveReason.GATEWAY_LOST)._replace(
+            epoch=intent_epoch(generations[key], at)
+        )
+        for key, at in times.items()
+    ]

@@ -1,0 +1,163 @@
+"""Encodes the *markers* of forgotten users, and decides which records they erase.
+
+A marker is a rule in every shard, since any shard may have a block that names the user. It has a
+keyed hash of the id, the hash's secret, and a time. An erased record is dropped without a
+tombstone, wherever it turns up.
+
+A rule is erased if it was made by the marker's time. For a user's own records, time is not enough:
+a zone that is cut off keeps writing them. So whatever writes one in knowledge of the marker puts
+the marker's *generation* into its epoch, and records without it are erased. The generation also
+makes the records of a user who signs up again supersede the erased ones.
+
+Markers are stored on disk. A change to them needs a new version of the file format.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import Final, NamedTuple
+
+import msgspec
+
+from crdt import Key, Origin, Row, Stamp
+from crdt.rows import epoch_move
+from presence_actors.core.instants import WallMs
+from presence_actors.core.rules import (
+    ALL,
+    FORGOTTEN,
+    HIDDEN_FROM,
+    HIDES,
+    is_revocation,
+    is_rule,
+    rule_key,
+    switched_at,
+)
+from presence_actors.core.shared.intent_order import made_at, turn_of
+from presence_actors.core.values import FOR_ALL, NOTIFIED_KEY, decode_entry, decode_notified
+
+__all__ = ["STATE_BITS", "Marker", "Markers", "generation_of", "is_marker", "marker_row"]
+
+_DIGEST_BYTES: Final = 12
+#: Leaves 22 bits, the width of an intent's turn.
+_GENERATION_SHIFT: Final = 20
+#: In the epoch of a webhook record, the generation is above this many bits of delivery state.
+STATE_BITS: Final = 2
+
+
+class Marker(NamedTuple):
+    """When a user was forgotten, and the secret under which the id is hashed."""
+
+    at: WallMs
+    secret: bytes
+
+
+class _Value(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The value of a marker. Its first fields are those of any rule."""
+
+    ends: WallMs
+    instead: None
+    secret: bytes
+
+
+_ENCODER: Final = msgspec.msgpack.Encoder()
+_DECODER: Final = msgspec.msgpack.Decoder(_Value)
+
+
+def _kind_of(user: str, secret: bytes) -> str:
+    name = user.encode("utf-8", "surrogatepass")
+    return FORGOTTEN + blake2b(name, key=secret, digest_size=_DIGEST_BYTES).hexdigest()
+
+
+def marker_row(namespace: str, user: str, marker: Marker, *, kept_ms: int) -> Row:
+    """Return a marker as an unstamped rule."""
+    key = rule_key(namespace, ALL, _kind_of(user, marker.secret))
+    value = _ENCODER.encode(_Value(WallMs(marker.at + kept_ms), None, marker.secret))
+    return Row(key, Stamp(0), Origin(""), marker.at, 1, FOR_ALL, value)
+
+
+def is_marker(row: Row) -> bool:
+    """Return whether a durable record is a marker."""
+    return row.key[2].startswith(FORGOTTEN)
+
+
+def generation_of(forgotten_at: WallMs | None) -> int:
+    """Return a number that grows with the time of a marker; 0 without a marker."""
+    return (forgotten_at or 0) >> _GENERATION_SHIFT
+
+
+class Markers:
+    """Finds the marker of a user. That takes one hash for each secret of the namespace."""
+
+    def __init__(self) -> None:
+        #: {namespace: {secret: {kind of a marker: its time}}}. No level is empty.
+        self._times: dict[str, dict[bytes, dict[str, WallMs]]] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._times)
+
+    def add(self, marker: Row) -> bool:
+        """Store a marker, and return whether it is new or later than the stored one."""
+        secrets = self._times.setdefault(marker.key[0].partition("/")[0], {})
+        times = secrets.setdefault(_DECODER.decode(marker.value).secret, {})
+        is_new = marker.epoch > times.get(marker.key[2], -1)
+        if is_new:
+            times[marker.key[2]] = WallMs(marker.epoch)
+        return is_new
+
+    def remove(self, marker: Row) -> None:
+        """Remove a marker, unless the stored one is later."""
+        namespace, secret = marker.key[0].partition("/")[0], _DECODER.decode(marker.value).secret
+        secrets = self._times.get(namespace, {})
+        times = secrets.get(secret, {})
+        if times.get(marker.key[2], marker.epoch + 1) > marker.epoch:
+            return
+        del times[marker.key[2]]
+        if not times:
+            del secrets[secret]
+        if not secrets:
+            del self._times[namespace]
+
+    def secret_of(self, namespace: str) -> bytes | None:
+        """Return the secret for the next marker of a namespace, if it has markers."""
+        return min(self._times.get(namespace, ()), default=None)
+
+    def find(self, namespace: str, user: str) -> Marker | None:
+        """Return the latest marker of a user, if any."""
+        found: Marker | None = None
+        for secret, times in self._times[namespace].items() if namespace in self._times else ():
+            at = times.get(_kind_of(user, secret))
+            if at is not None and (found is None or at > found.at):
+                found = Marker(at, secret)
+        return found
+
+    def forgotten_at(self, topic: str, user: str) -> WallMs | None:
+        """Return when a user was last forgotten in the namespace of a topic, if ever."""
+        marker = self.find(topic.partition("/")[0], user) if self._times else None
+        return None if marker is None else marker.at
+
+    def latest_of(self, key: Key) -> WallMs | None:
+        """Return when any user that a record names was last forgotten, if ever."""
+        topic, user, kind = key
+        at = None if user == ALL else self.forgotten_at(topic, user)
+        if kind.startswith((HIDES, HIDDEN_FROM)):
+            other = self.forgotten_at(topic, kind.partition("/")[2])
+            return at if other is None else max(other, at or other)
+        return at
+
+    def erases(self, record: Row) -> bool:
+        """Return whether a durable record belongs to a user who has been forgotten since."""
+        at = self.latest_of(record.key) if self._times else None
+        if at is None:
+            return False
+        if is_rule(record):
+            return (record.epoch if is_revocation(record) else switched_at(record)) <= at
+        if record.key[2] == NOTIFIED_KEY:
+            generation = epoch_move(record.epoch) >> STATE_BITS
+            return generation < generation_of(at) or decode_notified(record.value).at <= at
+        # The epoch of a last-seen record has the layout of an intent's.
+        return turn_of(record) < generation_of(at) or made_at(record) <= at
+
+    def ends(self, entry: Row) -> bool:
+        """Return whether a live entry began before its user was forgotten."""
+        at = self.forgotten_at(*entry.key[:2])
+        return at is not None and decode_entry(entry.value).since <= at

@@ -1,0 +1,280 @@
+"""Drops the durable records that are *void*: erased by a marker, or rules that have ended.
+
+The durable map has no tombstones. Every replica applies the same test, and its vector still covers
+what it has dropped, so peers do not send that again. A void record that arrives anyway, from a
+file, a gateway or a peer, is dropped before it is published or saved.
+
+Stored records are found by a *sweep* along the change logs, since a marker does not tell its user.
+After a sweep for markers, the worker purges its file, and the replica writes a receipt.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+import numpy as np
+
+from crdt import Key, Row, VersionVector
+from presence_actors.config import Knobs
+from presence_actors.core.ids import NodeName
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.markers import Markers, generation_of, is_marker
+from presence_actors.core.messages import DURABLE, PRESENCE
+from presence_actors.core.replica.receipts import erased_by, receipt
+from presence_actors.core.replica.store import ShardStore
+from presence_actors.core.rules import ends_at, is_rule
+from presence_actors.core.shared.intent_order import intent_epoch
+from presence_actors.core.values import (
+    FOR_ALL,
+    LAST_SEEN_KEY,
+    LeaveReason,
+    decode_end,
+    decode_last_seen,
+)
+
+__all__ = ["Erasure"]
+
+#: The rows that one step of a sweep visits, and the time between two steps.
+_STEP_ROWS: Final = 250
+_STEP_MS: Final = 50
+#: The time from a marker to its sweep, in which gateways end the sessions and more markers arrive.
+_DELAY_MS: Final = 500
+_NOTHING_SEEN: Final = VersionVector()
+
+
+class _Sweep:
+    """A pass over the rows that the maps had when it began."""
+
+    def __init__(self, store: ShardStore, *, for_markers: bool) -> None:
+        #: Covers the markers that the sweep applies. None if it is only for ended rules.
+        self.vector = store.durable.vector if for_markers else None
+        #: {map: (the log position reached, the last one to visit)}, for the unfinished maps.
+        self.ranges = {
+            which: (0, store.maps[which].log_position)
+            for which in ((PRESENCE, DURABLE) if for_markers else (DURABLE,))
+        }
+
+
+class Erasure:
+    """Keeps the void records of one replica out of its map and its file.
+
+    Args:
+        worker: The name of this replica's worker.
+        store: The maps.
+        knobs: The timing settings.
+        has_disk: Whether the worker has a file.
+        on_dropped: Called with the records that were dropped.
+    """
+
+    def __init__(
+        self,
+        worker: NodeName,
+        store: ShardStore,
+        knobs: Knobs,
+        *,
+        has_disk: bool,
+        on_dropped: Callable[[list[Row]], None],
+    ) -> None:
+        self._worker = worker
+        self._store = store
+        self._durable = store.durable
+        self._horizon_ms = knobs.horizon_ms
+        self._has_disk = has_disk
+        self._on_dropped = on_dropped
+        #: All and only the markers in the map.
+        self.markers = Markers()
+        #: The keys to delete from the file, oldest first. `DiskWriter` removes those that it has.
+        self.dropped: list[Key] = []
+        #: The vector of the last sweep for markers, until the file has been purged.
+        self.unpurged: VersionVector | None = None
+        #: The vector of the receipt that is still to be written.
+        self._unconfirmed: VersionVector | None = None
+        #: The position in the durable log up to which all changes have been tested.
+        self._tested = 0
+        #: When the next sweep for markers may begin. Set by a marker, cleared by that beginning.
+        self._markers_due: Instant | None = None
+        #: The earliest end of a rule, and when the next sweep for ended rules may begin.
+        self._first_end: WallMs | None = None
+        self._ends_due = Instant(0)
+        self._sweep: _Sweep | None = None
+        self._next_step = Instant(0)
+
+    # Records that arrive.
+
+    def note_loaded(self, now: Now) -> None:
+        """Take the rules of a file. Sweep only if its receipt shows an unfinished erasure."""
+        erased = erased_by(self._durable, self._worker)
+        self._tested = self._durable.log_position
+        for row in self._durable.holder_rows(FOR_ALL):
+            self._note_end(row)
+            if is_marker(row):
+                self.markers.add(row)
+                if not erased.covers(row.origin, row.stamp):
+                    self._want_sweep(now)
+
+    def drop_arrived(self, changed: Iterable[Row], now: Now) -> set[Key]:
+        """Drop the void records among the latest changes of the map, and return their keys.
+
+        `changed` must include the changes that are for all gateways.
+        """
+        after, self._tested = self._tested, self._durable.log_position
+        if after == self._tested or not (self.markers or any(map(_end_of, changed))):
+            return set()
+        # The log also shows a marker that the vector has come to cover.
+        rows = self._durable.missing_list(_NOTHING_SEEN, after=after)
+        for row in filter(is_marker, rows):
+            self.markers.add(row)
+            if not _has_ended(row, now):
+                self._want_sweep(now)
+        return {row.key for row in self._drop_void(rows, now)}
+
+    def is_void(self, record: Row, now: Now) -> bool:
+        """Return whether a durable record is erased, or is a rule that has ended."""
+        return _has_ended(record, now) or self.markers.erases(record)
+
+    def admit(self, records: Iterable[Row], now: Now) -> list[Row]:
+        """Return the records that are not void, and make room for them.
+
+        Otherwise a new record could take its epoch or its value from an erased one.
+        """
+        admitted = [row for row in records if not self.is_void(row, now)]
+        self._clear_topics(admitted, now)
+        return admitted
+
+    def admit_from_file(self, records: Sequence[Row], now: Now) -> list[Row]:
+        """Return the result of `admit`, and delete the rest from our file, which may be theirs."""
+        admitted = self.admit(records, now)
+        if len(admitted) < len(records):
+            kept = {row.key for row in admitted}
+            void = [row for row in records if row.key not in kept and row.key not in self._durable]
+            self.dropped += [row.key for row in void]
+            if any(map(self.markers.erases, void)):
+                self._want_sweep(now)
+        return admitted
+
+    def leaves_last_seen(self, tombstone: Row, entry: Row | None, now: Now) -> bool:
+        """Return whether the end of an entry counts as seeing its user, and make room if so."""
+        if self.markers.forgotten_at(*tombstone.key[:2]) is not None:
+            if entry is None or not entry.live or self.markers.ends(entry):
+                return False
+            self._clear_topics([entry], now)
+        return decode_end(tombstone.value).reason != LeaveReason.ERASED
+
+    def with_generations(self, records: Iterable[Row]) -> list[Row]:
+        """Return new records, with the generation of their user in those of last seen."""
+        return [self._with_generation(row) for row in records]
+
+    def _with_generation(self, row: Row) -> Row:
+        at = self.markers.latest_of(row.key) if row.key[2] == LAST_SEEN_KEY else None
+        if at is None:
+            return row
+        epoch = intent_epoch(generation_of(at), decode_last_seen(row.value).at)
+        return row._replace(epoch=max(row.epoch, epoch))
+
+    def _clear_topics(self, rows: list[Row], now: Now) -> None:
+        """Drop the erased records beside these rows, ahead of the sweep."""
+        marked = (row for row in rows if self.markers.latest_of(row.key) is not None)
+        for topic in dict.fromkeys(row.key[0] for row in marked) if self.markers else ():
+            self._drop_void(self._durable.topic_rows(topic), now)
+
+    # Sweeps.
+
+    def deadline(self) -> Instant | None:
+        """Return when the next step of a sweep is due. Idle rounds drive the rest."""
+        return self._markers_due if self._sweep is None else self._next_step
+
+    def sweep(self, now: Now) -> list[Row]:
+        """Take the step that is due. Return the live entries of forgotten users that it found."""
+        self.drop_arrived((), now)
+        sweep = self._sweep = self._sweep or self._begin_sweep(now)
+        if sweep is None or now.instant < self._next_step:
+            return []
+        self._next_step = Instant(now.instant + _STEP_MS)
+        which, (after, last) = next(iter(sweep.ranges.items()))
+        source = self._store.maps[which]
+        rows, reached, _ = source.missing(_NOTHING_SEEN, after=after, limit=_STEP_ROWS)
+        sweep.ranges[which] = reached, last
+        if reached >= last:
+            del sweep.ranges[which]
+        if which == PRESENCE:
+            return [row for row in rows if row.live and self.markers.ends(row)]
+        self._drop_void(rows, now)
+        if not sweep.ranges:
+            self._end_sweep(sweep)
+        return []
+
+    def _want_sweep(self, now: Now) -> None:
+        self._markers_due = self._markers_due or Instant(now.instant + _DELAY_MS)
+
+    def _begin_sweep(self, now: Now) -> _Sweep | None:
+        for_markers = self._markers_due is not None and now.instant >= self._markers_due
+        has_ended = self._first_end is not None and now.wall >= self._first_end
+        if not (for_markers or (has_ended and now.instant >= self._ends_due)):
+            return None
+        if for_markers:
+            self._markers_due = None
+        self._first_end, self._ends_due = None, Instant(now.instant + self._horizon_ms)
+        return _Sweep(self._store, for_markers=for_markers)
+
+    def _end_sweep(self, sweep: _Sweep) -> None:
+        self._sweep = None
+        if sweep.vector is not None:
+            self.unpurged = sweep.vector
+            if not self._has_disk:
+                self.note_purged(sweep.vector)
+
+    def _drop_void(self, rows: Iterable[Row], now: Now) -> list[Row]:
+        void: list[Row] = []
+        for row in rows:
+            if self.is_void(row, now):
+                void.append(row)
+            else:
+                self._note_end(row)
+        if void:
+            entries = self._durable.columns.entries
+            entries.drop(np.array([entries.find_key(row.key) for row in void], dtype=np.int64))
+            for row in filter(is_marker, void):
+                self.markers.remove(row)
+            self.dropped += [row.key for row in void if self._has_disk]
+            self._on_dropped(void)
+        return void
+
+    def _note_end(self, row: Row) -> None:
+        if (end := _end_of(row)) is not None:
+            self._first_end = min(end, self._first_end or end)
+
+    # Receipts.
+
+    def note_purged(self, vector: VersionVector) -> None:
+        """Record that the worker's files have no trace of what the sweep with `vector` dropped."""
+        self._unconfirmed = vector
+        if self.unpurged is vector:
+            self.unpurged = None
+
+    def take_receipts(self, now: Now) -> list[Row]:
+        """Return the receipt that is due, if any."""
+        if self._unconfirmed is None or not self._store.is_clock_usable(now):
+            return []
+        vector, self._unconfirmed = self._unconfirmed, None
+        return [receipt(self._durable, self._worker, vector, now.wall)]
+
+    def awaited(self, marker: Key, peers: Iterable[NodeName]) -> list[NodeName]:
+        """Return the workers, among ours and `peers`, that have no receipt for a marker."""
+        stored = self._durable.get(marker)
+        return [
+            worker
+            for worker in (self._worker, *peers)
+            if stored is None
+            or not erased_by(self._durable, worker).covers(stored.origin, stored.stamp)
+        ]
+
+
+def _end_of(record: Row) -> WallMs | None:
+    """Return when a record ends. Only rules for all gateways do."""
+    return ends_at(record) if record.holder == FOR_ALL and is_rule(record) else None
+
+
+def _has_ended(record: Row, now: Now) -> bool:
+    end = _end_of(record)
+    return end is not None and end <= now.wall
