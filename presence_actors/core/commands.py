@@ -18,6 +18,7 @@ __all__ = [
     "CheckAccess",
     "Choose",
     "Command",
+    "Forget",
     "Hide",
     "Kick",
     "Privacy",
@@ -139,5 +140,14 @@ class CheckAccess(msgspec.Struct, frozen=True, tag=True):
     topics: list[str] = []
 
 
+class Forget(msgspec.Struct, frozen=True, tag=True):
+    """End a user's sessions, revoke the tokens, and erase all records that name the user.
+
+    A repetition only reports the progress, unless the user has signed up again.
+    """
+
+    user: UserId
+
+
 AccessCommand = Hide | ShareLastSeen | ReadPrivacy | Revoke | RevokeToken | CheckAccess
-Command = Kick | Choose | Publish | Withdraw | AccessCommand
+Command = Kick | Choose | Publish | Withdraw | Forget | AccessCommand

@@ -108,6 +108,8 @@ class Save(msgspec.Struct, frozen=True, tag=True):
     changes: list[ShardChanges]
     #: Set on the periodic save, which is the time to sync the file and to check on it.
     is_whole: bool
+    #: Whether to remove every trace of deleted records from the file afterwards.
+    purges: bool = False
 
 
 class Discard(msgspec.Struct, frozen=True, tag=True):
@@ -193,11 +195,13 @@ class CommandResult(msgspec.Struct, frozen=True, tag=True):
     """The answer to an `ActRequested`: stored by a replica, or refused without any effect."""
 
     request: RequestId
-    #: For `Kick` and `Revoke`, the time up to which they apply. For `Publish`, the session's start.
+    #: For `Publish`, the session's start. For other commands, the time up to which they apply.
     at: WallMs | None = None
     refusal: Err | None = None
     #: The answer to `ReadPrivacy`.
     privacy: Privacy | None = None
+    #: The answer to `Forget`: the nodes and shards that may still have data of the user.
+    awaited: list[str] = []
 
 
 # --- client session -----------------------------------------------------------------------------

@@ -7,13 +7,16 @@ tombstone, wherever it turns up.
 A rule is erased if it was made by the marker's time. For a user's own records, time is not enough:
 a zone that is cut off keeps writing them. So whatever writes one in knowledge of the marker puts
 the marker's *generation* into its epoch, and records without it are erased. The generation also
-makes the records of a user who signs up again supersede the erased ones.
+makes the records of a user who signs up again supersede the erased ones. Entries have the flag
+`RETURNED` for the same purpose.
 
 Markers are stored on disk. A change to them needs a new version of the file format.
 """
 
 from __future__ import annotations
 
+import heapq
+import sys
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
@@ -33,7 +36,13 @@ from presence_actors.core.rules import (
     switched_at,
 )
 from presence_actors.core.shared.intent_order import made_at, turn_of
-from presence_actors.core.values import FOR_ALL, NOTIFIED_KEY, decode_entry, decode_notified
+from presence_actors.core.values import (
+    FOR_ALL,
+    NOTIFIED_KEY,
+    RETURNED,
+    decode_entry,
+    decode_notified,
+)
 
 __all__ = ["STATE_BITS", "Marker", "Markers", "generation_of", "is_marker", "marker_row"]
 
@@ -91,31 +100,33 @@ class Markers:
     def __init__(self) -> None:
         #: {namespace: {secret: {kind of a marker: its time}}}. No level is empty.
         self._times: dict[str, dict[bytes, dict[str, WallMs]]] = {}
+        #: A heap of each marker's end, time, namespace and kind.
+        self._ends: list[tuple[WallMs, WallMs, str, str]] = []
 
     def __bool__(self) -> bool:
         return bool(self._times)
 
     def add(self, marker: Row) -> bool:
         """Store a marker, and return whether it is new or later than the stored one."""
-        secrets = self._times.setdefault(marker.key[0].partition("/")[0], {})
-        times = secrets.setdefault(_DECODER.decode(marker.value).secret, {})
-        is_new = marker.epoch > times.get(marker.key[2], -1)
+        namespace, kind = sys.intern(marker.key[0].partition("/")[0]), marker.key[2]
+        value, at = _DECODER.decode(marker.value), WallMs(marker.epoch)
+        times = self._times.setdefault(namespace, {}).setdefault(value.secret, {})
+        is_new = at > times.get(kind, -1)
         if is_new:
-            times[marker.key[2]] = WallMs(marker.epoch)
+            times[kind] = at
+            heapq.heappush(self._ends, (value.ends, at, namespace, kind))
         return is_new
 
-    def remove(self, marker: Row) -> None:
-        """Remove a marker, unless the stored one is later."""
-        namespace, secret = marker.key[0].partition("/")[0], _DECODER.decode(marker.value).secret
-        secrets = self._times.get(namespace, {})
-        times = secrets.get(secret, {})
-        if times.get(marker.key[2], marker.epoch + 1) > marker.epoch:
-            return
-        del times[marker.key[2]]
-        if not times:
-            del secrets[secret]
-        if not secrets:
-            del self._times[namespace]
+    def drop_ended(self, wall: WallMs) -> None:
+        """Drop the markers that have been kept long enough."""
+        while self._ends and self._ends[0][0] <= wall:
+            _, at, namespace, kind = heapq.heappop(self._ends)
+            secrets = self._times.pop(namespace, {})
+            for times in secrets.values():
+                if times.get(kind) == at:
+                    del times[kind]
+            if left := {secret: times for secret, times in secrets.items() if times}:
+                self._times[namespace] = left
 
     def secret_of(self, namespace: str) -> bytes | None:
         """Return the secret for the next marker of a namespace, if it has markers."""
@@ -158,6 +169,8 @@ class Markers:
         return turn_of(record) < generation_of(at) or made_at(record) <= at
 
     def ends(self, entry: Row) -> bool:
-        """Return whether a live entry began before its user was forgotten."""
+        """Return whether a live entry is from before its user was forgotten, or ignores that."""
         at = self.forgotten_at(*entry.key[:2])
-        return at is not None and decode_entry(entry.value).since <= at
+        return at is not None and (
+            not entry.status & RETURNED or decode_entry(entry.value).since <= at
+        )

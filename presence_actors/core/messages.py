@@ -22,7 +22,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from crdt import PackedRows, Row, Rows, Stamp, VersionVector
+from crdt import Key, PackedRows, Row, Rows, Stamp, VersionVector
 from crdt.hlc import WALL_MS_MAX
 from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId
 from presence_actors.core.instants import Instant, WallMs
@@ -36,6 +36,7 @@ __all__ = [
     "Body",
     "Broadcasts",
     "Changed",
+    "ErasureReport",
     "GatewayReport",
     "GossipAck",
     "GossipDelta",
@@ -280,6 +281,15 @@ class Reach(msgspec.Struct, frozen=True, array_like=True):
     zones: dict[ZoneId, WallMs]
 
 
+class ErasureReport(msgspec.Struct, frozen=True, array_like=True):
+    """A replica's answer to a marker in `Operations.durable`, with that marker's key and time."""
+
+    marker: Key
+    at: WallMs
+    #: The workers that have yet to erase the user in this shard, and the silent gateways.
+    awaited: list[NodeName]
+
+
 class Changed(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """The changes on a replica in the topics that the gateway watches.
 
@@ -301,6 +311,7 @@ class Changed(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     #: Loaded topics for which the cursor was too old. All their earlier rows are invalid.
     full_resync: list[Topic] = []
     more: bool = False
+    erasures: list[ErasureReport] = []
 
 
 Body = Attach | Operations | Changed

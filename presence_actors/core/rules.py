@@ -148,7 +148,7 @@ def rule_over(new: Row, current: Row | None) -> Row | None:
     """
     if current is None:
         return new
-    if is_revocation(new) or not is_on(new):
+    if new.holder == FOR_ALL or not is_on(new):
         return new if new.epoch > current.epoch else None
     value = current.value if is_on(current) else new.value
     return new._replace(epoch=max(new.epoch, (current.epoch | 1) + 1), value=value)

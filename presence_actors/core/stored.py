@@ -40,8 +40,6 @@ class Sessions(msgspec.Struct, frozen=True):
     ended: list[Key] = []
     #: Whether `notes` replaces all stored notes.
     is_whole: bool = True
-    #: Whether one of the sessions ended because its user was forgotten.
-    has_erased: bool = False
 
 
 class StoredShard(msgspec.Struct, frozen=True):

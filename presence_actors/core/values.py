@@ -30,6 +30,7 @@ __all__ = [
     "INTENT_KEY",
     "LAST_SEEN_KEY",
     "NOTIFIED_KEY",
+    "RETURNED",
     "Device",
     "EndValue",
     "EntryStatus",
@@ -68,6 +69,8 @@ FOR_ALL: Final = "*"
 #: Flag in a row sent to a replica: the gateway has not loaded the user's intent yet. The replica
 #: accepts the row only in place of a live one. Otherwise it could reveal an invisible user.
 UNSURE: Final = 0x40
+#: Flag in the entry of a user who has signed up again after being forgotten (`core.markers`).
+RETURNED: Final = 0x80
 _STATUS_MASK: Final = 0x0F
 #: The bits of the status byte that hold the user's intent.
 _INTENT_MASK: Final = 0x30
@@ -254,7 +257,7 @@ def with_intent_of(packed: int, stored: int) -> int:
     >>> entry_intent(with_intent_of(new, stored)).value
     'dnd'
     """
-    return packed & _STATUS_MASK | stored & _INTENT_MASK
+    return packed & (_STATUS_MASK | RETURNED) | stored & _INTENT_MASK
 
 
 def is_unsure(packed: int) -> bool:

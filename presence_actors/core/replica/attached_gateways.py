@@ -25,6 +25,7 @@ from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
     Changed,
+    ErasureReport,
     GatewayReport,
     Reach,
     Said,
@@ -45,6 +46,7 @@ class AttachedGateway:
     """One gateway attached to one replica, with its lease, its entries and its unsent rows."""
 
     __slots__ = (
+        "_erasures",
         "_full_resync",
         "_gone",
         "_has_more",
@@ -99,6 +101,7 @@ class AttachedGateway:
         #: Live rows that were dropped without a tombstone.
         self._gone: dict[Key, Row] = {}
         self._reach: Reach | None = None
+        self._erasures: dict[Key, ErasureReport] = {}
         #: Set by anything to send, even only the vectors. Cleared when all of it is sent.
         self.is_dirty = False
         #: Whether the last `Changed` had no room for all that was due.
@@ -177,6 +180,11 @@ class AttachedGateway:
         self._reach = reach
         self.is_dirty = True
 
+    def gather_erasure(self, report: ErasureReport) -> None:
+        """Buffer the answer to a marker."""
+        self._erasures[report.marker] = report
+        self.is_dirty = True
+
     # Sending.
 
     @property
@@ -203,8 +211,9 @@ class AttachedGateway:
             gone=[] if more else [*self._gone.values()],
             full_resync=[] if rest else [*self._full_resync],
             more=more,
+            erasures=[*self._erasures.values()],
         )
-        self._superseding = {}
+        self._superseding, self._erasures = {}, {}
         if not rest:
             self._loaded, self._full_resync = {}, {}
         if not more:

@@ -92,11 +92,9 @@ class DiskWriter:
         self._has_failed = False
         #: {shard: the number of its dropped keys in the save that is under way}.
         self._deleting: dict[ShardId, int] = {}
-        #: {shard: the vector of its sweep} if the save that is under way purges; otherwise None.
-        self._purging: dict[ShardId, VersionVector] | None = None
+        #: {shard: the vector of its sweep}, for which the save that is under way purges.
+        self._purging: dict[ShardId, VersionVector] = {}
         self._next_purge = Instant(0)
-        #: Set by deleting the note of a forgotten user's session. Cleared by a purge.
-        self._has_erased_notes = False
 
     def note_loaded(self, shard: ShardId) -> None:
         """Record that a replica has just been loaded, so that the file has all its records."""
@@ -106,7 +104,7 @@ class DiskWriter:
         """Save everything again, because the file is new or was out of reach."""
         self._saved, self._has_failed = {}, False
         if self._saving is not None:
-            self._saving, self._deleting, self._purging = {}, {}, None
+            self._saving, self._deleting, self._purging = {}, {}, {}
         self.flush(now)
 
     def flush(self, now: Now) -> None:
@@ -116,8 +114,8 @@ class DiskWriter:
     def note_answer(self, now: Now, *, is_saved: bool) -> None:
         """Record the outcome of the save that was under way."""
         saving, self._saving, self._has_failed = self._saving or {}, None, not is_saved
-        if self._purging is not None:
-            self._end_purge(self._purging, now, is_saved=is_saved)
+        if self._purging:
+            self._end_purge(now, is_saved=is_saved)
         if is_saved:
             self._saved.update(saving)
             for shard, count in self._deleting.items():
@@ -127,11 +125,11 @@ class DiskWriter:
         self._saved = {shard: SavedUpTo(saved.records) for shard, saved in self._saved.items()}
         self._next_whole = Instant(now.instant + SAVE_INTERVAL_MS)
 
-    def _end_purge(self, swept: dict[ShardId, VersionVector], now: Now, *, is_saved: bool) -> None:
+    def _end_purge(self, now: Now, *, is_saved: bool) -> None:
         pause_ms = _PURGE_PAUSE * (now.instant - self._began) if is_saved else _PURGE_RETRY_MS
-        self._purging, self._next_purge = None, Instant(now.instant + pause_ms)
+        self._next_purge = Instant(now.instant + pause_ms)
+        swept, self._purging = self._purging, {}
         if is_saved:
-            self._has_erased_notes = False
             for shard, vector in swept.items():
                 self._replicas[shard].erasure.note_purged(vector)
 
@@ -178,16 +176,14 @@ class DiskWriter:
             if dropped := self._replicas[shard].erasure.dropped.copy():
                 one = msgspec.structs.replace(one, dropped=dropped)
                 self._deleting[shard] = len(dropped)
-            self._has_erased_notes |= one.sessions is not None and one.sessions.has_erased
             changes.append(one)
             room -= len(one.records)
             if not room:
                 self._next_whole = now.instant
                 break
         if is_whole and not has_strays and now.instant >= self._next_purge:
-            swept = self._swept(changes)
-            self._purging = swept if swept or self._has_erased_notes else None
-        return Save(changes, is_whole=is_whole, purges=self._purging is not None)
+            self._purging = self._swept(changes)
+        return Save(changes, is_whole=is_whole, purges=bool(self._purging))
 
     def _swept(self, changes: list[ShardChanges]) -> dict[ShardId, VersionVector]:
         """Return the sweeps that wait for a purge, and whose session notes are in `changes`."""

@@ -82,7 +82,7 @@ class Erasure:
         self._horizon_ms = knobs.horizon_ms
         self._has_disk = has_disk
         self._on_dropped = on_dropped
-        #: All and only the markers in the map.
+        #: All and only the markers in the map that have not ended.
         self.markers = Markers()
         #: The keys to delete from the file, oldest first. `DiskWriter` removes those that it has.
         self.dropped: list[Key] = []
@@ -124,8 +124,8 @@ class Erasure:
         # The log also shows a marker that the vector has come to cover.
         rows = self._durable.missing_list(_NOTHING_SEEN, after=after)
         for row in filter(is_marker, rows):
-            self.markers.add(row)
             if not _has_ended(row, now):
+                self.markers.add(row)
                 self._want_sweep(now)
         return {row.key for row in self._drop_void(rows, now)}
 
@@ -134,12 +134,9 @@ class Erasure:
         return _has_ended(record, now) or self.markers.erases(record)
 
     def admit(self, records: Iterable[Row], now: Now) -> list[Row]:
-        """Return the records that are not void, and make room for them.
-
-        Otherwise a new record could take its epoch or its value from an erased one.
-        """
+        """Return the records that are not void, and make room for them."""
         admitted = [row for row in records if not self.is_void(row, now)]
-        self._clear_topics(admitted, now)
+        self.make_room(admitted, now)
         return admitted
 
     def admit_from_file(self, records: Sequence[Row], now: Now) -> list[Row]:
@@ -153,13 +150,11 @@ class Erasure:
                 self._want_sweep(now)
         return admitted
 
-    def leaves_last_seen(self, tombstone: Row, entry: Row | None, now: Now) -> bool:
-        """Return whether the end of an entry counts as seeing its user, and make room if so."""
-        if self.markers.forgotten_at(*tombstone.key[:2]) is not None:
-            if entry is None or not entry.live or self.markers.ends(entry):
-                return False
-            self._clear_topics([entry], now)
-        return decode_end(tombstone.value).reason != LeaveReason.ERASED
+    def leaves_last_seen(self, tombstone: Row, entry: Row | None) -> bool:
+        """Return whether the end of a stored entry counts as seeing its user."""
+        if self.markers.forgotten_at(*tombstone.key[:2]) is None:
+            return decode_end(tombstone.value).reason != LeaveReason.ERASED
+        return entry is not None and entry.live and not self.markers.ends(entry)
 
     def with_generations(self, records: Iterable[Row]) -> list[Row]:
         """Return new records, with the generation of their user in those of last seen."""
@@ -172,8 +167,11 @@ class Erasure:
         epoch = intent_epoch(generation_of(at), decode_last_seen(row.value).at)
         return row._replace(epoch=max(row.epoch, epoch))
 
-    def _clear_topics(self, rows: list[Row], now: Now) -> None:
-        """Drop the erased records beside these rows, ahead of the sweep."""
+    def make_room(self, rows: Iterable[Row], now: Now) -> None:
+        """Drop the erased records beside these rows, ahead of the sweep.
+
+        Otherwise a new record could take its epoch or its value from an erased one.
+        """
         marked = (row for row in rows if self.markers.latest_of(row.key) is not None)
         for topic in dict.fromkeys(row.key[0] for row in marked) if self.markers else ():
             self._drop_void(self._durable.topic_rows(topic), now)
@@ -186,6 +184,7 @@ class Erasure:
 
     def sweep(self, now: Now) -> list[Row]:
         """Take the step that is due. Return the live entries of forgotten users that it found."""
+        self.markers.drop_ended(now.wall)
         self.drop_arrived((), now)
         sweep = self._sweep = self._sweep or self._begin_sweep(now)
         if sweep is None or now.instant < self._next_step:
@@ -234,8 +233,6 @@ class Erasure:
         if void:
             entries = self._durable.columns.entries
             entries.drop(np.array([entries.find_key(row.key) for row in void], dtype=np.int64))
-            for row in filter(is_marker, void):
-                self.markers.remove(row)
             self.dropped += [row.key for row in void if self._has_disk]
             self._on_dropped(void)
         return void

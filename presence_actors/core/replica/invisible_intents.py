@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from crdt import Key, Row
+from presence_actors.core.markers import Markers
 from presence_actors.core.shared.intent_order import intent_epoch, made_at, turn_of
 from presence_actors.core.values import FOR_ALL, INTENT_KEY, IntentStatus, decode_intent
 
@@ -32,7 +33,8 @@ def _hides(intent: Row) -> bool:
 class InvisibleIntents:
     """Remembers a replica's `invisible` intents, since a merge does not say what it replaced."""
 
-    def __init__(self) -> None:
+    def __init__(self, markers: Markers) -> None:
+        self._markers = markers
         self._intents: dict[Key, Row] = {}
 
     def note(self, records: Iterable[Row]) -> list[Row]:
@@ -42,8 +44,14 @@ class InvisibleIntents:
             if row.holder != FOR_ALL or row.key[2] != INTENT_KEY:
                 continue
             before = self._intents.pop(row.key, None)
-            if before is not None and (record := reasserted(before, row)) is not None:
+            record = None if before is None else reasserted(before, row)
+            if before is not None and record is not None and not self._markers.erases(before):
                 again.append(record)
             elif _hides(row):
                 self._intents[row.key] = row
         return again
+
+    def drop(self, records: Iterable[Row]) -> None:
+        """Take the records that the durable map has dropped."""
+        for row in records:
+            self._intents.pop(row.key, None)

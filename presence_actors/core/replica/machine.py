@@ -45,12 +45,14 @@ from presence_actors.core.events import (
 )
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, is_newer, name_of, zone_of
 from presence_actors.core.instants import Instant, Now, WallClock, WallMs
+from presence_actors.core.markers import is_marker
 from presence_actors.core.messages import (
     DURABLE,
     PRESENCE,
     Attach,
     Beat,
     Broadcasts,
+    ErasureReport,
     GossipAck,
     GossipDelta,
     GossipPromise,
@@ -64,6 +66,7 @@ from presence_actors.core.replica.adoption import (
     restored_records,
 )
 from presence_actors.core.replica.attached_gateways import AttachedGateway, AttachedGateways
+from presence_actors.core.replica.erasure import Erasure
 from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.gossip_rounds import Gossip, Peer
 from presence_actors.core.replica.invisible_intents import InvisibleIntents
@@ -80,6 +83,7 @@ from presence_actors.core.replica.user_records import (
     records_of_last_seen,
     rule_records,
 )
+from presence_actors.core.rules import is_rule
 from presence_actors.core.shared.end_requests import end_request_of
 from presence_actors.core.shared.placement import replicas_of
 from presence_actors.core.shared.reliable_stream import Stream
@@ -99,6 +103,7 @@ __all__ = ["ReplicaMachine"]
 
 _GATEWAY_LOST = encode_value(EndValue(LeaveReason.GATEWAY_LOST))
 _RETIRED = encode_value(EndValue(LeaveReason.RETIRED))
+_ERASED = encode_value(EndValue(LeaveReason.ERASED))
 _LEFT = encode_value(EndValue(LeaveReason.LEFT))
 
 
@@ -124,12 +129,16 @@ class ReplicaMachine:
         self._knobs = knobs
         self._hasher = hasher
         self._store = ShardStore(node, horizon=knobs.horizon, hasher=hasher)
+        self.erasure = Erasure(
+            name_of(node), self._store, knobs, has_disk=has_disk, on_dropped=self._on_dropped
+        )
+        markers = self.erasure.markers
         #: None if webhooks are disabled.
-        self._notifications = Notifications(shard, self._store, knobs) if speaks else None
+        self._notifications = Notifications(shard, self._store, knobs, markers) if speaks else None
         self._gossip = Gossip(node, shard, self._store, knobs, now)
         self._attached = AttachedGateways(knobs)
         self._reports = GatewayReports()
-        self._invisible = InvisibleIntents()
+        self._invisible = InvisibleIntents(markers)
         self._orphans = Orphans(
             node,
             self._store,
@@ -277,25 +286,28 @@ class ReplicaMachine:
         """Fill a new replica from its file. Return False if the stamps are ahead of our clock."""
         is_loaded = self._store.load(records, vector, now)
         self._invisible.note(self._store.durable.holder_rows(FOR_ALL))
+        self.erasure.note_loaded(now)
         return is_loaded
 
-    def adopt(self, records: Iterable[Row], now: Now) -> None:
+    def adopt(self, records: Sequence[Row], now: Now) -> None:
         """Write those records of another file that supersede the stored ones."""
         self._now = now
-        if newer := newer_records(self._store.durable, records):
+        if newer := newer_records(self._store.durable, self.erasure.admit_from_file(records, now)):
             self._publish(DURABLE, self._store.write_records(newer, now, self._interest()))
         self.urgent_position = self._store.durable.log_position
 
-    def restore(self, records: Iterable[Row], now: Now, *, replace: bool) -> Counter[Restored]:
+    def restore(self, records: Sequence[Row], now: Now, *, replace: bool) -> Counter[Restored]:
         """Write the records of a backup, and return how many had each outcome."""
         self._now = now
-        written, counts = restored_records(self._store.durable, records, replace=replace)
+        admitted = self.erasure.admit(records, now)
+        written, counts = restored_records(self._store.durable, admitted, replace=replace)
         self._write_urgent(written)
-        return counts
+        return counts + Counter({Restored.VOID: len(records) - len(admitted)})
 
     def sessions_since(self, position: int) -> Sessions:
         """Return how the visible sessions have changed since a position in the presence log."""
-        return sessions_since(self._store.presence, position, silent=self._reports.silent())
+        silent, markers = self._reports.silent(), self.erasure.markers
+        return sessions_since(self._store.presence, position, silent=silent, markers=markers)
 
     # Events.
 
@@ -543,7 +555,9 @@ class ReplicaMachine:
         if not self.is_ready:
             self._early_records.update((row.key, row) for row in intents)
         self._write_entries(attachment, body.rows)
-        self._write_urgent([*intents, *rule_records(self._store.durable, body.durable)])
+        if body.durable:
+            self._write_urgent(intents)
+            self._write_rules(attachment, body.durable)
         self._write(PRESENCE, body.end_requests)
         for topic in body.watch:
             self._attached.watch(attachment, topic)
@@ -557,9 +571,23 @@ class ReplicaMachine:
             self._end_unannounced(attachment)
 
     def _intent_records(self, intents: Iterable[Row]) -> list[Row]:
-        return intent_records(
-            self._store.maps, intents, wall=self._now.wall, drift_ms_max=self._knobs.drift_ms_max
+        records = intent_records(
+            self._store.maps,
+            self.erasure.admit(intents, self._now),
+            wall=self._now.wall,
+            drift_ms_max=self._knobs.drift_ms_max,
         )
+        return self.erasure.with_generations(records)
+
+    def _write_rules(self, attachment: AttachedGateway, received: list[Row]) -> None:
+        """Write the rules among a gateway's records, and report how far each marker has come."""
+        rules = self.erasure.admit(filter(is_rule, received), self._now)
+        self._write_urgent(rule_records(self._store.durable, rules))
+        for marker in filter(is_marker, rules):
+            peers = [name for name, _ in self._gossip if zone_of(name) not in self._retired]
+            silent = map(name_of, self._reports.silent())
+            awaited = [*self.erasure.awaited(marker.key, peers), *silent]
+            attachment.gather_erasure(ErasureReport(marker.key, WallMs(marker.epoch), awaited))
 
     def _take_forwarded(self, which: int, rows: Sequence[Row]) -> None:
         """Merge rows without a vector, since the gateway may lack other rows of their origin."""
@@ -590,6 +618,7 @@ class ReplicaMachine:
         """Write a holder's rows. Refuse outdated ones, and send back what superseded them."""
         presence = self._store.presence
         accepted: list[Row] = []
+        departures: list[tuple[Row, WallMs]] = []
         for row in rows:
             stored = presence.get(row.key)
             if row.status:
@@ -606,14 +635,20 @@ class ReplicaMachine:
             written = resolve_unsure(row, stored)
             if written is None:
                 attachment.keys.pop(row.key, None)
-            elif not row.status and stored is not None and not stored.status:
-                accepted.append(_ended_again(written, stored))
-            else:
-                accepted.append(written)
+                continue
+            if not row.status and stored is not None and not stored.status:
+                written = _ended_again(written, stored)
+            accepted.append(written)
+            if not written.status and self.erasure.leaves_last_seen(written, stored):
+                departures.append((written, self._now.wall))
         self._write(PRESENCE, accepted)
-        wall = self._now.wall
-        if departures := [(row, wall) for row in accepted if not row.status]:
-            self._write(DURABLE, records_of_last_seen(self._store.durable, departures, wall))
+        if departures:
+            self._write_last_seen(departures)
+
+    def _write_last_seen(self, departures: list[tuple[Row, WallMs]]) -> None:
+        self.erasure.make_room((row for row, _ in departures), self._now)
+        records = records_of_last_seen(self._store.durable, departures, self._now.wall)
+        self._write(DURABLE, self.erasure.with_generations(records))
 
     def _end(self, rows: Sequence[Row], value: bytes) -> None:
         """End entries on their holders' behalf, in one batch: same epoch, no holder."""
@@ -631,8 +666,13 @@ class ReplicaMachine:
             for row in rows
         ]
         self._write(PRESENCE, tombstones)
-        departures = zip(tombstones, map(self._last_contact, rows), strict=True)
-        self._write(DURABLE, records_of_last_seen(self._store.durable, departures, self._now.wall))
+        self._write_last_seen(
+            [
+                (tombstone, self._last_contact(row))
+                for tombstone, row in zip(tombstones, rows, strict=True)
+                if self.erasure.leaves_last_seen(tombstone, row)
+            ]
+        )
 
     def _last_contact(self, row: Row) -> WallMs:
         reach = self._reach
@@ -682,18 +722,26 @@ class ReplicaMachine:
             self._publish_gone(result.gone)
         if not result.has_changed:
             return
+        rows = [row for row, _ in result.rows]
+        if which == DURABLE and (void := self.erasure.drop_arrived(rows, self._now)):
+            rows = [row for row in rows if row.key not in void]
         if self._notifications is not None and self.is_ready:
-            self._notifications.note(which, [row for row, _ in result.rows], self._now)
-        for row, _ in result.rows:
+            self._notifications.note(which, rows, self._now)
+        for row in rows:
             for_all = which == DURABLE and row.holder == FOR_ALL
             for watcher in self._attached if for_all else self._attached.watchers_of(row.key[0]):
                 watcher.gather(which, row)
         if which == PRESENCE:
             self._check_holders(result.rows)
         else:
-            self._write_urgent(self._invisible.note(row for row, _ in result.rows))
+            self._write_urgent(self._invisible.note(rows))
         if gossips:
             self._gossip.want_round(self._now)
+
+    def _on_dropped(self, records: list[Row]) -> None:
+        self._invisible.drop(records)
+        if self._notifications is not None and self.is_ready:
+            self._notifications.note(DURABLE, records, self._now)
 
     def _check_holders(self, changed: Sequence[tuple[Row, str]]) -> None:
         """Tell gateways of rows that superseded theirs, and end rows that they do not hold."""
@@ -735,6 +783,8 @@ class ReplicaMachine:
         # only at the peers that receive them before the next cleanup.
         if self._wall_clock.was_set(now) or now.instant >= self._next_cleanup:
             self._forget()
+        self._end(self.erasure.sweep(now), _ERASED)
+        self._write_urgent(self.erasure.take_receipts(now))
         if now.instant >= self._gossip.next_round:
             self._round()
         notify_at: Instant | None = None
@@ -749,7 +799,10 @@ class ReplicaMachine:
                 self._write_urgent(self._notifications.take_records())
             notify_at = self._notifications.deadline()
         self._due = min(
-            self._gossip.next_round, self._next_cleanup, notify_at or self._next_cleanup
+            self._gossip.next_round,
+            self._next_cleanup,
+            notify_at or self._next_cleanup,
+            self.erasure.deadline() or self._next_cleanup,
         )
         for attachment in self._attached:
             if attachment.is_dirty and attachment.may_send:

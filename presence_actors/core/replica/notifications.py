@@ -51,6 +51,7 @@ from presence_actors.core.limits import (
 from presence_actors.core.markers import STATE_BITS, Markers, generation_of
 from presence_actors.core.messages import DURABLE, Reach
 from presence_actors.core.replica.store import ShardStore
+from presence_actors.core.rules import is_rule
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.user_status import fold_user
 from presence_actors.core.values import (
@@ -146,7 +147,7 @@ class Notifications:
         """Schedule a status check for the users of these changed rows."""
         for row in rows:
             key = _user_of(row)
-            if key is None:
+            if key is None or (which == DURABLE and is_rule(row)):
                 continue
             if which == DURABLE and row.key[2] == NOTIFIED_KEY:
                 self._note_record(key, row, now)
@@ -345,7 +346,7 @@ class Notifications:
         topic, user = key
         frame = fold_user(
             UserId(user),
-            self._store.presence.topic_rows(topic),
+            filterfalse(self._markers.ends, self._store.presence.topic_rows(topic)),
             filterfalse(self._markers.erases, self._store.durable.topic_rows(topic)),
             doubt=doubt,
             is_synced=is_synced,

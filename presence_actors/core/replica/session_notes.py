@@ -26,7 +26,6 @@ from presence_actors.core.values import (
     LAST_SEEN_KEY,
     IntentStatus,
     LeaveReason,
-    decode_end,
     entry_intent,
 )
 
@@ -46,7 +45,6 @@ def sessions_since(
     """
     notes: list[SessionNote] = []
     ended: list[Key] = []
-    has_erased = False
     numbers, _, _ = presence.columns.missing_rows(VersionVector(), after=after)
     ids = presence.columns.entries.table.ids
     if ids is not None and len(numbers):
@@ -59,10 +57,9 @@ def sessions_since(
                 notes.append(SessionNote(row.key, row.origin, row.holder, generation))
             elif after:
                 ended.append(row.key)
-                has_erased |= not row.live and decode_end(row.value).reason == LeaveReason.ERASED
     contacts: dict[str, WallMs] = {o: WallMs(stamp_wall(at)) for o, at in presence.vector.items()}
     contacts.update(silent.items())
-    return Sessions(notes, contacts, ended, is_whole=not after, has_erased=has_erased)
+    return Sessions(notes, contacts, ended, is_whole=not after)
 
 
 def last_seen_records(stored: StoredShard) -> list[Row]:

@@ -113,7 +113,7 @@ def records_of_last_seen(
 def last_seen_record(
     topic: str, user: str, at: WallMs, reason: str | None, *, after: Row | None = None
 ) -> Row:
-    """Return an unstamped last-seen record. Its epoch is its time, but exceeds that of `after`."""
-    epoch = max(at, 0 if after is None else after.epoch + 1)
+    """Return an unstamped last-seen record that supersedes `after`, and has its generation."""
+    epoch = at if after is None else max(intent_epoch(turn_of(after), at), after.epoch + 1)
     value = encode_value(LastSeenValue(at, reason))
     return Row((topic, user, LAST_SEEN_KEY), Stamp(0), Origin(""), epoch, 1, "", value)
