@@ -106,6 +106,8 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     #: How long an origin may be silent before its rows need a full resync. Tombstones are kept for
     #: this long plus the leases and grace periods (`crdt.horizon`).
     horizon_ms: int = 3_600_000
+    #: How long the marker of a forgotten user is kept: 400 days. Keep no backup for longer.
+    forgotten_ms: int = 400 * 86_400_000
     #: Upper bound on the difference between any two clocks.
     drift_ms_max: int = 2_000
     #: A client's reconnect delay: full jitter up to the first value, then exponential backoff up to
@@ -130,6 +132,7 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
         self._require("unreachable_after_ms", self.peer_silence_ms, "peer_silence_ms")
         self._require("unreachable_ms_max", self.grace_gateway_ms, "grace_gateway_ms")
         self._require("gossip_idle_ms", self.gossip_interval_ms, "gossip_interval_ms")
+        self._require("forgotten_ms", 31 * _UNITS["d"], "31 days, to outlive permits")
         self._require("reconnect_ms_max", self.reconnect_jitter_ms, "reconnect_jitter_ms")
         self._require(
             "horizon_ms",

@@ -25,6 +25,7 @@ def backup(
 ) -> None:
     """Write all records of a running cluster to a file: intents, last seen, blocks and more."""
     from presence_actors.actors.backup import require_replaceable, write_backup
+    from presence_actors.core.rules import FORGOTTEN
     from presence_actors.core.values import INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY
 
     file = file.expanduser()
@@ -33,7 +34,8 @@ def backup(
     with stages("Backing up"):
         kinds = write_backup(cluster, file)
     intents, last_seen, webhooks = (kinds[key] for key in (INTENT_KEY, LAST_SEEN_KEY, NOTIFIED_KEY))
-    rules = kinds.total() - intents - last_seen - webhooks
+    forgotten = sum(kind.startswith(FORGOTTEN) for kind in kinds.elements())
+    rules = kinds.total() - intents - last_seen - webhooks - forgotten
     if as_json:
         print_json(
             {
@@ -41,12 +43,13 @@ def backup(
                 "last_seen": last_seen,
                 "webhook_records": webhooks,
                 "rules": rules,
+                "forgotten_users": forgotten,
             }
         )
     else:
         say(
             f"wrote {file} (intents: {intents:,}, last-seen times: {last_seen:,}, "
-            f"webhook records: {webhooks:,}, rules: {rules:,})"
+            f"webhook records: {webhooks:,}, rules: {rules:,}, forgotten users: {forgotten:,})"
         )
 
 

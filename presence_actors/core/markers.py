@@ -18,7 +18,7 @@ from __future__ import annotations
 import heapq
 import sys
 from hashlib import blake2b
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
@@ -44,7 +44,15 @@ from presence_actors.core.values import (
     decode_notified,
 )
 
-__all__ = ["STATE_BITS", "Marker", "Markers", "generation_of", "is_marker", "marker_row"]
+__all__ = [
+    "STATE_BITS",
+    "Marker",
+    "Markers",
+    "generation_of",
+    "is_marker",
+    "marker_in",
+    "marker_row",
+]
 
 _DIGEST_BYTES: Final = 12
 #: Leaves 22 bits, the width of an intent's turn.
@@ -65,7 +73,7 @@ class _Value(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     ends: WallMs
     instead: None
-    secret: bytes
+    secret: Annotated[bytes, msgspec.Meta(max_length=blake2b.MAX_KEY_SIZE)]
 
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
@@ -82,6 +90,11 @@ def marker_row(namespace: str, user: str, marker: Marker, *, kept_ms: int) -> Ro
     key = rule_key(namespace, ALL, _kind_of(user, marker.secret))
     value = _ENCODER.encode(_Value(WallMs(marker.at + kept_ms), None, marker.secret))
     return Row(key, Stamp(0), Origin(""), marker.at, 1, FOR_ALL, value)
+
+
+def marker_in(row: Row) -> Marker:
+    """Decode a marker."""
+    return Marker(WallMs(row.epoch), _DECODER.decode(row.value).secret)
 
 
 def is_marker(row: Row) -> bool:

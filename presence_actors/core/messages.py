@@ -285,7 +285,7 @@ class ErasureReport(msgspec.Struct, frozen=True, array_like=True):
     """A replica's answer to a marker in `Operations.durable`, with that marker's key and time."""
 
     marker: Key
-    at: WallMs
+    at: _Wall
     #: The workers that have yet to erase the user in this shard, and the silent gateways.
     awaited: list[NodeName]
 

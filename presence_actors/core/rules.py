@@ -46,6 +46,7 @@ __all__ = [
     "REVOKED_ROOM",
     "ends_at",
     "goodbye_in",
+    "has_ended",
     "holder_of",
     "is_on",
     "is_revocation",
@@ -138,6 +139,12 @@ def goodbye_in(block: Row) -> Goodbye:
 def ends_at(rule: Row) -> WallMs | None:
     """Return when a rule ends, or None if it is kept."""
     return _DECODER.decode(rule.value).ends
+
+
+def has_ended(record: Row, wall: WallMs) -> bool:
+    """Return whether a durable record is a rule that has ended. Only rules for all gateways do."""
+    end = ends_at(record) if record.holder == FOR_ALL and is_rule(record) else None
+    return end is not None and end <= wall
 
 
 def rule_over(new: Row, current: Row | None) -> Row | None:

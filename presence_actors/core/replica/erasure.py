@@ -23,7 +23,7 @@ from presence_actors.core.markers import Markers, generation_of, is_marker
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica.receipts import erased_by, receipt
 from presence_actors.core.replica.store import ShardStore
-from presence_actors.core.rules import ends_at, is_rule
+from presence_actors.core.rules import ends_at, has_ended, is_rule
 from presence_actors.core.shared.intent_order import intent_epoch
 from presence_actors.core.values import (
     FOR_ALL,
@@ -124,14 +124,14 @@ class Erasure:
         # The log also shows a marker that the vector has come to cover.
         rows = self._durable.missing_list(_NOTHING_SEEN, after=after)
         for row in filter(is_marker, rows):
-            if not _has_ended(row, now):
+            if not has_ended(row, now.wall):
                 self.markers.add(row)
                 self._want_sweep(now)
         return {row.key for row in self._drop_void(rows, now)}
 
     def is_void(self, record: Row, now: Now) -> bool:
         """Return whether a durable record is erased, or is a rule that has ended."""
-        return _has_ended(record, now) or self.markers.erases(record)
+        return has_ended(record, now.wall) or self.markers.erases(record)
 
     def admit(self, records: Iterable[Row], now: Now) -> list[Row]:
         """Return the records that are not void, and make room for them."""
@@ -208,8 +208,8 @@ class Erasure:
 
     def _begin_sweep(self, now: Now) -> _Sweep | None:
         for_markers = self._markers_due is not None and now.instant >= self._markers_due
-        has_ended = self._first_end is not None and now.wall >= self._first_end
-        if not (for_markers or (has_ended and now.instant >= self._ends_due)):
+        for_ends = self._first_end is not None and now.wall >= self._first_end
+        if not (for_markers or (for_ends and now.instant >= self._ends_due)):
             return None
         if for_markers:
             self._markers_due = None
@@ -268,10 +268,5 @@ class Erasure:
 
 
 def _end_of(record: Row) -> WallMs | None:
-    """Return when a record ends. Only rules for all gateways do."""
+    """Return when a record ends."""
     return ends_at(record) if record.holder == FOR_ALL and is_rule(record) else None
-
-
-def _has_ended(record: Row, now: Now) -> bool:
-    end = _end_of(record)
-    return end is not None and end <= now.wall

@@ -365,7 +365,7 @@ class Notifications:
         return bool(self._store.presence.topic_rows(key[0], beyond=_NOTHING))
 
     def _changed_at(self, key: _UserKey) -> WallMs:
-        """Return the wall time of the user's newest row, ignoring the notification record.
+        """Return the wall time of the user's newest row, ignoring rules and notifications.
 
         A user that did not return after a restart has no entry, and left when last seen.
         """
@@ -376,7 +376,7 @@ class Notifications:
             stamp_wall(row.stamp)
             for source in self._store.maps
             for row in source.topic_rows(key[0], beyond=_NOTHING)
-            if row.key[2] != NOTIFIED_KEY
+            if source is self._store.presence or row.key[2] in (INTENT_KEY, LAST_SEEN_KEY)
         ]
         return WallMs(max(newest, default=0))
 

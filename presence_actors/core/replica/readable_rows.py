@@ -8,7 +8,9 @@ from typing import Final
 import msgspec
 
 from crdt import Row
+from presence_actors.core.markers import is_marker, marker_in
 from presence_actors.core.messages import PRESENCE
+from presence_actors.core.replica.receipts import is_receipt, vector_in
 from presence_actors.core.rules import ends_at, is_rule
 from presence_actors.core.shared.end_requests import end_requests_in
 from presence_actors.core.values import (
@@ -40,6 +42,10 @@ def is_readable(which: int, row: Row) -> bool:
             if row.live:
                 entry_status(row.status)
             (decode_entry if row.live else decode_end)(row.value)
+        elif is_marker(row):
+            marker_in(row)
+        elif is_receipt(row):
+            vector_in(row)
         elif is_rule(row):
             ends_at(row)
         else:

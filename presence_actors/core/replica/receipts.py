@@ -7,7 +7,7 @@ only, and so is neither handed over nor restored.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
@@ -16,7 +16,7 @@ from presence_actors.core.ids import NodeName
 from presence_actors.core.instants import WallMs
 from presence_actors.core.rules import ALL, ERASED_BY, rule_key
 
-__all__ = ["erased_by", "is_receipt", "receipt"]
+__all__ = ["erased_by", "is_receipt", "receipt", "vector_in"]
 
 
 class _Value(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -24,7 +24,7 @@ class _Value(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     ends: None
     instead: None
-    vector: dict[Origin, Stamp]
+    vector: dict[Origin, Annotated[Stamp, msgspec.Meta(ge=0)]]
 
 
 _ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
@@ -48,4 +48,9 @@ def is_receipt(row: Row) -> bool:
 def erased_by(durable: LWWMap, worker: NodeName) -> VersionVector:
     """Return the vector of a worker's receipt, which is empty without one."""
     stored = durable.get(rule_key("", ALL, ERASED_BY + worker))
-    return VersionVector({} if stored is None else _DECODER.decode(stored.value).vector)
+    return VersionVector() if stored is None else vector_in(stored)
+
+
+def vector_in(row: Row) -> VersionVector:
+    """Decode a receipt."""
+    return VersionVector(_DECODER.decode(row.value).vector)

@@ -12,6 +12,7 @@ from presence_actors.core.ids import NodeId, NodeName, ShardId
 from presence_actors.core.limits import SAVE_INTERVAL_MS
 from presence_actors.core.messages import DURABLE
 from presence_actors.core.replica import ReplicaMachine
+from presence_actors.core.rules import ends_at, is_rule
 from presence_actors.core.stored import ShardKey
 from presence_actors.core.values import INTENT_KEY
 from presence_actors.sim.scene import STEP_MS, Scene
@@ -38,8 +39,13 @@ def _on_disk(scene: Scene, name: NodeName, shard: ShardId) -> dict[Key, Row]:
 
 
 def _missing(replica: ReplicaMachine, records: Iterable[Row]) -> Iterator[Row]:
-    """Yield the records of which a replica has neither this version nor a greater one."""
+    """Yield the records of which a replica has neither this version nor a greater one.
+
+    Rules that end and erased records do not count, since each replica drops them at its own time.
+    """
     for row in records:
+        if (is_rule(row) and ends_at(row) is not None) or replica.erasure.markers.erases(row):
+            continue
         stored = replica.maps()[DURABLE].get(row.key)
         if stored is None or stored.epoch < row.epoch:
             yield row

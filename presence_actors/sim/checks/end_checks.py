@@ -15,8 +15,10 @@ from crdt import Key, Row
 from crdt.hlc import stamp_wall
 from presence_actors.core.client_entries import entry_ref
 from presence_actors.core.ids import UserId
+from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.replica import ReplicaMachine
+from presence_actors.core.rules import has_ended
 from presence_actors.core.session import Phase
 from presence_actors.core.shared.user_status import fold_user, intent_of
 from presence_actors.core.values import (
@@ -61,6 +63,8 @@ def differences(scene: Scene, *, spread_ms: int = 0) -> Iterator[str]:
             ours = canonical(first.maps()[which], cutoff_ms=cut)
             for name, replica in group[1:]:
                 theirs = canonical(replica.maps()[which], cutoff_ms=cut)
+                if which == DURABLE:
+                    ours, theirs = _unended(scene, ours), _unended(scene, theirs)
                 mine, its = _settled(ours, theirs, fresh_ms), _settled(theirs, ours, fresh_ms)
                 if mine != its:
                     kind = "entries" if which == PRESENCE else "intents"
@@ -68,6 +72,12 @@ def differences(scene: Scene, *, spread_ms: int = 0) -> Iterator[str]:
                         f"shard {first.shard}: {kind} of {first_name} and {name} differ: "
                         f"{difference(mine, its)}"
                     )
+
+
+def _unended(scene: Scene, records: list[Row]) -> list[Row]:
+    """Return the records without the rules that some replica may have dropped as ended."""
+    wall = WallMs(scene.world.now.wall + scene.plan.knobs.drift_ms_max)
+    return [row for row in records if not has_ended(row, wall)]
 
 
 def _settled(rows: list[Row], others: list[Row], fresh_ms: int) -> list[Row]:
