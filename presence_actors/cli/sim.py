@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from presence_actors.sim.run import Verdict
 
 _LINES_SHOWN: Final = 60
+_PERMISSIONS: Final = "permissions"
 _MS_PER_HOUR: Final = 3_600_000
 #: Maximum number of digits in a seed.
 _DIGITS_MAX: Final = 18
@@ -40,6 +41,9 @@ _NODES: Final = typer.Option(
 )
 _DISKS: Final = typer.Option(
     "--disks/--no-disks", help="Give workers disks that outlive them. Default: by seed."
+)
+_SPAN: Final = typer.Option(
+    "--for", help="Virtual time of each run; at least 90s. Default: 5m, or 90s for `permissions`."
 )
 _APP: Final = typer.Option(help="Let an app server send commands. Default: by seed.")
 _GATEWAYS: Final = typer.Option(min=1, max=9, help="Number of gateways per zone; implies --apart.")
@@ -70,13 +74,11 @@ def sim(  # noqa: PLR0913  # each is an option
         Path | None, typer.Option(help="Run the seeds in this file: the first word of each line.")
     ] = None,
     scenario: Annotated[
-        str, typer.Option(help="Draw faults of one kind only; `swarm` for all.")
+        str, typer.Option(help="One kind of fault, `swarm` for all, or `permissions`.")
     ] = "swarm",
     swarm: Annotated[bool, typer.Option("--swarm", help="The same as --scenario swarm.")] = False,
     topology: Annotated[str | None, typer.Option(help="Use only this partition shape.")] = None,
-    span: Annotated[
-        str, typer.Option("--for", help="Virtual time of each run, such as 24h; at least 90s.")
-    ] = "5m",
+    span: Annotated[str | None, _SPAN] = None,
     trace: Annotated[bool, typer.Option("--trace", help="Print the time line of --seed.")] = False,
     shrink: Annotated[
         bool, typer.Option("--shrink", help="Minimise a failing run before showing it.")
@@ -110,7 +112,7 @@ def sim(  # noqa: PLR0913  # each is an option
     options = Options(
         scenario=scenario,
         topology=topology,
-        span_ms=_span_ms(span),
+        span_ms=_default_span_ms(scenario) if span is None else _span_ms(span),
         faults=_numbers(faults),
         people=people,
         gateways=gateways,
@@ -132,6 +134,12 @@ def sim(  # noqa: PLR0913  # each is an option
         chosen, options, jobs, None if journal is None else Journal(journal, options)
     )
     _report(summary, options, file=file, shrinks=shrink)
+
+
+def _default_span_ms(scenario: str) -> int:
+    from presence_actors.sim.plan_generator import SPAN_MS, SPAN_MS_MIN
+
+    return SPAN_MS_MIN if scenario == _PERMISSIONS else SPAN_MS
 
 
 def _span_ms(text: str) -> int:
@@ -178,6 +186,8 @@ def _report(summary: Summary, options: Options, *, file: Path | None, shrinks: b
     _out.print(str(summary))
     for line in tally_lines(summary.operations):
         _out.print(line)
+    for what, count in sorted(summary.looked.items()) if options.scenario == _PERMISSIONS else ():
+        _out.print(f"{count:>12,} {what}")
     if summary.failed:
         # A violated invariant takes precedence over a write error in the exit status.
         if write_error is not None:
@@ -200,6 +210,8 @@ class Summary:
     failed: list[Verdict] = field(default_factory=list)
     faults: Counter[str] = field(default_factory=Counter)
     cells: Counter[tuple[str, str]] = field(default_factory=Counter)
+    #: How often each check had something to evaluate.
+    looked: Counter[str] = field(default_factory=Counter)
     last_trace: str = ""
     operations: Tallies = field(default_factory=dict)
     #: The seed and result of each run, for JSON output.
@@ -216,6 +228,7 @@ class Summary:
             self.failed.append(verdict)
         self.faults.update(verdict.faults)
         self.cells.update(verdict.cells)
+        self.looked.update(verdict.looked)
         self.last_trace = verdict.trace_hash
         merge_tallies(self.operations, verdict.operations)
         tallies = _tallies_json(verdict.operations)
@@ -325,7 +338,7 @@ def replay_command(seed: int, options: Options) -> str:
         parts.append(f"--scenario {options.scenario}")
     if options.topology is not None:
         parts.append(f"--topology '{options.topology}'")
-    if options.span_ms != 300_000:  # noqa: PLR2004  # the default
+    if options.span_ms != _default_span_ms(options.scenario):
         parts.append(f"--for {options.span_ms}ms")
     if options.faults is not None:
         parts.append(f"--faults '{','.join(map(str, options.faults))}'")
@@ -343,10 +356,9 @@ def replay_command(seed: int, options: Options) -> str:
 
 
 def _print_trace(seed: int, options: Options) -> None:
-    from presence_actors.sim.plan_generator import draw_plan
-    from presence_actors.sim.run import Run
+    from presence_actors.sim.run import new_run
 
-    run = Run(draw_plan(seed, options))
+    run = new_run(seed, options)
     run.execute()
     _out.print(LEGEND)
     for line in run.history.lines:
@@ -354,13 +366,12 @@ def _print_trace(seed: int, options: Options) -> None:
 
 
 def _print_failure(verdict: Verdict, options: Options, *, shrinks: bool) -> None:
-    from presence_actors.sim.plan_generator import draw_plan
-    from presence_actors.sim.run import Run
+    from presence_actors.sim.run import new_run
     from presence_actors.sim.shrink import shrink
 
     if shrinks:
         options = shrink(verdict, options)
-    run = Run(draw_plan(verdict.seed, options))
+    run = new_run(verdict.seed, options)
     again = run.execute()
     _out.print(replay_command(verdict.seed, options))
     for line in list(run.history.lines)[-_LINES_SHOWN:]:

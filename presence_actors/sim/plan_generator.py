@@ -21,6 +21,7 @@ from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.errors import UsageError
 from presence_actors.sim.network import Pair
+from presence_actors.sim.permissions.plans import FAULT_KINDS, KNOBS, PERMISSIONS, draw_watchers
 from presence_actors.sim.plan import (
     Fault,
     FaultKind,
@@ -88,6 +89,7 @@ SCENARIOS: Final[dict[str, tuple[FaultKind, ...]]] = {
     "poison": (FaultKind.POISON,),
     "storm": (FaultKind.STORM, FaultKind.CLIENT_CUT),
     "garbage": (FaultKind.GARBAGE,),
+    PERMISSIONS: FAULT_KINDS,
 }
 
 
@@ -133,7 +135,7 @@ def has_nodes(seed: int, options: Options) -> bool:
 def _has_disks(seed: int, options: Options) -> bool:
     if options.disks is not None:
         return options.disks
-    is_drawn = options.scenario == "swarm" and seed % 10 in _WITH_DISKS
+    is_drawn = options.scenario in ("swarm", PERMISSIONS) and seed % 10 in _WITH_DISKS
     return is_drawn or SCENARIOS[options.scenario] == _RESTARTS
 
 
@@ -158,21 +160,28 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
         raise UsageError(
             f"--no-disks with scenario {options.scenario!r}", remedy="give one of them"
         )
+    is_of_permissions = options.scenario == PERMISSIONS
+    if is_of_permissions and options.app is not None:
+        raise UsageError(f"scenario {PERMISSIONS!r} has its own app server", remedy="omit --app")
     random = Random(seed)
     plan = _cluster(seed, options, random)
     plan = msgspec.structs.replace(plan, span_ms=max(0, options.span_ms - plan.quiet_ms))
-    plan = msgspec.structs.replace(plan, people=draw_personas(plan, random))
+    draw_people = draw_watchers if is_of_permissions else draw_personas
+    plan = msgspec.structs.replace(plan, people=draw_people(plan, random))
     others = [kind for kind in kinds if kind not in (*_MOVES, *_RESTARTS)]
     links = _links(plan, options.topology)
     faults = _FaultGenerator(plan, others, options.topology, links, random).faults()
-    dead, lost = _losses(plan, random) if faults else ([], [])
+    dead, lost = _losses(plan, random) if faults and not is_of_permissions else ([], [])
+    if is_of_permissions:
+        # Partitions of their own, because only one that outlasts the promise can break it.
+        faults += _FaultGenerator(plan, [FaultKind.CUT], options.topology, links, random).faults()
     if kinds == _MOVES or (set(_MOVES) < set(kinds) and seed % 10 in _WITH_MOVES):
         faults += _moves(plan)
     if plan.disks and FaultKind.RESTART in kinds:
         faults += _restarts(plan)
     if options.faults is not None:
         faults = [faults[number] for number in options.faults if number < len(faults)]
-    if has_app_server(seed) if options.app is None else options.app:
+    if has_app_server(seed) and not is_of_permissions if options.app is None else options.app:
         plan = msgspec.structs.replace(plan, app=draw_app_server(plan))
     people = plan.people if options.people is None else plan.people[: options.people]
     plan = msgspec.structs.replace(plan, faults=faults, people=people, dead=dead, lost=lost)
@@ -189,7 +198,7 @@ def _cluster(seed: int, options: Options, random: Random) -> Plan:
     zones = ["a", "b"] if random.random() < 0.2 or wants_zones else ["a"]  # noqa: PLR2004
     workers = 2 if len(zones) > 1 else random.choice([2, 3, 3])
     gateways = random.choice([1, 2]) if len(zones) > 1 else random.choice([2, 3])
-    knobs = _knobs(random)
+    knobs = KNOBS if options.scenario == PERMISSIONS else _knobs(random)
     many = options.scenario != _STILL and Random(f"{seed}/shards").random() < _MANY_SHARDS
     return Plan(
         seed=seed,

@@ -3,63 +3,27 @@
 In the first phase, faults and users follow the plan, and the checkers run at every step. In the
 second, a core of processes is healed, the rest stay broken, and users stop acting. After
 `Plan.quiet_ms` the core's state must match the ground truth exactly.
-
-A verdict is `valid`, `invalid` or `unknown`. It is `unknown` if faults were planned and none took
-effect, because such a run proves nothing.
 """
 
 from __future__ import annotations
 
-import enum
-import traceback
-from typing import Final
-
-import msgspec
-
-from presence_actors.errors import InvariantBroken
 from presence_actors.sim.app_servers import AppServers
-from presence_actors.sim.checks.availability import Availability, Tallies
-from presence_actors.sim.checks.checkers import COLUMNS, Checkers, Violation
+from presence_actors.sim.checks.availability import Availability
+from presence_actors.sim.checks.checkers import Checkers, Violation
 from presence_actors.sim.history import History
 from presence_actors.sim.nemesis import Nemesis
 from presence_actors.sim.network import Cut
-from presence_actors.sim.plan import FaultKind, Plan, matrix_rows
+from presence_actors.sim.permissions.plans import PERMISSIONS
+from presence_actors.sim.permissions.run import PermissionsRun
+from presence_actors.sim.plan import FaultKind, Plan
 from presence_actors.sim.plan_generator import Options, draw_plan
 from presence_actors.sim.scene import STEP_MS, Scene
 from presence_actors.sim.traffic_meter import TrafficMeter
+from presence_actors.sim.verdict import Outcome, Verdict, first_violation, verdict_of
 from presence_actors.sim.workload import Workload
 from presence_actors.sim.world import World
 
-__all__ = ["Outcome", "Run", "Verdict", "run_seed"]
-
-_TRACEBACK_LINES: Final = 12
-
-
-class Outcome(enum.StrEnum):
-    """The overall result of a run."""
-
-    VALID = "valid"
-    INVALID = "invalid"
-    UNKNOWN = "unknown"
-
-
-class Verdict(msgspec.Struct, frozen=True, kw_only=True):
-    """The outcome of a run, with its coverage statistics."""
-
-    seed: int
-    outcome: Outcome
-    violation: Violation | None
-    virtual_ms: int
-    #: {kind: number of faults that took effect}, and the total number planned.
-    faults: dict[str, int]
-    planned: int
-    #: Covered cells of the fault matrix: (row that took effect, column that was checked).
-    cells: list[tuple[str, str]]
-    trace_hash: str
-    #: {invariant: how often a checker had something to evaluate}.
-    looked: dict[str, int]
-    #: Answer counts and latencies (I16).
-    operations: Tallies
+__all__ = ["Outcome", "Run", "Verdict", "new_run", "run_seed"]
 
 
 class Run:
@@ -84,18 +48,11 @@ class Run:
 
     def execute(self) -> Verdict:
         """Run both phases, stopping at the first violation, and return the verdict."""
-        try:
-            violation = self._phases()
-        except InvariantBroken as error:
-            violation = Violation(
-                invariant="a machine's own check", at_ms=self.world.elapsed_ms, what=[str(error)]
-            )
-        except Exception:  # noqa: BLE001  # any exception is a finding of this seed
-            last = traceback.format_exc().strip().splitlines()[-_TRACEBACK_LINES:]
-            violation = Violation(
-                invariant="no machine raises", at_ms=self.world.elapsed_ms, what=last
-            )
-        return self._verdict(violation)
+        violation = first_violation(self.world, self._phases)
+        if violation is not None:
+            self._log(f"* {violation}")
+        looked, operations = self.checkers.by_invariant, self.availability.tallies()
+        return verdict_of(self.plan, self.world, self.nemesis, violation, looked, operations)
 
     def _phases(self) -> Violation | None:
         self.workload.begin()
@@ -151,41 +108,13 @@ class Run:
     def _log(self, what: str) -> None:
         self.history.log(self.world.elapsed_ms, what)
 
-    def _verdict(self, violation: Violation | None) -> Verdict:
-        took_effect = [
-            (one.fault.kind, (one.ended_ms or self.world.elapsed_ms) - one.began_ms)
-            for one in self.nemesis.injected
-            if one.took_effect
-        ]
-        effective = [kind for kind, _ in took_effect]
-        faults = {str(kind): effective.count(kind) for kind in sorted(set(effective))}
-        if violation is not None:
-            outcome = Outcome.INVALID
-            self._log(f"* {violation}")
-        elif self.plan.faults and not effective:
-            outcome = Outcome.UNKNOWN
-        else:
-            outcome = Outcome.VALID
-        rows = matrix_rows(self.plan, took_effect)
-        columns = [
-            column
-            for column, names in COLUMNS.items()
-            if any(self.checkers.by_invariant.get(name) for name in names)
-        ]
-        return Verdict(
-            seed=self.plan.seed,
-            outcome=outcome,
-            violation=violation,
-            virtual_ms=self.world.elapsed_ms,
-            faults=faults,
-            planned=len(self.plan.faults),
-            cells=[(row, column) for row in rows for column in columns],
-            trace_hash=self.world.trace_hash,
-            looked=dict(sorted(self.checkers.by_invariant.items())),
-            operations=self.availability.tallies(),
-        )
+
+def new_run(seed: int, options: Options) -> Run | PermissionsRun:
+    """Draw the plan of a seed, and return its run."""
+    plan = draw_plan(seed, options)
+    return PermissionsRun(plan) if options.scenario == PERMISSIONS else Run(plan)
 
 
 def run_seed(seed: int, options: Options) -> Verdict:
     """Draw and execute the plan of a seed."""
-    return Run(draw_plan(seed, options)).execute()
+    return new_run(seed, options).execute()
