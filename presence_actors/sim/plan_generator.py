@@ -145,24 +145,7 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
     Raises:
         UsageError: The scenario or topology is unknown, or an option does not fit the cluster.
     """
-    kinds = SCENARIOS.get(options.scenario)
-    if kinds is None:
-        valid = ", ".join(SCENARIOS)
-        raise UsageError(f"unknown scenario {options.scenario!r}", remedy=f"choose one of {valid}")
-    if options.topology is not None and not _CUTS.intersection(kinds):
-        raise UsageError(
-            f"--topology {options.topology!r}: scenario {options.scenario!r} cuts no links",
-            remedy="leave one of them out",
-        )
-    if options.nodes and options.gateways is not None:
-        raise UsageError("--nodes with --gateways", remedy="give one of them")
-    if options.disks is False and kinds == _RESTARTS:
-        raise UsageError(
-            f"--no-disks with scenario {options.scenario!r}", remedy="give one of them"
-        )
-    is_of_permissions = options.scenario == PERMISSIONS
-    if is_of_permissions and options.app is not None:
-        raise UsageError(f"scenario {PERMISSIONS!r} has its own app server", remedy="omit --app")
+    kinds, is_of_permissions = _kinds(options), options.scenario == PERMISSIONS
     random = Random(seed)
     plan = _cluster(seed, options, random)
     plan = msgspec.structs.replace(plan, span_ms=max(0, options.span_ms - plan.quiet_ms))
@@ -181,7 +164,8 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
         faults += _restarts(plan)
     if options.faults is not None:
         faults = [faults[number] for number in options.faults if number < len(faults)]
-    if has_app_server(seed) and not is_of_permissions if options.app is None else options.app:
+    has_app = has_app_server(seed) if options.app is None else options.app
+    if has_app and not is_of_permissions:
         plan = msgspec.structs.replace(plan, app=draw_app_server(plan))
     people = plan.people if options.people is None else plan.people[: options.people]
     plan = msgspec.structs.replace(plan, faults=faults, people=people, dead=dead, lost=lost)
@@ -190,6 +174,28 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
     if options.topology is not None:
         cut_pairs(options.topology, plan.hosts, Random(0))
     return plan
+
+
+def _kinds(options: Options) -> tuple[FaultKind, ...]:
+    """Return the kinds of fault of the scenario, unless the options contradict each other."""
+    kinds = SCENARIOS.get(options.scenario)
+    if kinds is None:
+        valid = ", ".join(SCENARIOS)
+        raise UsageError(f"unknown scenario {options.scenario!r}", remedy=f"choose one of {valid}")
+    if options.topology is not None and not _CUTS.intersection(kinds):
+        raise UsageError(
+            f"--topology {options.topology!r}: scenario {options.scenario!r} cuts no links",
+            remedy="leave one of them out",
+        )
+    if options.nodes and options.gateways is not None:
+        raise UsageError("--nodes with --gateways", remedy="give one of them")
+    if options.disks is False and kinds == _RESTARTS:
+        raise UsageError(
+            f"--no-disks with scenario {options.scenario!r}", remedy="give one of them"
+        )
+    if options.scenario == PERMISSIONS and options.app is not None:
+        raise UsageError(f"scenario {PERMISSIONS!r} has its own app server", remedy="omit --app")
+    return kinds
 
 
 def _cluster(seed: int, options: Options, random: Random) -> Plan:

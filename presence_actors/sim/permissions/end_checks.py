@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from presence_actors.core.grants import Action
 from presence_actors.core.vocabulary import Count, UserStatus
 from presence_actors.sim.permissions.credentials import ROOMS, USERS
-from presence_actors.sim.permissions.oracle import Access, Oracle, block_key
+from presence_actors.sim.permissions.oracle import Access, Oracle, block_key, intent_key
 from presence_actors.sim.permissions.watchers import Subscriber, Watcher
 
 __all__ = ["broadcasts_arrive", "watchers_see_what_they_may"]
@@ -24,7 +24,7 @@ def watchers_see_what_they_may(oracle: Oracle, watchers: list[Watcher]) -> Itera
             return
     for watcher in watchers:
         access = _access(watcher)
-        visible = [one for one in _sockets(watchers) if not oracle.hiding(access, one.persona.user)]
+        visible = [one for one in _sockets(watchers) if _is_visible(oracle, one, access.user)]
         for room in ROOMS:
             yield from _room(oracle, watcher, room, visible)
         for user in USERS:
@@ -76,6 +76,12 @@ def broadcasts_arrive(oracle: Oracle, watchers: list[Watcher]) -> Iterator[str]:
             is_due = not (block or oracle.objection(access, Action.WATCH, room))
             if is_due and number not in listener.broadcasts:
                 yield f"{listener.name} misses the broadcast of {sender.name} in {room}"
+
+
+def _is_visible(oracle: Oracle, device: Subscriber, watcher: str) -> bool:
+    """Go by what the replicas store. `Oracle.hiding` also counts a lift that a crash has lost."""
+    keys = (block_key(device.persona.user, watcher), intent_key(device.persona.user))
+    return not any(map(oracle.stored.versions, keys))
 
 
 def _sockets(watchers: list[Watcher]) -> list[Subscriber]:
