@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import re
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -105,7 +106,7 @@ def test_private_rooms_friends_and_blocks(browser_program: str, tmp_path: Path) 
 
             for user in users:
                 await user.click("#rooms [value=design]")
-            await carol.reads("#here", "This room is private, and you are not a member.")
+            await carol.reads("#here", "This room is private, and you have no permit for it.")
             await bob.reads("#here", "Here: alice, bob")
             await alice.write("<b>hello</b>")
             await bob.reads("#typing", "alice is typing…")
@@ -124,7 +125,8 @@ def test_private_rooms_friends_and_blocks(browser_program: str, tmp_path: Path) 
             await bob.reads("#here", "Here: alice, bob")
             await bob.send("welcome back")
             await bob.reads("#messages", "bobwelcome backalice<b>hello</b>")
-            # The only complaint is the backend's refusal of carol's permit.
-            assert [one for one in browser.complaints if "permit?as=carol" not in one] == []
+            # The backend refused carol's permit, and the empty page has no icon.
+            expected = re.compile(r"/permit\?as=carol|/favicon\.ico")
+            assert [one for one in browser.complaints if not expected.search(one)] == []
 
     asyncio.run(story())

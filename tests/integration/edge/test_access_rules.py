@@ -71,7 +71,9 @@ class Api:
         return body["users"][0]
 
     async def until_revoked(self, token: str) -> None:
-        await self.until("GET /v1/users?ids=x", lambda body: "code" in body, token=token)
+        """Wait until both gateways refuse a token."""
+        for request in ("GET /v1/users?ids=x", "DELETE /v1/heartbeat?session=x"):
+            await self.until(request, lambda body: body.get("code") == "unauthorized", token=token)
 
 
 @asynccontextmanager
