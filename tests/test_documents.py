@@ -18,6 +18,8 @@ from tests.project_files import (
 )
 
 EXAMPLE_LINES_MAX = 60
+#: The limits of the examples that are whole applications.
+APPLICATION_LINES_MAX = {"examples/chat/backend.py": 100}
 
 FENCE = re.compile(r"^ {0,3}(```|~~~)")
 LINK = re.compile(r"!?\[[^\]]*\]\(([^)\s]+)(?:\s+\"[^\"]*\")?\)")
@@ -123,7 +125,8 @@ def test_each_example_says_what_one_will_see_and_is_short() -> None:
     for path in python_files("examples"):
         if ast.get_docstring(tree_of(path)) is None:
             broken.append(f"{name_of(path)}: no docstring")
-        if (lines := len(text_of(path).splitlines())) > EXAMPLE_LINES_MAX:
+        lines_max = APPLICATION_LINES_MAX.get(name_of(path), EXAMPLE_LINES_MAX)
+        if (lines := len(text_of(path).splitlines())) > lines_max:
             broken.append(f"{name_of(path)}: {lines} lines")
     assert not report(broken)
 

@@ -84,10 +84,6 @@ async def chat_app(folder: Path) -> AsyncIterator[str]:
             await backend.communicate()
 
 
-def test_the_backend_has_at_most_100_lines() -> None:
-    assert len(BACKEND.read_text().splitlines()) <= 100
-
-
 def test_private_rooms_friends_and_blocks(browser_program: str, tmp_path: Path) -> None:
     async def story() -> None:
         async with (

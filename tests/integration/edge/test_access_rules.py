@@ -16,7 +16,7 @@ import pytest
 from presence_actors.core.scopes import Scope
 from presence_actors.edge.auth.tokens import mint, mint_permit
 from presence_actors.edge.http.authorization import PERMITS_MAX
-from presence_actors.edge.http.openapi import operations
+from presence_actors.edge.http.operations import operations
 from tests.integration.edge.scripted import KEY, STEP_SECONDS, Gateway
 from tests.integration.edge.test_openapi import FINE
 from tests.integration.small_cluster import SmallCluster

@@ -16,7 +16,8 @@ from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Intent, Set
 from presence_actors.edge.auth.tokens import mint
 from presence_actors.edge.driver.limits import EdgeLimits
-from presence_actors.edge.http.openapi import Operation, document, operations
+from presence_actors.edge.http.openapi import document
+from presence_actors.edge.http.operations import Operation, operations
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, Client, Gateway, Play
 from tests.integration.small_cluster import SmallCluster
