@@ -1,5 +1,5 @@
 """The HTTP API: queries, commands, event streams and pages.
 
 Start with `rest.py` for reads and `commands.py` for writes. Every route and response status must be
-listed in `openapi.py`; see `tests/integration/edge/test_openapi.py`.
+listed in `operations.py`; see `tests/integration/edge/test_openapi.py`.
 """
