@@ -586,8 +586,9 @@ class Client extends Emitter {
     const { target, action } = refusal
     const error = this.#errorOf(refusal)
     const room = this.#observed.get(target)
-    if (action === "join") this.#rooms.delete(target)
-    // A pending `sub` gets its own answer.
+    // A restated `set` or a `sub` that is still pending gets its own answer.
+    const isRestated = ({ frame, instead }) => instead && frame.topic === target
+    if (action === "join" && ![...this.#flights.values()].some(isRestated)) this.#rooms.delete(target)
     else if (action !== "watch" || this.#flights.has(room?._subId)) return
     else if (target.startsWith("user:")) for (const one of this.#watches) one._drop(target.slice(5))
     else if (this.#drop(target, error)) room._clear()

@@ -31,6 +31,7 @@ from presence_actors.client import client as asyncio_client
 from presence_actors.client import room as asyncio_room
 from presence_actors.client import stream as asyncio_stream
 from presence_actors.client.events import Event, RoomEvent, Status
+from presence_actors.client.permit_sources import PermitSource
 from presence_actors.config import Knobs
 from presence_actors.core.values import Meta
 from presence_actors.core.views import SessionView
@@ -62,8 +63,7 @@ def connect(
     return PresenceClient(
         asyncio_client.connect(
             urls,
-            # Call it in a separate thread, where it may block without delaying heartbeats.
-            partial(asyncio.to_thread, token) if callable(token) else token,
+            _in_thread(token),
             device=device,
             status=status,
             encoding=encoding,
@@ -72,6 +72,15 @@ def connect(
             request_timeout_s=request_timeout_s,
         )
     )
+
+
+def _in_thread(source: str | Callable[[], str]) -> PermitSource:
+    """Make a function run in a separate thread, where it may block without delaying heartbeats."""
+    return partial(asyncio.to_thread, source) if callable(source) else source
+
+
+def _source_of(permit: str | Callable[[], str] | None) -> PermitSource | None:
+    return None if permit is None else _in_thread(permit)
 
 
 class _Ended(UsageError):
@@ -248,9 +257,9 @@ class Watch:
         """The current status of each watched user."""
         return self._loop.call(lambda: self._watch.statuses)
 
-    def add(self, users: Iterable[str]) -> Self:
+    def add(self, users: Iterable[str], *, permit: str | Callable[[], str] | None = None) -> Self:
         """Start watching additional users."""
-        self._loop.run(self._watch.add(users))
+        self._loop.run(self._watch.add(users, permit=_source_of(permit)))
         return self
 
     def close(self) -> None:
@@ -341,21 +350,41 @@ class PresenceClient:
         return self._loop.call(self._client.inspect)
 
     def join(
-        self, room: str, meta: Mapping[str, object] | None = None, *, status: str | None = None
+        self,
+        room: str,
+        meta: Mapping[str, object] | None = None,
+        *,
+        status: str | None = None,
+        permit: str | Callable[[], str] | None = None,
     ) -> Room:
         """Join and watch a room, and wait for its member list."""
-        return Room(self._loop, self._loop.run(self._client.join(room, meta, status=status)))
+        loop = self._loop
+        joining = self._client.join(room, meta, status=status, permit=_source_of(permit))
+        return Room(loop, loop.run(joining))
 
-    def observe(self, room: str, *, keys: tuple[str, str | None] | None = None) -> Room:
+    def observe(
+        self,
+        room: str,
+        *,
+        keys: tuple[str, str | None] | None = None,
+        permit: str | Callable[[], str] | None = None,
+    ) -> Room:
         """Watch a room without joining it, and wait for its member list.
 
         ``keys=(start, end)`` limits the room to users with ``start <= name < end``.
         """
-        return Room(self._loop, self._loop.run(self._client.observe(room, keys=keys)))
+        return Room(
+            self._loop,
+            self._loop.run(self._client.observe(room, keys=keys, permit=_source_of(permit))),
+        )
 
-    def watch(self, users: Iterable[str]) -> Watch:
+    def watch(
+        self, users: Iterable[str], *, permit: str | Callable[[], str] | None = None
+    ) -> Watch:
         """Watch users, independent of rooms, and wait for the status of each."""
-        return Watch(self._loop, self._loop.run(self._client.watch(users)))
+        return Watch(
+            self._loop, self._loop.run(self._client.watch(users, permit=_source_of(permit)))
+        )
 
     def set_status(self, status: str) -> None:
         """Set this device's status in all rooms: ``online``, ``away`` or ``dnd``."""

@@ -31,19 +31,22 @@ from presence_actors.client.events import (
     View,
     translate,
 )
+from presence_actors.client.permit_sources import PermitRenewals, PermitSource, text_of
 from presence_actors.client.room import Room, Watch
 from presence_actors.client.stream import EventStream
 from presence_actors.client.validation import checked, topic_of, user_of
 from presence_actors.config import Knobs
 from presence_actors.core.effects import (
     CloseConnection,
+    FetchPermit,
     OpenConnection,
     Resolve,
     Say,
     SessionEffect,
     Tell,
 )
-from presence_actors.core.events import AppAsked, DeadlineReached, SessionEvent
+from presence_actors.core.events import AppAsked, DeadlineReached, PermitOffered, SessionEvent
+from presence_actors.core.grants import Action
 from presence_actors.core.ids import RequestId
 from presence_actors.core.randomness import Rng
 from presence_actors.core.session import Phase, SessionMachine
@@ -62,6 +65,7 @@ from presence_actors.core.vocabulary import (
     Sub,
     Unset,
     Unsub,
+    UserStatus,
 )
 from presence_actors.errors import (
     GatewayBusy,
@@ -72,6 +76,8 @@ from presence_actors.errors import (
     UsageError,
 )
 from presence_actors.runtime.host import MachineHost
+from presence_actors.wire.identifiers import USER
+from presence_actors.wire.permit_claims import expiry_of
 
 __all__ = ["PresenceClient", "connect"]
 
@@ -170,6 +176,7 @@ class PresenceClient:
         )
         get_token = token if callable(token) else None
         self._connector = Connector(self._host.post, encoding=encoding, get_token=get_token)
+        self._renewals = PermitRenewals(self._host.post)
         self._pending: dict[RequestId, asyncio.Future[Ok | Err]] = {}
         self._next_request = 1
         #: Futures, each with the condition that resolves it. Checked after every event.
@@ -258,15 +265,24 @@ class PresenceClient:
     # --- operations -----------------------------------------------------------------------------
 
     async def join(
-        self, room: str, meta: Mapping[str, object] | None = None, *, status: str | None = None
+        self,
+        room: str,
+        meta: Mapping[str, object] | None = None,
+        *,
+        status: str | None = None,
+        permit: PermitSource | None = None,
     ) -> Room:
         """Join and watch a room, and wait for its member list.
+
+        `permit` opens the room if the token does not. A function, plain or async, is called again
+        before its permit expires, and if a gateway refuses that permit after a reconnect.
 
         Raises:
             UsageError: The name or the meta is invalid, or the gateway refused the request.
             Unavailable: The gateway did not respond in time.
         """
         topic = topic_of(room)
+        await self._offer(permit, [topic])
         was_joined = self.machine.meta(topic) is not None
         await self.ask(Set(topic=topic, meta=dict(meta or {}), status=status))
         was_watched = topic in self._rooms
@@ -289,21 +305,30 @@ class PresenceClient:
             joined.stream.clear()
         return joined
 
-    async def observe(self, room: str, *, keys: tuple[str, str | None] | None = None) -> Room:
+    async def observe(
+        self,
+        room: str,
+        *,
+        keys: tuple[str, str | None] | None = None,
+        permit: PermitSource | None = None,
+    ) -> Room:
         """Watch a room without joining it, and wait for its member list.
 
         ``keys=(start, end)`` limits the room to users with ``start <= name < end``. To change the
         range, call this again: users outside the new range leave with an empty reason.
+        `permit` is as for `join`.
         """
         key_range = keys and KeyRange(start=keys[0], end=keys[1])
-        return await self._watched_room(topic_of(room), key_range)
+        topic = topic_of(room)
+        await self._offer(permit, [topic])
+        return await self._watched_room(topic, key_range)
 
-    async def watch(self, users: Iterable[str]) -> Watch:
+    async def watch(self, users: Iterable[str], *, permit: PermitSource | None = None) -> Watch:
         """Watch users, independent of rooms, and wait for the status of each."""
         watch = Watch(self)
         self._watches.append(watch)
         try:
-            await self.watch_more(watch, users)
+            await self.watch_more(watch, users, permit)
         except BaseException:
             self._watches.remove(watch)
             raise
@@ -358,6 +383,22 @@ class PresenceClient:
             SessionLost: The session has ended.
         """
         message = checked(message)
+        what = type(message).__name__.lower()
+        return await self._request(what, lambda request: AppAsked(request=request, message=message))
+
+    async def _offer(self, source: PermitSource | None, topics: list[str]) -> None:
+        """Show a permit for these topics, and keep it valid while any of them is in use."""
+        if source is None:
+            return
+        text = await text_of(source)
+
+        def offered(request: RequestId) -> PermitOffered:
+            self._renewals.add(request, source, keep=self.machine.permit_offers)
+            return PermitOffered(request, topics, text, expiry_of(text), callable(source))
+
+        await self._request("permit", offered)
+
+    async def _request(self, what: str, event_of: Callable[[RequestId], SessionEvent]) -> Ok:
         if self._host.stopped:
             raise self._error or UsageError(
                 "the client is closed", remedy="use it within `async with connect(...)`"
@@ -365,9 +406,8 @@ class PresenceClient:
         request, self._next_request = RequestId(self._next_request), self._next_request + 1
         future: asyncio.Future[Ok | Err] = asyncio.get_running_loop().create_future()
         self._pending[request] = future
-        what = type(message).__name__.lower()
         try:
-            self._host.post(AppAsked(request=request, message=message))
+            self._host.post(event_of(request))
             async with asyncio.timeout(self._request_timeout_s):
                 answer = await future
         except TimeoutError as error:
@@ -381,9 +421,12 @@ class PresenceClient:
             raise self._refusal(answer, what)
         return answer
 
-    async def watch_more(self, watch: Watch, users: Iterable[str]) -> None:
+    async def watch_more(
+        self, watch: Watch, users: Iterable[str], permit: PermitSource | None = None
+    ) -> None:
         """Add users to `watch`, and wait for the status of each."""
         names = [user_of(user) for user in ([users] if isinstance(users, str) else users)]
+        await self._offer(permit, [USER + name for name in names])
         fresh = [name for name in dict.fromkeys(names) if not watch.has(name)]
         # Add them before subscribing. Otherwise another watch that closes in the meantime would
         # unsubscribe from them.
@@ -497,6 +540,8 @@ class PresenceClient:
                 future = self._pending.pop(request, None)
                 if future is not None and not future.done():
                     future.set_result(answer)
+            case FetchPermit(offer=offer):
+                self._renewals.fetch(offer)
             case Tell(event=event):
                 self._deliver(translate(event))
             case never:
@@ -518,10 +563,7 @@ class PresenceClient:
                 if room is not None:
                     room.stream.put(event)
             case Refused():
-                room = self._rooms.pop(event.topic, None)
-                if room is not None:
-                    room.stream.put(event)
-                    room.stream.close()
+                self._on_refused(event)
             case Lagging():
                 pass  # It concerns the whole connection, so only `events()` reports it.
             case Status():
@@ -534,6 +576,20 @@ class PresenceClient:
                 pass
             case never:
                 assert_never(never)
+
+    def _on_refused(self, refused: Refused) -> None:
+        room = self._rooms.get(refused.topic)
+        if room is not None:
+            room.stream.put(refused)
+            # A client that may no longer join a room may still watch it.
+            if refused.action != Action.JOIN:
+                del self._rooms[refused.topic]
+                room.stream.close()
+        user = refused.topic.removeprefix(USER)
+        for watch in self._watches:
+            if refused.topic.startswith(USER) and watch.has(user):
+                watch.exclude([user])
+                watch.stream.put(Status(user=user, status=UserStatus.UNKNOWN, reason=refused.code))
 
     def _on_ended(self, code: int, reason: str) -> None:
         if self._is_closing:
@@ -557,6 +613,7 @@ class PresenceClient:
 
     def _finish(self, error: Exception | None) -> None:
         """Close every stream, and fail every pending call."""
+        self._renewals.cancel()
         self._error = self._error or error
         reason = self._error or UsageError("the client was closed during this call")
         for waiter in self._waiters:

@@ -168,11 +168,16 @@ class Interrupted(msgspec.Struct, frozen=True):
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """After a reconnect, the gateway refused a room or user that was previously allowed."""
+    """The gateway has ended or refused a room or user that was previously allowed.
+
+    If a permission has ended, `action` names it: after `join` the device is out of the room, and
+    after `watch` the client gets no more events of the topic.
+    """
 
     topic: str
     code: str
     message: str
+    action: str = ""
 
 
 class Ended(msgspec.Struct, frozen=True):
@@ -210,7 +215,7 @@ def translate(event: Presence) -> Event:  # noqa: C901, PLR0911  # one case per 
         case InterruptionHappened():
             return Interrupted(event.reason, event.retry_ms)
         case RefusalHappened():
-            return Refused(event.topic, event.code.value, event.message)
+            return Refused(event.topic, event.code.value, event.message, str(event.action or ""))
         case SessionEnded():
             return Ended(event.code, event.reason)
         case never:

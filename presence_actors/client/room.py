@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Protocol, Self, TypeVar, overload
 
 from presence_actors.client.events import RoomEvent, Status, status_of
+from presence_actors.client.permit_sources import PermitSource
 from presence_actors.client.stream import EventStream
 from presence_actors.core.session import SessionMachine
 from presence_actors.core.values import Meta
@@ -58,7 +59,9 @@ class Session(Protocol):
         """Send a request and return the response, or raise the corresponding error."""
         ...
 
-    async def watch_more(self, watch: Watch, users: Iterable[str]) -> None:
+    async def watch_more(
+        self, watch: Watch, users: Iterable[str], permit: PermitSource | None = None
+    ) -> None:
         """Add users to `watch`."""
         ...
 
@@ -163,9 +166,9 @@ class Watch:
         for user in users:
             self._users.pop(user, None)
 
-    async def add(self, users: Iterable[str]) -> Self:
+    async def add(self, users: Iterable[str], *, permit: PermitSource | None = None) -> Self:
         """Start watching additional users."""
-        await self._session.watch_more(self, users)
+        await self._session.watch_more(self, users, permit)
         return self
 
     async def close(self) -> None:

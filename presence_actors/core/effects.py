@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from presence_actors.core.commands import Privacy
+from presence_actors.core.grants import Action
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, RequestId, ShardId, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import PeerMessage, Said
@@ -31,6 +32,7 @@ __all__ = [
     "Deliver",
     "Dial",
     "Discard",
+    "FetchPermit",
     "GatewayEffect",
     "InterruptionHappened",
     "JoinHappened",
@@ -238,6 +240,12 @@ class Resolve(msgspec.Struct, frozen=True, tag=True):
     answer: Ok | Err
 
 
+class FetchPermit(msgspec.Struct, frozen=True, tag=True):
+    """Get a newer permit for a `PermitOffered`, and always answer with `PermitFetched`."""
+
+    offer: RequestId
+
+
 class WelcomeHappened(msgspec.Struct, frozen=True, tag=True):
     """The session was established or resumed."""
 
@@ -315,12 +323,14 @@ class ViewHappened(msgspec.Struct, frozen=True, tag=True):
 
 
 class RefusalHappened(msgspec.Struct, frozen=True, tag=True):
-    """After a reconnect, the gateway refused a join or subscription that had been accepted."""
+    """The gateway has ended or refused a join or subscription that had been accepted."""
 
     #: The room or user that the client has dropped.
     topic: str
     code: ErrorCode
     message: str
+    #: The missing permission, if that is the cause. Without `join`, a room may still be watched.
+    action: Action | None = None
 
 
 class SessionEnded(msgspec.Struct, frozen=True, tag=True):
@@ -355,4 +365,4 @@ class Tell(msgspec.Struct, frozen=True, tag=True):
 ReplicaEffect = Send | Report | Notify
 WorkerEffect = Send | Report | Dial | Notify | Save | Discard | RestoreResult
 GatewayEffect = Send | Deliver | PassOn | Mark | CloseClient | Answer | CommandResult
-SessionEffect = OpenConnection | CloseConnection | Say | Resolve | Tell
+SessionEffect = OpenConnection | CloseConnection | Say | Resolve | Tell | FetchPermit

@@ -20,6 +20,7 @@ from presence_actors.core.ids import (
     UserId,
     ZoneId,
 )
+from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import QUERY_ENTRIES_MAX
 from presence_actors.core.messages import PeerMessage, Worker, ZoneReport
 from presence_actors.core.stored import StoredShard
@@ -58,6 +59,8 @@ __all__ = [
     "MessagesReceived",
     "NoticeAnswered",
     "PeerLinked",
+    "PermitFetched",
+    "PermitOffered",
     "PermitShown",
     "QueryDropped",
     "QueryReceived",
@@ -339,6 +342,28 @@ class AppAsked(msgspec.Struct, frozen=True, tag=True):
     message: ClientMessage
 
 
+class PermitOffered(msgspec.Struct, frozen=True, tag=True):
+    """The application gave a permit. `request` is returned with the gateway's answer.
+
+    The machine shows the permit on each connection, while any of its `topics` is joined or watched.
+    """
+
+    request: RequestId
+    topics: list[str]
+    permit: str
+    expires: WallMs | None = None
+    #: Whether the driver can perform `FetchPermit` for it.
+    is_renewable: bool = False
+
+
+class PermitFetched(msgspec.Struct, frozen=True, tag=True):
+    """The result of `FetchPermit`. Without a permit, the fetch has failed."""
+
+    offer: RequestId
+    permit: str | None = None
+    expires: WallMs | None = None
+
+
 ReplicaEvent = MessagesReceived | ClusterChanged | NoticeAnswered | DeadlineReached
 DiskEvent = DiskRead | SaveAnswered | FlushRequested
 WorkerEvent = ReplicaEvent | PeerLinked | DiskEvent | RestoreRequested
@@ -364,5 +389,12 @@ GatewayEvent = (
     | DeadlineReached
 )
 SessionEvent = (
-    ConnectionOpened | ConnectFailed | ConnectionLost | ServerSent | AppAsked | DeadlineReached
+    ConnectionOpened
+    | ConnectFailed
+    | ConnectionLost
+    | ServerSent
+    | AppAsked
+    | PermitOffered
+    | PermitFetched
+    | DeadlineReached
 )

@@ -8,6 +8,7 @@ from typing import Final, Protocol
 
 from presence_actors.core.effects import (
     CloseConnection,
+    FetchPermit,
     OpenConnection,
     Presence,
     Resolve,
@@ -144,6 +145,8 @@ class Client:
                 self.answered_ms[request] = self._world.elapsed_ms
             case Tell(event=event):
                 self.told.append((self._world.elapsed_ms, event))
+            case FetchPermit():
+                raise NotImplementedError("a simulated client offers no renewable permit")
 
     def freeze(self) -> None:
         """Suspend the device: the connection stays open, input is queued, and nothing is sent."""

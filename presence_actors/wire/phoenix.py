@@ -5,7 +5,8 @@ of its current incarnation, and every frame with a `ref` gets a reply.
 
 A channel is a room: join maps to `Set` and `Sub`, track to `Set`, untrack to `Unset`, and leave to
 `Unset` and `Unsub`. A join is answered once the machine has granted both requests. `presence_state`
-follows on the next tick, like every snapshot, and later diffs apply to it.
+follows on the next tick, like every snapshot, and later diffs apply to it. A client that may watch
+a room but not join it gets a channel that only watches.
 
 The client stores no session id, so it is a guest (core/gateway/guest_slots.py). It is
 introduced to the machine at its first join, because that join's meta helps to distinguish its tabs.
@@ -20,6 +21,7 @@ from typing import Final
 
 import msgspec
 
+from presence_actors.core.grants import Action
 from presence_actors.core.ids import Namespace
 from presence_actors.core.messages import Said
 from presence_actors.core.values import Meta
@@ -37,7 +39,15 @@ from presence_actors.core.vocabulary import (
 )
 from presence_actors.wire.dialog_output import Introduction, Turn
 from presence_actors.wire.identifiers import ROOM, room_topic
-from presence_actors.wire.phoenix_channels import Channel, Channels, is_stale, join_ref_of
+from presence_actors.wire.phoenix_channels import (
+    Channel,
+    Channels,
+    VerifyPermit,
+    is_stale,
+    join_ref_of,
+    no_permits,
+    permit_in,
+)
 from presence_actors.wire.phoenix_claims import Claims, checked_meta, fields_of
 from presence_actors.wire.phoenix_frames import JOIN, Frame, Version, decode_frame
 from presence_actors.wire.phoenix_presence import Rooms
@@ -58,6 +68,7 @@ class PhoenixDialog:
         params: The query parameters of the socket URL.
         rooms: Room state shared by all connections of this gateway.
         small_frames: Whether the client rejects frames above 1 MiB.
+        verify_permit: Verifies the permits of this connection.
 
     Raises:
         FrameRefused: A parameter is invalid.
@@ -71,7 +82,9 @@ class PhoenixDialog:
         params: Mapping[str, str],
         rooms: Rooms,
         small_frames: bool = False,
+        verify_permit: VerifyPermit = no_permits,
     ) -> None:
+        self._verify_permit = verify_permit
         self._version = version
         self._claims = Claims.of(params)
         self._introduced = False
@@ -92,7 +105,7 @@ class PhoenixDialog:
             return self._channels.refuse(frame, frame.refusal)
         return self._on_frame(frame)
 
-    def _on_frame(self, frame: Frame) -> Turn:
+    def _on_frame(self, frame: Frame) -> Turn:  # noqa: PLR0911  # one for each event
         if frame.topic == _CONTROL_TOPIC:
             return self._control(frame)
         if frame.event == JOIN:
@@ -109,6 +122,8 @@ class PhoenixDialog:
                 return self._track(frame, channel)
             case "untrack":
                 return self._untrack(frame, channel)
+            case "permit":
+                return self._channels.show_permit(frame, channel, self._verify_permit)
             case _:
                 return self._channels.refuse(frame, f"unknown event {frame.event[:40]!r}", channel)
 
@@ -130,6 +145,7 @@ class PhoenixDialog:
             room = room_topic(frame.topic)
             params = fields_of(frame.payload, "the payload of a join")
             meta = checked_meta(params.get("meta", self._claims.meta))
+            permit = permit_in(params, self._verify_permit)
         except FrameRefused as refused:
             return channels.refuse(frame, refused.message)
         old = channels.get(room)
@@ -145,6 +161,8 @@ class PhoenixDialog:
         channel.tracked = None if params.get("track") is False else meta
         channels.subscribe(channel)
         turn.introduction = self._introduction(room, meta)
+        if permit is not None:
+            turn.permits.append((permit, channels.ask("join_permit", channel, frame.ref)))
         if channel.tracked is not None:
             request = channels.ask("join", channel, frame.ref)
             turn.messages.append(Set(id=request, topic=room, meta=meta))
@@ -201,11 +219,26 @@ class PhoenixDialog:
                 return self._channels.denied(request, message)
             case Err(code=ErrorCode.KICKED):
                 return Turn(frames=self._channels.close_all())
+            case Err():
+                return self._lose_access(message)
             case Snap() | Diff():
                 return self._channels.publish(message)
             case _:
                 # Phoenix has no equivalent of welcome, view, goaway and the like.
                 return Turn()
+
+    def _lose_access(self, refusal: Err) -> Turn:
+        """Push `forbidden` to the channels that have lost a permission."""
+
+        def notice(channel: Channel) -> bytes:
+            payload = {"action": refusal.action or Action.WATCH, "reason": refusal.message}
+            return self._channels.encode_push(channel, "forbidden", payload)
+
+        turn = self._channels.lose_access(refusal, notice)
+        channel = self._channels.get(refusal.topic or "")
+        if channel is not None and refusal.action is Action.JOIN:
+            turn.frames.append(notice(channel))
+        return turn
 
     def on_broadcast(self, _broadcast: Said) -> Turn:
         """Ignore a broadcast, since this protocol does not deliver them."""

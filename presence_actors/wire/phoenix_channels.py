@@ -5,9 +5,11 @@ The Phoenix and Supabase dialogs share this module. Each interprets pushes itsel
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Literal
 
+from presence_actors.core.grants import Action, Permit
 from presence_actors.core.ids import Namespace
 from presence_actors.core.limits import ROOMS_PER_SESSION_MAX
 from presence_actors.core.values import Meta
@@ -26,26 +28,44 @@ from presence_actors.core.vocabulary import (
     Unsub,
 )
 from presence_actors.wire.dialog_output import Turn
+from presence_actors.wire.phoenix_claims import fields_of
 from presence_actors.wire.phoenix_frames import (
     JOIN,
     Frame,
     Ref,
     Version,
     close_frame,
+    encode_json,
     error_frame,
     push_frame,
     reply_frame,
+    tail,
 )
-from presence_actors.wire.phoenix_presence import STATE, Rooms
+from presence_actors.wire.phoenix_presence import STATE, Rooms, Subscriber
+from presence_actors.wire.refusals import FrameRefused
 
-__all__ = ["CHANNELS_MAX", "Channel", "Channels", "is_stale", "join_ref_of"]
+__all__ = [
+    "CHANNELS_MAX",
+    "Channel",
+    "Channels",
+    "VerifyPermit",
+    "is_stale",
+    "join_ref_of",
+    "no_permits",
+    "permit_in",
+]
 
 CHANNELS_MAX: Final = ROOMS_PER_SESSION_MAX
 
 #: The response in a plain "ok" reply.
 _EMPTY_RESPONSE: Final[object] = {}
 
-Kind = Literal["join", "track", "untrack", "broadcast"]
+#: Returns the permit with this text, or raises `FrameRefused`.
+VerifyPermit = Callable[[str], Permit]
+
+Kind = Literal["join", "join_permit", "track", "untrack", "broadcast", "permit"]
+#: The requests that make up a join. The join is answered after the last of them.
+_JOINING: Final = ("join", "join_permit")
 
 
 @dataclass(slots=True, eq=False)
@@ -62,14 +82,26 @@ class Channel:
     missing: int = 0
     #: The meta that the client tracks in the room, if any.
     tracked: Meta | None = None
-    #: Whether the channel receives presence, and whether it receives broadcasts.
-    is_subscribed: bool = False
+    #: Why the machine refused the permit of the join.
+    permit_refusal: str | None = None
+    #: Set if the join may watch the room but not enter it.
+    is_watch_only: bool = False
+    #: Whether the channel is private and has no permit, so that it needs a token with permissions.
+    needs_grants: bool = False
+    #: Set while the channel receives presence.
+    subscriber: Subscriber | None = None
+    #: Whether the channel receives broadcasts.
     is_listening: bool = False
     #: Set once a state has been sent. A client cannot apply a diff before that.
     is_synced: bool = False
     #: Whether the channel's own broadcasts are acknowledged, and echoed back to it.
     wants_acks: bool = False
     wants_echoes: bool = False
+
+    @property
+    def is_subscribed(self) -> bool:
+        """Whether the channel receives presence."""
+        return self.subscriber is not None
 
 
 @dataclass(slots=True)
@@ -129,8 +161,7 @@ class Channels:
 
     def subscribe(self, channel: Channel) -> None:
         """Subscribe the channel to the room's presence, starting with the next state."""
-        channel.is_subscribed = True
-        self._rooms.open(self.namespace, channel.room)
+        channel.subscriber = self._rooms.open(self.namespace, channel.room)
 
     def close(self, channel: Channel, *, left: bool = False) -> list[ClientMessage | Talk]:
         """Remove the channel and return the messages that undo it in the machine.
@@ -151,8 +182,8 @@ class Channels:
     def forget(self, channel: Channel) -> None:
         """Remove the channel and its pending requests."""
         del self._channels[channel.room]
-        if channel.is_subscribed:
-            self._rooms.release(self.namespace, channel.room)
+        if channel.subscriber is not None:
+            self._rooms.release(channel.subscriber)
         self._pending = {
             request: pending
             for request, pending in self._pending.items()
@@ -164,6 +195,33 @@ class Channels:
         frames = [self.encode_close(channel) for channel in self._channels.values()]
         self.forget_all()
         return frames
+
+    def end(self, channel: Channel, reason: str, notice: bytes) -> Turn:
+        """Close a channel permanently. `notice` is the push that tells the client the reason."""
+        # Answer a pending join. Otherwise the client would repeat the join after a timeout.
+        is_joining = channel.missing > 0
+        join = _Pending("join", channel, channel.ref)
+        frames = self._reply(join, "error", {"reason": reason}) if is_joining else [notice]
+        return Turn(frames=[*frames, self.encode_close(channel)], messages=self.close(channel))
+
+    def lose_access(self, refusal: Err, notice: Callable[[Channel], bytes]) -> Turn:
+        """Handle a revoked token or an ended permission.
+
+        A channel that may no longer watch is closed. Otherwise a client with a revoked token would
+        reconnect and join in a tight loop.
+        """
+        channel = self._channels.get(refusal.topic or "")
+        if channel is not None and refusal.action is Action.JOIN:
+            channel.tracked = None
+        ended = [channel] if channel is not None and refusal.action is Action.WATCH else []
+        turn = Turn()
+        for one in (
+            list(self._channels.values()) if refusal.code is ErrorCode.UNAUTHORIZED else ended
+        ):
+            closed = self.end(one, refusal.message, notice(one))
+            turn.frames += closed.frames
+            turn.messages += closed.messages
+        return turn
 
     def forget_all(self) -> None:
         """Remove all channels."""
@@ -190,7 +248,7 @@ class Channels:
         requests = [
             request
             for request, pending in self._pending.items()
-            if pending.channel is channel and pending.kind == "join"
+            if pending.channel is channel and pending.kind in _JOINING
         ]
         for request in requests:
             del self._pending[request]
@@ -203,9 +261,19 @@ class Channels:
         """Allocate the id of a request. Its result becomes the reply to `ref`."""
         self._last_id += 1
         self._pending[self._last_id] = _Pending(kind, channel, ref)
-        if kind == "join":
+        if kind in _JOINING:
             channel.missing += 1
         return self._last_id
+
+    def show_permit(self, frame: Frame, channel: Channel, verify: VerifyPermit) -> Turn:
+        """Handle the push `permit`, which extends a permission."""
+        try:
+            permit = permit_in(fields_of(frame.payload, "the payload of permit"), verify)
+        except FrameRefused as refused:
+            return self.refuse(frame, refused.message, channel)
+        if permit is None:
+            return self.refuse(frame, "the payload of permit needs the field permit", channel)
+        return Turn(permits=[(permit, self.ask("permit", channel, frame.ref))])
 
     def granted(self, request: int, *, joined: object) -> Turn:
         """Handle a granted request. `joined` is the response to a completed join."""
@@ -213,39 +281,50 @@ class Channels:
         if pending is None:
             return Turn()
         channel, response = pending.channel, _EMPTY_RESPONSE
-        if pending.kind == "join":
+        if pending.kind in _JOINING:
             channel.missing -= 1
             if channel.missing:
                 return Turn()
-            response = joined
+            if channel.permit_refusal is not None:
+                return self._refuse_join(pending, channel.permit_refusal)
+            response = {"track": False} if channel.is_watch_only else joined
         return Turn(frames=self._reply(pending, "ok", response))
 
     def denied(self, request: int, refusal: Err) -> Turn:
         """Handle a refused request. A refused join removes the channel."""
-        pending = self._pending.pop(request, None)
+        pending = self._pending.get(request)
         if pending is None:
             return Turn()
         channel = pending.channel
+        if refusal.action is Action.JOIN:
+            channel.tracked = None
+        # The join's other requests are still to come, and they decide when to answer.
+        if pending.kind == "join_permit":
+            channel.permit_refusal = refusal.message
+            return self.granted(request, joined=_EMPTY_RESPONSE)
+        if pending.kind == "join" and refusal.action is Action.JOIN:
+            channel.is_watch_only = True
+            return self.granted(request, joined=_EMPTY_RESPONSE)
+        del self._pending[request]
+        if pending.kind == "join":
+            return self._refuse_join(pending, channel.permit_refusal or refusal.message)
         if pending.kind == "untrack" and refusal.code is ErrorCode.NOT_JOINED:
             return Turn(frames=self._reply(pending, "ok", {}))
-        turn = Turn(frames=self._reply(pending, "error", {"reason": refusal.message}))
-        if pending.kind == "join":
-            turn.messages = self.close(channel)
-        return turn
+        return Turn(frames=self._reply(pending, "error", {"reason": refusal.message}))
+
+    def _refuse_join(self, pending: _Pending, reason: str) -> Turn:
+        frames = self._reply(pending, "error", {"reason": reason})
+        return Turn(frames=frames, messages=self.close(pending.channel))
 
     # Frames.
 
     def publish(self, message: Snap | Diff) -> Turn:
         """Translate a room's snapshot or diff into pushes."""
         channel = self._channels.get(message.topic)
-        if channel is None or not channel.is_subscribed:
+        if channel is None or channel.subscriber is None:
             return Turn()
-        pushes = self._rooms.push(
-            self.namespace,
-            message,
-            version=self.version,
-            topic=channel.topic,
-            small=self._small_frames,
+        pushes = channel.subscriber.push(
+            message, version=self.version, topic=channel.topic, small=self._small_frames
         )
         if pushes and pushes[0][0] == STATE:
             channel.is_synced = True
@@ -259,13 +338,18 @@ class Channels:
             frames=[push_frame(self.version, channel.join_ref, shared) for _, shared in pushes]
         )
 
+    def encode_push(self, channel: Channel, event: str, payload: object) -> bytes:
+        """Return a push to one channel."""
+        shared = tail(self.version, topic=channel.topic, event=event, payload=encode_json(payload))
+        return push_frame(self.version, channel.join_ref, shared)
+
     def encode_close(self, channel: Channel) -> bytes:
         """Return the frame that closes a channel permanently."""
         return close_frame(self.version, join_ref=channel.join_ref, topic=channel.topic)
 
     def _reply(self, pending: _Pending, status: str, response: object) -> list[bytes]:
         """Return the reply to a pending request, if the client expects one."""
-        if not _expects_reply(pending.ref, is_join=pending.kind == "join"):
+        if not _expects_reply(pending.ref, is_join=pending.kind in _JOINING):
             return []
         frame = reply_frame(
             self.version,
@@ -299,6 +383,25 @@ class Channels:
             response=response,
         )
         return Turn(frames=[answer])
+
+
+def no_permits(_text: str) -> Permit:
+    """Refuse every permit. This is the default of a dialog."""
+    raise FrameRefused(ErrorCode.FORBIDDEN, "this connection takes no permits")
+
+
+def permit_in(fields: dict[str, object], verify: VerifyPermit) -> Permit | None:
+    """Return the verified `permit` of a payload, or None if it has none.
+
+    Raises:
+        FrameRefused: The permit is invalid.
+    """
+    text = fields.get("permit")
+    if text is None:
+        return None
+    if not isinstance(text, str):
+        raise FrameRefused(ErrorCode.BAD_FRAME, "a permit must be a string")
+    return verify(text)
 
 
 def _expects_reply(ref: Ref, *, is_join: bool) -> bool:

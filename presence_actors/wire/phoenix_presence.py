@@ -5,14 +5,17 @@ every gateway and after every reconnect. A change gives a new ref, and reverting
 one. A diff has the new metas in `joins` and the old ones in `leaves`. No ref is in both: the stock
 client applies leaves last and would lose the meta.
 
-All of a gateway's subscribers to a room receive the same frames in the same order, so they share
-one view. The view starts with a snapshot and is dropped with the last subscriber.
+A diff is translated against the *view* of its recipient: the entries that this subscriber has.
+Blocks give the subscribers of one room different frames. Subscribers therefore share a view, and
+its encoded frames, only while they have equal entries.
 """
 
 from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
+from dataclasses import dataclass, field
+from operator import is_
 from typing import Final
 
 import msgspec
@@ -27,6 +30,7 @@ __all__ = [
     "SMALL_FRAME_BYTES_MAX",
     "STATE",
     "Rooms",
+    "Subscriber",
     "cleaned",
     "phx_ref",
     "presence_key",
@@ -144,73 +148,175 @@ class _Update(msgspec.Struct, frozen=True):
         return found
 
 
-class _Room:
-    """The view of one room, shared by all its subscribers on this gateway."""
+@dataclass(slots=True, eq=False)
+class _View:
+    """The entries that some subscribers of a room have, by entry ref."""
 
-    def __init__(self) -> None:
-        self.subscribers = 0
-        #: Published entries by entry ref.
-        self.published: dict[str, _Published] = {}
-        self._partial_snapshot: dict[str, _Published] = {}
-        #: The last message applied, and the resulting update, if any.
-        self._last: Snap | Diff | None = None
-        self._update: _Update | None = None
-        self._tails: dict[tuple[Version, str, bool], list[tuple[str, bytes]]] = {}
+    published: dict[str, _Published]
+    #: The XOR of all `phx_ref`s. Equal views have equal fingerprints.
+    fingerprint: int = 0
+    subscribers: int = 0
 
-    def apply(self, message: Snap | Diff) -> None:
-        """Apply a message once, however many subscribers receive it."""
-        if message is not self._last:
-            self._last = message
-            self._tails = {}
-            self._update = self._snap(message) if isinstance(message, Snap) else self._diff(message)
+    def replace(self, ref: str, new: _Published | None) -> _Published | None:
+        """Store or remove an entry, and return the previous one."""
+        old = self.published.get(ref)
+        if new is not None:
+            self.published[ref] = new
+            self.fingerprint ^= int(new.ref, 16)
+        elif old is not None:
+            del self.published[ref]
+        if old is not None:
+            self.fingerprint ^= int(old.ref, 16)
+        return old
 
-    def tails(self, version: Version, topic: str, *, small: bool) -> list[tuple[str, bytes]]:
-        """Return the last update's events and shared frame parts for this spelling of the topic."""
-        if self._update is None:
-            return []
-        shared = self._tails.get((version, topic, small))
-        if shared is None:
-            shared = self._tails[version, topic, small] = [
-                (event, tail(version, topic=topic, event=event, payload=payload))
-                for event, payload in self._update.pushes(small=small)
-            ]
-        return shared
-
-    def _snap(self, snap: Snap) -> _Update | None:
-        if snap.part == 0:
-            self._partial_snapshot = {}
-        self._partial_snapshot.update({entry.ref: _published(entry) for entry in snap.state})
-        if not snap.last:
-            return None
-        self.published, self._partial_snapshot = self._partial_snapshot, {}
-        return self._state()
-
-    def _diff(self, diff: Diff) -> _Update | None:
+    def apply(self, diff: Diff) -> _Update | None:
+        """Apply a diff, and return what subscribers see of it."""
         changes: list[_Change] = []
         for entry in (*diff.joins, *diff.updates):
-            new, old = _published(entry), self.published.get(entry.ref)
-            self.published[entry.ref] = new
+            new = _published(entry)
+            old = self.replace(entry.ref, new)
             if old is None:
                 changes.append(_Change(new.key, added=new.encode()))
             elif old.ref != new.ref:
                 changes.append(_Change(new.key, added=new.encode(old.ref), removed=old.encode()))
         for leave in diff.leaves:
-            gone = self.published.pop(leave.ref, None)
+            gone = self.replace(leave.ref, None)
             if gone is not None:
                 changes.append(_Change(gone.key, removed=gone.encode()))
         if diff.resumed:
-            return self._state()
+            return self.state()
         return _Update(is_state=False, changes=changes) if changes else None
 
-    def _state(self) -> _Update:
+    def state(self) -> _Update:
+        """Return all entries, oldest first."""
         published = sorted(self.published.values(), key=lambda one: (one.since, one.ref))
         return _Update(
             is_state=True, changes=[_Change(one.key, added=one.encode()) for one in published]
         )
 
 
+@dataclass(slots=True)
+class _Step:
+    """The result of one message for all subscribers that had the same view."""
+
+    view: _View
+    update: _Update | None
+    _tails: dict[tuple[Version, str, bool], list[tuple[str, bytes]]] = field(default_factory=dict)
+
+    def tails(self, version: Version, topic: str, *, small: bool) -> list[tuple[str, bytes]]:
+        """Return the update's events and shared frame parts for this spelling of the topic."""
+        if self.update is None:
+            return []
+        shared = self._tails.get((version, topic, small))
+        if shared is None:
+            shared = self._tails[version, topic, small] = [
+                (event, tail(version, topic=topic, event=event, payload=payload))
+                for event, payload in self.update.pushes(small=small)
+            ]
+        return shared
+
+
+class _Room:
+    """The views of one room on this gateway."""
+
+    def __init__(self) -> None:
+        self.subscribers = 0
+        #: Views that have subscribers, by fingerprint.
+        self._views: dict[int, _View] = {}
+        #: The last diff, and its result for each view that has received it.
+        self._diff: Diff | None = None
+        self._diff_steps: dict[_View, _Step] = {}
+        #: The parts of the last snapshot, and its result. A diff clears both.
+        self._snapshot: list[Snap] = []
+        self._snapshot_step: _Step | None = None
+
+    def move(self, old: _View | None, new: _View | None) -> None:
+        """Move one subscriber between views, and drop a view with its last subscriber."""
+        if new is not None:
+            new.subscribers += 1
+            self._views.setdefault(new.fingerprint, new)
+        if old is not None:
+            old.subscribers -= 1
+            if not old.subscribers:
+                self._unlist(old)
+
+    def after_snapshot(self, parts: list[Snap]) -> _Step:
+        """Return the result of a snapshot, computed once for consecutive recipients."""
+        is_same = len(parts) == len(self._snapshot) and all(map(is_, parts, self._snapshot))
+        if self._snapshot_step is None or not is_same:
+            # Reuse equal entries. Otherwise each view would hold its own copy of every meta.
+            known = next(iter(self._views.values()), _View({})).published
+            view = _View({})
+            for entry in (entry for part in parts for entry in part.state):
+                new = _published(entry)
+                same = known.get(entry.ref, new)
+                view.replace(entry.ref, same if same == new else new)
+            self._snapshot, self._snapshot_step = parts, _Step(self._shared(view), view.state())
+        return self._snapshot_step
+
+    def after_diff(self, old: _View, diff: Diff) -> _Step:
+        """Return the result of a diff, computed once for the recipients that share a view."""
+        if diff is not self._diff:
+            self._diff, self._diff_steps = diff, {}
+        step = self._diff_steps.get(old)
+        if step is None:
+            self._snapshot, self._snapshot_step = [], None
+            # Change a shared view only as a copy: its other subscribers may get another diff.
+            view = old if old.subscribers == 1 else _View(dict(old.published), old.fingerprint)
+            self._unlist(view)
+            update = view.apply(diff)
+            step = self._diff_steps[old] = _Step(self._shared(view), update)
+        return step
+
+    def _shared(self, view: _View) -> _View:
+        """Return the listed view with the same entries, or else `view`."""
+        listed = self._views.get(view.fingerprint)
+        return listed if listed is not None and listed.published == view.published else view
+
+    def _unlist(self, view: _View) -> None:
+        if self._views.get(view.fingerprint) is view:
+            del self._views[view.fingerprint]
+
+
+class Subscriber:
+    """One channel's place in a room. Create it with `Rooms.open`."""
+
+    __slots__ = ("_parts", "_room", "_view", "key")
+
+    def __init__(self, key: tuple[Namespace, str], room: _Room) -> None:
+        self.key = key
+        self._room = room
+        #: None until the first snapshot is complete.
+        self._view: _View | None = None
+        self._parts: list[Snap] = []
+
+    def push(
+        self, message: Snap | Diff, *, version: Version, topic: str, small: bool = False
+    ) -> list[tuple[str, bytes]]:
+        """Apply a message and return the resulting events with their shared frame parts.
+
+        With `small`, each payload has at most `SMALL_FRAME_BYTES_MAX` bytes.
+        """
+        if isinstance(message, Diff):
+            step = self._room.after_diff(self._view or _View({}), message)
+        else:
+            parts = [*self._parts, message] if message.part else [message]
+            self._parts = [] if message.last else parts
+            if not message.last:
+                return []
+            step = self._room.after_snapshot(parts)
+        self._room.move(self._view, step.view)
+        self._view = step.view
+        return step.tails(version, topic, small=small)
+
+    def leave(self) -> None:
+        """Give up the view."""
+        self._room.move(self._view, None)
+        self._view = None
+
+
 class Rooms:
-    """Keeps a view of each room that has Phoenix subscribers on this gateway."""
+    """Keeps the views of each room that has Phoenix subscribers on this gateway."""
 
     def __init__(self) -> None:
         self._rooms: dict[tuple[Namespace, str], _Room] = {}
@@ -218,33 +324,19 @@ class Rooms:
     def __len__(self) -> int:
         return len(self._rooms)
 
-    def open(self, namespace: Namespace, room: str) -> None:
+    def open(self, namespace: Namespace, room: str) -> Subscriber:
         """Add a subscriber."""
-        self._rooms.setdefault((namespace, room), _Room()).subscribers += 1
+        shared = self._rooms.setdefault((namespace, room), _Room())
+        shared.subscribers += 1
+        return Subscriber((namespace, room), shared)
 
-    def release(self, namespace: Namespace, room: str) -> None:
-        """Remove a subscriber, and drop the room's view with the last one."""
-        view = self._rooms[namespace, room]
-        view.subscribers -= 1
-        if view.subscribers == 0:
-            del self._rooms[namespace, room]
-
-    def push(
-        self,
-        namespace: Namespace,
-        message: Snap | Diff,
-        *,
-        version: Version,
-        topic: str,
-        small: bool = False,
-    ) -> list[tuple[str, bytes]]:
-        """Apply a message and return the resulting events with their shared frame parts.
-
-        With `small`, each payload has at most `SMALL_FRAME_BYTES_MAX` bytes.
-        """
-        view = self._rooms[namespace, message.topic]
-        view.apply(message)
-        return view.tails(version, topic, small=small)
+    def release(self, subscriber: Subscriber) -> None:
+        """Remove a subscriber, and drop the room with the last one."""
+        subscriber.leave()
+        shared = self._rooms[subscriber.key]
+        shared.subscribers -= 1
+        if not shared.subscribers:
+            del self._rooms[subscriber.key]
 
 
 def _parts(changes: list[_Change]) -> list[list[_Change]]:

@@ -5,11 +5,15 @@
     phx_join      params.config: presence, broadcast, postgres_changes
     presence      track (Set), untrack (Unset)
     broadcast     sent to all listeners in the room (Broadcast)
-    access_token  a newer token
+    access_token  a newer token, or a permit
+    permit        a newer permit
 
 A joined channel receives broadcasts, and also presence unless it opts out. The client appears in
 the room only once it tracks. The topic `realtime:lobby` is the room `room:lobby` of other
 protocols.
+
+The machine checks the permissions of every channel. A private channel is also refused to a token
+without permissions, which would open any other channel.
 
 A client's presence key is the user of its token. The `key` in its config only identifies the device
 on a reconnect (core/gateway/guest_slots.py).
@@ -22,6 +26,7 @@ from typing import Final, Protocol, cast
 
 import msgspec
 
+from presence_actors.core.grants import Action, Permit
 from presence_actors.core.ids import Namespace
 from presence_actors.core.messages import Said
 from presence_actors.core.vocabulary import (
@@ -39,7 +44,16 @@ from presence_actors.core.vocabulary import (
     Unset,
 )
 from presence_actors.wire.dialog_output import Introduction, Turn
-from presence_actors.wire.phoenix_channels import Channel, Channels, is_stale, join_ref_of
+from presence_actors.wire.permit_claims import is_permit
+from presence_actors.wire.phoenix_channels import (
+    Channel,
+    Channels,
+    VerifyPermit,
+    is_stale,
+    join_ref_of,
+    no_permits,
+    permit_in,
+)
 from presence_actors.wire.phoenix_claims import Claims, checked_meta, fields_of
 from presence_actors.wire.phoenix_frames import (
     BROADCAST,
@@ -48,9 +62,7 @@ from presence_actors.wire.phoenix_frames import (
     Frame,
     Version,
     decode_frame,
-    encode_json,
     push_frame,
-    tail,
 )
 from presence_actors.wire.phoenix_presence import Rooms
 from presence_actors.wire.refusals import FrameRefused
@@ -73,9 +85,7 @@ _NO_USER: Final = "the apikey does not identify a user: join with an access_toke
 _NO_CHANGES: Final = "postgres_changes are not spoken here: this gateway has no database"
 _NO_REPLAY: Final = "replay is not supported: broadcasts are not stored"
 _NO_REPLICATION: Final = "replication_ready is not supported: this gateway has no database"
-_NOT_PRIVATE: Final = (
-    "private channels are not supported: every token of a namespace opens all of its channels"
-)
+_NO_PERMISSION: Final = "a private channel needs a token with the claim rooms, or a permit for it"
 
 
 class Verify(Protocol):
@@ -112,6 +122,7 @@ class _Config(msgspec.Struct, frozen=True, kw_only=True):
     key: str
     wants_acks: bool
     wants_echoes: bool
+    is_private: bool
     token: str | None
 
 
@@ -126,12 +137,13 @@ class SupabaseDialog:
         broadcasts: Encoded broadcasts shared by all connections of this gateway.
         verify: Verifies tokens that the client sends later.
         small_frames: Whether this is Supabase's Python client, which rejects frames above 1 MiB.
+        verify_permit: Verifies the permits of this connection.
 
     Raises:
         FrameRefused: A parameter is invalid.
     """
 
-    def __init__(
+    def __init__(  # keyword-only
         self,
         *,
         version: Version,
@@ -141,7 +153,9 @@ class SupabaseDialog:
         broadcasts: BroadcastCache,
         verify: Verify,
         small_frames: bool = False,
+        verify_permit: VerifyPermit = no_permits,
     ) -> None:
+        self._verify_permit = verify_permit
         self._version = version
         self._identity = identity
         self._token = params.get("apikey", "")
@@ -210,6 +224,8 @@ class SupabaseDialog:
                 return self._broadcast(frame, channel)
             case "access_token":
                 return self._access_token(frame, channel)
+            case "permit":
+                return self._channels.show_permit(frame, channel, self._verify_permit)
             case _:
                 return self._channels.refuse(frame, f"unknown event {frame.event[:40]!r}", channel)
 
@@ -223,7 +239,12 @@ class SupabaseDialog:
             old = channels.get(room)
             if old is None and channels.are_full:
                 return channels.refuse(frame, "too many channels joined")
-            identity = self._identify(config.token)
+            permit = permit_in(fields_of(frame.payload, "a join"), self._verify_permit)
+            permits = [*filter(None, [permit, self._permit_of(config.token)])]
+            needs_grants = config.is_private and not any(
+                one.grants.allows(Action.WATCH, room) for one in permits
+            )
+            identity = self._identify(config.token, needs_grants=needs_grants)
         except FrameRefused as refused:
             return channels.refuse(frame, refused.message)
         if old is not None:
@@ -234,7 +255,9 @@ class SupabaseDialog:
         self._adopt_identity(identity, turn)
         channel = channels.open(frame.topic, room, frame.join_ref, frame.ref)
         channel.wants_acks, channel.wants_echoes = config.wants_acks, config.wants_echoes
+        channel.needs_grants = needs_grants
         turn.introduction = self._introduction(room, config.key)
+        turn.permits = [(one, channels.ask("join_permit", channel, frame.ref)) for one in permits]
         channel.is_listening = True
         turn.messages.append(Listen(id=channels.ask("join", channel, frame.ref), topic=room))
         if config.wants_presence:
@@ -293,32 +316,44 @@ class SupabaseDialog:
         return Turn(messages=[message])
 
     def _access_token(self, frame: Frame, channel: Channel) -> Turn:
-        """Apply a newer token, without a reply. A bad token closes the channel with a reason."""
-        fields = fields_of(frame.payload, "the payload of access_token")
+        """Apply a newer token or permit, without a reply. A bad one closes the channel."""
+        token = _token(fields_of(frame.payload, "the payload of access_token"))
         turn = Turn()
         try:
-            self._adopt_identity(self._identify(_token(fields)), turn)
+            permit = self._permit_of(token)
+            self._adopt_identity(self._identify(token, needs_grants=channel.needs_grants), turn)
         except FrameRefused as refused:
-            turn.frames += self._close_with_error(channel, refused.message)
+            notice = self._system_error(channel, refused.message)
+            turn.frames += [notice, self._channels.encode_close(channel)]
             turn.messages += self._channels.close(channel)
         else:
             turn.introduction = self._introduction(channel.room)
+            turn.permits = [] if permit is None else [(permit, None)]
         return turn
 
-    def _identify(self, token: str | None) -> Identity | None:
-        """Return the token's identity, or None if the token is absent, unchanged or an API key.
+    def _permit_of(self, token: str | None) -> Permit | None:
+        """Return the verified permit if an access token is one. Raise `FrameRefused` if invalid."""
+        return self._verify_permit(token) if token is not None and is_permit(token) else None
+
+    def _identify(self, token: str | None, *, needs_grants: bool) -> Identity | None:
+        """Return the identity of a new login token, or None for any other access token.
 
         Raises:
-            FrameRefused: The token is invalid or for another namespace, or the connection would be
-                left without an identity.
+            FrameRefused: The token is invalid, is for another namespace or lacks permissions that
+                are needed, or the connection would be left without an identity.
         """
-        if token is None or token == self._token or is_key(token):
+        if token is None or token == self._token or is_key(token) or is_permit(token):
             if self._identity is None:
                 if is_key(self._token):
                     raise FrameRefused(ErrorCode.UNAUTHORIZED, _NO_USER)
                 raise FrameRefused(ErrorCode.TOKEN_EXPIRED, _EXPIRED)
+            # A client sends the project's key after its user has signed out.
+            if needs_grants and (self._identity.grants is None or is_key(token or "")):
+                raise FrameRefused(ErrorCode.FORBIDDEN, _NO_PERMISSION)
             return None
         identity = self._verify(token)
+        if needs_grants and identity.grants is None:
+            raise FrameRefused(ErrorCode.FORBIDDEN, _NO_PERMISSION)
         if self._introduced and identity.namespace != self._channels.namespace:
             raise FrameRefused(
                 ErrorCode.FORBIDDEN,
@@ -359,6 +394,10 @@ class SupabaseDialog:
                 return self._channels.denied(request, message)
             case Err(code=ErrorCode.KICKED):
                 return Turn(frames=self._channels.close_all())
+            case Err(message=reason):
+                return self._channels.lose_access(
+                    message, lambda channel: self._system_error(channel, reason)
+                )
             case Snap() | Diff():
                 return self._channels.publish(message)
             case _:
@@ -385,14 +424,10 @@ class SupabaseDialog:
         except FrameRefused:
             return None
 
-    def _close_with_error(self, channel: Channel, message: str) -> list[bytes]:
+    def _system_error(self, channel: Channel, message: str) -> bytes:
         fields = {"extension": "system", "status": "error", "message": message}
-        payload = encode_json({**fields, "channel": channel.topic.removeprefix(PREFIX)})
-        shared = tail(self._version, topic=channel.topic, event="system", payload=payload)
-        return [
-            push_frame(self._version, channel.join_ref, shared),
-            self._channels.encode_close(channel),
-        ]
+        payload = {**fields, "channel": channel.topic.removeprefix(PREFIX)}
+        return self._channels.encode_push(channel, "system", payload)
 
 
 def _repair_broadcast(frame: Frame, broadcast: BroadcastPayload, channel: Channel) -> Frame:
@@ -416,8 +451,6 @@ def _config(payload: object) -> _Config:
         raise FrameRefused(ErrorCode.BAD_FRAME, _NO_REPLAY)
     if _flag(broadcast.get("replication_ready"), default=False):
         raise FrameRefused(ErrorCode.BAD_FRAME, _NO_REPLICATION)
-    if _flag(config.get("private"), default=False):
-        raise FrameRefused(ErrorCode.BAD_FRAME, _NOT_PRIVATE)
     key = presence.get("key")
     return _Config(
         # Clients that predate this option expect presence.
@@ -425,6 +458,7 @@ def _config(payload: object) -> _Config:
         key=key if isinstance(key, str) else "",
         wants_acks=_flag(broadcast.get("ack"), default=False),
         wants_echoes=_flag(broadcast.get("self"), default=False),
+        is_private=_flag(config.get("private"), default=False),
         token=_token(params),
     )
 

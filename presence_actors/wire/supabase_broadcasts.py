@@ -44,11 +44,7 @@ PREFIX: Final = "realtime:"
 POSTED_MAX: Final = BROADCASTS_PER_SECOND_MAX
 
 _DECODER: Final = msgspec.json.Decoder()
-#: Unsupported broadcast options, with their error messages.
-_UNSUPPORTED: Final = {
-    "persist": "persist is not supported: broadcasts are not stored",
-    "private": "private broadcasts are not supported: every token of a namespace receives them",
-}
+_NO_PERSIST: Final = "persist is not supported: broadcasts are not stored"
 
 
 def checked_broadcast(payload: object, *, topic: str) -> BroadcastPayload:
@@ -139,9 +135,8 @@ def broadcast_of(topic: str, payload: object) -> Broadcast:
 def _check_options(fields: object) -> None:
     """Raise `FrameRefused` if the client requests an unsupported option."""
     options = cast("dict[str, object]", fields) if isinstance(fields, dict) else {}
-    for name, reason in _UNSUPPORTED.items():
-        if options.get(name) not in (None, False, "false"):
-            raise FrameRefused(ErrorCode.BAD_FRAME, reason)
+    if options.get("persist") not in (None, False, "false"):
+        raise FrameRefused(ErrorCode.BAD_FRAME, _NO_PERSIST)
 
 
 def _decoded(data: bytes, what: str) -> object:

@@ -43,9 +43,10 @@ const orders = {
     realtime.connect()
     report("open")
   },
-  join({ topic, params: { meta, key = "", ack = true, self = false }, id }) {
-    const config = { presence: { key }, broadcast: { ack, self } }
+  join({ topic, params: { meta, key = "", ack = true, self = false, permit }, id }) {
+    const config = { presence: { key }, broadcast: { ack, self }, private: permit !== undefined }
     const channel = realtime.channel(nameOf(topic), { config })
+    if (permit) channel.updateJoinPayload({ permit })
     channels.set(topic, channel)
     tracked.set(topic, { meta })
     channel.on("presence", { event: "join" }, ({ key: user, newPresences }) =>
@@ -85,6 +86,9 @@ const orders = {
     channels.get(topic).httpSend(name, payload).then(
       () => report("ok", { id, name: "post" }),
       (error) => report("error", { id, name: "post", reason: error.message }))
+  },
+  permit({ topic, permit, id }) {
+    channels.get(topic).send({ type: "permit", permit }).then((answer) => report(answer, { id }))
   },
   renew({ token: newer, id }) {
     Promise.resolve(realtime.setAuth(newer)).then(() => report("ok", { id, name: "renew" }))

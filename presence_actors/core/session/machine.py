@@ -18,7 +18,7 @@ Rules:
 * Close codes 44xx are final; any other loss is retried. `retry_after_ms` is a minimum delay.
 * If the driver can get new tokens, the client refreshes its token before expiry. If the token
   expires anyway, the client reconnects.
-* Unanswered requests are sent again. All of them are idempotent.
+* Unanswered requests are sent again, after the permits. All of them are idempotent.
 """
 
 from __future__ import annotations
@@ -43,14 +43,17 @@ from presence_actors.core.events import (
     ConnectionLost,
     ConnectionOpened,
     DeadlineReached,
+    PermitFetched,
+    PermitOffered,
     ServerSent,
     SessionEvent,
 )
-from presence_actors.core.ids import SessionId
+from presence_actors.core.ids import RequestId, SessionId
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.randomness import Rng
 from presence_actors.core.session.handshake import Handshake
 from presence_actors.core.session.heartbeat import Heartbeat
+from presence_actors.core.session.permits import Permits
 from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.session.public_state import PublicState
 from presence_actors.core.session.reconnect import ReconnectPolicy
@@ -75,6 +78,7 @@ from presence_actors.core.vocabulary import (
     Pong,
     ServerMessage,
     Set,
+    ShowPermit,
     Snap,
     StatusFrame,
     Unset,
@@ -144,6 +148,9 @@ class SessionMachine(PublicState):
         #: When to resend temporarily refused requests.
         self._retry_at: Instant | None = None
         self._token_refresh = TokenRefresh(rng, is_possible=token is None)
+        self._permits = Permits(
+            self._clock, rng, lambda topic: self._requests.is_in_use(topic, self._presence)
+        )
         self._heartbeat = Heartbeat(knobs.heartbeat_ms, knobs.client_lease_ms, rng)
         #: When the application last made a change. Only the client can track this use.
         self._used_at: Instant | None = None
@@ -152,7 +159,7 @@ class SessionMachine(PublicState):
 
     # --- machine interface ------------------------------------------------------------------------
 
-    def handle(self, event: SessionEvent, now: Now) -> list[SessionEffect]:
+    def handle(self, event: SessionEvent, now: Now) -> list[SessionEffect]:  # noqa: PLR0911  # one for each event
         """Handle one event and return its effects."""
         if self._phase is Phase.ENDED:
             return self._after_end(event)
@@ -170,6 +177,9 @@ class SessionMachine(PublicState):
                 return [*before, *self._on_message(message, now)]
             case AppAsked():
                 return self._on_asked(event, now)
+            case PermitOffered() | PermitFetched():
+                self._permits.take(event)
+                return self._advance_permits(now)
             case DeadlineReached():
                 return self._on_deadline(now)
 
@@ -179,7 +189,8 @@ class SessionMachine(PublicState):
             return None
         due = [self._next_at]
         if self._phase is Phase.STANDING:
-            due = [self._heartbeat.deadline(), *filter(None, [self._token_refresh.due_at])]
+            renewals = [self._token_refresh.due_at, self._permits.deadline()]
+            due = [self._heartbeat.deadline(), *filter(None, renewals)]
         return min([*due, *filter(None, (self._retry_at, self._report_stale_at))])
 
     def check(self) -> None:
@@ -225,6 +236,11 @@ class SessionMachine(PublicState):
         """The session id, once a gateway has assigned one."""
         return self._handshake.session
 
+    @property
+    def permit_offers(self) -> list[RequestId]:
+        """The offers for which the machine may still ask with `FetchPermit`."""
+        return self._permits.offers
+
     # --- connections ----------------------------------------------------------------------------
 
     def _on_opened(self, url: str, now: Now) -> list[SessionEffect]:
@@ -255,6 +271,7 @@ class SessionMachine(PublicState):
             # Resending the frame would close the next connection too.
             reason = reason if error or lost.reason else "a frame was too big for the gateway"
             effects = self._requests.fail_sent(ErrorCode.TOO_BIG, reason, self._presence)
+            effects += self._permits.end(ErrorCode.TOO_BIG, reason)
         drained = code == CloseCode.DRAIN or self._gateways.goaway is not None
         return [*effects, *self._schedule_reconnect(now, reason, drained=drained)]
 
@@ -337,6 +354,7 @@ class SessionMachine(PublicState):
             *self._presence.clear_stale(),
         ]
         effects.extend(Tell(event=event) for event in events)
+        effects += self._advance_permits(now)
         return [*effects, *self._track_sent(self._requests.send_unsent(), now)]
 
     def _give_up(self, now: Now, reason: str) -> list[SessionEffect]:
@@ -354,11 +372,12 @@ class SessionMachine(PublicState):
         return [
             *[CloseConnection(code=code, reason=close_reason or reason)] * count,
             *self._requests.end(f"the session has ended: {reason}"),
+            *self._permits.end(ErrorCode.UNAVAILABLE, f"the session has ended: {reason}"),
             Tell(event=ended),
         ]
 
     def _after_end(self, event: SessionEvent) -> list[SessionEffect]:
-        if not isinstance(event, AppAsked):
+        if not isinstance(event, AppAsked | PermitOffered):
             return []
         error = Err(code=ErrorCode.UNAVAILABLE, message="the session has ended: start a new one")
         return [Resolve(request=event.request, answer=error)]
@@ -381,7 +400,7 @@ class SessionMachine(PublicState):
             return []
         if self._heartbeat.is_unanswered(now.instant):
             return self._on_unresponsive(now)
-        effects: list[SessionEffect] = []
+        effects = self._advance_permits(now)
         if self._retry_at is not None and now.instant >= self._retry_at:
             self._retry_at = None
             effects.extend(self._requests.send_unsent())
@@ -390,6 +409,16 @@ class SessionMachine(PublicState):
         ping = self._heartbeat.take_due(now.instant)
         if ping is not None:
             effects.append(Say(message=ping))
+        return self._track_sent(effects, now)
+
+    def _advance_permits(self, now: Now) -> list[SessionEffect]:
+        """Show and renew permits, and send the requests that have waited for them."""
+        if self._phase is not Phase.STANDING:
+            return []
+        effects = self._permits.advance(now.instant)
+        if self._requests.awaits_permits and not self._permits.is_holding:
+            self._requests.awaits_permits = False
+            effects += self._requests.send_unsent()
         return self._track_sent(effects, now)
 
     def _track_sent(self, effects: list[SessionEffect], now: Now) -> list[SessionEffect]:
@@ -453,7 +482,9 @@ class SessionMachine(PublicState):
         self._gateways.learn(welcome.gateways)
         self._gateways.note_connected(self._handshake.url)
         self._heartbeat.note_sent(now.instant)
-        restated = self._requests.restate(
+        restated = self._permits.restate(now.instant)
+        self._requests.awaits_permits = self._permits.is_holding
+        restated += self._requests.restate(
             self._presence,
             resumed=resumed,
             reported_status=self._handshake.reported_status(self._used_at),
@@ -465,6 +496,8 @@ class SessionMachine(PublicState):
         return [*closed, welcomed, *self._track_sent(restated, now)]
 
     def _on_answer(self, answer: Ok | Err, now: Now) -> list[SessionEffect]:
+        if isinstance(answer.id, str):
+            return [*self._permits.answer(answer, now.instant), *self._advance_permits(now)]
         effects, retry_ms = self._requests.answer(answer, self._presence)
         if retry_ms is not None:
             retry_at = Instant(now.instant + max(retry_ms, _RETRY_MS_MIN))
@@ -474,6 +507,8 @@ class SessionMachine(PublicState):
     def _on_error(self, error: Err, now: Now) -> list[SessionEffect]:
         if error.id is not None:
             return self._on_answer(error, now)
+        if error.topic is not None:
+            return self._requests.lose_permission(error, error.topic, self._presence)
         self._gateways.error = error
         code = _FATAL.get(error.code)
         if code is not None and self._is_final(code, was_established=self._phase is Phase.STANDING):
@@ -492,9 +527,10 @@ class SessionMachine(PublicState):
                 bye: list[SessionEffect] = [Say(message=Bye())] if is_open else []
                 answered = Resolve(request=asked.request, answer=Ok(id=0))
                 return [*bye, answered, *self._end(_NORMAL, "the client left", close_reason="bye")]
-            case Hello() | Ping():
+            case Hello() | Ping() | ShowPermit():
                 error = Err(
-                    code=ErrorCode.BAD_FRAME, message="the session sends hello and ping itself"
+                    code=ErrorCode.BAD_FRAME,
+                    message="the session sends hello, ping and permit itself",
                 )
                 return [Resolve(request=asked.request, answer=error)]
             case message:

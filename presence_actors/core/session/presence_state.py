@@ -46,6 +46,8 @@ from presence_actors.core.vocabulary import (
 
 __all__ = ["REASON_UNKNOWN", "PresenceState"]
 
+_USER: Final = "user:"
+
 #: The leave reason of an entry that is missing from a snapshot. The entry ended while this client
 #: was disconnected, and snapshots carry no reasons.
 REASON_UNKNOWN: Final = ""
@@ -109,6 +111,16 @@ class PresenceState:
             for user, frame in self._statuses.items()
             if frame is not None
         }
+
+    def watches(self, topic: str) -> bool:
+        """Return whether a room or a user, given as a topic, is watched."""
+        if topic.startswith(_USER):
+            return topic.removeprefix(_USER) in self._statuses
+        return topic in self._rooms
+
+    def drop_topic(self, topic: str) -> None:
+        """Stop watching a room or a user, given as a topic."""
+        self.drop([topic], [topic.removeprefix(_USER)] if topic.startswith(_USER) else [])
 
     def cursor(self, topic: str) -> str | None:
         """Return the cursor from which a gateway can resume this room."""

@@ -11,7 +11,7 @@ from typing import Final
 
 from presence_actors.config import Knobs
 from presence_actors.core.randomness import Rng
-from presence_actors.core.vocabulary import Err, Goaway
+from presence_actors.core.vocabulary import Err, ErrorCode, Goaway
 
 __all__ = ["ReconnectPolicy"]
 
@@ -23,6 +23,8 @@ _GREETING_MS_MAX: Final = 5_000
 _GREETING_MS_LIMIT: Final = 20_000
 #: The maximum number of learnt gateways. Further ones are ignored.
 _GATEWAYS_MAX: Final = 64
+#: The minimum wait after a revocation, which also covers the tokens issued later in its second.
+_REVOKED_MS: Final = 1_000
 
 
 class ReconnectPolicy:
@@ -100,6 +102,8 @@ class ReconnectPolicy:
         count = len(self.urls)
         quick_ms = max(1, min(_QUICK_MS_MAX, self.grace_ms // 10, self.grace_ms // (2 * count)))
         min_ms = (error.retry_after_ms or 0) if error is not None else 0
+        if error is not None and error.code is ErrorCode.UNAUTHORIZED:
+            min_ms = max(min_ms, _REVOKED_MS)
         if drained:
             bound_ms = min(self._knobs.reconnect_jitter_ms, self.grace_ms * 2 // 3)
             if goaway is not None:

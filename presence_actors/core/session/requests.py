@@ -21,6 +21,7 @@ from presence_actors.core.effects import (
     SessionEffect,
     Tell,
 )
+from presence_actors.core.grants import Action
 from presence_actors.core.ids import RequestId
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import ROOMS_PER_SESSION_MAX
@@ -100,6 +101,8 @@ class Requests:
         #: Set by a temporary refusal, cleared by `send_unsent`. New requests wait meanwhile.
         #: Otherwise the retry of an older request could overwrite a newer one.
         self._awaits_retry = False
+        #: Set while the permits of a new connection are unanswered. No request is sent meanwhile.
+        self.awaits_permits = False
         #: The last accepted intent and its time. After a full cluster restart only clients have it.
         self._intent: tuple[Intent, Instant] | None = None
 
@@ -174,7 +177,7 @@ class Requests:
             case _:
                 pass
         identifier = self._enqueue(flight)
-        if connected and not self._awaits_retry:
+        if connected and not (self._awaits_retry or self.awaits_permits):
             effects.append(self._send(identifier, flight))
         return effects
 
@@ -204,12 +207,60 @@ class Requests:
         self._flights = {key: kept for key, kept in self._flights.items() if kept is not flight}
         if isinstance(flight.message, Sub) and isinstance(answer.id, int):
             presence.note_answer(flight.message.topics, answer.id)
+        if isinstance(answer, Err) and flight.standing and answer.topic is not None:
+            return self._restatement_forbidden(flight, answer, answer.topic, presence), None
         if isinstance(answer, Err) and flight.standing and flight.requests:
             again = self._fall_back(flight)
             return [*self._resolve(flight, answer), *again], None
         events = self._settle(flight, answer, presence)
         tells: list[SessionEffect] = [Tell(event=event) for event in events]
         return [*self._resolve(flight, answer), *tells], None
+
+    def lose_permission(
+        self, error: Err, topic: str, presence: PresenceState
+    ) -> list[SessionEffect]:
+        """Drop the entry or the subscription that the gateway has ended."""
+        if error.action is Action.JOIN and topic in self._rooms:
+            # An unanswered `set` may still succeed, and its answer decides.
+            sets = [
+                one
+                for one in self._flights.values()
+                if isinstance(one.message, Set) and one.message.topic == topic
+            ]
+            if any(one.standing for one in sets):
+                return []
+            if sets:
+                self._rooms[topic].meta = None
+            else:
+                del self._rooms[topic]
+        elif error.action is Action.WATCH and presence.watches(topic):
+            presence.drop_topic(topic)
+        else:
+            return []
+        return [Tell(event=RefusalHappened(topic, error.code, error.message, error.action))]
+
+    def _restatement_forbidden(
+        self, flight: _InFlight, error: Err, topic: str, presence: PresenceState
+    ) -> list[SessionEffect]:
+        """Drop the forbidden topic. It has failed a whole `sub`, so ask again for the others."""
+        effects = [*self._resolve(flight, error), *self.lose_permission(error, topic, presence)]
+        message = flight.message
+        rest = _still_watched(message, presence) if isinstance(message, Sub) else None
+        if isinstance(message, Sub) and rest is not None:
+            again = _InFlight(
+                msgspec.structs.replace(rest, cursor=message.cursor), [], standing=True
+            )
+            effects.append(self._send(self._enqueue(again), again))
+        return effects
+
+    def is_in_use(self, topic: str, presence: PresenceState) -> bool:
+        """Return whether the session is in a room, is leaving it, or watches the topic."""
+        leaves = (flight.message for flight in self._flights.values() if flight.left)
+        return (
+            topic in self._rooms
+            or presence.watches(topic)
+            or any(isinstance(one, Unset) and one.topic == topic for one in leaves)
+        )
 
     def _fall_back(self, flight: _InFlight) -> list[SessionEffect]:
         """Restate a room's previous meta after a change made while disconnected was refused."""
@@ -228,6 +279,8 @@ class Requests:
 
     def send_unsent(self) -> list[SessionEffect]:
         """Send all queued messages."""
+        if self.awaits_permits:
+            return []
         self._awaits_retry = False
         return [self._send(key, flight) for key, flight in self._flights.items() if not flight.sent]
 

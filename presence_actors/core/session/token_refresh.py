@@ -1,4 +1,4 @@
-"""Schedules when a client sends its gateway a newer token.
+"""Schedules when a client sends its gateway a newer token or permit.
 
 A refresh is due after 80 to 90% of the token's remaining validity. If no token is available then,
 the next attempt follows after the same share of the rest.

@@ -22,6 +22,7 @@ from presence_actors.edge.sockets.upgrade import (
     offered_protocols,
 )
 from presence_actors.wire.phoenix import PhoenixDialog
+from presence_actors.wire.phoenix_channels import VerifyPermit
 from presence_actors.wire.phoenix_claims import (
     PROTOCOL,
     bearer_in,
@@ -54,6 +55,7 @@ class Dialect(Protocol):
         params: Mapping[str, str],
         *,
         small_frames: bool,
+        verify_permit: VerifyPermit,
     ) -> Dialog:
         """Return a new connection's dialog. `identity` is None if it has no valid token yet.
 
@@ -86,6 +88,7 @@ class PhoenixDialect:
         params: Mapping[str, str],
         *,
         small_frames: bool,
+        verify_permit: VerifyPermit,
     ) -> Dialog:
         """Return a new connection's dialog."""
         if identity is None:
@@ -96,6 +99,7 @@ class PhoenixDialect:
             params=params,
             rooms=self._rooms,
             small_frames=small_frames,
+            verify_permit=verify_permit,
         )
 
 
@@ -152,7 +156,13 @@ class PhoenixEndpoint:
         try:
             identity = self._bearer(token)
             small_frames = takes_small_frames_only(agent)
-            dialog = self._dialect.dialog(version, identity, params, small_frames=small_frames)
+            dialog = self._dialect.dialog(
+                version,
+                identity,
+                params,
+                small_frames=small_frames,
+                verify_permit=self._driver.new_permit_gate(),
+            )
         except (TokenRefused, FrameRefused) as refused:
             return _refused(refused.code, refused.message)
         return dialog, identity

@@ -8,17 +8,23 @@ from typing import Final
 
 from aiohttp import web
 
+from presence_actors.core.commands import CheckAccess
 from presence_actors.core.events import BroadcastPosted
+from presence_actors.core.grants import Action
 from presence_actors.core.limits import BROADCASTS_PER_SECOND_MAX, CLIENT_FRAME_BYTES_MAX
-from presence_actors.core.vocabulary import Broadcast, ErrorCode, Identity
+from presence_actors.core.vocabulary import Broadcast, Err, ErrorCode, Identity
 from presence_actors.edge.auth.origins import bearer
 from presence_actors.edge.auth.tokens import TokenRefused, TokenVerifier
 from presence_actors.edge.driver.connection import Dialog
 from presence_actors.edge.driver.driver import GatewayDriver
+from presence_actors.edge.http.authorization import Authorizer
 from presence_actors.edge.http.cors import CorsPolicy
+from presence_actors.edge.http.machine_calls import RequestRefused, run_command
 from presence_actors.edge.http.parameters import body_in_time, segment
 from presence_actors.edge.http.rate_limit import RateLimiter
-from presence_actors.edge.http.responses import encode, failure
+from presence_actors.edge.http.responses import encode, failure, refusal
+from presence_actors.errors import Unavailable
+from presence_actors.wire.phoenix_channels import VerifyPermit
 from presence_actors.wire.phoenix_frames import BroadcastPayload, Version
 from presence_actors.wire.phoenix_presence import Rooms
 from presence_actors.wire.refusals import FrameRefused
@@ -56,6 +62,7 @@ class SupabaseDialect:
         params: Mapping[str, str],
         *,
         small_frames: bool,
+        verify_permit: VerifyPermit,
     ) -> Dialog:
         """Return a new connection's dialog.
 
@@ -70,6 +77,7 @@ class SupabaseDialect:
             broadcasts=self._broadcasts,
             verify=self._verify,
             small_frames=small_frames,
+            verify_permit=verify_permit,
         )
 
     def _verify(self, token: str) -> Identity:
@@ -90,6 +98,7 @@ class SupabaseApi:
     def __init__(self, driver: GatewayDriver, origins: CorsPolicy) -> None:
         self._driver = driver
         self._origins = origins
+        self._authorizer = Authorizer(driver.verifier, reads_need_scope=False)
         self._rate_limiter = RateLimiter(
             per_second=BROADCASTS_PER_SECOND_MAX, burst=BROADCASTS_PER_SECOND_MAX
         )
@@ -124,17 +133,17 @@ class SupabaseApi:
     async def _handle_post(
         self, request: web.Request, read: Callable[[bytes], list[Broadcast]]
     ) -> web.Response:
-        refusal = self._origins.refusal(request)
-        if refusal is not None:
-            return refusal
+        refused = self._origins.refusal(request)
+        if refused is not None:
+            return refused
         try:
             async with body_in_time():
                 body = await request.read()
         except web.HTTPRequestEntityTooLarge as error:
             return failure(413, ErrorCode.TOO_BIG, error.reason)
-        return self._broadcast(request, read, body)
+        return await self._broadcast(request, read, body)
 
-    def _broadcast(
+    async def _broadcast(
         self, request: web.Request, read: Callable[[bytes], list[Broadcast]], body: bytes
     ) -> web.Response:
         try:
@@ -150,8 +159,28 @@ class SupabaseApi:
         if not self._within_rate(identity, len(broadcasts)):
             message = f"at most {BROADCASTS_PER_SECOND_MAX} broadcasts per second; none was sent"
             return failure(429, ErrorCode.RATE_LIMITED, message, headers={"Retry-After": "1"})
-        self._driver.host.post(BroadcastPosted(identity.namespace, broadcasts))
+        err = await self._missing_permission(request, identity, broadcasts)
+        if err is not None:
+            return refusal(err)
+        self._driver.host.post(BroadcastPosted(identity.namespace, broadcasts, identity.user))
         return web.Response(status=202)
+
+    async def _missing_permission(
+        self, request: web.Request, identity: Identity, broadcasts: list[Broadcast]
+    ) -> Err | None:
+        """Return the refusal, unless the machine confirms that the caller may send all of these."""
+        check = CheckAccess(Action.SAY, [broadcast.topic for broadcast in broadcasts])
+        try:
+            permits = self._authorizer.permits_of(request, identity)
+            await run_command(self._driver, identity, check, permits)
+        except (TokenRefused, FrameRefused) as refused:
+            return Err(code=refused.code, message=refused.message)
+        except RequestRefused as refused:
+            return refused.err
+        except Unavailable as error:
+            code, retry_ms = ErrorCode.UNAVAILABLE, error.retry_after_ms
+            return Err(code=code, message=str(error), retry_after_ms=retry_ms)
+        return None
 
     def _identity(self, request: web.Request) -> Identity:
         token = bearer(request.headers.get("Authorization")) or request.headers.get("apikey")

@@ -269,9 +269,9 @@ def test_broadcasts_can_be_sent_over_http(play: Play) -> None:
             octet = Broadcast(topic="room:lobby", event="shout", payload=b"\xff", binary=True)
             await gateway.machine.until(BroadcastPosted, 3)
             assert gateway.machine.told(BroadcastPosted) == [
-                BroadcastPosted("default", [word, den]),
-                BroadcastPosted("default", [word]),
-                BroadcastPosted("default", [octet]),
+                BroadcastPosted("default", [word, den], "alice"),
+                BroadcastPosted("default", [word], "alice"),
+                BroadcastPosted("default", [octet], "alice"),
             ]
 
     play(story)
@@ -287,10 +287,8 @@ def test_an_invalid_broadcast_is_refused(play: Play) -> None:
             assert (await post(gateway, POST, {"messages": [message()]}, token=None))[0] == 401
             assert (await post(gateway, POST, {"messages": [message()]}, token="x"))[0] == 401
             assert (await post(gateway, POST, b"{", token))[0] == 400
-            private = {**message(), "private": True}
-            assert (await post(gateway, POST, {"messages": [private]}, token))[0] == 400
             one = f"{POST}/lobby/events/shout"
-            for wish in ("private=true", "persist=true", "persist[ttl]=60"):
+            for wish in ("persist=true", "persist[ttl]=60"):
                 assert (await post(gateway, f"{one}?{wish}", {}, token))[0] == 400
             large = {**message(), "payload": "x" * CLIENT_FRAME_BYTES_MAX}
             assert (await post(gateway, POST, {"messages": [large]}, token))[0] == 413

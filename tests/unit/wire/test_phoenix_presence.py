@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 from typing import Any
 
 import msgspec
@@ -29,12 +30,12 @@ class Watcher:
 
     def __init__(self, rooms: Rooms | None = None) -> None:
         self.rooms = Rooms() if rooms is None else rooms
-        self.rooms.open(NAMESPACE, LOBBY)
+        self.subscriber = self.rooms.open(NAMESPACE, LOBBY)
         self.state: dict[str, list[dict[str, Any]]] = {}
 
     def hear(self, message: Snap | Diff) -> tuple[str, Any] | None:
         """Apply a message's push to the state, and return the decoded push."""
-        pushed = self.rooms.push(NAMESPACE, message, version=Version.V2, topic=LOBBY)
+        pushed = self.subscriber.push(message, version=Version.V2, topic=LOBBY)
         if not pushed:
             return None
         ((event, shared),) = pushed
@@ -171,13 +172,51 @@ def test_one_view_serves_all_subscribers_of_a_room() -> None:
     assert first.state == second.state
 
 
+def test_subscribers_with_different_frames_never_get_each_others_entries() -> None:
+    """Blocks split a room's subscribers at random, and each must see exactly its own frames."""
+    rng, rooms = random.Random(30), Rooms()
+    watchers = [Watcher(rooms) for _ in range(6)]
+    shown: list[dict[str, Entry] | None] = [None] * len(watchers)
+    room: dict[str, Entry] = {}
+    hidden = [""] * len(watchers)
+    for _ in range(1_000):
+        user = rng.choice("abc")
+        room[user] = entry(user, mood=rng.randrange(3))
+        room.pop(rng.choice("abcdef"), None)
+        hidden[rng.randrange(len(watchers))] = rng.choice(["", "", "a", "b"])
+        messages: dict[bytes, Snap | Diff] = {}
+        for index in rng.sample(range(len(watchers)), len(watchers)):
+            old, new = shown[index], {key: room[key] for key in room if key != hidden[index]}
+            message: Snap | Diff = snap(*new.values())
+            if old is not None and rng.random() < 0.9:
+                changed = tuple(one for key, one in new.items() if old.get(key) != one)
+                message = diff(changed, (), tuple(old[key] for key in old if key not in new))
+            # Like the machine, give equal messages as one object.
+            watchers[index].hear(messages.setdefault(msgspec.json.encode(message), message))
+            shown[index] = new
+            assert watchers[index].refs == {key: {phx_ref(one)} for key, one in new.items()}
+
+
+def test_subscribers_share_their_frames_again_once_their_entries_are_equal() -> None:
+    rooms = Rooms()
+    first, second = Watcher(rooms), Watcher(rooms)
+    first.hear(snap(ALICE))
+    second.hear(snap())
+    second.hear(diff(joins=(ALICE,)))
+    message = diff(leaves=(ALICE,))
+    one, other = (
+        watcher.subscriber.push(message, version=Version.V2, topic=LOBBY)
+        for watcher in (first, second)
+    )
+    assert one is other
+
+
 def test_rooms_of_two_namespaces_do_not_meet() -> None:
     """This holds even if the rooms have the same name."""
     rooms = Rooms()
-    rooms.open(NAMESPACE, LOBBY)
-    rooms.open("other", LOBBY)  # type: ignore[arg-type]
-    rooms.push(NAMESPACE, snap(ALICE), version=Version.V2, topic=LOBBY)
-    other = rooms.push("other", snap(), version=Version.V2, topic=LOBBY)  # type: ignore[arg-type]
+    rooms.open(NAMESPACE, LOBBY).push(snap(ALICE), version=Version.V2, topic=LOBBY)
+    subscriber = rooms.open("other", LOBBY)  # type: ignore[arg-type]
+    other = subscriber.push(snap(), version=Version.V2, topic=LOBBY)
     assert other == [("presence_state", b',null,"room:lobby","presence_state",{}]')]
 
 
@@ -239,11 +278,11 @@ def test_an_entry_that_rejoins_unchanged_keeps_its_ref() -> None:
 def test_a_large_room_comes_in_frames_that_python_clients_take() -> None:
     """A partial state followed by joins gives the same view as a single frame."""
     rooms = Rooms()
-    rooms.open(NAMESPACE, LOBBY)
+    subscribers = {small: rooms.open(NAMESPACE, LOBBY) for small in (False, True)}
     crowd = [entry(f"user-{number}", text="x" * 300) for number in range(6_000)]
 
     def pushed(message: Snap | Diff, *, small: bool) -> list[tuple[str, Any]]:
-        found = rooms.push(NAMESPACE, message, version=Version.V2, topic=LOBBY, small=small)
+        found = subscribers[small].push(message, version=Version.V2, topic=LOBBY, small=small)
         if small:
             assert all(len(shared) <= SMALL_FRAME_BYTES_MAX + 1_000 for _, shared in found)
         return [(event, json.loads(b"[1" + shared)[4]) for event, shared in found]
@@ -267,11 +306,10 @@ def test_a_large_room_comes_in_frames_that_python_clients_take() -> None:
 
 
 def test_a_small_room_is_one_frame_for_every_client() -> None:
-    rooms = Rooms()
-    rooms.open(NAMESPACE, LOBBY)
+    subscriber = Rooms().open(NAMESPACE, LOBBY)
     message = snap(ALICE)
-    one = rooms.push(NAMESPACE, message, version=Version.V2, topic=LOBBY)
-    assert rooms.push(NAMESPACE, message, version=Version.V2, topic=LOBBY, small=True) == one
+    one = subscriber.push(message, version=Version.V2, topic=LOBBY)
+    assert subscriber.push(message, version=Version.V2, topic=LOBBY, small=True) == one
     empty = snap()
-    (pushed,) = rooms.push(NAMESPACE, empty, version=Version.V2, topic=LOBBY, small=True)
+    (pushed,) = subscriber.push(empty, version=Version.V2, topic=LOBBY, small=True)
     assert json.loads(b"[1" + pushed[1])[4] == {}

@@ -108,7 +108,7 @@ def test_tracking_subscribes_a_channel_that_disabled_presence() -> None:
         ({"changes": [{"event": "*"}]}, "postgres_changes are not spoken here: this gateway has"),
         ({"broadcast": {"replay": {"since": 1}}}, "replay is not supported: broadcasts are not"),
         ({"broadcast": {"replication_ready": True}}, "replication_ready is not supported: this"),
-        ({"private": True}, "private channels are not supported: every token of a namespace"),
+        ({"private": True}, "a private channel needs a token with the claim rooms"),
     ],
 )
 def test_an_unsupported_option_is_refused_by_name(asked: Any, reason: str) -> None:

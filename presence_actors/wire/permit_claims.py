@@ -1,0 +1,41 @@
+"""Reads claims of a permit without verifying it. The results must never grant anything."""
+
+from __future__ import annotations
+
+import base64
+from typing import Final
+
+import msgspec
+
+from presence_actors.core.instants import WallMs
+
+__all__ = ["PERMIT_AUDIENCE", "expiry_of", "is_permit"]
+
+PERMIT_AUDIENCE: Final = "presence-permit"
+#: Later than any real `exp`, and small enough to convert to milliseconds.
+_EXPIRY_S_MAX: Final = 10**11
+
+
+class _Claims(msgspec.Struct, frozen=True):
+    aud: str | list[str] = ""
+    exp: float | None = None
+
+
+def _claims_of(token: str) -> _Claims:
+    try:
+        _, payload, _ = token.split(".")
+        return msgspec.json.decode(base64.urlsafe_b64decode(payload + "=="), type=_Claims)
+    except (ValueError, msgspec.DecodeError, RecursionError):
+        return _Claims()
+
+
+def is_permit(token: str) -> bool:
+    """Return whether a token claims to be a permit, which decides how it is verified."""
+    audience = _claims_of(token).aud
+    return PERMIT_AUDIENCE in ([audience] if isinstance(audience, str) else audience)
+
+
+def expiry_of(permit: str) -> WallMs | None:
+    """Return when a permit claims to expire, or None if that cannot be read."""
+    seconds = _claims_of(permit).exp
+    return None if seconds is None or abs(seconds) > _EXPIRY_S_MAX else WallMs(int(seconds * 1_000))
