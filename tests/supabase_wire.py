@@ -22,6 +22,8 @@ ALICE: Final = Identity(Namespace("default"), UserId("alice"))
 
 def verify(token: str) -> Identity:
     """Accept tokens of the form ``NAMESPACE/USER`` and refuse all others."""
+    if token == "unknown key":
+        raise FrameRefused(ErrorCode.UNAVAILABLE, "try again")
     namespace, slash, user = token.partition("/")
     if not slash:
         raise FrameRefused(ErrorCode.UNAUTHORIZED, "the token is refused")

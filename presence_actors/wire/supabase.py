@@ -62,6 +62,7 @@ from presence_actors.wire.phoenix_frames import (
     Frame,
     Version,
     decode_frame,
+    error_frame,
     push_frame,
 )
 from presence_actors.wire.phoenix_presence import Rooms
@@ -323,8 +324,19 @@ class SupabaseDialog:
             permit = self._permit_of(token)
             self._adopt_identity(self._identify(token, needs_grants=channel.needs_grants), turn)
         except FrameRefused as refused:
-            notice = self._system_error(channel, refused.message)
-            turn.frames += [notice, self._channels.encode_close(channel)]
+            if refused.code is ErrorCode.UNAVAILABLE:
+                # The client rejoins with the new token.
+                turn.frames.append(
+                    error_frame(
+                        self._version,
+                        join_ref=channel.join_ref,
+                        topic=channel.topic,
+                        reason=refused.message,
+                    )
+                )
+            else:
+                notice = self._system_error(channel, refused.message)
+                turn.frames += [notice, self._channels.encode_close(channel)]
             turn.messages += self._channels.close(channel)
         else:
             turn.introduction = self._introduction(channel.room)

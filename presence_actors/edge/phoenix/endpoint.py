@@ -187,5 +187,5 @@ class PhoenixEndpoint:
 
 
 def _refused(code: ErrorCode, message: str) -> Refused:
-    """Return a delayed 403: a stock client retries six times in the first 0.6 s, and forever."""
-    return Refused(403, code, message, late=True)
+    """Return a delayed refusal: a stock client retries six times in 0.6 s, and then forever."""
+    return Refused(503 if code is ErrorCode.UNAVAILABLE else 403, code, message, late=True)

@@ -254,7 +254,7 @@ class LongPoll:
         )
         if isinstance(result, Refused):
             await self._endpoint.delay_refusal()
-            return _FORBIDDEN, None
+            return (_FORBIDDEN if result.status == _FORBIDDEN else _SERVER_ERROR), None
         dialog, identity = result
         wait_ms = self._driver.reserve()
         if wait_ms is None:

@@ -150,7 +150,7 @@ class SupabaseApi:
             identity = self._identity(request)
             broadcasts = read(body)
         except TokenRefused as refused:
-            return failure(401, refused.code, refused.message)
+            return refusal(Err(code=refused.code, message=refused.message))
         except FrameRefused as refused:
             return failure(400, refused.code, refused.message)
         if any(len(broadcast.payload) > CLIENT_FRAME_BYTES_MAX for broadcast in broadcasts):

@@ -232,14 +232,19 @@ class Gateway:
     """A real server around a scripted machine."""
 
     def __init__(
-        self, *, key: bytes | None = None, limits: EdgeLimits | None = None, **options: Any
+        self,
+        *,
+        key: bytes | None = None,
+        limits: EdgeLimits | None = None,
+        verifier: TokenVerifier | None = None,
+        **options: Any,
     ) -> None:
         self.machine = ScriptedMachine()
         self.sent: list[tuple[NodeName, list[PeerMessage]]] = []
         self.broke: asyncio.Queue[Exception] = asyncio.Queue()
         self.driver = GatewayDriver(
             self.machine,
-            verifier=TokenVerifier(key),
+            verifier=verifier or TokenVerifier(key),
             send_peer=lambda to, messages: self.sent.append((to, messages)),
             on_broken=self.broke.put_nowait,
             limits=limits,

@@ -409,6 +409,12 @@ def test_a_client_with_an_expired_key_joins_with_a_newer_token() -> None:
     assert turn.introduction is not None
 
 
+def test_a_token_whose_key_is_being_loaded_makes_the_client_rejoin() -> None:
+    turn = joined().say("1", None, LOBBY, "access_token", {"access_token": "unknown key"})
+    assert frames_of(turn) == [["1", "1", LOBBY, "phx_error", {"reason": "try again"}]]
+    assert turn.messages == [Unsub(topics=[ROOM]), Unlisten(topic=ROOM)]
+
+
 @pytest.mark.parametrize("token", ["expired", "shop/alice"])
 def test_a_refused_token_closes_the_channel_with_a_reason(token: str) -> None:
     """A `system` event, which the app can listen to, precedes the close."""
