@@ -16,7 +16,7 @@ from typing import Final
 from crdt import Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX, pack_stamp
 from presence_actors.core.gateway import GatewayMachine
-from presence_actors.core.ids import NodeName, ShardId
+from presence_actors.core.ids import NodeName, ShardId, zone_of
 from presence_actors.core.instants import Instant
 from presence_actors.core.messages import PRESENCE, GossipDelta
 from presence_actors.core.values import EntryStatus, EntryValue, encode_value
@@ -429,7 +429,7 @@ class Nemesis:
         value = encode_value(EntryValue(self._world.now.wall, "desktop", {}))
         row = Row(
             ("default/room:a", "poison", "poison"), Stamp(stamp), origin, 1 << 40,
-            int(EntryStatus.ONLINE), "", value,
+            int(EntryStatus.ONLINE), f"{zone_of(sender)}/g0/0", value,
         )  # fmt: skip
         return GossipDelta(
             shard=shard,

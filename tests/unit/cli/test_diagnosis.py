@@ -4,12 +4,13 @@ import msgspec
 import pytest
 
 from presence_actors.actors.directory import Description, Inspection, actors_of
-from presence_actors.cli.diagnosis import find_problems, refusals
+from presence_actors.cli.diagnosis import certificate_problems, find_problems, refusals
 from presence_actors.cli.tables import tables_of
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId
 from presence_actors.core.views import GatewayView, ReplicaView, WorkerView, ZoneView
-from presence_actors.links.connection import LinkInfo
+from presence_actors.links.certificates import CertificateInfo
+from presence_actors.links.connection import LinkInfo, SeedInfo
 
 
 def link(name: str, *, is_open: bool) -> LinkInfo:
@@ -101,6 +102,46 @@ def test_each_problem_is_one_sentence(
 ) -> None:
     found = find_problems({**WELL, **changes}, ["retired"], refused_before=refusals(WELL))
     assert found == troubles
+
+
+def test_links_that_tls_keeps_closed_are_one_problem_for_each_zone_or_seed() -> None:
+    links = [
+        msgspec.structs.replace(link(name, is_open=False), trouble="certificate: it has expired")
+        for name in ("b/w0", "b/w1", "retired/w0")
+    ]
+    seed = SeedInfo(address=("c", 4050), name=None, open=False, code="tls", trouble="no TLS")
+    one = worker("a/w0", *links)
+    described = msgspec.structs.replace(one.description, seeds=(seed,))
+    inspections = {"worker-0": msgspec.structs.replace(one, description=described)}
+    assert find_problems(inspections, ["retired"], refused_before={}) == [
+        "no link with c:4050: no TLS",
+        "no link with zone b: it has expired",
+    ]
+
+
+def test_a_growing_count_of_refused_messages_is_a_problem() -> None:
+    view = WorkerView(NodeId("a/w1"), True, [], messages_refused=4)
+    found = find_problems({"worker-1": inspection("a/w1", view)}, [], refused_before=refusals(WELL))
+    assert found == ["worker-1 refuses deltas from other workers: see its log"]
+
+
+@pytest.mark.parametrize(
+    ("wall", "trouble", "problem"),
+    [
+        (0, None, None),
+        (60_000, None, "the certificate of w expires at 1970-01-01 00:02 UTC; renew it in /c"),
+        (120_001, None, "the certificate of w expired at 1970-01-01 00:02 UTC; renew it in /c"),
+        (0, "it is unfit", "w keeps its previous certificate, because in /c, it is unfit"),
+    ],
+)
+def test_the_status_shows_a_certificate_and_its_problems(
+    wall: int, trouble: str | None, problem: str | None
+) -> None:
+    info = CertificateInfo(folder="/c", expires=120_000, renew_by=60_000, trouble=trouble)
+    inspections = {"w": msgspec.structs.replace(worker("a/w0"), certificate=info), "g": None}
+    assert certificate_problems(inspections, wall) == ([problem] if problem else [])
+    *_, table = tables_of(inspections)
+    assert list(table.columns[1].cells) == ["1970-01-01 00:02 UTC"]
 
 
 def test_a_silent_node_is_one_problem_that_says_what_its_death_is() -> None:

@@ -1,5 +1,6 @@
 """Tests that golden peer frames decode and that bad input raises only the documented errors."""
 
+import pickle
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
@@ -108,6 +109,7 @@ def test_a_frame_of_an_earlier_version_is_refused_even_if_it_can_be_read(version
         pytest.param(summed(b"\x91\x81\xa4type\xa4Wave"), id="a message of an unknown type"),
         pytest.param(summed(b"\x91" * 50_000), id="nested too deep"),
         pytest.param(summed(b"\x91\xd4\x05\x00"), id="an extension"),
+        pytest.param(summed(pickle.dumps([])), id="a pickle"),
     ],
 )
 def test_a_malformed_frame_raises_a_remote_protocol_error(frame: bytes) -> None:
