@@ -136,7 +136,7 @@ class Authorship:
         """Lower a vector to ours for first-hand origins. Refuse it if it is ahead of our writes."""
         ours = replica.believed(which, now)
         ahead = [origin for origin in seen.beyond(ours) if zone_of(origin) == self._zone]
-        if self._node in ahead:
+        if Origin(self._node) in ahead:
             self._accept(sender, "claims to have writes that this worker has not made")
             return None
         lowered = [one for one in ahead if self._is_first_hand(one, which, replica, now)]
