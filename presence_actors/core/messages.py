@@ -198,7 +198,7 @@ class HandoverAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     is_saved: bool = False
 
 
-class Beat(msgspec.Struct, frozen=True, tag=True):
+class Beat(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """A gateway's heartbeat to one worker, for all shards attached there."""
 
     #: The number of the gateway's stream to this worker, or 0 if it has none.
@@ -207,9 +207,12 @@ class Beat(msgspec.Struct, frozen=True, tag=True):
     shards: list[ShardId]
     #: The gateway's monotonic time, which the answer echoes.
     sent: _Instant = Instant(0)
+    #: For each shard that is attached to a replica that cannot reach this worker: that replica's
+    #: durable vector, and the position in this worker's log up to which the gateway has relayed.
+    relays: dict[ShardId, tuple[VersionVector, _Number]] = {}
 
 
-class BeatAck(msgspec.Struct, frozen=True, tag=True):
+class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """A worker's state, in answer to a `Beat` or to a segment of a stream that has ended.
 
     `lags` maps each other zone to the age in milliseconds of the newest stamp from it, on the shard
@@ -226,6 +229,8 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True):
     #: A gateway incarnation and the number of its stream, if the worker has lost an attachment of
     #: that stream. The gateway must attach again.
     lost: tuple[NodeId, _Number] | None = None
+    #: For `Beat.relays`: the next rules and intents, with their start and end in the log.
+    relayed: dict[ShardId, tuple[_Number, _Number, list[Row]]] = {}
 
 
 class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):

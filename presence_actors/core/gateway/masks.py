@@ -8,7 +8,7 @@ own frame, or none if nothing that it may see has changed.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from functools import cached_property
 
 from msgspec.structs import replace
@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from presence_actors.core.client_entries import checksum_of, leave_of
 from presence_actors.core.effects import Deliver
 from presence_actors.core.gateway.blocks import Hidden
-from presence_actors.core.gateway.subscriber_frames import filter_diff, is_warned
+from presence_actors.core.gateway.subscriber_frames import filter_diff, filter_view, is_warned
 from presence_actors.core.gateway.topic_reporter import TopicReporter
 from presence_actors.core.gateway.topic_subscribers import Mask
 from presence_actors.core.gateway.topic_view import TopicView
@@ -25,7 +25,6 @@ from presence_actors.core.instants import Now
 from presence_actors.core.vocabulary import (
     Count,
     Diff,
-    Entry,
     Quality,
     ServerMessage,
     Snap,
@@ -53,9 +52,23 @@ def mask_subscriber(view: TopicView, connection: ConnectionId, hidden: Hidden) -
         mask = new_mask(view, {}, is_warned=is_warned(view, connection))
         if connection not in subscribers.pending:
             mask.count, mask.status = published.count, published.status
+            mask.view = _within_scope(view, connection, published.view)
         subscribers.masks[connection] = mask
     mask.hidden = hidden
     return True
+
+
+def _within_scope(
+    view: TopicView, connection: ConnectionId, frame: ViewFrame | None
+) -> ViewFrame | None:
+    """Return a view frame with only the refs that the subscriber has asked for."""
+    subscribers = view.subscribers
+    pending = subscribers.pending.get(connection)
+    if frame is not None and (
+        connection in subscribers.counts_only or (pending and pending.counts)
+    ):
+        return replace(frame, unreachable=[])
+    return filter_view(frame, subscribers.ranges.get(connection), view.published.entries.values())
 
 
 def without_users(diff: Diff, hidden: Hidden) -> Diff:
@@ -194,18 +207,11 @@ class MaskedTick:
             yield replace(diff, cursor=self._reporter.cursor_for(self._view, connection))
 
     def _view_frame(self, connection: ConnectionId, mask: Mask) -> Iterator[ViewFrame]:
-        subscribers, frame = self._view.subscribers, self._view.published.view
-        if frame is None:
-            return
-        if frame.unreachable:
+        frame = self._view.published.view
+        if frame is not None and frame.unreachable:
             frame = self._reporter.view_frame(self._view, mask.hidden)
-            keys = subscribers.ranges.get(connection)
-            outside = self._refs(lambda entry: keys is not None and entry.key not in keys)
-            refs = [ref for ref in frame.unreachable if ref not in outside]
-            pending = subscribers.pending.get(connection)
-            is_brief = connection in subscribers.counts_only or (pending and pending.counts)
-            frame = replace(frame, unreachable=[] if is_brief else refs)
-        if frame != mask.view:
+            frame = _within_scope(self._view, connection, frame)
+        if frame is not None and frame != mask.view:
             mask.view = frame
             yield frame
 
@@ -232,9 +238,6 @@ class MaskedTick:
     def _devices(self) -> Counter[str]:
         """The number of published entries of each user."""
         return Counter(key[1] for key in self._view.published.entries)
-
-    def _refs(self, matches: Callable[[Entry], bool]) -> set[str]:
-        return {entry.ref for entry in self._view.published.entries.values() if matches(entry)}
 
     def _entries_of_changed(self) -> list[tuple[str, str, str]]:
         """Return the published keys of the users that are hidden from a changed subscriber."""

@@ -27,6 +27,7 @@ class ShardProgress:
         "_partial",
         "before",
         "received_keys",
+        "records_of_replica",
         "vectors",
     )
 
@@ -34,6 +35,8 @@ class ShardProgress:
         self.vectors: tuple[VersionVector, VersionVector] = (VersionVector(), VersionVector())
         #: The presence vector before the latest message.
         self.before = self.vectors[PRESENCE]
+        #: The durable vector of the current replica alone.
+        self.records_of_replica = self.before
         #: The number of the current attachment.
         self._number = 0
         #: Whether the current replica was behind `vectors` in its latest message.
@@ -60,6 +63,7 @@ class ShardProgress:
         if changed.more or changed.full_resync:
             self.received_keys.update(row.key for row in changed.rows)
         presence, durable = changed.vectors
+        self.records_of_replica = durable
         plain = not (changed.more or self._partial or self._lapsed)
         if plain and presence.dominates(self.before) and durable.dominates(self.vectors[DURABLE]):
             self._behind, self.vectors = False, changed.vectors

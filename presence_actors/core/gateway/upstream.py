@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
-from crdt import Key, Origin, Row, Rows, epoch_resume
+from crdt import Key, Origin, Row, Rows, VersionVector, epoch_resume
 from presence_actors.core.epochs import attachment_of, entry_epoch
 from presence_actors.core.gateway.shard_progress import ShardProgress
 from presence_actors.core.ids import (
@@ -30,6 +30,7 @@ from presence_actors.core.ids import (
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import ROWS_PER_SEGMENT_MAX, TOPICS_PER_SEGMENT_MAX
 from presence_actors.core.messages import (
+    DURABLE,
     PRESENCE,
     Attach,
     Operations,
@@ -89,6 +90,8 @@ class Upstream:
         self._superseded: dict[Key, Row] = {}
         #: Stamped rows that the current replica lacks.
         self._forwarded = (Outbox(), Outbox())
+        #: {another replica: the position in its log up to which its rules were relayed}.
+        self._relayed: dict[NodeId, int] = {}
         self._wants_vectors = False
         self._watch: dict[Topic, None] = {}
         self._unwatch: dict[Topic, None] = {}
@@ -214,6 +217,23 @@ class Upstream:
         self._wants_vectors = True
         self._queued[self.shard] = self
 
+    # Relaying. A rule applies here even if only a replica that ours cannot reach has it.
+
+    def relay_request(self, other: NodeId) -> tuple[VersionVector, int] | None:
+        """Return what to ask another replica of the shard for, if ours cannot reach it."""
+        name = name_of(other)
+        if self.lost_at is not None or name == self.worker or name not in self.candidates:
+            return None
+        if all(name_of(origin) != name for origin in self.reach.origins):
+            return None
+        return self.progress.records_of_replica, self._relayed.get(other, 0)
+
+    def relay(self, other: NodeId, start: int, end: int, records: list[Row]) -> None:
+        """Forward another replica's answer to ours, unless it is repeated or out of order."""
+        if self.lost_at is None and start == self._relayed.get(other, 0):
+            self._relayed[other] = end
+            self.forward(DURABLE, records)
+
     # Attaching.
 
     def detach(self, now: Now) -> None:
@@ -241,7 +261,7 @@ class Upstream:
         """
         self.worker, self.node = worker, node
         self.number = max(self.number, self._number_refuted) + 1
-        self._forwarded = (Outbox(), Outbox())
+        self._forwarded, self._relayed = (Outbox(), Outbox()), {}
         self.progress.begin(self.number)
 
     def attach(

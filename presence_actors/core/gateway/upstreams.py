@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from crdt import VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.gateway.cluster_clock import ClusterClock
@@ -202,6 +203,8 @@ class Upstreams:
         state.last_message_at = now.instant
         state.ready = frozenset(message.ready)
         self.clock.note(message, now)
+        for shard, relayed in message.relayed.items():
+            self.by_shard[shard].relay(message.worker, *relayed)
         state.zones = {
             zone: None if lag_ms is None else Instant(now.instant - lag_ms)
             for zone, lag_ms in message.lags.items()
@@ -255,10 +258,16 @@ class Upstreams:
                     0 if state.stream is None else state.stream.number,
                     [one.shard for one in self.by_shard if one.worker == name and one.attached],
                     now.instant,
+                    {} if state.node is None else self._relay_requests(state.node),
                 )
             ]
             for name, state in self._workers.items()
         }
+
+    def _relay_requests(self, worker: NodeId) -> dict[ShardId, tuple[VersionVector, int]]:
+        troubled = (upstream for upstream in self.by_shard if upstream.reach.origins)
+        requests = ((upstream.shard, upstream.relay_request(worker)) for upstream in troubled)
+        return {shard: request for shard, request in requests if request is not None}
 
     def _check_silence(self, now: Now) -> tuple[set[NodeName], bool]:
         """Return the workers in use that were silent twice in a row, and whether to recheck."""

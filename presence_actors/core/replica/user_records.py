@@ -9,6 +9,7 @@ import msgspec
 
 from crdt import LWWMap, Origin, Row, Stamp, VersionVector
 from presence_actors.core.instants import WallMs
+from presence_actors.core.limits import HANDOVER_ROWS_MAX
 from presence_actors.core.rules import is_rule, rule_over
 from presence_actors.core.shared.intent_order import intent_epoch, made_at, ordered_after, turn_of
 from presence_actors.core.shared.user_status import goodbye_of, intent_of
@@ -29,6 +30,7 @@ __all__ = [
     "intents_to_repeat",
     "last_seen_record",
     "records_of_last_seen",
+    "records_to_relay",
     "rule_records",
 ]
 
@@ -66,6 +68,14 @@ def rule_records(durable: LWWMap, records: Iterable[Row]) -> list[Row]:
     """Return the unstamped records for those of a gateway's rules that supersede stored ones."""
     ordered = (rule_over(row, durable.get(row.key)) for row in records if is_rule(row))
     return [row for row in ordered if row is not None]
+
+
+def records_to_relay(
+    durable: LWWMap, seen: VersionVector, after: int
+) -> tuple[int, int, list[Row]]:
+    """Return the next range of the log, with its records that restrict what watchers see."""
+    rows, reached, _ = durable.missing(seen, after=after, limit=HANDOVER_ROWS_MAX)
+    return after, reached, [row for row in rows if is_rule(row) or row.holder == FOR_ALL]
 
 
 def intents_to_repeat(durable: LWWMap, records: Iterable[Row], wall: WallMs) -> list[Row]:

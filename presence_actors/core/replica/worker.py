@@ -41,6 +41,7 @@ from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, name_of,
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import RELAYED_BYTES_PER_SECOND_MAX
 from presence_actors.core.messages import (
+    DURABLE,
     Beat,
     BeatAck,
     Broadcasts,
@@ -57,6 +58,7 @@ from presence_actors.core.replica.authorship import Authorship
 from presence_actors.core.replica.gateway_streams import GatewayStreams
 from presence_actors.core.replica.machine import ReplicaMachine
 from presence_actors.core.replica.persistence import Persistence
+from presence_actors.core.replica.user_records import records_to_relay
 from presence_actors.core.replica.zones import ZoneDirectory
 from presence_actors.core.shared.placement import replicas_of
 from presence_actors.core.shared.reliable_stream import Stream
@@ -401,6 +403,11 @@ class WorkerMachine:
             beat_sent=Instant(0) if beat is None else beat.sent,
             wall=None if beat is None else now.wall,
             lost=None if stream is None or stream.is_open else (stream.peer, stream.number),
+            relayed={
+                shard: records_to_relay(self._replicas[shard].maps()[DURABLE], seen, after)
+                for shard, (seen, after) in (beat.relays.items() if beat else ())
+                if shard in self._replicas
+            },
         )
 
 
