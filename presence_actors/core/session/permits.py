@@ -138,6 +138,7 @@ class Permits:
         if is_first:
             if isinstance(answer, Ok):
                 self._by_topic.update(dict.fromkeys(permit.offer.topics, key))
+                self._drop_outdated(now)
             else:
                 del self._permits[key]
             return [Resolve(request=key, answer=answer)]
@@ -156,6 +157,21 @@ class Permits:
             return []
         permit.is_fetching, permit.is_from_earlier_connection = True, False
         return [FetchPermit(offer=permit.offer.request)]
+
+    def _drop_outdated(self, now: Instant) -> None:
+        """Drop replaced permits, and unused ones that have expired.
+
+        A valid one may only seem unused: the request that needs it follows the permit's answer.
+        """
+        wall = self._clock.at(now) or 0
+        current = set(self._by_topic.values())
+        self._drop_unused(
+            [
+                key
+                for key, permit in self._permits.items()
+                if key not in current or (permit.offer.expires or wall) < wall
+            ]
+        )
 
     def _drop_unused(self, offers: list[RequestId]) -> None:
         for key in offers:

@@ -18,6 +18,7 @@ from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.edge.auth.permission_claims import LIFETIME_RULE, PermissionClaims
 from presence_actors.errors import PresenceError
 from presence_actors.wire.identifiers import identifier
+from presence_actors.wire.permit_claims import PERMIT_AUDIENCE
 from presence_actors.wire.refusals import FrameRefused
 
 __all__ = [
@@ -32,7 +33,6 @@ __all__ = [
 ]
 
 AUDIENCE: Final = "presence"
-PERMIT_AUDIENCE: Final = "presence-permit"
 DEFAULT_NAMESPACE: Final = Namespace("default")
 
 _NAMESPACE_CHARACTERS: Final = frozenset(

@@ -74,6 +74,13 @@ def test_the_permit_of_a_room_that_was_left_is_not_renewed() -> None:
     assert (client.waits(), client.machine.permit_offers) == ([], [])
 
 
+def test_a_newer_permit_for_the_same_topics_replaces_the_older() -> None:
+    client = joined(is_renewable=False)
+    (shown,) = said(client.happens(PermitOffered(RequestId(3), [TEAM], "second")))
+    client.receives(Ok(id=shown.id))
+    assert client.machine.permit_offers == [3]
+
+
 def test_after_a_reconnect_requests_follow_the_last_permit_without_a_fetch() -> None:
     client = joined()
     (shown,) = returns(client)
