@@ -147,6 +147,8 @@ class Forget(msgspec.Struct, frozen=True, tag=True):
     """
 
     user: UserId
+    #: Whether to report on the user's last erasure, if there was one, and to begin none.
+    only_reports: bool = False
 
 
 AccessCommand = Hide | ShareLastSeen | ReadPrivacy | Revoke | RevokeToken | CheckAccess

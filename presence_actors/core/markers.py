@@ -7,8 +7,8 @@ tombstone, wherever it turns up.
 A rule is erased if it was made by the marker's time. For a user's own records, time is not enough:
 a zone that is cut off keeps writing them. So whatever writes one in knowledge of the marker puts
 the marker's *generation* into its epoch, and records without it are erased. The generation also
-makes the records of a user who signs up again supersede the erased ones. Entries have the flag
-`RETURNED` for the same purpose.
+makes the records of a user who signs up again supersede the erased ones. In place of a generation,
+entries have the flag `RETURNED`.
 
 Markers are stored on disk. A change to them needs a new version of the file format.
 """
@@ -50,6 +50,7 @@ __all__ = [
     "Markers",
     "generation_of",
     "is_marker",
+    "made_by",
     "marker_in",
     "marker_row",
 ]
@@ -105,6 +106,16 @@ def is_marker(row: Row) -> bool:
 def generation_of(forgotten_at: WallMs | None) -> int:
     """Return a number that grows with the time of a marker; 0 without a marker."""
     return (forgotten_at or 0) >> _GENERATION_SHIFT
+
+
+def made_by(record: Row) -> WallMs:
+    """Return the earliest time of a marker that erases a durable record."""
+    if is_revocation(record):
+        return WallMs(record.epoch // 1_000 * 1_000)  # A marker revokes its whole second, too.
+    if is_rule(record):
+        return switched_at(record)
+    # The epoch of a last-seen record has the layout of an intent's.
+    return decode_notified(record.value).at if record.key[2] == NOTIFIED_KEY else made_at(record)
 
 
 class Markers:
@@ -174,12 +185,10 @@ class Markers:
         if at is None:
             return False
         if is_rule(record):
-            return (record.epoch if is_revocation(record) else switched_at(record)) <= at
-        if record.key[2] == NOTIFIED_KEY:
-            generation = epoch_move(record.epoch) >> STATE_BITS
-            return generation < generation_of(at) or decode_notified(record.value).at <= at
-        # The epoch of a last-seen record has the layout of an intent's.
-        return turn_of(record) < generation_of(at) or made_at(record) <= at
+            return made_by(record) <= at
+        is_notified = record.key[2] == NOTIFIED_KEY
+        generation = epoch_move(record.epoch) >> STATE_BITS if is_notified else turn_of(record)
+        return generation < generation_of(at) or made_by(record) <= at
 
     def ends(self, entry: Row) -> bool:
         """Return whether a live entry is from before its user was forgotten, or ignores that."""

@@ -230,6 +230,7 @@ def pack_status(
     choice: str = IntentStatus.NONE,
     hidden: bool = False,
     unsure: bool = False,
+    has_returned: bool = False,
 ) -> int:
     """Return the status byte of a live row. `hidden` is short for the intent `invisible`.
 
@@ -237,7 +238,8 @@ def pack_status(
     <EntryStatus.AWAY: 1>
     """
     number = _INTENT_STATUSES.index(IntentStatus.INVISIBLE if hidden else choice)
-    return int(status) | number << _INTENT_SHIFT | (UNSURE if unsure else 0)
+    flags = (UNSURE if unsure else 0) | (RETURNED if has_returned else 0)
+    return int(status) | number << _INTENT_SHIFT | flags
 
 
 def entry_status(packed: int) -> EntryStatus:

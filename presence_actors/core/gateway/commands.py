@@ -23,6 +23,7 @@ from presence_actors.core.commands import (
     AccessCommand,
     CheckAccess,
     Choose,
+    Forget,
     Kick,
     Publish,
     Revoke,
@@ -31,6 +32,7 @@ from presence_actors.core.commands import (
 from presence_actors.core.effects import CommandResult
 from presence_actors.core.events import ActRequested
 from presence_actors.core.gateway.credentials import Credentials
+from presence_actors.core.gateway.forget_commands import ForgetCommands
 from presence_actors.core.gateway.guest_slots import guest_resume, row_in, since_in
 from presence_actors.core.gateway.pending_acks import PendingAcks
 from presence_actors.core.gateway.revocations import Revocations
@@ -96,6 +98,7 @@ class Commands:
         pending_acks: PendingAcks,
         revocations: Revocations,
         check_soon: Callable[[Topic], None],
+        forgetting: ForgetCommands,
         knobs: Knobs,
     ) -> None:
         self._upstreams = upstreams
@@ -105,6 +108,7 @@ class Commands:
         self._revocations = revocations
         self._check_soon = check_soon
         self._rules = RuleCommands(upstreams, subscriptions)
+        self._forgetting = forgetting
         self._knobs = knobs
         self._waiting: dict[RequestId, _Waiting] = {}
         self._deadlines: LeaseTable[RequestId] = LeaseTable()
@@ -180,7 +184,7 @@ class Commands:
         if isinstance(command, Choose):
             return []  # An intent is dated when it runs, so it must not wait.
         own = user_topic(event.namespace, command.user)
-        if isinstance(command, Kick):
+        if isinstance(command, Kick | Forget):
             return [own]
         session = self._registry.get((event.namespace, command.user, command.session))
         if session is not None and session.state is not State.REPLACED:
@@ -230,6 +234,10 @@ class Commands:
                 request = self._pending_acks.add_command(event.request)
                 self._written[event.request] = _Written(now.wall, 1, None)
                 self._registry.set_intent(topic, user, intent, now.instant, request, now)
+            case Forget() as command:
+                self._results += self._forgetting.execute(
+                    event.request, event.namespace, command, now, is_loaded=is_loaded
+                )
             case Publish() as command:
                 self._publish(event, command, topic, now)
             case Withdraw() as command:

@@ -11,6 +11,7 @@ from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import Topic, UserId
 from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.markers import generation_of
 from presence_actors.core.messages import DURABLE
 from presence_actors.core.shared.intent_order import intent_epoch, made_at, ordered_after
 from presence_actors.core.shared.user_status import intent_of
@@ -73,7 +74,13 @@ class Intents:
         if current is not None and made >= now.instant:
             # A new intent follows all that arrived before it, regardless of clock skew.
             wall = max(wall, made_at(current) + 1)
+        forgotten_at = self._subscriptions.markers.forgotten_at(topic, user)
+        if forgotten_at is not None and made >= now.instant:
+            wall = max(wall, forgotten_at + 1)
         new = intent_row((topic, user, INTENT_KEY), intent, wall, restated=restated)
+        new = new._replace(epoch=new.epoch + intent_epoch(generation_of(forgotten_at), 0))
+        if self._subscriptions.markers.erases(new):
+            return
         row = ordered_after(new, current, drift_ms_max=self._knobs.drift_ms_max)
         if row is not None:
             self._upstreams.of(topic).write_durable(row)

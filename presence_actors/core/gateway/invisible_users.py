@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from crdt import Row
+from crdt import REMOVED, Row
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.ids import Namespace, Topic, UserId, user_topic
 from presence_actors.core.instants import Instant, Now, WallClock
@@ -55,6 +55,11 @@ class InvisibleUsers:
         if is_intent and (stored is None or stored.order < row.order):
             self._intents[row.key[0]] = row
             self._update_visibility(row, now)
+
+    def drop(self, intent: Row, now: Now) -> None:
+        """Remove a stored intent, as if the user had never had one."""
+        del self._intents[intent.key[0]]
+        self._update_visibility(intent._replace(status=REMOVED), now)
 
     @property
     def intents(self) -> Iterable[Row]:

@@ -50,6 +50,8 @@ from presence_actors.core.gateway.client_requests import ClientRequests
 from presence_actors.core.gateway.commands import Commands
 from presence_actors.core.gateway.connections import Connections
 from presence_actors.core.gateway.event_context import EventContext
+from presence_actors.core.gateway.forget_commands import ForgetCommands
+from presence_actors.core.gateway.forgotten_users import ForgottenUsers
 from presence_actors.core.gateway.heartbeats import Heartbeats
 from presence_actors.core.gateway.pending_acks import PendingAcks
 from presence_actors.core.gateway.permissions import Permissions
@@ -127,7 +129,7 @@ class GatewayMachine:
         )
         self._subscriptions = subscriptions = Subscriptions(node, upstreams, knobs)
         self._registry = SessionRegistry(node, upstreams, subscriptions, knobs)
-        self._revocations = revocations = Revocations(upstreams)
+        self._revocations = revocations = Revocations(upstreams, subscriptions.markers)
         self._watchers = watchers = Watchers(upstreams, subscriptions, revocations)
         self._queries = Queries(subscriptions, upstreams, revocations, watchers, knobs)
         self._pending_acks = PendingAcks()
@@ -170,8 +172,19 @@ class GatewayMachine:
             subscription_requests=self._subscription_requests,
             broadcaster=self._broadcaster,
         )
+        self._forgotten = ForgottenUsers(
+            self._context,
+            subscriptions=self._subscriptions,
+            registry=self._registry,
+            connections=self._connections,
+            watchers=self._watchers,
+            revocations=self._revocations,
+        )
 
     def _build_requests(self, rng: Rng) -> None:
+        self._forgetting = ForgetCommands(
+            self._upstreams, self._subscriptions, rng, kept_ms=self._knobs.forgotten_ms
+        )
         self._commands = Commands(
             upstreams=self._upstreams,
             subscriptions=self._subscriptions,
@@ -179,6 +192,7 @@ class GatewayMachine:
             pending_acks=self._pending_acks,
             revocations=self._revocations,
             check_soon=self._permissions.check_soon,
+            forgetting=self._forgetting,
             knobs=self._knobs,
         )
         self._admission = Admission(
@@ -290,6 +304,8 @@ class GatewayMachine:
             self._slow_readers,
             self._broadcaster,
             self._permissions,
+            self._forgotten,
+            self._forgetting,
             self._subscription_requests,
         )
         for part in parts:
@@ -361,6 +377,8 @@ class GatewayMachine:
 
     def _on_changed(self, upstream: Upstream, changed: Changed) -> None:
         upstream.progress.take(changed)
+        changed = self._forgotten.screen(changed)
+        self._forgetting.note_reports(upstream.shard, changed.erasures, self._context.now)
         if changed.reach is not None and upstream.reach_received_at is None:
             upstream.reach_received_at = self._context.now.instant
         if not upstream.attached:
@@ -423,6 +441,7 @@ class GatewayMachine:
         if may_expire:
             self._connections.close_expired()
             self._registry.run_due(now)
+        self._forgotten.run_due()
         self._permissions.run_due()
         self._subscription_requests.run_due()
         self._admission.send_away_due()
@@ -445,6 +464,7 @@ class GatewayMachine:
                 self._context.effects.append(mark)
         self._context.effects.extend(self._queries.run_due(now))
         self._context.effects.extend(self._commands.run_due(now))
+        self._context.effects.extend(self._forgetting.take_results(now))
         self._context.effects.extend(self._broadcaster.take_answers(now))
         for worker, segments in self._upstreams.take_segments(now):
             outgoing.setdefault(worker, []).extend(segments)

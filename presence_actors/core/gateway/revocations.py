@@ -15,6 +15,7 @@ from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.grants import Action, Permit
 from presence_actors.core.ids import user_topic
 from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.markers import Markers
 from presence_actors.core.rules import (
     ALL,
     REVOKED,
@@ -38,7 +39,8 @@ _VERBS: Final = {Action.JOIN: "joining", Action.WATCH: "watching", Action.SAY: "
 class Revocations:
     """The revocations of all namespaces, until they end."""
 
-    def __init__(self, upstreams: Upstreams) -> None:
+    def __init__(self, upstreams: Upstreams, markers: Markers) -> None:
+        self._markers = markers
         self._upstreams = upstreams
         self._rows: dict[Key, Row] = {}
         self._ends: LeaseTable[Key] = LeaseTable()
@@ -65,6 +67,12 @@ class Revocations:
             if key in self._rows:
                 self._schedule_end(self._rows[key], now)
 
+    def drop_erased(self) -> None:
+        """Drop the revocations of forgotten users. Their markers refuse the same tokens."""
+        for row in [*filter(self._markers.erases, self._rows.values())]:
+            del self._rows[row.key]
+            self._ends.release(row.key)
+
     def _schedule_end(self, row: Row, now: Now) -> None:
         end = ends_at(row)
         if end is not None and end <= now.wall:
@@ -81,6 +89,9 @@ class Revocations:
 
     def is_revoked(self, token: Identity | Permit, issued: WallMs) -> bool:
         """Return whether a token or a permit is revoked as a whole."""
+        marker = self._markers.find(token.namespace, token.user)
+        if marker is not None and issued // 1_000 <= marker.at // 1_000:
+            return True
         return bool(self._rows) and (
             self._covers(rule_key(token.namespace, token.user, REVOKED), issued)
             or self._covers(rule_key(token.namespace, ALL, REVOKED), issued)

@@ -38,6 +38,7 @@ from presence_actors.core.rules import (
     REVOKED_ID,
     REVOKED_ROOM,
     is_on,
+    is_revocation,
     revocation,
     rule_key,
     rule_over,
@@ -160,8 +161,15 @@ class RuleCommands:
         pending = self._upstreams.of(Topic(key[0])).unacknowledged(key)
         return max(filter(None, (stored, pending)), key=lambda row: row.epoch, default=None)
 
+    def _after_markers(self, rule: Row) -> Row:
+        """Return a rule, as a later one if it switches on and a marker's clock was ahead."""
+        forgotten_at = self._subscriptions.markers.latest_of(rule.key)
+        if forgotten_at is None or is_revocation(rule) or not is_on(rule):
+            return rule
+        return rule._replace(epoch=max(rule.epoch, 2 * (forgotten_at + 1)))
+
     def _write(self, rules: list[Row], *, at: WallMs | None = None) -> Outcome:
-        for rule in rules:
+        for rule in map(self._after_markers, rules):
             row = rule_over(rule, self._current(rule.key))
             if row is not None:
                 self._upstreams.of(Topic(row.key[0])).write_durable(row)

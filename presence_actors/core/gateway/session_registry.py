@@ -125,6 +125,7 @@ class SessionRegistry:
         return self._begin(session, hello, now)
 
     def _begin(self, session: Session, hello: Hello, now: Now) -> Session:
+        session.forgotten_at = self._forgotten_at(session)
         self._table.add(session)
         view = self._subscriptions.want(session.topic)
         view.pins += 1
@@ -338,6 +339,19 @@ class SessionRegistry:
             self.end_entry(session, topic, reason)
         self._forget(session, now)
 
+    def end_forgotten(self, topic: Topic, now: Now) -> list[Session]:
+        """End and return the sessions that began before their user's marker arrived."""
+        ended = [*filter(self._is_forgotten, self._table.of_user(topic))]
+        for session in ended:
+            self.end(session, LeaveReason.ERASED, now)
+        return ended
+
+    def _forgotten_at(self, session: Session) -> int:
+        return self._subscriptions.markers.forgotten_at(session.topic, session.user) or 0
+
+    def _is_forgotten(self, session: Session) -> bool:
+        return session.forgotten_at < self._forgotten_at(session)
+
     def _forget(self, session: Session, now: Now) -> None:
         self._table.enter(session, State.ENDED)
         view = self._subscriptions.get(session.topic)
@@ -438,7 +452,8 @@ class SessionRegistry:
         now: Now,
     ) -> None:
         """Write an intent and apply it here at once. `request` waits for a replica's answer."""
-        self._intents.write(topic, user, intent, made, now)
+        if not any(map(self._is_forgotten, self._table.of_user(topic))):
+            self._intents.write(topic, user, intent, made, now)
         if request is not None:
             self._upstreams.of(topic).confirm(request)
         self.apply_intent(topic, now)
@@ -448,7 +463,7 @@ class SessionRegistry:
         if self._subscriptions.is_authoritative(view):
             for session in self._table.of_user(view.topic):
                 restated, session.restated = session.restated, None
-                if restated is not None:
+                if restated is not None and not self._is_forgotten(session):
                     self._intents.write(view.topic, session.user, *restated, now, restated=True)
             self.apply_intent(view.topic, now)
 

@@ -111,6 +111,7 @@ class Session:
         "ended",
         "entries",
         "family",
+        "forgotten_at",
         "idle",
         "intent",
         "key",
@@ -150,6 +151,8 @@ class Session:
         self.status = status
         self.device = device
         self.since = since
+        #: The time of the user's marker when the session began, or 0 without one.
+        self.forgotten_at = 0
         self.state = State.OPENING
         self.connection: ConnectionId | None = None
         #: What the client last showed, while it has no connection. An app server shows nothing.
@@ -244,7 +247,8 @@ class Session:
     def row(self, topic: Topic, holder: NodeId) -> Row:
         """Return the entry as an unstamped row."""
         entry = self.entries[topic]
-        value = EntryValue(entry.since, self.device, entry.meta)
+        since = WallMs(max(entry.since, self.forgotten_at + 1))
+        value = EntryValue(since, self.device, entry.meta)
         return Row(
             key=(topic, self.user, self.session),
             stamp=_NO_STAMP,
@@ -254,6 +258,7 @@ class Session:
                 self.effective_status,
                 choice=self.intent,
                 unsure=self.announcement is not Announcement.SURE,
+                has_returned=self.forgotten_at > 0,
             ),
             holder=holder,
             value=encode_value(value),

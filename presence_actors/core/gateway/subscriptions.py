@@ -40,6 +40,7 @@ from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ConnectionId, NodeId, ShardId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.markers import Markers
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
 from presence_actors.core.shared.cursors import (
     is_stale,
@@ -73,6 +74,8 @@ class Subscriptions:
         self._intent_expiry = IntentExpiry()
         self.reporter = TopicReporter(node, upstreams, self._intent_expiry)
         self._invisible = InvisibleUsers()
+        #: The forgotten users. `ForgottenUsers` keeps their rows out of the views.
+        self.markers = Markers()
         self._resumed = ResumedTopics(upstreams, knobs)
         #: Topics that published a count less than a second ago.
         self._counting: LeaseTable[Topic] = LeaseTable()
@@ -94,6 +97,10 @@ class Subscriptions:
     def get(self, topic: Topic) -> TopicView | None:
         """Return the view of a topic, if it is in use or was recently."""
         return self._views.get(topic)
+
+    def views(self) -> list[TopicView]:
+        """Return the views of all topics."""
+        return list(self._views.values())
 
     def topics_of(self, shards: Collection[ShardId]) -> dict[ShardId, list[list[Topic]]]:
         """Prepare views for a new attachment. Return each shard's loaded and unloaded topics."""
@@ -331,6 +338,18 @@ class Subscriptions:
                 affected.append(self._views[topic])
         for view in affected:
             self._touch(view, now, upstream.progress.before)
+
+    def drop_rows(self, view: TopicView, which: int, rows: list[Row], now: Now) -> None:
+        """Remove stored rows of a topic without tombstones, and publish the result."""
+        for row in rows:
+            view.forget(row, which)
+        if rows:
+            self._touch(view, now)
+
+    def drop_erased_intents(self, now: Now) -> None:
+        """Stop treating forgotten users as invisible."""
+        for row in [*filter(self.markers.erases, self._invisible.intents)]:
+            self._invisible.drop(row, now)
 
     def rows_beyond(
         self, shard: ShardId, which: int, theirs: VersionVector, revocations: Iterable[Row] = ()

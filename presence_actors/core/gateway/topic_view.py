@@ -181,12 +181,12 @@ class TopicView:
                 self._drop_oldest()
         return True
 
-    def forget(self, row: Row) -> bool:
+    def forget(self, row: Row, which: int = PRESENCE) -> bool:
         """Remove a row, or an older version, without a tombstone. Return whether one was stored."""
-        stored = self.rows[PRESENCE].get(row.key)
+        stored = self.rows[which].get(row.key)
         if stored is None or stored.order > row.order:
             return False
-        self._forget(row.key)
+        self._forget(row.key, which)
         return True
 
     def forget_origins(self, origins: Collection[Origin]) -> bool:
@@ -202,8 +202,8 @@ class TopicView:
             if key not in received and theirs.covers(row.origin, row.stamp):
                 self._forget(key)
 
-    def _forget(self, key: Key) -> None:
-        del self.rows[PRESENCE][key]
+    def _forget(self, key: Key, which: int = PRESENCE) -> None:
+        del self.rows[which][key]
         self._removed.pop(key, None)
         self._dirty[key] = None
 
