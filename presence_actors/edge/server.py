@@ -32,6 +32,7 @@ from presence_actors.edge.http.access_rules import AccessRulesApi
 from presence_actors.edge.http.authorization import Authorizer
 from presence_actors.edge.http.commands import CommandsApi
 from presence_actors.edge.http.cors import CorsPolicy
+from presence_actors.edge.http.forgetting import ForgettingApi
 from presence_actors.edge.http.monitoring import MonitoringApi
 from presence_actors.edge.http.pages import page_routes
 from presence_actors.edge.http.responses import failure
@@ -145,6 +146,7 @@ class EdgeServer:
         self._monitoring = MonitoringApi(driver, authorizer, origins, gateway_name=gateway_name)
         self._commands = CommandsApi(driver, authorizer, beat_ms=beat_ms)
         self._access_rules = AccessRulesApi(driver, authorizer)
+        self._forgetting = ForgettingApi(driver, authorizer)
         self._upgrade_checks: dict[str, UpgradeCheck] = {
             "/ws": self._check_native,
             "/socket/websocket": self._check_phoenix,
@@ -190,6 +192,7 @@ class EdgeServer:
                 *self._rest.routes(),
                 *self._commands.routes(),
                 *self._access_rules.routes(),
+                *self._forgetting.routes(),
             ]
         )
         application.on_response_prepare.extend([_hide_server, self._cors.add_headers])

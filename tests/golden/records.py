@@ -1,7 +1,8 @@
-"""The content of the record files in `records-v1`. Never change it: later versions add to it."""
+"""The content of the record files in `records-v*`. Never change it: later versions add to it."""
 
-from crdt import Row, VersionVector
-from presence_actors.core import rules
+from crdt import LWWMap, Row, VersionVector
+from presence_actors.core import markers, rules
+from presence_actors.core.replica.receipts import receipt
 from presence_actors.core.stored import SessionNote, Sessions, ShardChanges, ShardKey
 from presence_actors.core.values import (
     Goodbye,
@@ -60,6 +61,24 @@ RULES = [
             rules.revocation(rules.rule_key("acme", rules.ALL, "revoked_id/7"), AT, ends=AT + 9),
         ]
     )
+]
+MARKER = markers.Marker(AT, bytes(range(16)))
+_RECEIPT = receipt(LWWMap(drift_ms_max=0), "a/w0", VersionVector({W0: 7}), AT)
+CHANGES_V2 = [
+    ShardChanges(
+        KEY,
+        [
+            *CHANGES[0].records,
+            *RULES,
+            markers.marker_row("default", ODD_USER, MARKER, kept_ms=9)._replace(
+                stamp=(AT << 16) + 8, origin=W0
+            ),
+            _RECEIPT._replace(stamp=(AT << 16) + 9, origin=W0),
+        ],
+        CHANGES[0].vector,
+        Sessions([SessionNote(("default/user:007", "007", "s1"), W0, G0, 5)], {W0: AT + 2_000}),
+    ),
+    CHANGES[1],
 ]
 
 

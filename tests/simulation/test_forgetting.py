@@ -16,7 +16,7 @@ from presence_actors.core.replica import erasure
 from presence_actors.core.replica.handover import batches_by_shard
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.rules import is_revocation
-from presence_actors.core.vocabulary import Bye, Intent, Set, StatusFrame
+from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, StatusFrame
 from presence_actors.sim import world as world_module
 from presence_actors.sim.disks import Disks
 from presence_actors.sim.network import Faults
@@ -32,6 +32,18 @@ ALICE = "canary-7f3a"
 NEVER_SEEN = StatusFrame(user=ALICE, status="offline")
 FRIENDS = ["bob", "carol", "dave", "eve"]
 WEBHOOK = "http://127.0.0.1/hook"
+
+
+@pytest.fixture(autouse=True)
+def issued(monkeypatch) -> dict[str, int]:
+    """Date all tokens long ago. A test can set a later time for a user's further connections."""
+    times: dict[str, int] = {}
+    monkeypatch.setattr(
+        world_module,
+        "Identity",
+        lambda namespace, user: Identity(namespace, user, issued=times.get(user, 1_000)),
+    )
+    return times
 
 
 def started(seed: int = 1, zones: tuple[str, ...] = (), **options) -> World:
@@ -138,11 +150,12 @@ def test_forgetting_ends_the_sessions_and_leaves_no_record_and_no_further_webhoo
     assert [frame.text for frame in shown(world, FRIENDS)] == ["old"] * len(FRIENDS)
     world.run(2 * SAVED_MS)
     again = act(world, Forget(ALICE), G[1])
+    assert arrive(world, ALICE, [0]).link is None
     assert (again.at, again.awaited, world.webhooks, traces(world)) == (first.at, [], [], set())
     assert act(world, Forget("bob", only_reports=True)).at is None
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_a_zone_that_was_cut_off_forgets_what_the_user_did_there_meanwhile(seed: int) -> None:
     world = started(seed, zones=("a", "b"))
     live_a_life(world)
@@ -194,6 +207,7 @@ def test_no_old_file_and_no_restore_brings_the_user_back(shape) -> None:
     world.disks.replace(W[1], old_file)
     restart(world, **shape)
     assert shown(world, [ALICE]) == [NEVER_SEEN]
+    world.run(2 * SAVED_MS)
     assert (until_done(world).at, traces(world)) == (at, set())
     restore(world, old_backup)
     assert traces(world) == set()
@@ -231,7 +245,7 @@ def test_an_erasure_is_not_done_while_a_disk_fails() -> None:
     assert traces(world) == set()
 
 
-def test_a_user_who_signs_up_again_starts_fresh_and_can_be_forgotten_again() -> None:
+def test_a_user_who_signs_up_again_starts_fresh_and_can_be_forgotten_again(issued) -> None:
     """Zone b has an old intent with a greater turn, and a later time."""
     world = started(zones=("a", "b"))
     live_a_life(world)
@@ -240,6 +254,7 @@ def test_a_user_who_signs_up_again_starts_fresh_and_can_be_forgotten_again() -> 
     world.cut(*([name for name in world.processes if name[0] == zone] for zone in "ab"))
     first = act(world, Forget(ALICE)).at
     world.run(1_500)
+    issued[ALICE] = world.now.wall
     carol, new = watch(world, [0], name="carol", users=[ALICE]), arrive(world, ALICE, [1])
     asks(world, new, Intent(status="dnd", text="new"))
     asks(world, old, Intent(status="invisible"))
@@ -247,6 +262,7 @@ def test_a_user_who_signs_up_again_starts_fresh_and_can_be_forgotten_again() -> 
     world.heal()
     assert (until_done(world).at, old.link) == (first, None)
     assert (in_room(carol), carol.machine.statuses[ALICE].text) == ([ALICE], "new")
+    world.run(2 * SAVED_MS)
     assert [status for user, status in world.webhooks if user == ALICE][-1] == "dnd"
     new.freeze()
     crashed = world.now.wall

@@ -22,6 +22,7 @@ from presence_actors.edge.http.access_rules import (
     Revoked,
 )
 from presence_actors.edge.http.commands import Carried, Chosen, Ended, Kicked
+from presence_actors.edge.http.forgetting import Forgotten
 from presence_actors.wire.http_bodies import (
     BlocksBody,
     HeartbeatBody,
@@ -313,6 +314,26 @@ def _access_rules() -> list[Operation]:
     ]
 
 
+def _forgetting() -> list[Operation]:
+    done, begun = ("The user is erased.", Forgotten), ("Nodes are still awaited.", Forgotten)
+    return [
+        Operation(
+            method="delete",
+            path="/v1/users/{user}",
+            summary="Forget a user: end the sessions, revoke the tokens and erase the records.",
+            scope=Scope.FORGET,
+            answers=_answers(400, 401, 403, 503, s200=done, s202=begun),
+        ),
+        Operation(
+            method="get",
+            path="/v1/users/{user}/forgotten",
+            summary="Get whether a user was forgotten, and whether the erasure is done.",
+            scope=Scope.FORGET,
+            answers=_answers(400, 401, 403, 503, s200=("The state.", Forgotten)),
+        ),
+    ]
+
+
 def _long_polling() -> list[Operation]:
     """Return the operations of Phoenix's long-poll transport."""
     path, foreign = "/socket/longpoll", (_FOREIGN, Failure)
@@ -449,6 +470,7 @@ def operations() -> list[Operation]:
         *_queries(),
         *_commands(),
         *_access_rules(),
+        *_forgetting(),
         *_sockets(),
         *_long_polling(),
         *_broadcasts(),

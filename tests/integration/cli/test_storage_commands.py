@@ -70,6 +70,13 @@ class Service:
     async def texts(self) -> set[str]:
         return {frame.get("text", "") for frame in await self.shown(USERS)}
 
+    async def forget(self, user: str) -> None:
+        async with self.http() as http, asyncio.timeout(30):
+            answer = await http.delete(f"/v1/users/{user}")
+            while not (await answer.json())["done"]:
+                await asyncio.sleep(0.2)
+                answer = await http.get(f"/v1/users/{user}/forgotten")
+
     def kill_all(self) -> float:
         """Kill every process, those with the records first. Return when that began."""
         processes = sorted(self.operator.processes(), key=lambda one: "Node" not in one.name())
@@ -103,7 +110,7 @@ class Service:
 
 @pytest.mark.ray
 def test_down_and_up_with_other_sizes_are_a_pause(operator: Operator, tmp_path_factory) -> None:
-    """Also covers a backup, and a file that is deleted while its worker runs."""
+    """Also covers a backup, a file that is deleted while its worker runs, and forgetting."""
     service, backup = Service(operator), str(tmp_path_factory.mktemp("backups") / "monday")
     data = operator.state_dir / "a" / "data"
 
@@ -145,6 +152,13 @@ def test_down_and_up_with_other_sizes_are_a_pause(operator: Operator, tmp_path_f
         assert await service.texts() == {"monday"}
         until(lambda: len([*data.glob("*.sqlite")]) == 2 or None, within_s=10, what="new files")
         assert "was deleted or replaced" in await service.run("status")
+
+        await service.forget("user77")
+        assert " 1 void" in await service.run("restore", backup, "--replace")
+        assert "rules: 0, forgotten users: 1)" in await service.run("backup", backup)
+        await service.run("down")
+        for path in (Path(backup), *data.iterdir()):
+            assert b"user77" not in path.read_bytes()
 
     try:
         asyncio.run(scenario())

@@ -81,6 +81,8 @@ class ScriptedMachine:
         self.events: list[GatewayEvent] = []
         self.ready = True
         #: Whether queries and commands stay unanswered.
+        #: The nodes that a `Forget` waits for.
+        self.awaited: list[str] = []
         self.mute = False
         #: Whether answers are marked as too stale.
         self.stale = False
@@ -110,9 +112,8 @@ class ScriptedMachine:
                 privacy = (
                     Privacy([], shares_last_seen=True) if isinstance(command, ReadPrivacy) else None
                 )
-                return (
-                    [] if self.mute else [CommandResult(request, now.wall, self.refusal, privacy)]
-                )
+                result = CommandResult(request, now.wall, self.refusal, privacy, self.awaited)
+                return [] if self.mute else [result]
         return []
 
     def deadline(self) -> Instant | None:

@@ -61,6 +61,8 @@ FINE: dict[tuple[str, str], tuple[str, object]] = {
     ("patch", "/v1/users/{user}/hidden-from"): ("/v1/users/bob/hidden-from", {"add": ["eve"]}),
     ("get", "/v1/users/{user}/privacy"): ("/v1/users/bob/privacy", None),
     ("put", "/v1/users/{user}/privacy"): ("/v1/users/bob/privacy", {"last_seen": "nobody"}),
+    ("delete", "/v1/users/{user}"): ("/v1/users/zoe", None),
+    ("get", "/v1/users/{user}/forgotten"): ("/v1/users/zoe/forgotten", None),
     ("post", "/v1/revocations"): ("/v1/revocations", {"user": "bob"}),
     ("post", "/v1/heartbeat"): ("/v1/heartbeat", {"session": "door"}),
     ("delete", "/v1/heartbeat"): ("/v1/heartbeat?session=door", None),
@@ -241,6 +243,7 @@ async def _provoke(gateway: Gateway, method: str, path: str, status: int) -> tup
     ask, machine = asker(gateway), gateway.machine
     url, body, token, headers = _asked(method, path, status)
     machine.refusal = Err(code=ErrorCode.KICKED, message="kicked") if status == 409 else None
+    machine.awaited = ["b/w0"] if status == 202 else []
     if status == 503:
         machine.ready, machine.stale = path != "/readyz", path in STALE
         if path in SOCKETS or path == "/v1/events":
@@ -264,8 +267,9 @@ async def _provoke(gateway: Gateway, method: str, path: str, status: int) -> tup
 )
 @pytest.mark.usefixtures("no_refill")
 def test_each_documented_response_occurs_and_fits_its_schema(
-    play: Play, method: str, path: str, status: int
+    play: Play, method: str, path: str, status: int, monkeypatch
 ) -> None:
+    monkeypatch.setattr("presence_actors.edge.http.forgetting._POLL_SECONDS", 0)
 
     async def story() -> None:
         limits = EdgeLimits(refusal_ms=1)

@@ -23,7 +23,17 @@ from presence_actors.storage.record_file import (
     require_readable,
 )
 from presence_actors.storage.tables import write_changes
-from tests.golden.records import CHANGES, G0, KEY, OTHER_KEY, RULES, VALUES, W0, as_changes
+from tests.golden.records import (
+    CHANGES,
+    CHANGES_V2,
+    G0,
+    KEY,
+    OTHER_KEY,
+    RULES,
+    VALUES,
+    W0,
+    as_changes,
+)
 from tests.project_files import ROOT, text_of
 
 GOLDEN = ROOT / "tests/golden/records-v1"
@@ -60,6 +70,28 @@ def test_a_file_of_version_1_opens_for_ever(folder: Path, name: str) -> None:
     decoders = {"intent": decode_intent, "last_seen": decode_last_seen, "told": decode_notified}
     values = [decoders[row.key[2]](row.value) for one in as_changes(shards) for row in one.records]
     assert values == [VALUES[name] for name in ("invisible", "last_seen", "told", "dnd")]
+
+
+def test_a_file_of_version_2_opens_for_ever(tmp_path: Path) -> None:
+    """The expected rules are encoded by today's code, so a change to a value or the hash fails."""
+    path = Path(shutil.copy(GOLDEN.with_name("records-v2") / "closed.sqlite", tmp_path))
+    assert as_changes(read_only(path).shards) == CHANGES_V2
+    with RecordFile(path) as file:
+        assert as_changes(file.read().shards) == CHANGES_V2
+
+
+def test_s_pii_a_purge_leaves_no_byte_of_dropped_records(tmp_path: Path) -> None:
+    """Rows that grow move between pages, and `secure_delete` misses the copies that they leave."""
+    users = [f"{n * 7_919 % 10_007}-{'other' if n % 3 else 'canary'}" for n in range(3_000)]
+    keys = [(f"default/user:{user}", user, "last_seen") for user in users]
+    with RecordFile(tmp_path / "file") as file:
+        for size in (0, 40):
+            rows = [Row(key, 1, W0, 1, 1, "", bytes(size)) for key in keys]
+            file.write([ShardChanges(KEY, rows)])
+        file.write([ShardChanges(KEY, [], dropped=keys[::3])])
+        file.purge()
+        assert len(file.read().shards[0].records) == 2_000
+        assert b"canary" not in b"".join(bytes_of(tmp_path).values())
 
 
 def test_rules_are_kept_with_their_holders_and_tied_to_their_kinds(tmp_path: Path) -> None:
