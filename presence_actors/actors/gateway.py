@@ -10,8 +10,10 @@ from presence_actors.actors.settings import Settings
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeName
 from presence_actors.edge.auth.tokens import TokenVerifier
+from presence_actors.edge.driver.abuse_guard import AbuseGuard
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.server import EdgeServer
+from presence_actors.runtime.pseudonyms import Pseudonyms
 from presence_actors.runtime.ticker import Ticker
 
 
@@ -39,6 +41,7 @@ class HostedGateway(HostedSeat):
             now=process.born,
             ended=settings.ended,
             own_worker=own_worker,
+            limits=config.limits,
         )
         keys = (settings.token_key, settings.old_token_key)
         self._driver = driver = GatewayDriver(
@@ -48,6 +51,7 @@ class HostedGateway(HostedSeat):
             ),
             send_peer=process.send,
             on_broken=end_process,
+            abuse=AbuseGuard(config.limits, Pseudonyms(settings.link_secret.value)),
             ticker=ticker,
             name=process.node,
             rings=config.io_uring,

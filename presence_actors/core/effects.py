@@ -38,6 +38,7 @@ __all__ = [
     "JoinHappened",
     "LagHappened",
     "LeaveHappened",
+    "LimitReached",
     "Mark",
     "Notify",
     "OpenConnection",
@@ -157,6 +158,15 @@ class CloseClient(msgspec.Struct, frozen=True, tag=True):
     connection: ConnectionId
     code: int
     reason: str
+
+
+class LimitReached(msgspec.Struct, frozen=True, tag=True):
+    """Count and log the refusals of one user since the last tick."""
+
+    limit: str
+    #: `NAMESPACE/USER`. The log must show only a keyed hash of it.
+    user: str
+    count: int
 
 
 class TopicAnswer(msgspec.Struct, frozen=True):
@@ -364,5 +374,5 @@ class Tell(msgspec.Struct, frozen=True, tag=True):
 
 ReplicaEffect = Send | Report | Notify
 WorkerEffect = Send | Report | Dial | Notify | Save | Discard | RestoreResult
-GatewayEffect = Send | Deliver | PassOn | Mark | CloseClient | Answer | CommandResult
+GatewayEffect = Send | Deliver | PassOn | Mark | CloseClient | Answer | CommandResult | LimitReached
 SessionEffect = OpenConnection | CloseConnection | Say | Resolve | Tell | FetchPermit

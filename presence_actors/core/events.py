@@ -173,6 +173,9 @@ class GuestConnected(msgspec.Struct, frozen=True, tag=True):
     device: Device
     topic: str
     meta: Meta
+    #: Set if all visitors of an app may share the token: the client's address, at which its user is
+    #: limited separately. Empty for an address without limits.
+    shared_at: str | None = None
 
 
 class ClientSent(msgspec.Struct, frozen=True, tag=True):

@@ -68,6 +68,7 @@ __all__ = [
     "TOMBSTONES_PER_TOPIC_VIEW_MAX",
     "TOPICS_PER_SEGMENT_MAX",
     "UNSENT_BYTES_MAX",
+    "WATCH_HISTORY_BYTES_MAX",
     "WORKERS_REPORTED_MAX",
     "ZONES_MAX",
 ]
@@ -114,6 +115,9 @@ EVENT_ID_CHARACTERS_MAX: Final = 6_000
 ROOMS_PER_SESSION_MAX: Final = 100
 #: Topics and users that one connection watches. Beyond: `too_many`.
 SUBSCRIPTIONS_PER_CONNECTION_MAX: Final = 2_000
+#: Memory of a gateway for the users that each user has watched today. Beyond: the oldest watcher's
+#: day ends early. The limits per user and address themselves are in `config.AbuseLimits`.
+WATCH_HISTORY_BYTES_MAX: Final = 128 * 1024 * 1024
 #: Resume attempts of one session: half of an epoch's 64 bits. Beyond: `bad_frame`.
 RESUME_MAX: Final = (1 << 31) - 1
 #: Rate at which the clients of a stopping gateway reconnect to other gateways. It is exceeded only

@@ -26,6 +26,7 @@ from presence_actors.edge.auth.origins import (
     is_loopback_host,
     origin_allowed,
 )
+from presence_actors.edge.auth.tokens import TokenRefused
 from presence_actors.edge.driver.connection import Adapter
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.access_rules import AccessRulesApi
@@ -35,7 +36,7 @@ from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.forgetting import ForgettingApi
 from presence_actors.edge.http.monitoring import MonitoringApi
 from presence_actors.edge.http.pages import page_routes
-from presence_actors.edge.http.responses import failure
+from presence_actors.edge.http.responses import failure, refusal
 from presence_actors.edge.http.rest import RestApi
 from presence_actors.edge.phoenix.endpoint import PhoenixDialect, PhoenixEndpoint
 from presence_actors.edge.phoenix.longpoll import LongPoll
@@ -79,6 +80,7 @@ _HEADER_BYTES_MAX: Final = 16 * 1_024
 _SEND_BUFFER_BYTES: Final = 64 * 1024
 _BUSY: Final = 503
 _FORBIDDEN: Final = 403
+_TOO_MANY: Final = 429
 #: The version of RFC 6455. aiohttp would also accept two drafts.
 _VERSION: Final = "13"
 #: The headers of every 426: RFC 9110, sections 7.8 and 15.5.22.
@@ -257,12 +259,23 @@ class EdgeServer:
         if not _is_utf8(request.raw_path):
             return failure(400, "bad_request", "the percent-decoded URL is not valid UTF-8")
         address = self._proxies.client(request.remote, request.headers.getall(FORWARDED_FOR, []))
+        over = self._driver.abuse.request(address)
+        if over is not None and not self._is_app_server(request):
+            self._driver.abuse.report_address(over.name, address)
+            return refusal(over.err)
         try:
             return await handler(request.clone(remote=address))
         except web.HTTPException as error:
             if error.status < 400:  # noqa: PLR2004  # no error
                 raise
             return _http_failure(request, error)
+
+    def _is_app_server(self, request: web.Request) -> bool:
+        token = bearer(request.headers.get("Authorization"))
+        try:
+            return token is not None and bool(self._driver.verifier.verify(token).scopes)
+        except TokenRefused:
+            return False
 
     async def _upgrade(self, check: UpgradeCheck, request: web.Request) -> web.StreamResponse:
         decision = check(request)
@@ -273,6 +286,8 @@ class EdgeServer:
                 return await serve_socket(request, self._driver, decision, lease_ms=self._lease_ms)
             self._driver.counts["turned_away"] += 1
             decision = TOO_MANY
+        if decision.limit:
+            self._driver.abuse.report_address(decision.limit, request.remote or "")
         if decision.late:
             await self._phoenix.delay_refusal()
         headers = decision.headers
@@ -316,9 +331,9 @@ class EdgeServer:
         return self._stock_refusal(request) or self._supabase.check_upgrade(request)
 
     def _stock_refusal(self, request: UpgradeRequest) -> Refused | None:
-        """Like `_refusal`, but delay a 403, because stock clients retry at once and forever."""
+        """Like `_refusal`, but delay a 403 or 429: stock clients retry at once and forever."""
         refused = self._refusal(request)
-        if refused is None or refused.status != _FORBIDDEN:
+        if refused is None or refused.status not in (_FORBIDDEN, _TOO_MANY):
             return refused
         return msgspec.structs.replace(refused, late=True)
 
@@ -351,10 +366,19 @@ class EdgeServer:
             )
         # The waiting connections include this one.
         waiting = 0 if self._router is None else max(0, len(self._router.waiting) - 1)
-        full = self._driver.refusal(request.remote or "", waiting=waiting)
+        return self._capacity_refusal(request.remote or "", waiting)
+
+    def _capacity_refusal(self, address: str, waiting: int) -> Refused | None:
+        full = self._driver.refusal(address, waiting=waiting)
         if full is not None:
-            return Refused(_BUSY, ErrorCode.UNAVAILABLE, full)
-        return None
+            limit = "address_unauthenticated" if self._driver.is_crowded(address) else ""
+            return Refused(_BUSY, ErrorCode.UNAVAILABLE, full, limit=limit)
+        over = self._driver.abuse.connect(address)
+        if over is None:
+            return None
+        # Not 503: a load balancer would take that for a failure of the gateway.
+        headers = {"Retry-After": str(math.ceil((over.err.retry_after_ms or 0) / 1_000))}
+        return Refused(_TOO_MANY, over.err.code, over.err.message, headers, limit=over.name)
 
 
 _FOREIGN_HOST: Final = Refused(

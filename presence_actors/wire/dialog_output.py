@@ -18,6 +18,8 @@ class Introduction(msgspec.Struct, frozen=True, kw_only=True):
     device: Device
     topic: str
     meta: Meta
+    #: Whether the user is that of an API key, which all visitors of an app may share.
+    is_shared: bool = False
 
 
 class Turn(msgspec.Struct, kw_only=True):

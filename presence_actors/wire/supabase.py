@@ -159,6 +159,7 @@ class SupabaseDialog:
         self._verify_permit = verify_permit
         self._version = version
         self._identity = identity
+        self._key_user = None if identity is None else identity.user
         self._token = params.get("apikey", "")
         self._claims = Claims.of(params)
         self._broadcasts = broadcasts
@@ -393,7 +394,14 @@ class SupabaseDialog:
             return None
         self._introduced = True
         self._family = self._family or self._claims.family(key)
-        return Introduction(family=self._family, device=self._claims.device, topic=room, meta={})
+        is_shared = self._identity is not None and self._identity.user == self._key_user
+        return Introduction(
+            family=self._family,
+            device=self._claims.device,
+            topic=room,
+            meta={},
+            is_shared=is_shared,
+        )
 
     # Messages from the machine.
 

@@ -20,7 +20,7 @@ from collections.abc import Sequence
 from typing import Final, Self
 
 from crdt import KeyHasher
-from presence_actors.config import Knobs
+from presence_actors.config import AbuseLimits, Knobs
 from presence_actors.core.effects import Notify, Send, WorkerEffect
 from presence_actors.core.events import (
     ClusterChanged,
@@ -33,6 +33,7 @@ from presence_actors.core.ids import NodeId, NodeName, mint_node_id
 from presence_actors.core.messages import PeerMessage, Worker
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.edge.auth.tokens import TokenVerifier
+from presence_actors.edge.driver.abuse_guard import AbuseGuard
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.server import EdgeServer
@@ -67,6 +68,7 @@ class SmallCluster:
         gateways: The number of gateways.
         knobs: The timing settings.
         limits: The limits of the edge.
+        abuse: The limits per user and address.
         token_key: The key that tokens are signed with. Without it the gateways are open.
         allowed_origins: Web origins that may connect, in addition to the gateways' own.
         webhook: The webhook URL and its signing key.
@@ -79,6 +81,7 @@ class SmallCluster:
         gateways: int = 2,
         knobs: Knobs = QUICK,
         limits: EdgeLimits | None = None,
+        abuse: AbuseLimits | None = None,
         token_key: bytes | None = None,
         allowed_origins: Sequence[str] = (),
         webhook: tuple[str, bytes] | None = None,
@@ -91,6 +94,7 @@ class SmallCluster:
         self.urls: list[str] = []
         self._knobs = knobs
         self._limits = limits
+        self._abuse = abuse
         self._token_key = token_key
         self._origins = allowed_origins
         self._webhook = webhook
@@ -180,6 +184,7 @@ class SmallCluster:
             replicas=replicas,
             knobs=self._knobs,
             rng=random.Random(),
+            limits=self._abuse,
             now=_CLOCK.now(),
         )
         driver = GatewayDriver(
@@ -188,6 +193,7 @@ class SmallCluster:
             send_peer=lambda to, messages: self._send(node, to, messages),
             on_broken=self._broken.append,
             limits=self._limits,
+            abuse=AbuseGuard(self._abuse),
             ticker=Ticker(self._knobs),
             name=node,
         )

@@ -18,6 +18,7 @@ from presence_actors.core.gateway.permissions import Permissions
 from presence_actors.core.gateway.restart_grace import RestartGrace
 from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.sessions import Session, mint_session, welcome_of
+from presence_actors.core.gateway.user_quotas import account_of
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, name_of
 from presence_actors.core.limits import (
     GUEST_LEASE_MS_MIN,
@@ -70,16 +71,25 @@ class Admission:
         """Open a connection. A guest gets its session at once, since it sends no `hello`."""
         lease_ms = self._knobs.client_lease_ms
         credentials = Credentials(event.identity, self._context.now.wall)
+        shared_at = event.shared_at if isinstance(event, GuestConnected) else None
+        account = account_of(event.identity, shared_at)
         if self.drain.reason is not None:
             self._send_away([event.connection])
         elif not self._permissions.admits(event.connection, event.identity):
             self._connections.close(event.connection, CloseCode.UNAUTHORIZED, "token revoked")
+        elif err := self._connections.quotas.connect(account, self._context.now.instant):
+            self._context.send(event.connection, err)
+            self._connections.close(event.connection, CloseCode.TOO_MANY, err.message)
         elif isinstance(event, ClientConnected):
-            connection = Connection(credentials, lease_ms=None if event.watches_only else lease_ms)
+            connection = Connection(
+                credentials, lease_ms=None if event.watches_only else lease_ms, account=account
+            )
             self._connections.open(event.connection, connection)
         else:
             lease_ms = max(lease_ms, GUEST_LEASE_MS_MIN)
-            connection = Connection(credentials, lease_ms=lease_ms, supports_counts=False)
+            connection = Connection(
+                credentials, lease_ms=lease_ms, supports_counts=False, account=account
+            )
             self._connections.open(event.connection, connection)
             session = self._registry.admit_guest(event, self._context.now)
             connection.session = session.key

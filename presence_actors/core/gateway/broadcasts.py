@@ -17,6 +17,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
+import msgspec
+
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver, GatewayEffect, PassOn
 from presence_actors.core.events import BroadcastPosted
@@ -24,6 +26,7 @@ from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.slow_reader_policy import SlowReaderPolicy
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstreams import Upstreams
+from presence_actors.core.gateway.user_quotas import UserQuotas
 from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, ShardId, Topic
 from presence_actors.core.instants import Instant, Now
@@ -60,6 +63,7 @@ class Broadcaster:
         subscriptions: Stores the listeners, and watches their rooms at the replicas.
         slow_readers: Identifies paused clients, which receive no broadcasts.
         watchers: Decides which senders a listener may hear.
+        user_quotas: Limits the broadcasts of all connections of a user.
         knobs: The batching delay, and how long a `listen` waits for its room.
     """
 
@@ -69,12 +73,14 @@ class Broadcaster:
         subscriptions: Subscriptions,
         slow_readers: SlowReaderPolicy,
         watchers: Watchers,
+        user_quotas: UserQuotas,
         knobs: Knobs,
     ) -> None:
         self._upstreams = upstreams
         self._subscriptions = subscriptions
         self._slow_readers = slow_readers
         self._watchers = watchers
+        self._user_quotas = user_quotas
         self._knobs = knobs
         self._quotas: dict[ConnectionId, _Quota] = {}
         self._outbound_quota = TokenBucket(RELAYED_BYTES_PER_SECOND_MAX)
@@ -106,6 +112,7 @@ class Broadcaster:
             case Broadcast():
                 return self._broadcast(
                     connection_id,
+                    connection,
                     _to_broadcast(topic, message, connection.identity.user),
                     message,
                     now,
@@ -159,31 +166,38 @@ class Broadcaster:
             self._subscriptions.settle(view, now)
 
     def _broadcast(
-        self, connection_id: ConnectionId, broadcast: Said, message: Broadcast, now: Now
+        self,
+        connection_id: ConnectionId,
+        connection: Connection,
+        broadcast: Said,
+        message: Broadcast,
+        now: Now,
     ) -> list[GatewayEffect]:
-        quota = self._quotas.get(connection_id)
-        if quota is None:
-            quota = self._quotas[connection_id] = _Quota()
-        if not self._allow(quota, broadcast, now):
-            error = (
-                f"a client may send {BROADCASTS_PER_SECOND_MAX} broadcasts a second, with "
-                f"{BROADCAST_BYTES_PER_SECOND_MAX} bytes in total; this one was dropped"
-            )
-            err = Err(
-                code=ErrorCode.RATE_LIMITED, message=error, id=message.id, retry_after_ms=_RETRY_MS
-            )
+        err = self._rate_refusal(connection_id, connection, size_of([broadcast]), now.instant)
+        self.counts["said" if err is None else "refused"] += 1
+        if err is not None:
+            err = msgspec.structs.replace(err, id=message.id)
             return [] if message.id is None else [Deliver([connection_id], err)]
         effects = self._fan_out(broadcast, exclude=None if message.echo else connection_id, now=now)
         if message.id is not None:
             effects.append(Deliver([connection_id], Ok(id=message.id)))
         return effects
 
-    def _allow(self, quota: _Quota, broadcast: Said, now: Now) -> bool:
-        if quota.count.take(1, now.instant) and quota.bytes.take(size_of([broadcast]), now.instant):
-            self.counts["said"] += 1
-            return True
-        self.counts["refused"] += 1
-        return False
+    def _rate_refusal(
+        self, connection_id: ConnectionId, connection: Connection, size: int, now: Instant
+    ) -> Err | None:
+        """Count a broadcast. Return the error if the connection or its user sends too much."""
+        quota = self._quotas.get(connection_id)
+        if quota is None:
+            quota = self._quotas[connection_id] = _Quota()
+        if quota.count.take(1, now) and quota.bytes.take(size, now):
+            return self._user_quotas.broadcast(connection.account, size, now)
+        self._user_quotas.note_refusal("connection_broadcasts", connection.identity)
+        error = (
+            f"a client may send {BROADCASTS_PER_SECOND_MAX} broadcasts a second, with "
+            f"{BROADCAST_BYTES_PER_SECOND_MAX} bytes in total; this one was dropped"
+        )
+        return Err(code=ErrorCode.RATE_LIMITED, message=error, retry_after_ms=_RETRY_MS)
 
     # Delivery.
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from presence_actors.config import Knobs
 from presence_actors.core.gateway.admission import Admission
 from presence_actors.core.gateway.broadcasts import Broadcaster
@@ -106,8 +108,9 @@ class ClientRequests:
             return
         # Heartbeats and frames that end something are exempt. Broadcasts have their own limits.
         is_exempt = isinstance(message, Ping | Bye | Unset | Unsub | Talk)
-        if not is_exempt and not connection.allow_request(self._context.now.instant):
-            self._slow_down(connection_id, message)
+        if not is_exempt and (err := self._rate_refusal(connection)):
+            request = getattr(message, "id", None)
+            self._context.send(connection_id, msgspec.structs.replace(err, id=request))
             return
         if not self._is_allowed(connection_id, connection, message):
             return
@@ -259,13 +262,11 @@ class ClientRequests:
             return None
         return Topic(f"{session.namespace}/{name}")
 
-    def _slow_down(self, connection_id: ConnectionId, message: ClientMessage | Talk) -> None:
+    def _rate_refusal(self, connection: Connection) -> Err | None:
+        """Count a request. Return the error if the connection or its user sends too many."""
+        quotas, now = self._connections.quotas, self._context.now.instant
+        if connection.allow_request(now):
+            return quotas.request(connection.account, now)
+        quotas.note_refusal("connection_requests", connection.identity)
         error = f"a client may send {REQUESTS_PER_SECOND_MAX} requests a second; slow down"
-        request = getattr(message, "id", None)
-        err = Err(
-            code=ErrorCode.RATE_LIMITED,
-            message=error,
-            id=request,
-            retry_after_ms=REQUESTS_COOLDOWN_MS,
-        )
-        self._context.send(connection_id, err)
+        return Err(code=ErrorCode.RATE_LIMITED, message=error, retry_after_ms=REQUESTS_COOLDOWN_MS)

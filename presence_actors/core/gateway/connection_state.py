@@ -36,6 +36,7 @@ class Connection:
     __slots__ = (
         "_intent_made",
         "_requests",
+        "account",
         "bad_frames",
         "credentials",
         "held",
@@ -48,9 +49,16 @@ class Connection:
     )
 
     def __init__(
-        self, credentials: Credentials, *, lease_ms: int | None, supports_counts: bool = True
+        self,
+        credentials: Credentials,
+        *,
+        lease_ms: int | None,
+        supports_counts: bool = True,
+        account: str | None = None,
     ) -> None:
         self.credentials = credentials
+        #: The account in `UserQuotas`, if limits per user apply.
+        self.account = account
         #: Whether the client's protocol has count frames.
         self.supports_counts = supports_counts
         #: How long the client may be silent. None for an event stream, which cannot send frames.

@@ -13,6 +13,7 @@ from presence_actors.core.gateway.sessions import Session
 from presence_actors.core.gateway.slow_reader_policy import SlowReaderPolicy
 from presence_actors.core.gateway.stream_cursors import StreamCursors
 from presence_actors.core.gateway.subscriptions import Subscriptions
+from presence_actors.core.gateway.user_quotas import UserQuotas
 from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.limits import (
@@ -45,6 +46,7 @@ class Connections:
         slow_readers: SlowReaderPolicy,
         stream_cursors: StreamCursors,
         watchers: Watchers,
+        quotas: UserQuotas,
     ) -> None:
         self._context = context
         self._heartbeats = heartbeats
@@ -55,6 +57,8 @@ class Connections:
         self._slow_readers = slow_readers
         self._stream_cursors = stream_cursors
         self._watchers = watchers
+        #: The limits that all connections of a user share.
+        self.quotas = quotas
         self.by_id: dict[ConnectionId, Connection] = {}
         #: When the token of each connection expires, if it does.
         self.tokens: LeaseTable[ConnectionId] = LeaseTable()
@@ -62,6 +66,7 @@ class Connections:
     def open(self, connection_id: ConnectionId, connection: Connection) -> None:
         """Add a connection."""
         self.by_id[connection_id] = connection
+        self.quotas.opened(connection.account)
         self._watchers.add(connection_id, connection, self._context.now)
         self._heartbeats.renew(connection_id, connection)
         if connection.lease_ms is None:
@@ -92,6 +97,7 @@ class Connections:
         self._stream_cursors.forget(connection_id)
         if connection is None:
             return
+        self.quotas.closed(connection.account)
         for topic in connection.topics:
             self._subscriptions.unsubscribe(topic, connection_id, self._context.now)
         self._broadcaster.forget(connection_id, connection, self._context.now)

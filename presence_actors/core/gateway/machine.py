@@ -20,7 +20,7 @@ Rules:
 
 from __future__ import annotations
 
-from presence_actors.config import Knobs
+from presence_actors.config import AbuseLimits, Knobs
 from presence_actors.core.effects import GatewayEffect, Send
 from presence_actors.core.events import (
     ActRequested,
@@ -64,6 +64,7 @@ from presence_actors.core.gateway.subscription_requests import SubscriptionReque
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.gateway.upstreams import Upstreams
+from presence_actors.core.gateway.user_quotas import UserQuotas
 from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.ids import (
     NodeId,
@@ -109,6 +110,7 @@ class GatewayMachine:
         host: str = "",
         ended: WallMs | None = None,
         own_worker: NodeName | None = None,
+        limits: AbuseLimits | None = None,
     ) -> None:
         self._node = node
         self._knobs = knobs
@@ -131,12 +133,13 @@ class GatewayMachine:
         self._registry = SessionRegistry(node, upstreams, subscriptions, knobs)
         self._revocations = revocations = Revocations(upstreams, subscriptions.markers)
         self._watchers = watchers = Watchers(upstreams, subscriptions, revocations)
-        self._queries = Queries(subscriptions, upstreams, revocations, watchers, knobs)
+        self._quotas = quotas = UserQuotas(limits or AbuseLimits())
+        self._queries = Queries(subscriptions, upstreams, revocations, watchers, quotas, knobs)
         self._pending_acks = PendingAcks()
         self._slow_readers = SlowReaderPolicy()
         self._stream_cursors = StreamCursors()
         self._broadcaster = Broadcaster(
-            upstreams, subscriptions, self._slow_readers, watchers, knobs
+            upstreams, subscriptions, self._slow_readers, watchers, quotas, knobs
         )
         self._heartbeats = Heartbeats(context, lease_ms=knobs.client_lease_ms)
         self._build_connections()
@@ -153,6 +156,7 @@ class GatewayMachine:
             slow_readers=self._slow_readers,
             stream_cursors=self._stream_cursors,
             watchers=self._watchers,
+            quotas=self._quotas,
         )
         self._subscription_requests = SubscriptionRequests(
             self._context,
@@ -466,6 +470,7 @@ class GatewayMachine:
         self._context.effects.extend(self._commands.run_due(now))
         self._context.effects.extend(self._forgetting.take_results(now))
         self._context.effects.extend(self._broadcaster.take_answers(now))
+        self._context.effects.extend(self._quotas.take_reports())
         for worker, segments in self._upstreams.take_segments(now):
             outgoing.setdefault(worker, []).extend(segments)
         for worker, broadcasts in self._broadcaster.take():

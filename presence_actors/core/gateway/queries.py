@@ -22,6 +22,7 @@ from presence_actors.core.gateway.revocations import Revocations
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.gateway.upstreams import Upstreams
+from presence_actors.core.gateway.user_quotas import UserQuotas, account_of
 from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import RequestId, Topic, user_topic
@@ -47,7 +48,17 @@ class _BlocksMark(msgspec.Struct):
 
 
 class _Query:
-    __slots__ = ("credentials", "event", "load_by", "pinned", "rooms", "until", "users")
+    __slots__ = (
+        "account",
+        "credentials",
+        "event",
+        "load_by",
+        "over_limit",
+        "pinned",
+        "rooms",
+        "until",
+        "users",
+    )
 
     def __init__(
         self, event: QueryReceived, wall: WallMs, *, load_by: Instant, until: Instant
@@ -57,6 +68,9 @@ class _Query:
         self.users = [user_topic(event.namespace, user) for user in event.users]
         identity = event.identity
         self.credentials = None if identity is None else Credentials(identity, wall, event.permits)
+        self.account = account_of(identity)
+        #: The error, if the query exceeded a limit of its user when it arrived.
+        self.over_limit: Err | None = None
         #: The topics to load: those asked for, and the one with the client's blocks.
         own = [user_topic(identity.namespace, identity.user)] if identity and identity.user else []
         self.pinned = list(dict.fromkeys([*self.rooms, *self.users, *own]))
@@ -74,10 +88,12 @@ class Queries:
         upstreams: Upstreams,
         revocations: Revocations,
         watchers: Watchers,
+        quotas: UserQuotas,
         knobs: Knobs,
     ) -> None:
         self._revocations = revocations
         self._watchers = watchers
+        self._quotas = quotas
         self._subscriptions = subscriptions
         self._upstreams = upstreams
         self._knobs = knobs
@@ -98,8 +114,14 @@ class Queries:
             load_by=Instant(now.instant + self._knobs.snapshot_wait_ms),
             until=Instant(now.instant + event.wait_ms),
         )
-        if self._refusal(query, now) is not None:
+        quotas, account = self._quotas, query.account
+        query.over_limit = quotas.read(account, now.instant)
+        is_refused = query.over_limit is not None or self._refusal(query, now) is not None
+        if not is_refused:
+            query.over_limit = quotas.watch(account, event.users, now.instant)
+        if is_refused or query.over_limit is not None:
             query.pinned = []
+        quotas.opened(account)
         for topic in query.pinned:
             self._by_topic.setdefault(topic, {})[event.request] = None
             self._subscriptions.want(topic).pins += 1
@@ -141,7 +163,7 @@ class Queries:
     def _answer(self, query: _Query, now: Now) -> Answer | None:
         """Return the answer, or set a deadline and return None if the query must wait."""
         event = query.event
-        refusal = self._refusal(query, now)
+        refusal = query.over_limit or self._refusal(query, now)
         if refusal is not None:
             return Answer(event.request, [], [], refusal=refusal)
         blocks = NO_BLOCKS if event.identity is None else self._watchers.blocks_of(event.identity)
@@ -274,6 +296,7 @@ class Queries:
     def _drop(self, query: _Query, now: Now) -> None:
         request = query.event.request
         del self._waiting[request]
+        self._quotas.closed(query.account)
         self._deadlines.release(request)
         for topic in query.pinned:
             others = self._by_topic[topic]

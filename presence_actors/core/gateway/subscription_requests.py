@@ -5,6 +5,10 @@ The subscriptions of a held connection (`watchers`) are paused until it is relea
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+import msgspec
+
 from crdt import VersionVector
 from presence_actors.core.gateway.connection_state import Connection, Subscription
 from presence_actors.core.gateway.connections import Connections
@@ -22,6 +26,7 @@ from presence_actors.core.shared.cursors import read_cursor
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.vocabulary import (
     CloseCode,
+    Err,
     ErrorCode,
     Lag,
     Quality,
@@ -62,10 +67,11 @@ class SubscriptionRequests:
     def on_sub(self, connection_id: ConnectionId, connection: Connection, message: Sub) -> None:
         """Subscribe a connection to topics, from its cursor if it has one."""
         topics = connection.named(message)
-        fresh = sum(topic not in connection.topics for topic in topics)
-        if len(connection.topics) + fresh > SUBSCRIPTIONS_PER_CONNECTION_MAX:
-            error = f"a connection may watch {SUBSCRIPTIONS_PER_CONNECTION_MAX} topics and users"
-            self._context.refuse(connection_id, message.id, ErrorCode.TOO_MANY, error)
+        if err := self._limit_refusal(connection, topics, message.users):
+            self._context.send(connection_id, msgspec.structs.replace(err, id=message.id))
+            if connection.lease_ms is None:
+                # An event stream cannot ask again.
+                self._connections.close(connection_id, CloseCode.TOO_MANY, err.message)
             return
         cursors = read_cursor(message.cursor, message.keys)
         subscription = Subscription(message.counts, message.keys)
@@ -85,6 +91,18 @@ class SubscriptionRequests:
                 continue
             cursor = cursors.get(self._upstreams.of(topic).shard)
             self._subscribe(topic, connection_id, cursor, subscription, is_new=is_new)
+
+    def _limit_refusal(
+        self, connection: Connection, topics: list[Topic], users: Sequence[str]
+    ) -> Err | None:
+        """Return the error if the connection or its user would watch too much."""
+        quotas = self._connections.quotas
+        fresh = sum(topic not in connection.topics for topic in topics)
+        if len(connection.topics) + fresh <= SUBSCRIPTIONS_PER_CONNECTION_MAX:
+            return quotas.subscribe(connection.account, users, self._context.now.instant)
+        quotas.note_refusal("connection_watched", connection.identity)
+        error = f"a connection may watch {SUBSCRIPTIONS_PER_CONNECTION_MAX} topics and users"
+        return Err(code=ErrorCode.TOO_MANY, message=error)
 
     def on_unsub(self, connection_id: ConnectionId, connection: Connection, message: Unsub) -> None:
         """Unsubscribe a connection from topics."""

@@ -30,6 +30,7 @@ class Client:
         "id",
         "identity",
         "lagging",
+        "limited_address",
         "pending",
         "permit_gate",
         "queued_frames",
@@ -53,6 +54,8 @@ class Client:
         self.adapter = adapter
         self.dialog = dialog
         self.address = address
+        #: The address if its limits apply, or else empty. Kept until the connection closes.
+        self.limited_address = ""
         #: The token of the Authorization header, until `hello` has used it.
         self.authorization = authorization
         #: The identity, if the token was verified before the first frame.

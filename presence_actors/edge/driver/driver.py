@@ -22,6 +22,7 @@ from presence_actors.core.effects import (
     CommandResult,
     Deliver,
     GatewayEffect,
+    LimitReached,
     Mark,
     PassOn,
     Send,
@@ -60,6 +61,7 @@ from presence_actors.core.vocabulary import (
     Sub,
 )
 from presence_actors.edge.auth.tokens import TokenRefused, TokenVerifier
+from presence_actors.edge.driver.abuse_guard import AbuseGuard
 from presence_actors.edge.driver.admission_rate import AdmissionRate
 from presence_actors.edge.driver.client import Client
 from presence_actors.edge.driver.connection import Adapter, Conn, Dialog
@@ -95,6 +97,7 @@ class GatewayDriver:
         send_peer: Sends messages to a node, in one frame; neither waits nor raises.
         on_broken: Called once if the machine fails. The driver is unusable by then.
         limits: The limits of the edge.
+        abuse: Limits each address, and reports refusals.
         clock: The machine's clock.
         ticker: Runs the ticks of the process. By default, the machine runs at each deadline.
         name: The machine's name in the log.
@@ -109,6 +112,7 @@ class GatewayDriver:
         send_peer: Callable[[NodeName, list[PeerMessage]], None],
         on_broken: Callable[[Exception], None],
         limits: EdgeLimits | None = None,
+        abuse: AbuseGuard | None = None,
         clock: Clock | None = None,
         ticker: Ticker | None = None,
         name: str = "gateway",
@@ -120,6 +124,7 @@ class GatewayDriver:
         self._send_peer = send_peer
         self._clock: Clock = clock if clock is not None else SystemClock()
         self.limits = limits if limits is not None else EdgeLimits()
+        self.abuse = abuse if abuse is not None else AbuseGuard()
         #: Post events that are not from clients here: peer messages and cluster changes.
         self.host: MachineHost[GatewayEvent, GatewayEffect] = MachineHost(
             machine,
@@ -206,6 +211,10 @@ class GatewayDriver:
             return f"this gateway has {self.limits.connections_max} connections and takes no more"
         return self._unauthenticated.refusal(address, self.limits)
 
+    def is_crowded(self, address: str) -> bool:
+        """Return whether an address has as many unauthenticated connections as it may."""
+        return self._unauthenticated.is_crowded(address, self.limits)
+
     def reserve(self) -> int | None:
         """Reserve a stock client's admission. Return the wait in ms, or None if it is too long."""
         now_ms = asyncio.get_running_loop().time() * 1_000
@@ -225,9 +234,7 @@ class GatewayDriver:
             address=address,
             authorization=authorization,
         )
-        self._clients[client.id] = client
-        self._unauthenticated.note(client)
-        self.counts["opened"] += 1
+        self._add(client)
         self._unauthenticated.expect(client, self.limits.hello_ms, self._hello_missed)
         return client.id
 
@@ -238,9 +245,7 @@ class GatewayDriver:
         client = Client(
             ConnectionId(next(self._ids)), conn, address=address, dialog=dialog, identity=identity
         )
-        self._clients[client.id] = client
-        self._unauthenticated.note(client)
-        self.counts["opened"] += 1
+        self._add(client)
         self._await_introduction(client)
         return client.id
 
@@ -258,13 +263,18 @@ class GatewayDriver:
         client = Client(ConnectionId(next(self._ids)), conn, adapter=adapter, address=address)
         client.pending = False
         client.registered = True
-        self._clients[client.id] = client
-        self.counts["opened"] += 1
+        self._add(client)
         self.host.post(ClientConnected(client.id, identity, watches_only=True))
         for permit in permits:
             self.host.post(PermitShown(client.id, permit))
         self.host.post(ClientSent(client.id, sub))
         return client.id
+
+    def _add(self, client: Client) -> None:
+        self._clients[client.id] = client
+        self._unauthenticated.note(client)
+        self.abuse.opened(client)
+        self.counts["opened"] += 1
 
     def received(self, connection: ConnectionId, frame: str | bytes) -> None:
         """Handle a text frame (str) or a binary frame (bytes)."""
@@ -275,7 +285,10 @@ class GatewayDriver:
             self._heartbeats.add(connection)
             return
         self.counts["frames_in"] += 1
-        if not client.registered:
+        if client.limited_address and (err := self.abuse.frame_refusal(client.limited_address)):
+            self._delivery.write(client, err)
+            self._disconnect(client, CloseCode.TOO_MANY, err.message)
+        elif not client.registered:
             self._unauthenticated.received(client, frame)
         elif self._ticker is None:
             self._handle_frame(client, frame)
@@ -315,6 +328,7 @@ class GatewayDriver:
         if client is None:
             return
         self.counts["closed"] += 1
+        self.abuse.closed(client)
         self._unauthenticated.settle(client)
         client.closing = True
         if client.dialog is not None:
@@ -525,8 +539,11 @@ class GatewayDriver:
         self._unauthenticated.settle(client)
         client.registered = True
         self.counts["greeted"] += 1
-        fields = msgspec.structs.astuple(introduction)
-        self.host.post(GuestConnected(client.id, identity, *fields))
+        *fields, is_shared = msgspec.structs.astuple(introduction)
+        guest = GuestConnected(client.id, identity, *fields)
+        if is_shared:
+            guest = msgspec.structs.replace(guest, shared_at=client.limited_address)
+        self.host.post(guest)
 
     def _await_introduction(self, client: Client) -> None:
         self._unauthenticated.expect(client, self.limits.idle_ms, self._idle_timed_out)
@@ -597,6 +614,8 @@ class GatewayDriver:
                     self._close(client, effect.code, effect.reason)
             case Answer() | CommandResult():
                 self._requests.answered(effect)
+            case LimitReached():
+                self.abuse.report_user(effect.limit, effect.user, effect.count)
             case _:
                 assert_never(effect)
 

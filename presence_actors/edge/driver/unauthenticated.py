@@ -37,16 +37,17 @@ class UnauthenticatedClients:
         return self._per_address.total()
 
     def refusal(self, address: str, limits: EdgeLimits) -> str | None:
-        """Return why a new connection is refused, or None.
-
-        An empty address means unknown, and is exempt from the limit per address.
-        """
-        limit = limits.unauthenticated_per_address_max
-        if address and self._per_address[address] >= limit:
+        """Return why a new connection is refused, or None."""
+        if self.is_crowded(address, limits):
             return "too many connections from this address have not sent hello yet"
         if len(self) >= limits.unauthenticated_max:
             return "too many connections have not sent hello yet"
         return None
+
+    def is_crowded(self, address: str, limits: EdgeLimits) -> bool:
+        """Return whether an address is at its limit. An empty one is unknown, and exempt."""
+        limit = limits.unauthenticated_per_address_max
+        return bool(address) and self._per_address[address] >= limit
 
     def note(self, client: Client) -> None:
         """Count a new connection if it is unauthenticated."""

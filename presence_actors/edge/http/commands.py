@@ -17,12 +17,12 @@ from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import HTTP_LEASE_MS_MIN
 from presence_actors.core.scopes import Scope
+from presence_actors.core.shared.rate_limit import RateLimiter
 from presence_actors.core.vocabulary import ErrorCode, Identity, Intent
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.authorization import Authorizer, require
 from presence_actors.edge.http.machine_calls import run_command
 from presence_actors.edge.http.parameters import body_of, flag_of, only, segment, user_of
-from presence_actors.edge.http.rate_limit import RateLimiter
 from presence_actors.edge.http.responses import answer
 from presence_actors.errors import GatewayBusy
 from presence_actors.runtime.clock import Clock, SystemClock
@@ -204,6 +204,7 @@ class CommandsApi:
         name = f"{identity.namespace}/{identity.user}"
         wait_s = self._rate_limiter.wait_s(name, asyncio.get_running_loop().time())
         if wait_s:
+            self._driver.abuse.report_user("user_http_heartbeats", name)
             raise FrameRefused(
                 ErrorCode.RATE_LIMITED,
                 f"a user's devices may send {_BEATS_PER_SECOND} requests per second in total",

@@ -16,7 +16,7 @@ from presence_actors.core.vocabulary import CloseCode, ErrorCode, Identity, Sub
 from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.http.authorization import PERMIT, TOKEN, Authorizer
-from presence_actors.edge.http.machine_calls import check_access
+from presence_actors.edge.http.machine_calls import RequestRefused, check_access
 from presence_actors.edge.http.parameters import cursor_of, named_in, only
 from presence_actors.errors import Unavailable
 from presence_actors.wire.event_stream import (
@@ -110,9 +110,16 @@ class EventStreams:
         # This turns a refusal into an HTTP status. The machine checks the subscription again.
         watched = [*sub.topics, *(USER + user for user in sub.users)]
         await check_access(self._driver, identity, CheckAccess(topics=watched), permits)
-        full = self._driver.refusal(request.remote or "")
+        address = request.remote or ""
+        full = self._driver.refusal(address)
         if full is not None:
             return self._retry_later(request, full)
+        over = self._driver.abuse.connect(address)
+        if over is not None:
+            self._driver.abuse.report_address(over.name, address)
+            if _MEDIA_TYPE not in request.headers.get("Accept", ""):
+                raise RequestRefused(over.err)
+            return self._retry_later(request, over.err.message)
         response = web.StreamResponse(headers=_HEADERS)
         await response.prepare(request)
         transport = request.transport
@@ -125,7 +132,7 @@ class EventStreams:
             conn,
             adapter=self._adapter,
             identity=identity,
-            address=request.remote or "",
+            address=address,
             sub=sub,
             permits=permits,
         )

@@ -70,6 +70,7 @@ class MonitoringApi:
                     "connections": driver.connections,
                     "unauthenticated": driver.unauthenticated,
                     "counts": dict(sorted(driver.counts.items())),
+                    "limits": dict(sorted(driver.abuse.refusals.items())),
                 },
                 "machine": driver.inspect(),
             }

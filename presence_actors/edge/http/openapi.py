@@ -56,6 +56,7 @@ def document() -> dict[str, object]:
             "title": "presence-actors",
             "version": version("presence-actors"),
             "summary": "Presence in rooms, and the statuses of users.",
+            "description": "Any request beyond a limit of abuse gets 429 with Retry-After.",
         },
         "paths": paths,
         "components": {

@@ -97,6 +97,8 @@ class Edge(msgspec.Struct, frozen=True):
     connections: int
     unauthenticated: int
     counts: dict[str, int]
+    #: Refusals by limit of abuse.
+    limits: dict[str, int]
 
 
 class Stats(msgspec.Struct, frozen=True):

@@ -241,6 +241,11 @@ class LongPoll:
         address = request.remote or ""
         if self._driver.refusal(address) is not None:
             return _SERVER_ERROR, None
+        over = self._driver.abuse.connect(address)
+        if over is not None:
+            self._driver.abuse.report_address(over.name, address)
+            await self._endpoint.delay_refusal()
+            return _SERVER_ERROR, None
         token = (
             request.headers.get("X-Phoenix-AuthToken")
             or next(

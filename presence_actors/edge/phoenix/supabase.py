@@ -12,6 +12,7 @@ from presence_actors.core.commands import CheckAccess
 from presence_actors.core.events import BroadcastPosted
 from presence_actors.core.grants import Action
 from presence_actors.core.limits import BROADCASTS_PER_SECOND_MAX, CLIENT_FRAME_BYTES_MAX
+from presence_actors.core.shared.rate_limit import RateLimiter
 from presence_actors.core.vocabulary import Broadcast, Err, ErrorCode, Identity
 from presence_actors.edge.auth.origins import bearer
 from presence_actors.edge.auth.tokens import TokenRefused, TokenVerifier
@@ -21,7 +22,6 @@ from presence_actors.edge.http.authorization import Authorizer
 from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.machine_calls import RequestRefused, run_command
 from presence_actors.edge.http.parameters import body_in_time, segment
-from presence_actors.edge.http.rate_limit import RateLimiter
 from presence_actors.edge.http.responses import encode, failure, refusal
 from presence_actors.errors import Unavailable
 from presence_actors.wire.phoenix_channels import VerifyPermit
@@ -190,4 +190,7 @@ class SupabaseApi:
 
     def _within_rate(self, identity: Identity, count: int) -> bool:
         name = f"{identity.namespace}/{identity.user}"
-        return not self._rate_limiter.wait_s(name, asyncio.get_running_loop().time(), count=count)
+        wait_s = self._rate_limiter.wait_s(name, asyncio.get_running_loop().time(), count=count)
+        if wait_s:
+            self._driver.abuse.report_user("user_http_broadcasts", name)
+        return not wait_s

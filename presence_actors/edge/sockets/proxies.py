@@ -36,7 +36,8 @@ class Proxies:
         """Return the client's address, or an empty string if no trusted source reports it.
 
         Each proxy appends the address of its peer. So the client is the last entry that is not a
-        trusted proxy, and earlier entries may be forged.
+        trusted proxy, and earlier entries may be forged. An IPv6 client can use any address in its
+        /64, so that network is returned.
 
         Args:
             peer: The remote address of the connection.
@@ -52,13 +53,19 @@ class Proxies:
         entries = ",".join(forwarded).split(",")
         while address and self._is_trusted(address):
             address = _bare(entries.pop()) if entries else ""
-        return address
+        return _network_of(address) if ":" in address else address
 
     def _look_up(self, address: str) -> bool:
         found = ipaddress.ip_address(address)
         if isinstance(found, ipaddress.IPv6Address) and found.ipv4_mapped is not None:
             found = found.ipv4_mapped
         return found.is_loopback or any(found in network for network in self._networks)
+
+
+def _network_of(address: str) -> str:
+    """Return the /64 of an IPv6 address, or the IPv4 address that it stands for."""
+    found = ipaddress.IPv6Address(address)
+    return str(found.ipv4_mapped or ipaddress.IPv6Network((int(found), 64), strict=False))
 
 
 def _bare(entry: str) -> str:

@@ -59,6 +59,8 @@ class Refused(msgspec.Struct, frozen=True):
     headers: dict[str, str] = {}
     #: Whether to delay the response, because the client would retry at once.
     late: bool = False
+    #: The limit of abuse that the client's address has exceeded, if any.
+    limit: str = ""
 
 
 #: The refusal for a client that would wait too long for admission.

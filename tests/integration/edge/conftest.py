@@ -7,7 +7,7 @@ import pytest
 import uvloop
 
 from presence_actors.config import SocketLibrary
-from presence_actors.edge.http.rate_limit import RateLimiter
+from presence_actors.core.shared.rate_limit import RateLimiter
 from tests.integration.edge.scripted import SOCKETS, Play, Story
 
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from crdt import Origin, Row, Stamp, VersionVector
 from crdt.hlc import pack_stamp
-from presence_actors.config import Knobs
+from presence_actors.config import AbuseLimits, Knobs
 from presence_actors.core.effects import CloseClient, Deliver, GatewayEffect, Send
 from presence_actors.core.events import (
     ClientConnected,
@@ -187,7 +187,14 @@ class Stage:
     Only `passes` and `ticks` tick. They do so at each deadline, like a quiet process.
     """
 
-    def __init__(self, knobs: Knobs = KNOBS, *, ready: bool = True, cluster: bool = True) -> None:
+    def __init__(
+        self,
+        knobs: Knobs = KNOBS,
+        *,
+        ready: bool = True,
+        cluster: bool = True,
+        limits: AbuseLimits | None = None,
+    ) -> None:
         self.knobs = knobs
         self.at = 0
         self.replicas = {name(node): Replica(node) for node in (W0, W1)}
@@ -195,7 +202,7 @@ class Stage:
             replica.ready = ready
         self.rng = random.Random(7)
         self.machine = GatewayMachine(
-            G0, shards=1, replicas=2, knobs=knobs, rng=self.rng, now=at(0)
+            G0, shards=1, replicas=2, knobs=knobs, rng=self.rng, now=at(0), limits=limits
         )
         self.connections = 0
         if cluster:

@@ -1,6 +1,6 @@
 """The rate limiter: bursts, the sustained rate, and memory."""
 
-from presence_actors.edge.http.rate_limit import RateLimiter
+from presence_actors.core.shared.rate_limit import RateLimiter
 
 
 def test_the_sustained_rate_is_limited() -> None:

@@ -1,0 +1,153 @@
+"""Limits what one user does at this gateway, over all connections and HTTP requests together.
+
+The limits count per *account*, which is `NAMESPACE/USER`. App servers have no account. A token that
+all visitors of an app share has one account for each address.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from presence_actors.config import AbuseLimits
+from presence_actors.core.effects import LimitReached
+from presence_actors.core.gateway.watched_users import WatchedUsers
+from presence_actors.core.instants import Instant
+from presence_actors.core.limits import REQUESTS_COOLDOWN_MS
+from presence_actors.core.shared.minute_quota import MinuteQuota
+from presence_actors.core.shared.over_limit import FULL_RETRY_MS, OverLimit
+from presence_actors.core.vocabulary import Err, ErrorCode, Identity
+
+__all__ = ["UserQuotas", "account_of"]
+
+#: A broadcast counts once more for each of these, so that its quota bounds the bytes too.
+_BROADCAST_BYTES: Final = 10_000
+#: Separates a user from an address. No user id contains a control character.
+_AT: Final = "\n"
+
+
+def account_of(identity: Identity | None, shared_at: str | None = None) -> str | None:
+    """Return the account of a token, or None if no limits per user apply.
+
+    Args:
+        identity: The token's identity. An anonymous reader at an open gateway has no user.
+        shared_at: For a shared token, the client's address; empty if no limits apply to that.
+    """
+    if identity is None or identity.scopes or not identity.user or shared_at == "":
+        return None
+    account = f"{identity.namespace}/{identity.user}"
+    return account if shared_at is None else f"{account}{_AT}{shared_at}"
+
+
+class UserQuotas:
+    """Decides whether an account is within its limits, and collects the refusals for the log.
+
+    Each check counts the use and returns None, or returns the error for the client.
+    """
+
+    def __init__(self, limits: AbuseLimits) -> None:
+        self._limits = limits
+        #: The open connections and waiting queries of all and only the accounts that have any.
+        self._open: Counter[str] = Counter()
+        self._connects = MinuteQuota(limits.user_connects)
+        self._requests = MinuteQuota(limits.user_requests)
+        #: For connected accounts that exceeded that quota: the end of their latest rest.
+        self._rests_until: dict[str, Instant] = {}
+        self._reads = MinuteQuota(limits.user_reads)
+        self._broadcasts = MinuteQuota(limits.user_broadcasts)
+        self._watched = None if limits.user_watched is None else WatchedUsers(limits.user_watched)
+        #: The refusals since the last tick, by limit and user.
+        self._refusals: Counter[tuple[str, str]] = Counter()
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    def connect(self, account: str | None, now: Instant) -> Err | None:
+        """Check a new connection."""
+        if account is None:
+            return None
+        return self._check_open(account) or self._refusal(
+            "user_connects", account, self._connects.wait_ms(account, now)
+        )
+
+    def read(self, account: str | None, now: Instant) -> Err | None:
+        """Check a query. It counts as a connection while it waits."""
+        if account is None:
+            return None
+        return self._check_open(account) or self._refusal(
+            "user_reads", account, self._reads.wait_ms(account, now)
+        )
+
+    def opened(self, account: str | None) -> None:
+        """Count an open connection or a waiting query."""
+        if account is not None:
+            self._open[account] += 1
+
+    def closed(self, account: str | None) -> None:
+        """Stop counting a connection or a query."""
+        if account is not None:
+            self._open[account] -= 1
+            if not self._open[account]:
+                del self._open[account]
+                self._rests_until.pop(account, None)
+
+    def request(self, account: str | None, now: Instant) -> Err | None:
+        """Check a request on a socket.
+
+        After a refusal, all requests are refused for a while, so that their retries keep the order.
+        """
+        if account is None:
+            return None
+        wait_ms = self._rests_until.get(account, now) - now
+        if wait_ms <= 0:
+            wait_ms = self._requests.wait_ms(account, now)
+            if not wait_ms:
+                return None
+            wait_ms = max(wait_ms, REQUESTS_COOLDOWN_MS)
+            self._rests_until[account] = Instant(now + wait_ms)
+        return self._refusal("user_requests", account, wait_ms)
+
+    def broadcast(self, account: str | None, size: int, now: Instant) -> Err | None:
+        """Check a broadcast of `size` bytes."""
+        if account is None:
+            return None
+        wait_ms = self._broadcasts.wait_ms(account, now, count=1 + size // _BROADCAST_BYTES)
+        return self._refusal("user_broadcasts", account, wait_ms)
+
+    def watch(self, account: str | None, users: Sequence[str], now: Instant) -> Err | None:
+        """Check a query of these users."""
+        if account is None or not users or self._watched is None:
+            return None
+        return self._refusal("user_watched", account, self._watched.wait_ms(account, users, now))
+
+    def subscribe(self, account: str | None, users: Sequence[str], now: Instant) -> Err | None:
+        """Check a subscription to these users.
+
+        The code is `too_many`. After `rate_limited`, a client would hold back all its requests.
+        """
+        err = self.watch(account, users, now)
+        return None if err is None else msgspec.structs.replace(err, code=ErrorCode.TOO_MANY)
+
+    def note_refusal(self, limit: str, identity: Identity) -> None:
+        """Report that a connection has exceeded one of its own limits."""
+        self._refusals[limit, f"{identity.namespace}/{identity.user}"] += 1
+
+    def take_reports(self) -> list[LimitReached]:
+        """Return the refusals since the last call."""
+        reports = [LimitReached(*key, count) for key, count in self._refusals.items()]
+        self._refusals.clear()
+        return reports
+
+    def _check_open(self, account: str) -> Err | None:
+        connections_max = self._limits.user_connections
+        is_full = connections_max is not None and self._open[account] >= connections_max
+        return self._refusal("user_connections", account, FULL_RETRY_MS if is_full else 0)
+
+    def _refusal(self, limit: str, account: str, wait_ms: int) -> Err | None:
+        if not wait_ms:
+            return None
+        self._refusals[limit, account.partition(_AT)[0]] += 1
+        return OverLimit.of(self._limits, limit, wait_ms).err
