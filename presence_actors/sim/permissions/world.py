@@ -10,6 +10,7 @@ from presence_actors.core.effects import (
     CommandResult,
     Deliver,
     GatewayEffect,
+    LimitReached,
     Mark,
     PassOn,
     Send,
@@ -60,7 +61,7 @@ class TappedWorld(World):
         super()._carry_out_for_worker(process, effect)
 
     def _carry_out(self, process: Process, effect: GatewayEffect) -> None:
-        if isinstance(effect, Send):
+        if isinstance(effect, Send | LimitReached):
             super()._carry_out(process, effect)
         elif isinstance(effect, Deliver | PassOn):
             for connection in list(effect.connections):
