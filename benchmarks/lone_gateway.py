@@ -12,6 +12,7 @@ import signal
 import sys
 import termios
 import time
+from functools import partial
 from multiprocessing.connection import Connection
 from typing import Final
 
@@ -27,20 +28,21 @@ from presence_actors.core.vocabulary import Hello, Identity, Patch, Set
 from presence_actors.edge.auth.tokens import DEFAULT_NAMESPACE, TokenVerifier
 from presence_actors.edge.driver.connection import Conn
 from presence_actors.edge.driver.driver import GatewayDriver
+from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.server import EdgeServer
 from presence_actors.runtime.gc_tuning import tune_collector
 from presence_actors.runtime.ticker import Ticker
 
-__all__ = ["LoneGateway"]
+__all__ = ["Gateway", "LoneGateway"]
 
 #: The first connection id of synthetic users. No real socket gets an id this high.
 _SYNTHETIC_FIRST: Final = 1 << 40
 
 
-class _Gateway:
+class Gateway:
     """Runs the gateway and executes commands, inside the gateway's process."""
 
-    def __init__(self) -> None:
+    def __init__(self, limits: EdgeLimits | None = None) -> None:
         config = settings().config
         self.process = process_at("gateway")
         self.machine = GatewayMachine(
@@ -56,6 +58,7 @@ class _Gateway:
             verifier=TokenVerifier(None),
             send_peer=self.process.send,
             on_broken=broken,
+            limits=limits,
             ticker=Ticker(config.knobs),
             name=self.process.node,
         )
@@ -153,11 +156,11 @@ def _unsent_in_kernel(conn: Conn) -> int:
     return int.from_bytes(answer, sys.byteorder)
 
 
-def _serve(pipe: Connection) -> None:
+def _serve(kind: type[Gateway], pipe: Connection) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
     async def serve() -> None:
-        gateway = _Gateway()
+        gateway = kind()
         pipe.send(await gateway.start())
         while True:
             try:
@@ -173,11 +176,11 @@ def _serve(pipe: Connection) -> None:
 
 
 class LoneGateway(OwnProcess):
-    """A handle to the gateway's and the worker's processes. See `_Gateway` for the commands."""
+    """A handle to the gateway's and the worker's processes. See `Gateway` for the commands."""
 
-    def __init__(self) -> None:
+    def __init__(self, kind: type[Gateway] = Gateway) -> None:
         self._worker = LoneWorker()
-        super().__init__(_serve, "gateway")
+        super().__init__(partial(_serve, kind), "gateway")
         self._description: Description = self.finish()
         assert self._description.url is not None
         self.port = int(self._description.url.rpartition(":")[2])
