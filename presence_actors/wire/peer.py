@@ -26,9 +26,9 @@ __all__ = ["VERSION", "VERSIONS", "decode_frame", "encode_frame"]
 
 #: The version of the frames that this release writes. Increment it for a new kind of message, or if
 #: the meaning of a field, a row's status byte or a row's value changes.
-VERSION: Final = 10
+VERSION: Final = 11
 #: The versions that this release can speak. The two ends of a link use the highest that both can.
-VERSIONS: Final = range(10, VERSION + 1)
+VERSIONS: Final = range(11, VERSION + 1)
 
 
 def encode_frame(messages: list[PeerMessage]) -> bytes:

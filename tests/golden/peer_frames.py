@@ -135,6 +135,8 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
             wall=WallMs(1_764_000_000_000),
         )
     ],
+    "beat-relays": [Beat(stream=0, shards=[], relays={SHARD: (SEEN, 4)})],
+    "beat-ack-relayed": [BeatAck(worker=WORKER, ready=[], relayed={SHARD: (4, 9, [ALICE])})],
     "beat-ack-lost": [BeatAck(worker=WORKER, ready=[], lost=(GATEWAY, 2))],
     "segment-attach": [
         Segment(
@@ -240,7 +242,7 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
         Broadcasts(
             shard=SHARD,
             said=[
-                Said(LOBBY, "cursor", b'{"x":3}'),
+                Said(LOBBY, "cursor", b'{"x":3}', sender="alice"),
                 Said(LOBBY, "stroke", b"\x00\xff", binary=True),
             ],
         )

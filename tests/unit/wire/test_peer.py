@@ -23,7 +23,7 @@ from presence_actors.errors import RemoteProtocolError, VersionRefused
 from presence_actors.wire.peer import VERSION, decode_frame, encode_frame
 from tests.golden.peer_frames import ALICE, GATEWAY, HASHER, LOBBY, OTHER, PEER, UNSTAMPED, WORKER
 
-GOLDEN = Path(__file__).parents[2] / "golden" / "peer-v10"
+GOLDEN = Path(__file__).parents[2] / "golden" / "peer-v11"
 FRAMES = [encode_frame(messages) for messages in PEER.values()]
 
 
