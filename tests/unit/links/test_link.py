@@ -167,16 +167,20 @@ def other_release(lowest: int, highest: int) -> LinkMachine:
     )
 
 
-@pytest.mark.parametrize(("lowest", "highest"), [(10, 12), (7, 10)])
+@pytest.mark.parametrize(("lowest", "highest"), [(VERSION, VERSION + 2), (7, VERSION)])
 def test_a_release_with_a_wider_range_links_at_our_version(lowest: int, highest: int) -> None:
     _, ours = shake_hands(other_release(lowest, highest), listener())
-    assert ours == [LinkOpened(LinkPeer(DIALER_NODE, "gateway", version=10))]
+    assert ours == [LinkOpened(LinkPeer(DIALER_NODE, "gateway", version=VERSION))]
 
 
 @pytest.mark.parametrize(
     ("versions", "named"),
-    [({"protocol": 8}, 8), ({"protocol_min": 11, "protocol": 12}, 11), ({"protocol": 11}, 11)],
-    ids=["the released hello of version 8", "11 to 12", "only 11"],
+    [
+        ({"protocol": 8}, 8),
+        ({"protocol_min": VERSION + 1, "protocol": VERSION + 2}, VERSION + 1),
+        ({"protocol": VERSION + 1}, VERSION + 1),
+    ],
+    ids=["the released hello of version 8", "the next two", "only the next"],
 )
 def test_a_release_without_a_common_version_is_refused_by_name(
     versions: dict[str, int], named: int
@@ -195,15 +199,15 @@ def test_a_release_without_a_common_version_is_refused_by_name(
     refused = closing(machine.receive_bytes(frame(HELLO, msgspec.msgpack.encode(hello)), START))
     assert refused.code == "version"
     assert f"version {named}" in refused.reason
-    assert "speaks 10" in refused.reason
+    assert f"speaks {VERSION}" in refused.reason
 
 
-@pytest.mark.parametrize(("lowest", "highest"), [(10, 10), (8, 11)])
+@pytest.mark.parametrize(("lowest", "highest"), [(VERSION, VERSION), (8, VERSION + 1)])
 def test_a_range_of_versions_that_was_altered_in_transit_breaks_the_proof(
     lowest: int, highest: int
 ) -> None:
     """Otherwise two releases could be held to an older version than both speak."""
-    one, other = other_release(10, 11), listener()
+    one, other = other_release(VERSION, VERSION + 1), listener()
     one.start(START)
     proof = written(one.receive_bytes(written(other.start(START)), START))
     altered = written(other_release(lowest, highest).start(START))
