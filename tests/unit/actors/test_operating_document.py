@@ -19,7 +19,7 @@ def test_each_setting_is_documented_with_its_default() -> None:
 
 
 def test_each_option_of_up_is_documented() -> None:
-    text = DOCUMENT.read_text()
+    text = DOCUMENT.read_text() + DOCUMENT.with_name("tokens.md").read_text()
     options = {name for name in inspect.signature(up).parameters if name != "wait"}
     missing = [name for name in options if f"| `--{name.replace('_', '-')}" not in text]
     assert not missing
