@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import logging
 import time
+from collections import deque
 from collections.abc import Callable, Collection
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
@@ -65,6 +66,7 @@ class DiskDriver:
         self._jobs = 0
         self._progress = 0
         self._progress_at = time.monotonic()
+        self._deletions: deque[Callable[[], None]] = deque()
         #: Set by `read`. Cleared by the first `DiskRead`.
         self._owes_read = False
         self._is_slow = self._is_closed = False
@@ -95,10 +97,14 @@ class DiskDriver:
     def carry_out(self, effect: Save | Discard) -> None:
         """Start an effect of the machine."""
         if isinstance(effect, Save):
+            # A purge must follow the deletions. Otherwise their bytes would stay in the file.
+            while effect.purges and self._deletions:
+                self._run(self._deletions.popleft(), lambda _: None)
             self._run(partial(self._disk.save, effect), self._on_saved)
             return
-        jobs = [partial(self._disk.delete_shard, key) for key in effect.shards]
-        self._run_in_turns([*jobs, *(partial(self._disk.delete_file, one) for one in effect.files)])
+        self._deletions.extend(partial(self._disk.delete_shard, key) for key in effect.shards)
+        self._deletions.extend(partial(self._disk.delete_file, one) for one in effect.files)
+        self._delete_in_turns()
 
     async def close(self) -> None:
         """Close the files after the jobs that have been started."""
@@ -109,10 +115,10 @@ class DiskDriver:
             self._thread.shutdown(wait=False)
             await closed
 
-    def _run_in_turns(self, jobs: list[Callable[[], None]]) -> None:
-        """Run jobs one after the other, so that saves get their turn in between."""
-        if jobs:
-            self._run(jobs[0], lambda _: self._run_in_turns(jobs[1:]))
+    def _delete_in_turns(self) -> None:
+        """Run the deletions one after the other, so that saves get their turn in between."""
+        if self._deletions:
+            self._run(self._deletions.popleft(), lambda _: self._delete_in_turns())
 
     def _run(self, job: Callable[[], Result], then: Callable[[Result], None]) -> None:
         def finish(done: Future[Result]) -> None:

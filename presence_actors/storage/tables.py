@@ -151,8 +151,10 @@ def read_shard(database: sqlite3.Connection, key: ShardKey) -> StoredShard:
             VersionVector({Origin(origin): Stamp(stamp) for origin, stamp in vector.items()}),
             Sessions(
                 [
-                    SessionNote((user_topic(space, user), user, session), *rest)
-                    for space, user, session, *rest in sessions
+                    SessionNote(
+                        (user_topic(space, user), user, session), origin, holder, generation
+                    )
+                    for space, user, session, origin, holder, generation in sessions
                 ],
                 {node: WallMs(at) for node, at in contacts.items()},
             ),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -272,6 +273,46 @@ def test_a_user_who_signs_up_again_starts_fresh_and_can_be_forgotten_again(issue
     assert (frame.text, frame.last_seen > crashed - SAVED_MS) == ("new", True)
     assert traces(world) == {"intent", "last_seen", "told", "hides", "hidden_from"}
     assert (forget(world).at > first, traces(world)) == (True, set())
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 40))]
+)
+def test_random_faults_leave_no_trace_of_a_forgotten_user(seed: int, issued) -> None:
+    """ALICE never returns. Bob returns at random, and the replicas must agree on his records."""
+    world, random = started(seed, zones=("a", "b")), Random(seed)
+    live_a_life(world)
+    names, clients = list(world.processes), []
+    gateways = [name for name in names if "/g" in name]
+    for _ in range(40):
+        user, gateway = random.choice([ALICE, "bob"]), random.choice(gateways)
+        status = random.choice(["invisible", "dnd", ""])
+        match random.randrange(8):
+            case 0:
+                world.cut(side := random.sample(names, 4), [n for n in names if n not in side])
+            case 1:
+                world.heal()
+            case 2 if world.processes[name := random.choice(names)].alive:
+                world.kill(name, restart_after_ms=random.randrange(1_500))
+            case 3:
+                world.act(gateway, Forget(user))
+            case 4:
+                issued["bob"] = world.now.wall
+                clients.append(world.newcomer(user, gateways=[gateway], device="phone"))
+                clients[-1].ask(Set(topic=ROOM))
+            case 5 | 6 if clients:
+                random.choice(clients).ask(Intent(status=status, text="text"))
+            case 7 if clients:
+                clients.pop(0).ask(Bye())
+        world.run(random.randrange(600))
+    world.heal()
+    world.run(ALL_OVER_MS)
+    forget(world)
+    assert traces(world) == set()
+    workers = [world.worker(index, zone) for zone in "ab" for index in (0, 1)]
+    for shard in range(world.config.shards):
+        maps = [worker.replica(shard).maps()[DURABLE] for worker in workers]
+        assert len({tuple(one.topic_rows("default/user:bob")) for one in maps}) == 1
 
 
 def test_rules_are_dropped_after_their_end_and_refused_when_they_arrive_again() -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from crdt import Key
 from presence_actors.core.commands import Forget
 from presence_actors.core.effects import CommandResult
 from presence_actors.core.gateway.subscriptions import Subscriptions
@@ -29,16 +28,17 @@ _NOT_LOADED: Final = Err(
     code=ErrorCode.UNAVAILABLE, message="this gateway has not loaded the user's records; try again"
 )
 
-#: The key and the time of a marker.
-_Version = tuple[Key, WallMs]
+#: The key of a marker, and its time as text.
+_Version = tuple[str, ...]
 
 
 class _Round:
     """The commands that wait for the reports on one marker."""
 
-    __slots__ = ("reports", "requests")
+    __slots__ = ("at", "reports", "requests")
 
-    def __init__(self) -> None:
+    def __init__(self, at: WallMs) -> None:
+        self.at = at
         self.requests: list[RequestId] = []
         #: {shard that has reported: the nodes that it awaits}.
         self.reports: dict[ShardId, Iterable[str]] = {}
@@ -73,9 +73,9 @@ class ForgetCommands:
         if marker is None:
             return [CommandResult(request)]
         row = marker_row(namespace, command.user, marker, kept_ms=self._kept_ms)
-        version = (row.key, marker.at)
+        version = (*row.key, str(marker.at))
         if version not in self._rounds:
-            self._rounds[version] = _Round()
+            self._rounds[version] = _Round(marker.at)
             self._deadlines.renew(version, Instant(now.instant + _REPORTS_MS))
             for upstream in self._upstreams.by_shard:
                 upstream.write_durable(row)
@@ -106,7 +106,7 @@ class ForgetCommands:
     def note_reports(self, shard: ShardId, reports: Iterable[ErasureReport], now: Now) -> None:
         """Record the reports of a shard's replica."""
         for report in reports:
-            version = (report.marker, report.at)
+            version = (*report.marker, str(report.at))
             if (waiting := self._rounds.get(version)) is not None:
                 waiting.reports[shard] = report.awaited
                 if len(waiting.reports) == len(self._upstreams.by_shard):
@@ -124,5 +124,5 @@ class ForgetCommands:
             for upstream in self._upstreams.by_shard:
                 awaited += ended.reports.get(upstream.shard, [f"shard {upstream.shard}"])
             awaited = sorted(dict.fromkeys(awaited))
-            results += [CommandResult(one, version[1], awaited=awaited) for one in ended.requests]
+            results += [CommandResult(one, ended.at, awaited=awaited) for one in ended.requests]
         return results
