@@ -343,7 +343,7 @@ def test_a_marker_ends_after_its_retention_and_the_returned_user_goes_on() -> No
 def test_s_pii_no_byte_of_a_file_has_the_id_of_a_forgotten_user(
     tmp_path: Path, monkeypatch
 ) -> None:
-    """Many records move between pages, which leaves copies that only a purge removes."""
+    """The workers have real files, with their logs."""
     folder, opened = tmp_path / "data", {}
 
     class RealDisks(Disks):
