@@ -90,7 +90,8 @@ class Permissions:
             connection.credentials = new
             self._watchers.add(connection_id, connection, now)
             self._subscription_requests.resubscribe(connection_id)
-        self._due[new.topic] = None
+        # A check on the next tick would be late for a broadcast, which waits for no tick.
+        self._check_connection(connection_id, connection)
 
     def resume(self, connection: Connection, session: Session) -> None:
         """Pass the permits of a session to its new connection, which may have a narrower token."""

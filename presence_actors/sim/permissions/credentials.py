@@ -20,7 +20,7 @@ ROOMS: Final = ("room:team:a", "room:team:b", "room:news")
 _ROOM_NAMES: Final = ("team:a", "team:b", "news", "team:*", "*")
 _USER_NAMES: Final = (*USERS, "team:*", "*")
 #: A short lifetime ends before the calm does, and a long one outlasts every run.
-_SHORT_S: Final = (3, 15)
+_SHORT_S: Final = (3, 12)
 _LONG_S: Final = 7 * 24 * 3_600
 #: The shares of tokens without claims, and of credentials with a short lifetime.
 _UNRESTRICTED: Final = 0.2

@@ -54,6 +54,7 @@ _WEIGHTS: Final = {
 }
 #: A brief lag costs a snapshot, and does not reduce the client to counts.
 _LAG_MS: Final = 300
+_CALM_PACE_MS: Final = 3_000
 _WAITS_MS: Final = (0, 0, 2_000, 12_000)
 
 
@@ -84,7 +85,8 @@ class Workload:
 
     def _act(self, watcher: Watcher) -> None:
         random = watcher.random
-        self._after(random.randint(1, 2 * watcher.persona.pace_ms), partial(self._act, watcher))
+        pause_ms = _CALM_PACE_MS if self.is_calm else random.randint(1, 2 * watcher.persona.pace_ms)
+        self._after(pause_ms, partial(self._act, watcher))
         # A rejected device tries its old token again, sooner or later at another gateway.
         if watcher.is_rejected and (self.is_calm or random.getrandbits(1)):
             watcher.log_in(watcher.issuer.token(self._world.now.wall, lasts=self.is_calm))

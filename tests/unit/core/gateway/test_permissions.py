@@ -95,10 +95,20 @@ def test_a_renewed_token_replaces_the_permissions_and_keeps_the_permits() -> Non
     alice = in_team(stage, stage.opens(token("alice")))
     stage.shows(alice, permit("alice", users=["bob"]))
     assert is_allowed(stage, alice, FRIEND)
-    stage.happens(TokenRenewed(alice, token("alice", watch=["team:*"])))
-    effects = stage.ticks()
+    effects = stage.happens(TokenRenewed(alice, token("alice", watch=["team:*"]))) + stage.ticks()
     assert lost(effects, alice) == [("join", TEAM)]
     assert [len(one.leaves) for one in told(effects, alice) if isinstance(one, Diff)] == [1]
+
+
+def test_a_renewed_token_stops_broadcasts_before_the_next_tick() -> None:
+    stage = AccessStage()
+    alice, bob = stage.opens(token("alice")), stage.opens(token("bob"), "s2")
+    stage.says(alice, Listen(topic=TEAM))
+    stage.ticks()
+    said = ClientSent(bob, Broadcast(topic=TEAM, event="hi", payload=b"1"))
+    assert [one.connections for one in stage.happens(said)] == [[alice]]
+    stage.happens(TokenRenewed(alice, token("alice", watch=["news"])))
+    assert stage.happens(said) == []
 
 
 def test_a_session_keeps_its_permits_but_not_its_token_when_it_resumes() -> None:
