@@ -205,7 +205,10 @@ def _cluster(seed: int, options: Options, random: Random) -> Plan:
     workers = 2 if len(zones) > 1 else random.choice([2, 3, 3])
     gateways = random.choice([1, 2]) if len(zones) > 1 else random.choice([2, 3])
     knobs = KNOBS if options.scenario == PERMISSIONS else _knobs(random)
-    many = options.scenario != _STILL and Random(f"{seed}/shards").random() < _MANY_SHARDS
+    many = (
+        options.scenario not in (_STILL, PERMISSIONS)
+        and Random(f"{seed}/shards").random() < _MANY_SHARDS
+    )
     return Plan(
         seed=seed,
         zones=zones,

@@ -6,7 +6,7 @@ import pytest
 
 from presence_actors.core.commands import CheckAccess, Kick, Publish, Revoke, RevokeToken
 from presence_actors.core.effects import PassOn
-from presence_actors.core.events import TokenRenewed
+from presence_actors.core.events import ClientSent, TokenRenewed
 from presence_actors.core.limits import PERMISSION_MS_MAX, PERMITTED_TOPICS_MAX
 from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import (
@@ -103,10 +103,9 @@ def test_a_renewed_token_replaces_the_permissions_and_keeps_the_permits() -> Non
 def test_a_renewed_token_stops_broadcasts_before_the_next_tick() -> None:
     stage = AccessStage()
     alice, bob = stage.opens(token("alice")), stage.opens(token("bob"), "s2")
-    stage.says(alice, Listen(topic=TEAM))
-    stage.ticks()
-    said = ClientSent(bob, Broadcast(topic=TEAM, event="hi", payload=b"1"))
-    assert [one.connections for one in stage.happens(said)] == [[alice]]
+    in_team(stage, alice)
+    said = ClientSent(bob, Broadcast(topic=TEAM, event="e", payload=b"1"))
+    assert [effect.connections for effect in stage.happens(said)] == [[alice]]
     stage.happens(TokenRenewed(alice, token("alice", watch=["news"])))
     assert stage.happens(said) == []
 
