@@ -1,0 +1,76 @@
+"""The scenario `permissions`: no watcher is sent what is forbidden, and the oracle would notice."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+from msgspec.structs import replace
+
+from presence_actors.cli.sim import replay_command
+from presence_actors.core.gateway.revocations import Revocations
+from presence_actors.core.gateway.watchers import Watchers
+from presence_actors.errors import UsageError
+from presence_actors.sim.permissions.run import PermissionsRun
+from presence_actors.sim.plan_generator import SPAN_MS_MIN, Options, draw_plan
+from presence_actors.sim.run import Outcome, run_seed
+
+pytestmark = pytest.mark.simulation
+
+OPTIONS = Options(scenario="permissions", span_ms=SPAN_MS_MIN)
+SEEDS = (0, 5, 48)
+
+
+def test_s_authz_no_watcher_is_sent_what_is_forbidden() -> None:
+    coverage: Counter[str] = Counter()
+    for seed in SEEDS:
+        verdict = run_seed(seed, OPTIONS)
+        assert verdict.outcome is Outcome.VALID, f"seed {seed}: {verdict.violation}"
+        coverage.update(verdict.looked)
+    assert sorted(what for what, count in coverage.items() if count >= 5) == [
+        "broadcasts judged",
+        "commands acknowledged",
+        "connections closed by a revocation",
+        "counts judged",
+        "entries due at the end",
+        "frames while a user was hidden from the watcher",
+        "frames while a user was hidden, in a partition",
+        "leaves of blocked users",
+        "leaves of invisible users",
+        "offline statuses with a private last seen",
+        "permissions lost on a connection",
+        "queries refused",
+        "resumed diffs",
+        "room frames judged",
+        "statuses judged",
+        "views with unreachable entries judged",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("part", "method", "result", "invariant"),
+    [
+        pytest.param(Revocations, "allows", True, "P1", id="everything is open"),
+        pytest.param(Revocations, "is_revoked", False, "P2", id="revocations are ignored"),
+        pytest.param(Watchers, "note_records", None, "P3", id="blocks are ignored"),
+        pytest.param(Revocations, "allows", False, "P6", id="nothing is open"),
+    ],
+)
+def test_the_oracle_notices_a_broken_gateway(
+    monkeypatch: pytest.MonkeyPatch, part: type, method: str, result: object, invariant: str
+) -> None:
+    monkeypatch.setattr(part, method, lambda *_: result)
+    plan = replace(draw_plan(0, OPTIONS), faults=[], span_ms=20_000)
+    violation = PermissionsRun(plan).execute().violation
+    assert violation is not None
+    assert violation.invariant == invariant
+
+
+def test_the_replay_command_names_the_scenario_and_only_an_unusual_length() -> None:
+    assert replay_command(2, OPTIONS) == "presence sim --seed 2 --apart --scenario permissions"
+    assert replay_command(2, Options(scenario="permissions")).endswith("--for 300000ms")
+
+
+def test_the_scenario_takes_no_other_app_server() -> None:
+    with pytest.raises(UsageError, match="its own app server"):
+        draw_plan(0, replace(OPTIONS, app=True))
