@@ -18,6 +18,7 @@ _USERS: Final = "tests/simulation/test_scenarios_of_users.py"
 _KNOWN: Final = "tests/simulation/test_known_bugs.py"
 _RESUME: Final = "tests/simulation/test_resume_anywhere.py"
 _PIPELINE: Final = "tests/property/test_pipelined_gossip.py"
+_PERMISSIONS: Final = "tests/simulation/test_permissions.py"
 _MACHINE: Final = "tests/unit/core/replica/test_machine.py"
 
 
@@ -455,5 +456,29 @@ MUTANTS: Final = (
         "pass",
         "tests/simulation/test_disks.py",
         "does_not_reveal",
+    ),
+    Mutant(
+        "ignore rules at a replica that the attached one cannot reach",
+        "presence_actors/core/gateway/upstream.py",
+        "self.forward(DURABLE, records)",
+        "pass",
+        _PERMISSIONS,
+        "s_authz",
+    ),
+    Mutant(
+        "send the leaves of a blocked user in the diff that all subscribers share",
+        "presence_actors/core/gateway/masks.py",
+        "users.update(leave.key for leave in message.leaves)",
+        "pass",
+        _PERMISSIONS,
+        "s_authz",
+    ),
+    Mutant(
+        "let a permit outlive its expiry on an open connection",
+        "presence_actors/core/gateway/permissions.py",
+        "self._expiries.take_expired(now.instant)))",
+        "self._expiries.take_expired(now.instant)[:0]))",
+        _PERMISSIONS,
+        "s_authz",
     ),
 )

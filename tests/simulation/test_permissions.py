@@ -33,6 +33,7 @@ def test_s_authz_no_watcher_is_sent_what_is_forbidden() -> None:
         "connections closed by a revocation",
         "counts judged",
         "entries due at the end",
+        "frames that only a permit allowed",
         "frames while a user was hidden from the watcher",
         "frames while a user was hidden, in a partition",
         "leaves of blocked users",

@@ -25,7 +25,7 @@ _LONG_S: Final = 7 * 24 * 3_600
 #: The shares of tokens without claims, and of credentials with a short lifetime.
 _UNRESTRICTED: Final = 0.2
 _SHORT_TOKENS: Final = 0.15
-_SHORT_PERMITS: Final = 0.7
+_SHORT_PERMITS: Final = 0.8
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,23 +106,30 @@ class Issuer:
         }
         is_short = not lasts and random.random() < _SHORT_TOKENS
         is_unrestricted = random.random() < _UNRESTRICTED
-        return self._sign(wall, None if is_unrestricted else claims, is_short, is_permit=False)
+        return self._sign(
+            wall, None if is_unrestricted else claims, is_short=is_short, is_permit=False
+        )
 
-    def permit(self, wall: WallMs) -> Credential:
-        """Draw a permit for one room or for some users. A `*` in it is part of a name."""
+    def permit(self, wall: WallMs, token: Credential) -> Credential:
+        """Draw a permit for one room or for some users, if possible beyond what a token opens."""
         random = self._random
+        wishes = [(action, room) for action in Action for room in ROOMS]
+        wishes += [(Action.WATCH, f"user:{user}") for user in USERS]
+        action, topic = random.choice([one for one in wishes if not token.opens(*one)] or wishes)
+        kind, _, name = topic.partition(":")
         claims: dict[str, list[str]] = {"join": [], "watch": [], "say": [], "users": []}
-        claim = random.choice(list(claims))
-        is_of_users = claim == "users"
-        claims[claim] = random.sample(_USER_NAMES if is_of_users else _ROOM_NAMES, 1 + is_of_users)
-        return self._sign(wall, claims, random.random() < _SHORT_PERMITS, is_permit=True)
+        if kind == "user":
+            claims["users"] = [name, random.choice(_USER_NAMES)]  # Here a `*` is part of a name.
+        else:
+            claims[action.value] = [name]
+        return self._sign(wall, claims, is_short=random.random() < _SHORT_PERMITS, is_permit=True)
 
     def _sign(
         self,
         wall: WallMs,
         claims: dict[str, list[str]] | None,
-        is_short: bool,  # noqa: FBT001  # drawn by the caller
         *,
+        is_short: bool,
         is_permit: bool,
     ) -> Credential:
         self._issued += 1

@@ -231,6 +231,8 @@ class Oracle:
         if objection is not None and not (is_empty and objection[0] == _NO_LONGER_ALLOWED):
             self._object(access, objection[0], f"a frame about {topic}", objection[1])
         self.coverage[f"{kind} judged"] += 1
+        if not access.tokens[-1].opens(Action.WATCH, topic):
+            self.coverage["frames that only a permit allowed"] += 1
         if any(self.hiding(access, user) is not None for user in USERS):
             self.coverage["frames while a user was hidden from the watcher"] += 1
             if self.world.network.cuts:

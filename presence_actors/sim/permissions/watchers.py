@@ -257,7 +257,8 @@ class Subscriber(Watcher):
         """Open a connection, and resume the session and the subscriptions."""
         access = Access(self.name, self.persona.user, gateway.name, [self.token], self.permits)
         connection = self._world.new_connection(self._receive)
-        self.link = _Link(connection, gateway, access, self._world.elapsed_ms)
+        link = _Link(connection, gateway, access, self._world.elapsed_ms)
+        self.link = link
         self.log(f"connects to {gateway.name} with {self.token.id}")
         identity = self.token.as_identity()
         self.submit(ClientConnected(connection, identity, watches_only=not self.is_socket))
@@ -265,7 +266,7 @@ class Subscriber(Watcher):
             self._resume = 0 if self.session is None else self._resume + 1
             self.send(Hello(session=self.session, resume=self._resume))
         else:
-            self._begin(self.link)
+            self._begin(link)
 
     def disconnect(self, *, noticed_after_ms: int, is_goodbye: bool = False) -> None:
         """Close the connection. Until the gateway notices, its frames are lost."""
@@ -331,8 +332,8 @@ class Subscriber(Watcher):
         if self.link is not None:
             self._world.submit(self.link.gateway, event)
 
-    def _begin(self, link: _Link | None) -> None:
-        if link is not None and link is self.link and not link.is_welcome:
+    def _begin(self, link: _Link) -> None:
+        if link is self.link and not link.is_welcome:
             link.is_welcome = True
             for permit in self._unexpired():
                 self._show(permit)

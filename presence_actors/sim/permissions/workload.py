@@ -107,7 +107,7 @@ class Workload:
         elif action == "token":
             watcher.log_in(watcher.issuer.token(self._world.now.wall, lasts=False))
         elif action == "permit":
-            watcher.add_permit(watcher.issuer.permit(self._world.now.wall))
+            watcher.add_permit(watcher.issuer.permit(self._world.now.wall, watcher.token))
         if isinstance(watcher, Subscriber):
             self._use_connection(watcher, action)
 
