@@ -144,7 +144,7 @@ class Admission:
             error = f"this token is not {current.user}'s: open another connection"
             self._context.refuse(connection_id, None, ErrorCode.FORBIDDEN, error)
             return
-        if not self._permissions.admits(connection_id, identity):
+        if not self._permissions.may_renew(connection_id, connection, identity):
             return
         self._connections.note_token(connection_id, identity)
         self._permissions.renew(connection_id, connection, identity)

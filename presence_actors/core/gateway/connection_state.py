@@ -83,11 +83,11 @@ class Connection:
         """The identity in the newest token."""
         return self.credentials.identity
 
-    def allow_request(self, now: Instant) -> bool:
+    def allow_request(self, now: Instant, *, count: int = 1) -> bool:
         """Count a request, and return whether it is within the rate limit."""
         if self._requests is None:
             self._requests = TokenBucket(REQUESTS_PER_SECOND_MAX, rest_ms=REQUESTS_COOLDOWN_MS)
-        return self._requests.take(1, now)
+        return self._requests.take(count, now)
 
     def is_restatement(self, message: object, now: Now, *, drift_ms_max: int) -> bool:
         """Return whether a `set` only restates an existing entry, as after a reconnect.

@@ -57,6 +57,11 @@ class Credentials:
         if not self._permits and earlier.topic == self.topic:
             self._permits = earlier._permits
 
+    def opens_all_of(self, earlier: Credentials) -> bool:
+        """Return whether the token has an earlier one's user and permissions, and is no older."""
+        is_same = (self.topic, self.identity.grants) == (earlier.topic, earlier.identity.grants)
+        return is_same and self.issued >= earlier.issued
+
     def permits_for(self, topic: str) -> Sequence[Permit]:
         """Return the permits that name a topic, which has no namespace."""
         return self._permits.get(topic, ())

@@ -25,7 +25,7 @@ from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.limits import DUE_AT_ONCE, PERMITTED_TOPICS_MAX
+from presence_actors.core.limits import DUE_AT_ONCE, PERMITTED_TOPICS_MAX, REQUESTS_COOLDOWN_MS
 from presence_actors.core.rules import ALL, REVOKED_ID
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.values import LeaveReason
@@ -35,6 +35,13 @@ __all__ = ["Permissions"]
 
 #: The minimum time between two scans for revoked token ids. Each scan visits all clients.
 _SCAN_INTERVAL_MS: Final = 500
+#: A renewal with other permissions counts as one more request for each this many subscriptions.
+_CHECKS_PER_REQUEST: Final = 20
+_TOO_OFTEN: Final = Err(
+    code=ErrorCode.RATE_LIMITED,
+    message="the token's permissions change too often; the previous token still applies",
+    retry_after_ms=REQUESTS_COOLDOWN_MS,
+)
 _USERS_AT_ONCE: Final = 10 * DUE_AT_ONCE
 
 
@@ -78,6 +85,20 @@ class Permissions:
             self._context.send(connection_id, TOKEN_REVOKED)
         return not is_revoked
 
+    def may_renew(
+        self, connection_id: ConnectionId, connection: Connection, token: Identity
+    ) -> bool:
+        """Return whether a token is unrevoked and the check that it causes is within the limit."""
+        now = self._context.now
+        if not self.admits(connection_id, token):
+            return False
+        cost = 1 + (len(connection.topics) + len(connection.listening)) // _CHECKS_PER_REQUEST
+        is_free = Credentials(token, now.wall).opens_all_of(connection.credentials)
+        if is_free or connection.allow_request(now.instant, count=cost):
+            return True
+        self._context.send(connection_id, _TOO_OFTEN)
+        return False
+
     def renew(self, connection_id: ConnectionId, connection: Connection, token: Identity) -> None:
         """Replace a connection's token. The permits stay, unless the user changes."""
         now, old = self._context.now, connection.credentials
@@ -90,15 +111,17 @@ class Permissions:
             connection.credentials = new
             self._watchers.add(connection_id, connection, now)
             self._subscription_requests.resubscribe(connection_id)
-        # A check on the next tick would be late for a broadcast, which waits for no tick.
-        self._check_connection(connection_id, connection)
+        if not new.opens_all_of(old):
+            # A check on the next tick would be late for a broadcast, which waits for no tick.
+            self._check_connection(connection_id, connection)
 
     def resume(self, connection: Connection, session: Session) -> None:
         """Pass the permits of a session to its new connection, which may have a narrower token."""
         if session.credentials is not None:
             connection.credentials.inherit(session.credentials)
+            if not connection.credentials.opens_all_of(session.credentials):
+                self._due[session.topic] = None
             session.credentials = None
-            self._due[session.topic] = None
 
     def on_permit(self, event: PermitShown) -> None:
         """Keep a permit that a client has shown."""

@@ -110,6 +110,18 @@ def test_a_renewed_token_stops_broadcasts_before_the_next_tick() -> None:
     assert stage.happens(said) == []
 
 
+def test_s_rate_renewals_that_change_the_permissions_count_as_requests() -> None:
+    stage, tokens = AccessStage(), [token("alice", users=["*"]), token("alice")]
+    alice = stage.opens(tokens[1])
+    stage.says(alice, Sub(users=[*map(str, range(2_000))]))
+    for same in (True, False):
+        effects = [
+            e for n in range(10) for e in stage.happens(TokenRenewed(alice, tokens[same or n % 2]))
+        ]
+        codes = [getattr(frame, "code", None) for frame in told(effects, alice)]
+        assert (ErrorCode.RATE_LIMITED in codes) != same
+
+
 def test_a_session_keeps_its_permits_but_not_its_token_when_it_resumes() -> None:
     stage = AccessStage()
     alice = in_team(stage, stage.opens(token("alice")))
