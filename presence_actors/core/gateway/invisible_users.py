@@ -19,6 +19,7 @@ from presence_actors.core.shared.user_status import intent_of
 from presence_actors.core.values import (
     FOR_ALL,
     INTENT_KEY,
+    Goodbye,
     IntentStatus,
 )
 
@@ -36,7 +37,7 @@ class InvisibleUsers:
     def __init__(self) -> None:
         #: The newest intent of each user that is or was invisible, by the user's topic.
         self._intents: dict[str, Row] = {}
-        self._users: dict[str, dict[str, None]] = {}
+        self._users: dict[str, dict[str, int]] = {}
         #: When each intent expires, if it does.
         self._expiries: LeaseTable[str] = LeaseTable()
         self._clock = WallClock()
@@ -44,8 +45,8 @@ class InvisibleUsers:
         self._changed: dict[str, dict[str, None]] = {}
         self._next_scan_at = Instant(0)
 
-    def of(self, namespace: str) -> Mapping[str, None]:
-        """Return the invisible users of a namespace, as a mapping that stays up to date."""
+    def of(self, namespace: str) -> Mapping[str, int]:
+        """Return the invisible users of a namespace with their last seen. It stays up to date."""
         return self._users.setdefault(namespace, {})
 
     def merge(self, row: Row, now: Now) -> None:
@@ -103,10 +104,8 @@ class InvisibleUsers:
         else:
             self._expiries.renew(topic, Instant(now.instant + max(1, intent.until - now.wall)))
         is_invisible = intent.status == IntentStatus.INVISIBLE
-        if is_invisible == (user in users):
-            return
+        was_invisible = users.pop(user, None) is not None
         if is_invisible:
-            users[user] = None
-        else:
-            del users[user]
-        self._changed.setdefault(namespace, {})[user] = None
+            users[user] = (intent.instead or Goodbye()).last_seen or 0
+        if is_invisible != was_invisible:
+            self._changed.setdefault(namespace, {})[user] = None

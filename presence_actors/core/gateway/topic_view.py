@@ -13,7 +13,7 @@ from types import MappingProxyType
 from typing import Final
 
 from crdt import Key, Origin, Row, Stamp, VersionVector
-from crdt.hlc import STAMP_MAX
+from crdt.hlc import STAMP_MAX, stamp_wall
 from crdt.rows import order_of
 from presence_actors.core.client_entries import entry_of, leave_of
 from presence_actors.core.gateway.blocks import NO_BLOCKS, Hidden
@@ -29,7 +29,7 @@ from presence_actors.core.shared.cursors import (
     superseded_since,
     without_dead,
 )
-from presence_actors.core.values import IntentStatus
+from presence_actors.core.values import IntentStatus, decode_entry
 from presence_actors.core.vocabulary import (
     Count,
     Diff,
@@ -49,7 +49,10 @@ _USER: Final = "user:"
 _LAST: Final = Stamp(STAMP_MAX)
 #: A shared empty vector, which most topics never replace.
 _NOTHING: Final = VersionVector()
-Users = Mapping[str, None]
+#: The time in which a holder ends the entries of a user that became invisible, with clock drift.
+_GOODBYE_MS: Final = 4_000
+#: {invisible user: the time of the goodbye that subscribers see instead}.
+Users = Mapping[str, int]
 _NO_USERS: Final[Users] = MappingProxyType({})
 
 
@@ -242,7 +245,12 @@ class TopicView:
             old = self.published.entries.get(key)
             new = self._visible(row, ref=None if old is None else old.ref)
             if new == old:
-                if row is not None and not row.live and self.resumed.is_ahead:
+                if (
+                    row is not None
+                    and not row.live
+                    and self.resumed.is_ahead
+                    and self._may_name(row)
+                ):
                     is_invisible = key[1] in self._invisible
                     self.resumed.note_unknown_leave(leave_of(key, row), is_invisible=is_invisible)
                 continue
@@ -294,7 +302,7 @@ class TopicView:
             entry = self.published.entries.get(key)
             if entry is not None:
                 updates.append(entry)
-            elif not row.live:
+            elif not row.live and self._may_name(row):
                 leaves.append(leave_of(key, row))
             else:
                 continue
@@ -317,8 +325,21 @@ class TopicView:
         Their holder has yet to end these entries, and a client that resumes may still have them.
         """
         rows = self.rows[PRESENCE].items() if self._invisible else ()
-        keys = (key for key, row in rows if row.live and key[1] in self._invisible)
+        live = (row for key, row in rows if row.live and key[1] in self._invisible)
+        keys = (row.key for row in live if self._may_name(row))
         return sorted((leave_of(key, None) for key in keys), key=lambda leave: leave.ref)
+
+    def _may_name(self, row: Row) -> bool:
+        """Return whether a client that may lack an entry can be sent its leave.
+
+        Behind a partition an invisible user can still join rooms, and a leave would reveal that.
+        If a client has such an entry, the checksum repairs its state.
+        """
+        goodbye = self._invisible.get(row.key[1])
+        if goodbye is None:
+            return True
+        began_by = decode_entry(row.value).since if row.live else stamp_wall(row.stamp)
+        return began_by <= goodbye + _GOODBYE_MS
 
     def _visible(self, row: Row | None, *, ref: str | None) -> Entry | None:
         """Return the entry to publish for a row, if any. Pass `ref` to avoid computing it."""

@@ -32,7 +32,7 @@ from tests.unit.core.builders import (
 CLIENT = ConnectionId(1)
 
 
-def view(*rows: Row, hidden: dict[str, None] | None = None) -> TopicView:
+def view(*rows: Row, hidden: dict[str, int] | None = None) -> TopicView:
     """Return the loaded lobby with these rows published."""
     found = TopicView(LOBBY, SHARD, invisible={} if hidden is None else hidden)
     found.loaded = True
@@ -129,9 +129,9 @@ def test_a_greater_epoch_wins_over_a_later_stamp() -> None:
 def test_the_entries_of_invisible_users_are_left_out() -> None:
     """Subscribers cannot distinguish this from a leave."""
     alice = entry("alice")
-    hidden: dict[str, None] = {}
+    hidden: dict[str, int] = {}
     found = view(alice, hidden=hidden)
-    hidden["alice"] = None
+    hidden["alice"] = WALL
     assert found.mark_users(hidden)
     assert found.take_diff() == Diff(topic="room:lobby", leaves=[left(alice)])
     assert found.invisible_leaves() == [left(alice)]
@@ -142,6 +142,18 @@ def test_the_entries_of_invisible_users_are_left_out() -> None:
     again = shown(alice, meta={"n": 1})
     assert found.take_diff() == Diff(topic="room:lobby", joins=[again])
     assert found.invisible_leaves() == []
+
+
+def test_a_resumed_diff_does_not_reveal_where_an_invisible_user_has_been_since() -> None:
+    """Behind a partition, alice's gateway lacks her intent and goes on writing."""
+    old, new = entry(written=9_000), entry(session="s2", written=9_001, since=9_001)
+    ended_soon = end(entry(session="s3"), written=20)
+    ended_late = end(entry(session="s4"), written=9_002)
+    found = view(old, new, ended_soon, ended_late, hidden={"alice": WALL})
+    assert found.invisible_leaves() == [left(old)]
+    theirs = VersionVector().with_component(old.origin, stamp(2))
+    diff, _ = found.resumption(theirs, ours=theirs.with_component(old.origin, stamp(9_002)))
+    assert diff.leaves == [left(ended_soon)]
 
 
 def test_an_entry_that_is_marked_as_invisible_is_left_out() -> None:
@@ -239,7 +251,7 @@ def test_a_rejoined_entry_does_not_count_as_a_tombstone(monkeypatch: pytest.Monk
 def test_a_settled_subscriber_gets_one_checksum() -> None:
     """The checksum depends only on the published entries."""
     alice, bob = entry("alice"), entry("bob")
-    found = view(alice, bob, entry("eve"), hidden={"eve": None})
+    found = view(alice, bob, entry("eve"), hidden={"eve": WALL})
     found.resumed.add(CLIENT, NOTHING, WallMs(WALL + 1))
     found.resumed.take_unknown_leaves(NOTHING)
     assert found.resumed.take_settled() == []
@@ -428,7 +440,7 @@ def test_a_view_is_complete_only_if_loaded_synced_and_reachable() -> None:
 def test_unreachable_entries_are_listed_with_the_oldest_last_contact() -> None:
     """Only published entries are listed."""
     alice, bob = entry("alice", origin=W1), entry("bob")
-    found = view(alice, bob, entry("carol", origin=W1), hidden={"carol": None})
+    found = view(alice, bob, entry("carol", origin=W1), hidden={"carol": WALL})
     frame = found.view_frame(
         lambda row: WallMs(7) if row.origin == Origin(W1) else None, [], is_synced=True
     )
