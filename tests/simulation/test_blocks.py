@@ -227,3 +227,13 @@ def test_rules_reach_a_gateway_whose_replica_is_cut_off_from_the_one_that_has_th
     world.run(4_500)
     assert not sees_ann(eve)
     assert bob.closed or bob.link is None
+
+
+def test_a_node_that_restarts_behind_a_cut_gets_the_rules_before_it_notices_the_cut() -> None:
+    world = World(ClusterConfig(nodes=3, shards=1, replicas=3), seed=1)
+    world.run(3_000)
+    world.cut([NodeName("a/w0"), NodeName("a/w2"), NodeName("a/g2")], [NodeName("a/w1")])
+    done(world, "a/g1", HIDE)
+    world.kill(NodeName("a/w0"), restart_after_ms=100)
+    world.run(2_000)
+    assert world.worker(0).replica(0).maps()[1].get(("default/user:eve", "eve", "hides/ann"))

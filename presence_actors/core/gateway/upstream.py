@@ -219,12 +219,15 @@ class Upstream:
 
     # Relaying. A rule applies here even if only a replica that ours cannot reach has it.
 
-    def relay_request(self, other: NodeId) -> tuple[VersionVector, int] | None:
-        """Return what to ask another replica of the shard for, if ours cannot reach it."""
+    def relay_request(self, other: NodeId, *, is_new: bool) -> tuple[VersionVector, int] | None:
+        """Return what to ask another replica of the shard for, if ours may not reach it.
+
+        A replica that `is_new` has not had the time to notice that.
+        """
         name = name_of(other)
         if self.lost_at is not None or name == self.worker or name not in self.candidates:
             return None
-        if all(name_of(origin) != name for origin in self.reach.origins):
+        if not is_new and all(name_of(origin) != name for origin in self.reach.origins):
             return None
         return self.progress.records_of_replica, self._relayed.get(other, 0)
 

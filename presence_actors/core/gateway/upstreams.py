@@ -226,7 +226,11 @@ class Upstreams:
             for request in self.by_shard[body.shard].take_acknowledged()
         ]
         bodies = stream.receive(segment, now.instant)
-        return [(self.by_shard[one.shard], one) for one in bodies if isinstance(one, Changed)], done
+        changes = [(self.by_shard[one.shard], one) for one in bodies if isinstance(one, Changed)]
+        for upstream, changed in changes:
+            if upstream.lost_at is not None and changed.reach is not None and changed.reach.origins:
+                self.next_beat = now.instant  # This replica may lack rules, so relay them at once.
+        return changes, done
 
     # Ticks.
 
@@ -258,15 +262,20 @@ class Upstreams:
                     0 if state.stream is None else state.stream.number,
                     [one.shard for one in self.by_shard if one.worker == name and one.attached],
                     now.instant,
-                    {} if state.node is None else self._relay_requests(state.node),
+                    {} if state.node is None else self._relay_requests(state.node, now),
                 )
             ]
             for name, state in self._workers.items()
         }
 
-    def _relay_requests(self, worker: NodeId) -> dict[ShardId, tuple[VersionVector, int]]:
-        troubled = (upstream for upstream in self.by_shard if upstream.reach.origins)
-        requests = ((upstream.shard, upstream.relay_request(worker)) for upstream in troubled)
+    def _relay_requests(self, worker: NodeId, now: Now) -> dict[ShardId, tuple[VersionVector, int]]:
+        oldest = now.instant - self._knobs.unreachable_after_ms - 2 * self._knobs.gossip_idle_ms
+        new = [name for name, state in self._workers.items() if state.since > oldest]
+        requests = (
+            (one.shard, one.relay_request(worker, is_new=one.worker in new))
+            for one in self.by_shard
+            if one.reach.origins or one.worker in new
+        )
         return {shard: request for shard, request in requests if request is not None}
 
     def _check_silence(self, now: Now) -> tuple[set[NodeName], bool]:
