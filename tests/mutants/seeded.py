@@ -334,8 +334,8 @@ MUTANTS: Final = (
     Mutant(
         "withhold tombstones of unpublished entries from a subscriber that is ahead",
         "presence_actors/core/gateway/topic_view.py",
-        "if row is not None and not row.live and self.resumed.is_ahead:",
-        "if False:",
+        "and self.resumed.is_ahead\n                    and",
+        "and False and",
         _RESUME,
         "misses_nothing",
     ),

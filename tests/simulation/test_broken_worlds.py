@@ -353,7 +353,7 @@ def test_i18_reports_the_status_of_an_invisible_user(
     user = device.persona.user
     original = user_status.fold_user
     monkeypatch.setattr(
-        "presence_actors.core.gateway.subscriptions.fold_user",
+        "presence_actors.core.gateway.topic_reporter.fold_user",
         lambda name, entries, _, **others: original(
             name,
             [row._replace(status=min(row.status, EntryStatus.ONLINE)) for row in entries],
@@ -383,7 +383,8 @@ def test_a_violation_names_the_invariant_the_time_and_the_error(run: Run) -> Non
     """The violation is also the last line of the time line."""
     violation = Violation(invariant="I6", at_ms=1_500, what=["one thing", "another"])
     assert str(violation) == "I6 at 1500 ms: one thing\n    another"
-    verdict = run._verdict(violation)
+    run._phases = lambda: violation
+    verdict = run.execute()
     assert verdict.outcome is Outcome.INVALID
     assert run.history.lines[-1].endswith("* I6 at 1500 ms: one thing\n    another")
 
