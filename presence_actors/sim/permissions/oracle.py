@@ -25,6 +25,8 @@ _NEVER_ALLOWED: Final = "P1"
 _NO_LONGER_ALLOWED: Final = "P2"
 _HIDDEN: Final = "P3"
 _LAST_SEEN: Final = "P4"
+#: A gateway needs no replica to notice an expiry, so it gets less time than for a rule.
+_EXPIRY_MS: Final = 500
 
 
 def block_key(hidden: str, watcher: str) -> Key:
@@ -116,7 +118,7 @@ class Oracle:
 
     def why_ended(self, access: Access, credential: Credential, room: str = "") -> str | None:
         """Return why a gateway must refuse a credential, for a room or for everything."""
-        if self.world.now.wall - credential.expires > PROMISED_MS:
+        if self.world.now.wall - credential.expires > _EXPIRY_MS:
             return f"{credential.id} has expired"
         for user, kind in (
             (rules.ALL, rules.REVOKED),
