@@ -18,7 +18,7 @@ from presence_actors.sim.run import Outcome, run_seed
 pytestmark = pytest.mark.simulation
 
 OPTIONS = Options(scenario="permissions", span_ms=SPAN_MS_MIN)
-SEEDS = (0, 5, 48)
+SEEDS = (3, 5, 48)
 
 
 def test_s_authz_no_watcher_is_sent_what_is_forbidden() -> None:

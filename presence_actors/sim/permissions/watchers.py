@@ -402,10 +402,11 @@ class Subscriber(Watcher):
             self.is_rejected = True
             if error.code == ErrorCode.UNAUTHORIZED and link.since_ms < self._world.elapsed_ms:
                 self._oracle.coverage["connections closed by a revocation"] += 1
-        elif error.code == ErrorCode.FORBIDDEN and error.topic is not None:
-            if error.id is None and error.action != Action.SAY:
-                self.log(f"may no longer {error.action} {error.topic}")
-                self._oracle.coverage["permissions lost on a connection"] += 1
-            if error.action == Action.WATCH and error.id in (None, error.topic):
-                link.asked.pop(error.topic, None)
-                self._forget(error.topic)
+        elif error.id is None and error.action in (Action.JOIN, Action.WATCH):
+            self.log(f"may no longer {error.action} {error.topic}")
+            self._oracle.coverage["permissions lost on a connection"] += 1
+        # The id of a subscription is its topic.
+        topic = error.topic if error.id is None and error.action == Action.WATCH else error.id
+        if isinstance(topic, str):
+            link.asked.pop(topic, None)
+            self._forget(topic)
