@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import msgspec
+
 from presence_actors.core.effects import (
     Answer,
     CloseClient,
@@ -76,5 +78,5 @@ class TappedWorld(World):
     def _hand(self, to: int, output: Output) -> None:
         receiver = self.receivers.get(to)
         if receiver is not None:
-            self._trace.note(self.elapsed_ms, str(to), repr(output))
+            self._trace.note(self.elapsed_ms, str(to), msgspec.msgpack.encode(output))
             receiver(output)
