@@ -60,7 +60,7 @@ def test_i4_reports_a_status_field_that_differs_from_the_replicas(
         return msgspec.structs.replace(fold_user(*given, **others), last_seen=None)
 
     device = room_member(run)
-    monkeypatch.setattr("presence_actors.core.gateway.subscriptions.fold_user", forgetful)
+    monkeypatch.setattr("presence_actors.core.gateway.topic_reporter.fold_user", forgetful)
     say_goodbye(run, device)
     assert watched(run, device).last_seen is None
     wrong = list(end_checks.i4_statuses_match_replicas(run.scene))

@@ -70,7 +70,7 @@ def test_i4_reports_a_status_that_ignores_the_intent(
         busy = frame.status in (UserStatus.AWAY, UserStatus.DND)
         return msgspec.structs.replace(frame, status=UserStatus.ONLINE) if busy else frame
 
-    monkeypatch.setattr("presence_actors.core.gateway.subscriptions.fold_user", cheerful)
+    monkeypatch.setattr("presence_actors.core.gateway.topic_reporter.fold_user", cheerful)
     device = room_member(run)
     device.ask(Intent(status="dnd"), run.world.elapsed_ms)
     messages = pass_time(run, 15_000)
