@@ -48,6 +48,12 @@ def test_s_authz_no_watcher_is_sent_what_is_forbidden() -> None:
     ]
 
 
+def test_a_gateway_drops_a_forwarded_entry_that_all_replicas_have_lost() -> None:
+    """Rolling restarts leave the entry at one gateway only, too old to be forwarded again."""
+    verdict = run_seed(1881, OPTIONS)
+    assert verdict.outcome is Outcome.VALID, verdict.violation
+
+
 @pytest.mark.parametrize(
     ("part", "method", "result", "invariant"),
     [

@@ -73,6 +73,7 @@ from presence_actors.core.ids import (
 )
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import (
+    PRESENCE,
     BeatAck,
     Broadcasts,
     Changed,
@@ -388,10 +389,13 @@ class GatewayMachine:
         if not upstream.attached:
             upstream.attached = True
             for which, vector in enumerate(changed.vectors):
-                beyond = self._subscriptions.rows_beyond(
-                    upstream.shard, which, vector, self._revocations.rows
-                )
-                upstream.forward(which, beyond)
+                revocations = self._revocations.rows
+                rows = [
+                    *self._subscriptions.rows_beyond(upstream.shard, which, vector, revocations)
+                ]
+                upstream.forward(which, rows)
+                if which == PRESENCE:
+                    upstream.progress.note_uncovered(rows, vector)
         self._permissions.note_records(changed.durable)
         for view in self._subscriptions.merge(upstream, changed, self._context.now):
             self._watchers.note_records(view, self._context.now)

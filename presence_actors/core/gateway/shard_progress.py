@@ -6,7 +6,9 @@ may lack rows that the join covers, so such topics are marked as partial.
 
 from __future__ import annotations
 
-from crdt import Key, Origin, Stamp, VersionVector
+from collections.abc import Iterable
+
+from crdt import Key, Origin, Row, Stamp, VersionVector
 from crdt.hlc import stamp_wall
 from presence_actors.core.ids import Topic
 from presence_actors.core.instants import WallMs
@@ -82,6 +84,19 @@ class ShardProgress:
     def _note_lapsed(self, kept: VersionVector, theirs: VersionVector) -> None:
         lapsed = [*self._lapsed.items(), *self.vectors[PRESENCE].without(kept.origins()).pairs()]
         self._lapsed = {origin: stamp for origin, stamp in lapsed if origin not in theirs}
+
+    def note_uncovered(self, entries: Iterable[Row], theirs: VersionVector) -> None:
+        """Count the dead origins of stored entries as lapsed, if no vector has ever had them.
+
+        Such entries came from a replica that had them by forwarding. Otherwise they would stay for
+        ever if they are too old to be forwarded again.
+        """
+        newest: dict[Origin, Stamp] = {}
+        for row in entries:
+            if row.origin not in self.vectors[PRESENCE]:
+                newest[row.origin] = max(row.stamp, newest.get(row.origin, row.stamp))
+        alive = without_dead(VersionVector(newest), theirs)
+        self._lapsed = {o: stamp for o, stamp in newest.items() if o not in alive} | self._lapsed
 
     @property
     def has_lapsed(self) -> bool:

@@ -110,6 +110,15 @@ def test_a_dead_incarnation_that_the_replica_lacks_is_forgotten_after_a_time() -
     assert progress.take_forgotten(WRITTEN) == []
 
 
+def test_a_dead_incarnation_that_no_vector_has_is_forgotten_with_its_forwarded_entries() -> None:
+    old, new, far = Origin("a/w1/1"), Origin("a/w1/2"), Origin("b/w0/1")
+    progress = taken(changes(new))
+    rows = [entry()._replace(origin=origin, stamp=stamp(5)) for origin in (old, far)]
+    progress.note_uncovered(rows, progress.vectors[0])
+    assert progress.take_forgotten(WallMs(WRITTEN - 1)) == []
+    assert progress.take_forgotten(WRITTEN) == [old]
+
+
 def test_a_partial_room_has_no_snapshot_until_the_next_replica_has_sent_it() -> None:
     """The snapshot could be older than the subscriber's state."""
     stage, watchers = Stage(), list[ConnectionId]()
