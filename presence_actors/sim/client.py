@@ -86,6 +86,8 @@ class Client:
         self._unchecked = 0
         #: The gateway and id of the newest connection, if any.
         self.link: tuple[NodeName, ConnectionId] | None = None
+        #: When the newest connection was opened, in virtual milliseconds.
+        self.opened_ms = 0
         #: The previous connection, while it is still open.
         self.fallback: tuple[NodeName, ConnectionId] | None = None
         #: The number of the latest connection attempt, and whether it is in progress.
@@ -190,7 +192,7 @@ class Client:
         """Record a new connection. The previous one, if any, becomes the fallback."""
         # Two statements, because a tuple assignment fails in compiled code.
         self.fallback = self.link
-        self.link = link
+        self.link, self.opened_ms = link, self._world.elapsed_ms
 
     def close(self, *, fallback: bool) -> ConnectionId | None:
         """Close the newest connection or attempt, or the fallback. Return its id, if any."""

@@ -346,6 +346,8 @@ def i13_no_offline_from_unsynced_replicas(scene: Scene, state: EventCheckState) 
         user = event.status.user
         if gateway is None or was_invisible(scene, user, -1):
             continue
+        if at_ms < watcher.client.opened_ms:
+            continue  # The event came over an earlier connection, maybe from another gateway.
         if scene.had_zombie(at_ms, gateway):
             continue  # The event may be the zombie's, but the attachments are its successor's.
         scene.evaluated += 1
