@@ -31,6 +31,7 @@ class Visitor:
 
     def __init__(self, cluster: SmallCluster, http: aiohttp.ClientSession) -> None:
         self.cluster = cluster
+        self.sockets: list[aiohttp.ClientWebSocketResponse] = []
         self._http = http
 
     async def get(self, path: str, token: str, address: str = "", **more: str) -> tuple:
@@ -41,7 +42,9 @@ class Visitor:
 
     async def socket(self, address: str, path: str = "/ws") -> Client:
         headers = {"X-Forwarded-For": address}
-        return Client(await self._http.ws_connect(path, protocols=[SUBPROTOCOL], headers=headers))
+        socket = await self._http.ws_connect(path, protocols=[SUBPROTOCOL], headers=headers)
+        self.sockets.append(socket)
+        return Client(socket)
 
     async def greet(self, user: str, address: str) -> Client:
         client = await self.socket(address)
@@ -70,7 +73,9 @@ def play(story: Callable[[Visitor], Awaitable[None]], **limits: int) -> None:
             ) as cluster,
             aiohttp.ClientSession(cluster.urls[0].replace("ws", "http", 1)) as http,
         ):
-            await story(Visitor(cluster, http))
+            visitor = Visitor(cluster, http)
+            await story(visitor)
+            await asyncio.gather(*(socket.close() for socket in visitor.sockets))
 
     asyncio.run(run())
 
