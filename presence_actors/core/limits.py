@@ -32,6 +32,7 @@ __all__ = [
     "HTTP_LEASE_MS_MIN",
     "HTTP_SESSIONS_PER_USER_MAX",
     "ID_CHARACTERS_MAX",
+    "ISSUER_AHEAD_MS_MAX",
     "LAG_BRIEF_MS",
     "LAG_MEMORY_MS",
     "LAG_MS_MAX",
@@ -134,6 +135,9 @@ QUERY_ENTRIES_MAX: Final = 1_000
 COMMANDS_PENDING_MAX: Final = 1_000
 #: Watchers in one command that sets or lifts blocks. Beyond: `too_many`.
 BLOCKS_PER_COMMAND_MAX: Final = 500
+#: How far the clock of a token's issuer may be ahead. Beyond: its tokens and revocations are
+#: refused.
+ISSUER_AHEAD_MS_MAX: Final = 10_000
 #: Lifetime of a permit or of a token with permissions: 30 days. The revocation of a room is kept
 #: that long. Beyond: `unauthorized`.
 PERMISSION_MS_MAX: Final = 30 * 24 * 3_600_000

@@ -26,6 +26,7 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import (
     BLOCKS_PER_COMMAND_MAX,
     BLOCKS_PER_USER_MAX,
+    ISSUER_AHEAD_MS_MAX,
     PERMISSION_MS_MAX,
 )
 from presence_actors.core.messages import DURABLE, PRESENCE
@@ -51,8 +52,6 @@ from presence_actors.core.vocabulary import Err, ErrorCode
 
 __all__ = ["Outcome", "RuleCommands"]
 
-#: How far the clock of a token's issuer may be ahead.
-_ISSUER_AHEAD_MS: Final = 10_000
 #: How long a revocation outlives its tokens, for gateways with a slow clock.
 _MARGIN_MS: Final = 60_000
 _NOT_LOADED: Final = Err(
@@ -129,7 +128,7 @@ class RuleCommands:
 
     def _revoke(self, namespace: str, command: Revoke, wall: WallMs) -> Outcome | Err:
         before = wall if command.before is None else command.before
-        if not 0 <= before <= wall + _ISSUER_AHEAD_MS:
+        if not 0 <= before <= wall + ISSUER_AHEAD_MS_MAX:
             error = "the time is in the future; a revocation cannot be undone, so give a past one"
             return Err(code=ErrorCode.BAD_FRAME, message=error)
         up_to, user = WallMs(before // 1_000 * 1_000 + 999), command.user or ALL

@@ -12,7 +12,7 @@ import msgspec
 from presence_actors.core.grants import Grants, Names, Permit
 from presence_actors.core.ids import Namespace, UserId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.limits import PERMISSION_MS_MAX
+from presence_actors.core.limits import ISSUER_AHEAD_MS_MAX, PERMISSION_MS_MAX
 from presence_actors.core.scopes import Scope, known_scopes
 from presence_actors.core.vocabulary import ErrorCode, Identity
 from presence_actors.edge.auth.permission_claims import LIFETIME_RULE, PermissionClaims
@@ -42,8 +42,6 @@ _NAMESPACE_CHARACTERS_MAX: Final = 64
 NAMESPACE_RULE: Final = f"1 to {_NAMESPACE_CHARACTERS_MAX} of A-Z a-z 0-9 _ . -"
 #: Expiry beyond this (the year 10889) is a mistake, and does not fit a stamp.
 _EXPIRY_S_MAX: Final = ((1 << 48) - 1) // 1000
-#: The tolerated clock skew: the issuer's clock may be ahead, and a new token is used at once.
-_CLOCK_SKEW_S: Final = 10
 
 
 class TokenRefused(PresenceError):
@@ -83,7 +81,7 @@ class Claims(PermissionClaims, frozen=True):
             raise ValueError("exp and iat are seconds since 1970, and not milliseconds")
         if self.exp <= now:
             raise TokenRefused(ErrorCode.TOKEN_EXPIRED, f"the {kind} has expired; get a new one")
-        if max(self.iat, self.nbf) > now + _CLOCK_SKEW_S:
+        if max(self.iat, self.nbf) > now + ISSUER_AHEAD_MS_MAX / 1_000:
             raise ValueError("iat or nbf is in the future: check the issuer's clock")
         audiences = [self.aud] if isinstance(self.aud, str) else self.aud
         if audience not in audiences:
