@@ -39,6 +39,7 @@ from presence_actors.errors import PresenceError, RemoteProtocolError
 from presence_actors.links.certificates import LinkTls
 from presence_actors.links.faults import LinkFaults
 from presence_actors.links.hub import LinkHub
+from presence_actors.links.inquiries import Inquiries, is_inquiry
 from presence_actors.links.limits import LinkLimits
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.gc_tuning import tune_collector
@@ -137,6 +138,12 @@ class Process:
         self._start_error: str | None = None
         #: Incarnations that sent an undecodable frame, so that each is logged only once.
         self._garbled: set[NodeId] = set()
+        self.inquiries = Inquiries(
+            seat.node_name,
+            send=self._send_inquiry,
+            workers=lambda: [entry.name for entry in self._directory.workers],
+            first_number=secrets.randbits(48),
+        )
 
     def drive(self, host: Host, inspect: Callable[[], object]) -> None:
         """Set the machine's host, and the function that inspects the machine."""
@@ -264,7 +271,16 @@ class Process:
                 self._start_error = None
                 return result
 
+    def _send_inquiry(self, to: NodeName, payload: bytes) -> bool:
+        if (paired := self._paired.get(to)) is not None:
+            paired.inquiries.receive(self._seat.node_name, payload)
+            return True
+        return self._hub.is_linked(to) and self._hub.send(to, payload)
+
     def _on_frame(self, sender: NodeId, payload: bytes) -> None:
+        if is_inquiry(payload):
+            self.inquiries.receive(name_of(sender), payload)
+            return
         try:
             messages = decode_frame(payload, peer=sender)
         except RemoteProtocolError as error:

@@ -227,6 +227,10 @@ class LinkHub:
         traffic.bytes_out += len(payload)
         return True
 
+    def is_linked(self, name: str) -> bool:
+        """Return whether there is an open link to the node with this name."""
+        return name in self._links
+
     def links(self) -> list[LinkInfo]:
         """Return every peer that is linked, is dialled or was sent to, sorted by name."""
         names = sorted({*self._targets, *self._links, *self._traffic})

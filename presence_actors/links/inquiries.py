@@ -1,0 +1,149 @@
+"""Carries operators' questions, such as for metrics, between the processes of one zone.
+
+Inquiries travel over the peer links, so they work without Ray. They never reach a machine, and are
+neither acknowledged nor repeated. Gateways have no links with each other, so workers relay.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+import msgspec
+
+from presence_actors.core.ids import NodeName, zone_of
+
+__all__ = ["Inquiries", "is_inquiry"]
+
+_log = logging.getLogger(__name__)
+
+#: The first byte of an inquiry. MessagePack never uses it, so no frame of a machine starts with it.
+_MARK: Final = b"\xc1"
+#: More than one, because a relay may have no link with the target either.
+_RELAYS: Final = 2
+_TIMEOUT_SECONDS: Final = 0.5
+
+
+class _Inquiry(msgspec.Struct, frozen=True):
+    """A question, or its answer. Unknown fields are skipped, as in all peer messages."""
+
+    source: NodeName
+    target: NodeName
+    number: int
+    #: None in an answer.
+    subject: str | None
+    #: None in the answer of a process that cannot answer.
+    body: bytes | None
+
+
+_DECODER: Final = msgspec.msgpack.Decoder(_Inquiry)
+
+
+def is_inquiry(payload: bytes) -> bool:
+    """Return whether a link's frame is for `Inquiries.receive`."""
+    return payload[:1] == _MARK
+
+
+class Inquiries:
+    """Asks and answers questions at one seat.
+
+    Args:
+        name: The name of this seat.
+        send: Sends a frame, and returns False if there is no link.
+        workers: Returns the workers of the zone.
+        first_number: Random, so that an answer to an earlier incarnation matches no question.
+    """
+
+    def __init__(
+        self,
+        name: NodeName,
+        *,
+        send: Callable[[NodeName, bytes], bool],
+        workers: Callable[[], Iterable[NodeName]],
+        first_number: int = 0,
+    ) -> None:
+        self._name = name
+        self._send = send
+        self._workers = workers
+        self._number = first_number
+        self._handlers: dict[str, Callable[[bytes], bytes]] = {}
+        self._waiting: dict[int, asyncio.Future[bytes | None]] = {}
+
+    def serve(self, subject: str, handler: Callable[[bytes], bytes]) -> None:
+        """Answer questions on a subject. The handler only reads, and may see a question twice."""
+        self._handlers[subject] = handler
+
+    async def ask(
+        self,
+        target: NodeName,
+        subject: str,
+        body: bytes = b"",
+        *,
+        timeout_s: float = _TIMEOUT_SECONDS,
+    ) -> bytes | None:
+        """Return the answer of a seat, which may be this one, or None if it gives none in time."""
+        if target == self._name:
+            return self._answer(subject, body)
+        self._number = number = self._number + 1
+        answer = self._waiting[number] = asyncio.get_running_loop().create_future()
+        try:
+            if not self._route(_Inquiry(self._name, target, number, subject, body)):
+                return None
+            return await asyncio.wait_for(answer, timeout_s)
+        except TimeoutError:
+            return None
+        finally:
+            del self._waiting[number]
+
+    async def ask_all(
+        self,
+        targets: Sequence[NodeName],
+        subject: str,
+        body: bytes = b"",
+        *,
+        timeout_s: float = _TIMEOUT_SECONDS,
+    ) -> dict[NodeName, bytes | None]:
+        """Ask several seats at once, like `ask`."""
+        questions = (self.ask(name, subject, body, timeout_s=timeout_s) for name in targets)
+        return dict(zip(targets, await asyncio.gather(*questions), strict=True))
+
+    def receive(self, sender: NodeName, payload: bytes) -> None:
+        """Answer, relay or deliver a frame. Drop it if it is malformed or involves another zone."""
+        try:
+            inquiry = _DECODER.decode(payload[len(_MARK) :])
+        except (msgspec.DecodeError, ValueError):
+            return
+        if {zone_of(sender), zone_of(inquiry.target)} != {zone_of(self._name)}:
+            return
+        if inquiry.target != self._name:
+            if sender == inquiry.source:
+                self._send(inquiry.target, payload)
+        elif inquiry.subject is not None:
+            body = self._answer(inquiry.subject, inquiry.body or b"")
+            answer = _Inquiry(self._name, inquiry.source, inquiry.number, None, body)
+            self._send(sender, _encode(answer))
+        elif (waiting := self._waiting.get(inquiry.number)) is not None and not waiting.done():
+            waiting.set_result(inquiry.body)
+
+    def _route(self, question: _Inquiry) -> bool:
+        """Send a question directly or through workers. Return whether any link took it."""
+        payload, relays = _encode(question), 0
+        if self._send(question.target, payload):
+            return True
+        for worker in self._workers():
+            if relays < _RELAYS and worker not in (self._name, question.target):
+                relays += self._send(worker, payload)
+        return relays > 0
+
+    def _answer(self, subject: str, body: bytes) -> bytes | None:
+        handler = self._handlers.get(subject)
+        try:
+            return None if handler is None else handler(body)
+        except Exception as error:  # noqa: BLE001  # a question must not end the process
+            # The error's message may contain a user's id.
+            _log.error("InquiryFailed subject=%s error=%s", subject, type(error).__name__)
+            return None
+
+
+def _encode(inquiry: _Inquiry) -> bytes:
+    return _MARK + msgspec.msgpack.encode(inquiry)
