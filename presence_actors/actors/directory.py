@@ -13,10 +13,12 @@ from typing import Literal, Self
 
 import msgspec
 
+from presence_actors.actors.portable import Portable
 from presence_actors.config import ClusterConfig
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, zone_of
 from presence_actors.core.messages import Worker, ZoneReport
+from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.errors import UsageError
 from presence_actors.links.certificates import CertificateInfo
 from presence_actors.links.connection import LinkInfo, SeedInfo
@@ -126,7 +128,7 @@ class GatewayEntry(msgspec.Struct, frozen=True):
     url: str
 
 
-class Fault(msgspec.Struct, frozen=True):
+class Fault(Portable, frozen=True):
     """A fault in one direction of a link. The reverse direction needs its own fault."""
 
     kind: FaultKind
@@ -136,7 +138,7 @@ class Fault(msgspec.Struct, frozen=True):
     loss: float = 0.0
 
 
-class Directory(msgspec.Struct, frozen=True):
+class Directory(Portable, frozen=True):
     """All incarnations and faults as of `version`. A greater version is newer."""
 
     version: int = 0
@@ -153,7 +155,7 @@ class Directory(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, version=version)
 
 
-class Description(msgspec.Struct, frozen=True):
+class Description(Portable, frozen=True):
     """The identity, addresses and health of the incarnation at one seat."""
 
     name: NodeName
@@ -177,7 +179,7 @@ class Description(msgspec.Struct, frozen=True):
     actor: str = ""
 
 
-class Inspection(msgspec.Struct, frozen=True):
+class Inspection(Portable, frozen=True):
     """One seat's state, for operators and tests. `view` comes from its machine's `inspect`."""
 
     description: Description
@@ -188,6 +190,13 @@ class Inspection(msgspec.Struct, frozen=True):
     disk: DiskInfo | None = None
     #: None if the seat has no encrypted links.
     certificate: CertificateInfo | None = None
+
+    @classmethod
+    def from_bytes(cls, encoded: bytes) -> Self:
+        """Decode an inspection. The seat's role gives the type of its view."""
+        plain = msgspec.msgpack.decode(encoded, type=cls)
+        kind = WorkerView if plain.description.role == "worker" else GatewayView
+        return msgspec.structs.replace(plain, view=msgspec.convert(plain.view, kind))
 
 
 def url_for_clients(config: ClusterConfig, seat: Seat, url: str) -> str:

@@ -1,0 +1,33 @@
+"""Lets two releases exchange structs through Ray, as they do during a rolling restart.
+
+Ray pickles its arguments and results, and a pickled `msgspec.Struct` lists its fields by position.
+A `Portable` is pickled as MessagePack with the names of its fields instead, so a reader skips the
+fields that it does not know and gives the missing ones their defaults.
+
+A new field therefore needs a default. The pickle names the class and `restore`, so their modules
+and names are part of the format.
+"""
+
+from collections.abc import Callable
+from typing import Self
+
+import msgspec
+
+__all__ = ["Portable"]
+
+
+class Portable(msgspec.Struct, frozen=True):
+    """A struct that a release with more or fewer fields can unpickle, with all that it contains."""
+
+    @classmethod
+    def from_bytes(cls, encoded: bytes) -> Self:
+        """Decode a struct that any release has encoded."""
+        return msgspec.msgpack.decode(encoded, type=cls)
+
+    def __reduce__(self) -> tuple[Callable[..., "Portable"], tuple[type[Self], bytes]]:
+        return restore, (type(self), msgspec.msgpack.encode(self))
+
+
+def restore(kind: type[Portable], encoded: bytes) -> Portable:
+    """Unpickle a struct. Ray would pickle `from_bytes` itself with the sender's code."""
+    return kind.from_bytes(encoded)
