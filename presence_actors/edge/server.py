@@ -36,7 +36,7 @@ from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.forgetting import ForgettingApi
 from presence_actors.edge.http.monitoring import MonitoringApi
 from presence_actors.edge.http.pages import page_routes
-from presence_actors.edge.http.responses import failure, refusal
+from presence_actors.edge.http.responses import ErrorResponse, failure, refusal
 from presence_actors.edge.http.rest import RestApi
 from presence_actors.edge.phoenix.endpoint import PhoenixDialect, PhoenixEndpoint
 from presence_actors.edge.phoenix.longpoll import LongPoll
@@ -197,7 +197,9 @@ class EdgeServer:
                 *self._forgetting.routes(),
             ]
         )
-        application.on_response_prepare.extend([_hide_server, self._cors.add_headers])
+        application.on_response_prepare.extend(
+            [_hide_server, self._cors.add_headers, self._count_refusal]
+        )
         self._runner = web.AppRunner(
             application,
             access_log=None,
@@ -269,6 +271,10 @@ class EdgeServer:
             if error.status < 400:  # noqa: PLR2004  # no error
                 raise
             return _http_failure(request, error)
+
+    async def _count_refusal(self, _request: web.Request, response: web.StreamResponse) -> None:
+        if isinstance(response, ErrorResponse):
+            self._driver.refusals.note(response.code)
 
     def _is_app_server(self, request: web.Request) -> bool:
         token = bearer(request.headers.get("Authorization"))

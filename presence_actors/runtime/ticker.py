@@ -1,10 +1,12 @@
 """Runs the ticks of one process: one timer for all its machines (`core.shared.ticks`)."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from presence_actors.config import Knobs
 from presence_actors.core.instants import Instant
+from presence_actors.core.shared.histogram import Histogram
 from presence_actors.core.shared.ticks import Role, TickSchedule
 from presence_actors.runtime.alarm import Alarm
 from presence_actors.runtime.clock import Clock, SystemClock
@@ -13,6 +15,8 @@ __all__ = ["TickTimer", "Ticker", "TimerFactory"]
 
 #: Frames in a batch. Beyond: they are read at once, which slows their senders down.
 _BATCH_FRAMES_MAX: Final = 500
+#: The wait of one frame in this many is measured. A prime, so that clients' patterns average out.
+_SAMPLED_EVERY: Final = 7
 
 
 class TickTimer:
@@ -47,6 +51,9 @@ class Ticker:
         self._is_ticking = False
         #: False while the machines of a tick pass messages to each other.
         self._counts_input = True
+        self._submitted = 0
+        #: How long a sample of the clients' frames waited to be read.
+        self.waits = Histogram()
 
     def timer_for(self, role: Role) -> TimerFactory:
         """Return the `timer` argument for the host of the process's machine of this role."""
@@ -59,12 +66,25 @@ class Ticker:
 
     def submit(self, read_frame: Callable[[], None]) -> None:
         """Read a client's frame at once or, if the process is busy, with the next batch."""
-        if not self._schedule.holds(read_frame, self._clock.now()):
+        now = self._clock.now()
+        if not self._submitted % _SAMPLED_EVERY:
+            read_frame = partial(self._read_sampled, read_frame, now.instant)
+        self._submitted += 1
+        if not self._schedule.holds(read_frame, now):
             read_frame()
         elif len(self._schedule.frames) == 1:
             self._arm()
         elif len(self._schedule.frames) >= _BATCH_FRAMES_MAX:
             self.catch_up()
+
+    def _read_sampled(self, read_frame: Callable[[], None], submitted: Instant) -> None:
+        self.waits.add(self._clock.now().instant - submitted)
+        read_frame()
+
+    @property
+    def waiting(self) -> int:
+        """The number of frames that wait for the next batch."""
+        return len(self._schedule.frames)
 
     def catch_up(self) -> None:
         """Read the waiting frames. Call this before an event that must not overtake them."""

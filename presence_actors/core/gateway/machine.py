@@ -53,6 +53,7 @@ from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.forget_commands import ForgetCommands
 from presence_actors.core.gateway.forgotten_users import ForgottenUsers
 from presence_actors.core.gateway.heartbeats import Heartbeats
+from presence_actors.core.gateway.measures import GatewayMeasures
 from presence_actors.core.gateway.pending_acks import PendingAcks
 from presence_actors.core.gateway.permissions import Permissions
 from presence_actors.core.gateway.queries import Queries
@@ -356,6 +357,15 @@ class GatewayMachine:
             draining=self._admission.drain.reason,
             lags=dict(sorted(self._slow_readers.taken.items())),
             broadcasts=dict(sorted(self._broadcaster.counts.items())),
+        )
+
+    def measure(self) -> GatewayMeasures:
+        """Return the figures for metrics that `inspect` lacks."""
+        return GatewayMeasures(
+            users=self._registry.users,
+            slow_readers=self._slow_readers.degraded,
+            unacknowledged=sum(one.unacknowledged_rows for one in self._upstreams.by_shard),
+            delays=self._subscriptions.delays.by_zone,
         )
 
     @property

@@ -92,6 +92,11 @@ class SessionRegistry:
         """The number of sessions in their grace period."""
         return self._table.in_grace
 
+    @property
+    def users(self) -> int:
+        """The number of users with a session."""
+        return self._table.users
+
     def get(self, key: SessionKey) -> Session | None:
         """Return the session, if this gateway holds it."""
         return self._table.get(key)

@@ -45,6 +45,11 @@ class SessionTable:
         """The number of sessions in `GRACE` or `REPLACED`."""
         return len(self._deadlines[Deadline.GRACE])
 
+    @property
+    def users(self) -> int:
+        """The number of users with a session."""
+        return len(self._by_user)
+
     def get(self, key: SessionKey) -> Session | None:
         """Return the session, if this gateway holds it."""
         return self._sessions.get(key)

@@ -58,6 +58,11 @@ class SlowReaderPolicy:
         #: How often each `LagStep` was taken, and clients were paused (`held`) or `closed`.
         self.taken: Counter[str] = Counter()
 
+    @property
+    def degraded(self) -> int:
+        """The number of clients that are paused, or get only counts or periodic snapshots."""
+        return len({*self._paused.keys(), *self._counting, *self._sparse})
+
     def is_paused(self, connection: ConnectionId) -> bool:
         """Return whether the client is paused."""
         return connection in self._paused

@@ -15,6 +15,7 @@ from crdt import Row, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver
 from presence_actors.core.gateway.blocks import NO_BLOCKS, Blocks
+from presence_actors.core.gateway.change_delays import ChangeDelays
 from presence_actors.core.gateway.intent_expiry import IntentExpiry
 from presence_actors.core.gateway.invisible_users import InvisibleUsers
 from presence_actors.core.gateway.masks import MaskedTick, mask_subscriber, new_mask
@@ -38,7 +39,7 @@ from presence_actors.core.gateway.topic_subscribers import (
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.gateway.upstreams import Upstreams
-from presence_actors.core.ids import ConnectionId, NodeId, ShardId, Topic
+from presence_actors.core.ids import ConnectionId, NodeId, ShardId, Topic, zone_of
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.markers import Markers
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
@@ -85,6 +86,7 @@ class Subscriptions:
         self.blocks: dict[ConnectionId, Blocks] = {}
         self.deliveries = 0
         self.frames = 0
+        self.delays = ChangeDelays(zone_of(node))
 
     def __len__(self) -> int:
         return len(self._views)
@@ -252,6 +254,8 @@ class Subscriptions:
                 if view is None or not view.merge(which, row):
                     continue
                 self._hold_back(upstream, view, dirty, is_live=row.status > 0)
+                if upstream.reach.ready:  # A replica that is syncing sends old rows.
+                    self.delays.note_merged(view, row)
                 if which == DURABLE or is_end_request(row):
                     user_views[view.topic] = view
                     self._intent_expiry.note(view, now)
@@ -407,6 +411,7 @@ class Subscriptions:
             if not view.is_wanted:
                 del self._views[topic]
                 self._resumed.drop(topic)
+                self.delays.drop(topic)
                 self._schedule.drop(topic)
                 self._intent_expiry.release(topic)
                 self._loading.release(topic)
@@ -420,6 +425,8 @@ class Subscriptions:
         topics = self._schedule.take(now.instant)
         self._ticked.update(dict.fromkeys(topics))
         frames = [frame for topic in topics for frame in self._tick(self._views[topic], now)]
+        for topic in topics:
+            self.delays.note_ticked(self._views[topic], now.wall)
         self.frames += len(frames)
         self.deliveries += sum(len(frame.connections) for frame in frames)
         return frames

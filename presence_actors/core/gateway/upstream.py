@@ -152,6 +152,11 @@ class Upstream:
         reach = self.reach
         return reach.origins.get(NodeId(row.origin)) or reach.holders.get(NodeId(row.holder))
 
+    @property
+    def unacknowledged_rows(self) -> int:
+        """The number of entries that are queued, or sent and not yet acknowledged."""
+        return len(self._rows) + sum(len(body.rows) for body, _ in self._sent)
+
     # Queueing.
 
     def write(self, row: Row) -> None:

@@ -7,10 +7,11 @@ from collections.abc import Callable, Mapping
 
 from presence_actors.core.effects import Deliver, PassOn
 from presence_actors.core.ids import ConnectionId
-from presence_actors.core.vocabulary import CloseCode, ServerMessage, Snap
+from presence_actors.core.vocabulary import CloseCode, Err, ServerMessage, Snap
 from presence_actors.edge.driver.client import Client
 from presence_actors.edge.driver.connection import Adapter
 from presence_actors.edge.driver.limits import EdgeLimits
+from presence_actors.edge.driver.refusals import Refusals
 from presence_actors.edge.driver.slow_reader_detection import SlowReaderDetector
 from presence_actors.edge.driver.write_queue import WriteQueue
 from presence_actors.wire.dialog_output import Turn
@@ -49,8 +50,17 @@ class Delivery:
         self._slow_readers = slow_readers
         self._apply_turn = apply_turn
         self._disconnect = disconnect
+        self.refusals = Refusals()
 
     def deliver(self, effect: Deliver) -> None:
+        """Deliver a message of the machine."""
+        if isinstance(effect.message, Err):
+            for client in filter(None, map(self._clients.get, effect.connections)):
+                self.write(client, effect.message)
+        else:
+            self._fan_out(effect)
+
+    def _fan_out(self, effect: Deliver) -> None:
         """Deliver a message, encoded once per protocol. This is the hot path of a fan-out."""
         clients = self._clients
         encoded: dict[Adapter, bytes] = {}
@@ -100,6 +110,8 @@ class Delivery:
         """Send a message to one client, in the client's protocol."""
         if client.closing:
             return
+        if isinstance(message, Err):
+            self.refusals.note(message.code)
         if client.dialog is not None:
             self._apply_turn(client, client.dialog.on_message(message))
         else:

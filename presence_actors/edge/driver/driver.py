@@ -163,6 +163,7 @@ class GatewayDriver:
             apply_turn=self._apply_turn,
             disconnect=self._disconnect,
         )
+        self.refusals = self._delivery.refusals
 
     # --- called by the server -------------------------------------------------------------------
 
@@ -180,6 +181,14 @@ class GatewayDriver:
     def unauthenticated(self) -> int:
         """The number of unauthenticated connections."""
         return len(self._unauthenticated)
+
+    def queue_lengths(self) -> dict[str, int]:
+        """Return how many items wait in each of the driver's queues."""
+        return {
+            "connects": len(self.fair_queue),
+            "http_requests": len(self._requests),
+            "socket_writes": len(self._write_queue),
+        }
 
     def new_permit_gate(self) -> PermitGate:
         """Return a verifier for the permits of one connection."""

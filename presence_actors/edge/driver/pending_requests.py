@@ -42,6 +42,9 @@ class PendingRequests:
         #: The number of pending requests, keyed by whether they are long polls.
         self._counts = Counter[bool]()
 
+    def __len__(self) -> int:
+        return len(self._waiting)
+
     async def ask(
         self,
         kind: type[Kind],

@@ -40,6 +40,9 @@ class WriteQueue:
         self._rings = rings
         self._ring: SendRing | None = None
 
+    def __len__(self) -> int:
+        return len(self._dirty)
+
     def add(self, client: Client) -> None:
         """Queue a connection. Call this for the first frame buffered since its last flush."""
         client.dirty = True

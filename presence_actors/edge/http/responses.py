@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
@@ -9,7 +10,7 @@ from aiohttp import web
 
 from presence_actors.core.vocabulary import Err, ErrorCode
 
-__all__ = ["HEADERS", "answer", "encode", "failure", "refusal"]
+__all__ = ["HEADERS", "ErrorResponse", "answer", "encode", "failure", "refusal"]
 
 _ENCODER: Final = msgspec.json.Encoder()
 _UNAUTHORIZED: Final = 401
@@ -26,6 +27,21 @@ _STATUSES: Final = {
 _RETRIED: Final = (429, 503)
 #: The headers of every JSON response.
 HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+
+
+class ErrorResponse(web.Response):
+    """A JSON response that refuses a request. The server counts these by `code`."""
+
+    def __init__(
+        self, status: int, body: Mapping[str, object], headers: dict[str, str] | None = None
+    ) -> None:
+        super().__init__(
+            status=status,
+            body=encode(body),
+            content_type="application/json",
+            headers={**HEADERS, **(headers or {})},
+        )
+        self.code = str(body["code"])
 
 
 def encode(body: object) -> bytes:
@@ -52,7 +68,7 @@ def failure(
     if status == _UNAUTHORIZED:
         # RFC 9110, section 15.5.2: a 401 names the required scheme.
         headers = {"WWW-Authenticate": "Bearer", **(headers or {})}
-    return answer({"code": code, "message": message}, status=status, headers=headers)
+    return ErrorResponse(status, {"code": code, "message": message}, headers)
 
 
 def refusal(err: Err) -> web.Response:
@@ -60,7 +76,7 @@ def refusal(err: Err) -> web.Response:
     status = _STATUSES.get(err.code, 400)
     if err.topic is not None and err.action is not None:
         body = {"code": err.code, "message": err.message, "target": err.topic, "action": err.action}
-        return answer(body, status=status)
+        return ErrorResponse(status, body)
     retry_s = -(-(err.retry_after_ms or 1_000) // 1_000)
     headers = {"Retry-After": str(retry_s)} if status in _RETRIED else None
     return failure(status, err.code, err.message, headers=headers)

@@ -21,7 +21,7 @@ from presence_actors.edge.http.event_streams import EventStreams
 from presence_actors.edge.http.machine_calls import raise_refusal
 from presence_actors.edge.http.openapi import document
 from presence_actors.edge.http.parameters import query_options_of, segment, users_of
-from presence_actors.edge.http.responses import HEADERS, answer, encode
+from presence_actors.edge.http.responses import HEADERS, ErrorResponse, answer, encode
 from presence_actors.errors import Unavailable
 from presence_actors.wire.identifiers import room_topic
 
@@ -53,14 +53,14 @@ def _conditional_response(request: web.Request, body: object, tag: str | None) -
 
 def _too_stale(what: str, quality: str, as_of: int | None) -> web.Response:
     detail = "is not known yet" if as_of is None else f"is known as of {as_of} only"
-    return answer(
+    return ErrorResponse(
+        503,
         {
             "code": ErrorCode.STALE,
             "message": f"part of {what} {detail}; retry, or give a greater max_staleness",
             "quality": quality,
             "as_of": as_of,
         },
-        status=503,
         headers={"Retry-After": "1"},
     )
 

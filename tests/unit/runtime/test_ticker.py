@@ -203,3 +203,15 @@ def test_a_machine_that_fails_in_a_tick_does_not_stop_the_ticker(process: Proces
     process.loop.passes(100)
     assert [type(error) for error in process.broken] == [KeyError]
     assert process.ticks == [(START, "gateway"), (START + 100, "worker")]
+
+
+def test_the_waits_of_frames_are_zero_when_quiet_and_half_a_batch_when_busy(
+    process: Process,
+) -> None:
+    waits = process.ticker.waits
+    process.changes(70, every_ms=100)
+    assert (sum(waits.counts), waits.sum_ms) == (10, 0)
+    process.changes(7_000, every_ms=1)
+    process.loop.passes(1_000)
+    assert (sum(waits.counts), process.ticker.waiting) == (1_010, 0)
+    assert waits.sum_ms / 1_000 == pytest.approx(KNOBS.batch_ms / 2, abs=1)

@@ -1,0 +1,23 @@
+"""The figures of a gateway that only metrics read."""
+
+from __future__ import annotations
+
+import msgspec
+
+from presence_actors.core.ids import ZoneId
+from presence_actors.core.shared.histogram import Histogram
+
+__all__ = ["GatewayMeasures"]
+
+
+class GatewayMeasures(msgspec.Struct, frozen=True, kw_only=True):
+    """Complements `GatewayView`."""
+
+    #: Users with a session at this gateway.
+    users: int
+    #: Clients that are paused, or get only counts or periodic snapshots.
+    slow_readers: int
+    #: Changed entries that no replica has acknowledged.
+    unacknowledged: int
+    #: From a change's stamp to its frame for subscribers, by the zone of the change.
+    delays: dict[ZoneId, Histogram]
