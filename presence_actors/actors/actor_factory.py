@@ -20,24 +20,27 @@ _CPUS: Final = 0.01
 _TASK_SECONDS: Final = 120.0
 
 
-def create_actor(name: str, settings: Settings, *, first: bool) -> "ActorHandle[Any]":
+def create_actor(
+    name: str, settings: Settings, *, first: bool, machine: str | None = None
+) -> "ActorHandle[Any]":
     """Return the actor with this name, creating it if necessary.
 
     Args:
         name: A name from `actors_of`.
         settings: The cluster's configuration and secrets.
         first: Whether this is the first incarnation, which has no earlier state to recover.
+        machine: The address of the machine to prefer.
     """
     # Imported lazily: commands need neither the machines nor the servers.
     from presence_actors.actors.node import NodeActor  # noqa: PLC0415
 
     seats = actors_of(settings.config)[name]
     options = _options(name, settings)
-    nodes = machines()
+    nodes = machine_addresses()
     if len(nodes) > 1:
         # Place actors round-robin, so that two replicas rarely share a machine. The affinity is
-        # soft, so an actor moves if its machine is permanently lost.
-        node = nodes[seats[0].index % len(nodes)]
+        # soft, so an actor moves if its machine is lost.
+        node = nodes.get(machine or "") or [*nodes.values()][seats[0].index % len(nodes)]
         options["scheduling_strategy"] = NodeAffinitySchedulingStrategy(node, soft=True)
     return _create(NodeActor, options, seats, settings, first=first)
 
@@ -50,12 +53,17 @@ def create_supervisor(settings: Settings) -> "ActorHandle[Any]":
 
 
 def machines() -> list[str]:
-    """Return the ids of Ray's live nodes, in the order in which they get actors.
+    """Return the ids of the Ray nodes in `machine_addresses`."""
+    return [*machine_addresses().values()]
+
+
+def machine_addresses() -> dict[str, str]:
+    """Return {address: node id} for Ray's live nodes with CPUs, in the order that they get actors.
 
     The order is by address, which outlives a restart of Ray. A worker thus returns to its file.
     """
-    alive = [(one["NodeManagerAddress"], one["NodeID"]) for one in _ray_nodes() if one["Alive"]]
-    return [node for _, node in sorted(alive)]
+    usable = [one for one in _ray_nodes() if one["Alive"] and one["Resources"].get("CPU")]
+    return dict(sorted((one["NodeManagerAddress"], one["NodeID"]) for one in usable))
 
 
 def run_on(machine: str, function: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401

@@ -14,8 +14,8 @@ NODE_HOST: Final = "node"
 
 
 def ray_node() -> str:
-    """Return the id of the Ray node that this process runs on."""
-    return str(ray.get_runtime_context().get_node_id())
+    """Return the machine that this process runs on: its address, which outlives its Ray."""
+    return _node_address()
 
 
 def is_restarted() -> bool:
