@@ -13,6 +13,7 @@ from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.driver.abuse_guard import AbuseGuard
 from presence_actors.edge.driver.driver import GatewayDriver
 from presence_actors.edge.server import EdgeServer
+from presence_actors.links.cluster_secret import ClusterSecret
 from presence_actors.runtime.pseudonyms import Pseudonyms
 from presence_actors.runtime.ticker import Ticker
 
@@ -51,7 +52,9 @@ class HostedGateway(HostedSeat):
             ),
             send_peer=process.send,
             on_broken=end_process,
-            abuse=AbuseGuard(config.limits, Pseudonyms(settings.link_secret.value)),
+            abuse=AbuseGuard(
+                config.limits, Pseudonyms(ClusterSecret.decode(settings.link_secret.value).hashing)
+            ),
             ticker=ticker,
             name=process.node,
             rings=config.io_uring,

@@ -43,7 +43,7 @@ from presence_actors.links.inquiries import Inquiries, is_inquiry
 from presence_actors.links.limits import LinkLimits
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.gc_tuning import tune_collector
-from presence_actors.wire.peer import decode_frame, encode_frame
+from presence_actors.wire.peer import VERSIONS, decode_frame, encode_frame
 
 _log = logging.getLogger(__name__)
 
@@ -87,6 +87,7 @@ class Process:
         ray_node: The Ray node that this process runs on.
         link_host: The host that peer links listen on.
         limits: Timeouts and size limits of the links.
+        versions: The versions of peer frames that this process speaks.
     """
 
     def __init__(
@@ -97,6 +98,7 @@ class Process:
         ray_node: str,
         link_host: str,
         limits: LinkLimits | None = None,
+        versions: range = VERSIONS,
     ) -> None:
         clock = SystemClock()
         self.born = clock.now()
@@ -125,7 +127,9 @@ class Process:
             limits=limits,
             faults=self._faults,
             clock=clock,
+            versions=versions,
         )
+        self._versions = versions
         self._seeds = [parse_address("join", text) for text in config.join] if is_worker else []
         #: Workers of other zones that the machine has requested links to.
         self._remote_targets: dict[str, tuple[str, int]] = {}
@@ -241,7 +245,7 @@ class Process:
         """Send messages in one frame. Without a link they are dropped, which machines tolerate."""
         paired = self._paired.get(to)
         if paired is None:
-            self._hub.send(to, encode_frame(messages))
+            self._hub.send(to, encode_frame(messages, self._hub.version_of(to)))
             return
         event, faults = MessagesReceived(self.node, messages), self._faults
         if faults is not None and (faults.is_cut(to, "out") or faults.loses(to, "out")):
@@ -282,7 +286,7 @@ class Process:
             self.inquiries.receive(name_of(sender), payload)
             return
         try:
-            messages = decode_frame(payload, peer=sender)
+            messages = decode_frame(payload, peer=sender, versions=self._versions)
         except RemoteProtocolError as error:
             if sender not in self._garbled:
                 self._garbled.add(sender)

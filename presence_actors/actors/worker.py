@@ -32,6 +32,7 @@ from presence_actors.core.replica.disk_writer import SavedUpTo, changes_since
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.stored import Restored, ShardChanges, ShardKey
 from presence_actors.edge.webhooks import WebhookSender
+from presence_actors.links.cluster_secret import ClusterSecret
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.host import MachineHost
 from presence_actors.runtime.ticker import Ticker
@@ -56,7 +57,7 @@ class HostedWorker(HostedSeat):
             shards=config.shards,
             replicas=config.replicas,
             knobs=config.knobs,
-            hasher=KeyHasher.derived_from(settings.link_secret.value),
+            hasher=KeyHasher.derived_from(ClusterSecret.decode(settings.link_secret.value).hashing),
             # A zone that joins others must sync with them before it reports users as absent.
             first=first and not config.join,
             now=process.born,

@@ -13,14 +13,14 @@ from presence_actors.actors.state_folder import (
 )
 from presence_actors.config import ClusterConfig, parse_address
 from presence_actors.errors import ConfigError, UsageError
-from presence_actors.links.handshake import SECRET_SIZE_MIN
+from presence_actors.links.cluster_secret import SECRET_SIZE_MIN, ClusterSecret
 
 
 def parse_secret(text: bytes, source: str) -> bytes:
-    """Parse a link secret from a file's content: hexadecimal, or otherwise raw bytes.
+    """Return the encoded `ClusterSecret` in a file's content, which may be in hexadecimal.
 
     Raises:
-        ConfigError: The secret is too short.
+        ConfigError: The secret is too short or damaged.
     """
     secret = text.strip()
     with contextlib.suppress(ValueError):
@@ -29,7 +29,10 @@ def parse_secret(text: bytes, source: str) -> bytes:
         raise ConfigError(
             "secret-file", source, f"must hold at least {SECRET_SIZE_MIN} bytes of a secret"
         )
-    return secret
+    try:
+        return ClusterSecret.decode(secret).encode()
+    except ValueError as error:
+        raise ConfigError("secret-file", source, f"{error}; copy the file again") from error
 
 
 def find_secret(config: ClusterConfig, states: Path) -> bytes:

@@ -20,6 +20,7 @@ from presence_actors.cli import (
     cluster,
     faults,
     pseudonyms,
+    secret,
     sim,
     tokens,
     up,
@@ -48,6 +49,7 @@ tokens.register(app)
 zones.register(app)
 pseudonyms.register(app)
 cert.register(app)
+secret.register(app)
 sim.register(app)
 demo.register(app)
 

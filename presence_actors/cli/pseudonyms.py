@@ -23,6 +23,7 @@ def pseudonym(
     """Print the keyed hashes under which the running cluster logs these users."""
     from presence_actors.actors.state_folder import LINK_SECRET_FILE, StateFolder, command_for
     from presence_actors.actors.zone_secret import parse_secret
+    from presence_actors.links.cluster_secret import ClusterSecret
     from presence_actors.runtime.pseudonyms import Pseudonyms
 
     folder = StateFolder(state_dir_of(zone))
@@ -31,6 +32,7 @@ def pseudonym(
             f"no cluster {zone} is running here",
             remedy=f"use the machine that ran: {command_for(zone, 'up')}",
         )
-    pseudonyms = Pseudonyms(parse_secret(folder.read_link_secret(), LINK_SECRET_FILE))
+    secret = ClusterSecret.decode(parse_secret(folder.read_link_secret(), LINK_SECRET_FILE))
+    pseudonyms = Pseudonyms(secret.hashing)
     for user in users:
         say(f"{pseudonyms.of(f'{namespace}/{user}')} {user}")

@@ -320,6 +320,10 @@ class LinkInfo(msgspec.Struct, frozen=True, kw_only=True):
     trouble: str | None
     #: Whether the open link uses TLS.
     encrypted: bool = False
+    #: The version of the peer frames on the open link.
+    version: int | None = None
+    #: The fingerprints of the cluster's keys that both ends of the open link have.
+    keys: tuple[str, ...] = ()
 
 
 def _tune(sock: socket.socket | None, limits: LinkLimits) -> None:

@@ -6,6 +6,9 @@ replay, and the side prevents reflection. The proof covers names, incarnations, 
 and shard counts, so none can be altered in transit. It authenticates only the start of a
 connection, not each frame: that needs TLS (`links.tls`).
 
+During a change of the secret a process has two keys, and its proof is one HMAC for each. A link
+opens if the two sides have a key in common.
+
 All zones have the cluster's secret, so it proves no zone. In a zone with TLS, a peer proves another
 zone by its certificate, and this zone by a secret that only this zone's processes have.
 
@@ -23,13 +26,19 @@ import msgspec
 
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
 from presence_actors.errors import ConfigError, RemoteProtocolError, VersionRefused
+from presence_actors.links.cluster_secret import (
+    KEYS_MAX,
+    SECRET_SIZE_MIN,
+    ClusterSecret,
+    fingerprint_of,
+)
 from presence_actors.wire.peer import VERSION, VERSIONS
 
 #: The highest version that this release speaks. It equals the version of the peer frames. Otherwise
 #: a link could open between nodes that cannot read each other's frames.
 PROTOCOL: Final = VERSION
 NONCE_SIZE: Final = 32
-SECRET_SIZE_MIN: Final = 16
+_PROOF_SIZE: Final = hashlib.sha256().digest_size
 SHARDS_MAX: Final = 4096
 
 Role = Literal["worker", "gateway"]
@@ -66,6 +75,8 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True):
     nonce: Annotated[bytes, msgspec.Meta(min_length=NONCE_SIZE, max_length=NONCE_SIZE)]
     #: The number of shards; 0 if unspecified.
     shards: Annotated[int, msgspec.Meta(ge=0, le=SHARDS_MAX)] = 0
+    #: The number of HMACs that the sender can read in a proof.
+    proofs_max: Annotated[int, msgspec.Meta(ge=1)] = 1
 
 
 class Refusal(msgspec.Struct, frozen=True, kw_only=True):
@@ -86,13 +97,23 @@ class _Version(msgspec.Struct, frozen=True):
 class LinkIdentity:
     """This node's identity and its secrets, which are never printed.
 
+    `secret` is an encoded `ClusterSecret`, and `versions` are those of the peer frames.
     With a `zone_secret`, links with other zones need TLS. With `tls_inside`, all links do.
 
     Raises:
         ConfigError: A value is not valid in a hello, or the secret is too short.
     """
 
-    __slots__ = ("cluster", "node", "role", "secret", "shards", "tls_inside", "zone_secret")
+    __slots__ = (
+        "cluster",
+        "keys",
+        "node",
+        "role",
+        "shards",
+        "tls_inside",
+        "versions",
+        "zone_secret",
+    )
 
     def __init__(  # once per process, from configuration
         self,
@@ -104,6 +125,7 @@ class LinkIdentity:
         shards: int = 0,
         zone_secret: bytes | None = None,
         tls_inside: bool = False,
+        versions: range = VERSIONS,
     ) -> None:
         for one in (secret, zone_secret):
             if one is not None and len(one) < SECRET_SIZE_MIN:
@@ -115,7 +137,8 @@ class LinkIdentity:
         self.cluster = cluster
         self.node = node
         self.role = cast("Role", role)
-        self.secret = secret
+        self.keys = ClusterSecret.decode(secret).keys
+        self.versions = versions
         self.shards = shards
         self.zone_secret = zone_secret
         self.tls_inside = tls_inside
@@ -134,16 +157,48 @@ class LinkIdentity:
     def hello(self, nonce: bytes) -> Hello:
         """Return the hello for one connection. `nonce` must be random and never reused."""
         return Hello(
-            protocol=PROTOCOL,
+            protocol=self.versions[-1],
+            protocol_min=self.versions[0],
             cluster=self.cluster,
             node=self.node,
             role=self.role,
             nonce=nonce,
             shards=self.shards,
+            proofs_max=KEYS_MAX,
         )
 
     def proof(self, prover: Side, *, dialer: Hello, listener: Hello) -> bytes:
-        """Return the HMAC that proves knowledge of the secret for this pair of hellos."""
+        """Return the proof for two hellos. A peer that reads one HMAC gets the oldest key's."""
+        reader = listener if prover is Side.DIALER else dialer
+        return b"".join([*self._hmacs(prover, dialer, listener).values()][-reader.proofs_max :])
+
+    def check_proof(
+        self, proof: bytes, prover: Side, *, dialer: Hello, listener: Hello
+    ) -> tuple[str, ...]:
+        """Return the fingerprints of the cluster's keys that the peer has proved.
+
+        A peer that proves the zone's own secret shows none.
+
+        Raises:
+            RemoteProtocolError: The peer has none of this node's keys.
+        """
+        theirs = [proof[at : at + _PROOF_SIZE] for at in range(0, len(proof), _PROOF_SIZE)]
+        proved = [
+            key
+            for key, expected in self._hmacs(prover, dialer, listener).items()
+            if any(hmac.compare_digest(one, expected) for one in theirs[:KEYS_MAX])
+        ]
+        if not proved:
+            raise RemoteProtocolError(
+                peer=(dialer if prover is Side.DIALER else listener).node,
+                code="proof",
+                reason="does not know the cluster's secret",
+                remedy="give both sides the same secret",
+            )
+        return tuple(fingerprint_of(key) for key in proved if key in self.keys)
+
+    def _hmacs(self, prover: Side, dialer: Hello, listener: Hello) -> dict[bytes, bytes]:
+        """Return {key: its HMAC over both hellos}, newest key first."""
         parts = [b"presence link proof 1", prover.value]
         for hello in (dialer, listener):
             parts += [
@@ -156,8 +211,8 @@ class LinkIdentity:
         # Length prefixes make the encoding unambiguous.
         transcript = b"".join(len(part).to_bytes(4, "big") + part for part in parts)
         is_inside = zone_of(dialer.node) == zone_of(listener.node)
-        secret = self.zone_secret if is_inside and self.zone_secret else self.secret
-        return hmac.digest(secret, transcript, hashlib.sha256)
+        keys = (self.zone_secret,) if is_inside and self.zone_secret else self.keys
+        return {key: hmac.digest(key, transcript, hashlib.sha256) for key in keys}
 
     def needs_tls(self, peer: str | None) -> bool:
         """Return whether a link with this node needs TLS. None is a seed, in another zone."""
@@ -250,18 +305,18 @@ class LinkIdentity:
             )
 
 
-def read_hello(payload: bytes) -> Hello:
+def read_hello(payload: bytes, versions: range = VERSIONS) -> Hello:
     """Decode a peer's hello.
 
     Raises:
-        VersionRefused: The peer speaks none of our versions.
+        VersionRefused: The peer speaks none of `versions`.
         RemoteProtocolError: The hello is malformed.
     """
     theirs = _decoded(payload, _Version, "hello")
     lowest = theirs.protocol if theirs.protocol_min is None else theirs.protocol_min
-    if min(theirs.protocol, PROTOCOL) < max(lowest, VERSIONS[0]):
-        nearest = theirs.protocol if theirs.protocol < VERSIONS[0] else lowest
-        raise VersionRefused(peer="peer", theirs=nearest, ours=list(VERSIONS))
+    if min(theirs.protocol, versions[-1]) < max(lowest, versions[0]):
+        nearest = theirs.protocol if theirs.protocol < versions[0] else lowest
+        raise VersionRefused(peer="peer", theirs=nearest, ours=list(versions))
     return _decoded(payload, Hello, "hello")
 
 
@@ -285,16 +340,6 @@ def read_refusal(payload: bytes) -> Refusal:
         code=refusal.code,
         reason="".join(char if char.isprintable() else "?" for char in reason),
         protocol=refusal.protocol,
-    )
-
-
-def wrong_proof(peer: str) -> RemoteProtocolError:
-    """Return the error for a peer that does not have the secret."""
-    return RemoteProtocolError(
-        peer=peer,
-        code="proof",
-        reason="does not know the cluster's secret",
-        remedy="give both sides the same secret",
     )
 
 

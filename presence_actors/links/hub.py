@@ -28,6 +28,7 @@ from presence_actors.links.link import LinkClosed, LinkMachine, LinkPeer
 from presence_actors.links.listener import Listener
 from presence_actors.links.tls import TlsSession
 from presence_actors.runtime.clock import Clock, SystemClock
+from presence_actors.wire.peer import VERSIONS
 
 _log = logging.getLogger(__name__)
 
@@ -61,7 +62,7 @@ class LinkHub:
         node: This process's id, `zone/name/incarnation`.
         role: `worker` or `gateway`.
         cluster: The cluster's name; both ends of a link must agree.
-        secret: The cluster's secret, at least 16 bytes.
+        secret: The encoded `ClusterSecret`, at least 16 bytes.
         shards: The number of shards. A peer with another number is refused; 0 skips the check.
         host: The address to listen on.
         port: The port to listen on; 0 picks a free port.
@@ -72,6 +73,7 @@ class LinkHub:
         faults: Faults to inject; only with a loopback `host`.
         rng: Randomness for the reconnect jitter.
         clock: The time source.
+        versions: The versions of peer frames that this process speaks.
 
     Raises:
         ConfigError: An argument is invalid.
@@ -94,6 +96,7 @@ class LinkHub:
         faults: LinkFaults | None = None,
         rng: random.Random | None = None,
         clock: Clock | None = None,
+        versions: range = VERSIONS,
     ) -> None:
         self._limits = limits or LinkLimits()
         self._limits.check()
@@ -107,6 +110,7 @@ class LinkHub:
             shards=shards,
             zone_secret=None if tls is None else tls.zone_secret,
             tls_inside=tls is not None and tls.inside,
+            versions=versions,
         )
         self._tls_folder = None if tls is None else tls.folder
         self._certificates: CertificateFolder | None = None
@@ -230,6 +234,13 @@ class LinkHub:
     def is_linked(self, name: str) -> bool:
         """Return whether there is an open link to the node with this name."""
         return name in self._links
+
+    def version_of(self, name: str) -> int:
+        """Return the version for frames to a node: that of its link, or else the newest."""
+        link = self._links.get(name)
+        if link is None or link.peer is None:
+            return self._identity.versions[-1]
+        return link.peer.version
 
     def links(self) -> list[LinkInfo]:
         """Return every peer that is linked, is dialled or was sent to, sorted by name."""
@@ -483,6 +494,8 @@ class LinkHub:
             since=traffic.since,
             trouble=": ".join(traffic.failure) if traffic.failure is not None else None,
             encrypted=link is not None and link.tls is not None,
+            version=peer.version if peer is not None else None,
+            keys=peer.keys if peer is not None else (),
         )
 
 

@@ -16,7 +16,6 @@ timestamps, so that the round trip is measured under load as well as when idle. 
 it goes out with the next data, which saves both processes a wake-up.
 """
 
-import hmac
 import struct
 from enum import Enum, auto
 from typing import Final
@@ -46,7 +45,6 @@ from presence_actors.links.handshake import (
     Side,
     read_hello,
     read_refusal,
-    wrong_proof,
 )
 from presence_actors.links.limits import LinkLimits
 
@@ -65,6 +63,8 @@ class LinkPeer(msgspec.Struct, frozen=True):
     role: Role
     #: The highest version of peer frames that both sides speak.
     version: int = PROTOCOL
+    #: The fingerprints of the cluster's keys that both sides have; empty with the zone's secret.
+    keys: tuple[str, ...] = ()
 
     @property
     def name(self) -> NodeName:
@@ -302,8 +302,8 @@ class LinkMachine:
                 return [LinkClosed(refusal.code, refusal.reason, by_peer=True)]
             case (LinkState.WAITS_FOR_HELLO, k) if k == HELLO:
                 return self._on_hello(payload)
-            case (LinkState.WAITS_FOR_PROOF, k) if k == PROOF:
-                return self._on_proof(payload, now_ms)
+            case (LinkState.WAITS_FOR_PROOF, k) if k == PROOF and self._their_hello is not None:
+                return self._on_proof(payload, self._their_hello, now_ms)
             case (LinkState.OPEN, k) if k == KEEP_ALIVE:
                 self._on_keepalive(payload, now_ms)
                 return []
@@ -315,32 +315,29 @@ class LinkMachine:
         )
 
     def _on_hello(self, payload: bytes) -> list[LinkEffect]:
-        theirs = read_hello(payload)
+        theirs = read_hello(payload, self._identity.versions)
         is_seed = self._side is Side.DIALER and self._expected is None
         self._identity.check_hello(theirs, expected=self._expected, is_seed=is_seed)
         self._identity.check_channel(theirs, self._certified)
         self._their_hello = theirs
         self._state = LinkState.WAITS_FOR_PROOF
-        return [WriteBytes(frame(PROOF, self._proof(self._side, theirs)))]
+        dialer, listener = self._hellos(theirs)
+        proof = self._identity.proof(self._side, dialer=dialer, listener=listener)
+        return [WriteBytes(frame(PROOF, proof))]
 
-    def _on_proof(self, payload: bytes, now_ms: Instant) -> list[LinkEffect]:
-        theirs = self._their_hello
-        if theirs is None or not hmac.compare_digest(
-            payload, self._proof(self._side.other, theirs)
-        ):
-            raise wrong_proof(theirs.node if theirs else "peer")
+    def _on_proof(self, proof: bytes, theirs: Hello, now_ms: Instant) -> list[LinkEffect]:
+        dialer, listener = self._hellos(theirs)
+        keys = self._identity.check_proof(proof, self._side.other, dialer=dialer, listener=listener)
         self._state = LinkState.OPEN
         self._frames.payload_bytes_max = self._limits.frame_bytes_max
         self._opened = now_ms
         self._next_keepalive = Instant(now_ms + self._limits.keepalive_ms)
-        return [
-            LinkOpened(LinkPeer(NodeId(theirs.node), theirs.role, min(theirs.protocol, PROTOCOL)))
-        ]
+        version = min(theirs.protocol, self._hello.protocol)
+        return [LinkOpened(LinkPeer(NodeId(theirs.node), theirs.role, version, keys))]
 
-    def _proof(self, prover: Side, theirs: Hello) -> bytes:
-        mine = self._hello
-        dialer, listener = (mine, theirs) if self._side is Side.DIALER else (theirs, mine)
-        return self._identity.proof(prover, dialer=dialer, listener=listener)
+    def _hellos(self, theirs: Hello) -> tuple[Hello, Hello]:
+        """Return the dialer's and the listener's hello."""
+        return (self._hello, theirs) if self._side is Side.DIALER else (theirs, self._hello)
 
     def _on_keepalive(self, payload: bytes, now_ms: Instant) -> None:
         if len(payload) != _KEEP_ALIVE.size:

@@ -8,6 +8,9 @@ acknowledges would never be sent again.
 A message is a map of named fields, and the decoder skips fields that it does not know. A later
 release can therefore add a field with a default and keep the version. Each row is an array, except
 in long deltas between replicas, which are encoded in columns (`crdt.packed_rows`).
+
+A frame has the version of its link. Every release speaks at least the newest version of the release
+before it, because the two run side by side during a rolling restart.
 """
 
 from __future__ import annotations
@@ -22,32 +25,41 @@ from crdt import Origin, PackedRows, Row, Rows, Stamp, VersionVector
 from presence_actors.core.messages import PeerMessage, Segment
 from presence_actors.errors import RemoteProtocolError, VersionRefused
 
-__all__ = ["VERSION", "VERSIONS", "decode_frame", "encode_frame"]
+__all__ = ["INTRODUCED", "VERSION", "VERSIONS", "decode_frame", "encode_frame"]
 
-#: The version of the frames that this release writes. Increment it for a new kind of message, or if
-#: the meaning of a field, a row's status byte or a row's value changes.
+#: The newest version that this release speaks. Increment it for a new kind of message, or if the
+#: meaning of a field, a row's status byte or a row's value changes.
 VERSION: Final = 11
 #: The versions that this release can speak. The two ends of a link use the highest that both can.
 VERSIONS: Final = range(11, VERSION + 1)
+#: {kind of message: the first version that has it}, for the kinds that some of `VERSIONS` lack.
+INTRODUCED: Final[dict[type, int]] = {}
 
 
-def encode_frame(messages: list[PeerMessage]) -> bytes:
-    """Encode the messages, in order, as one frame."""
+def encode_frame(messages: list[PeerMessage], version: int = VERSION) -> bytes:
+    """Encode the messages, in order, as one frame. Leave out the kinds that `version` lacks.
+
+    Otherwise an older peer would refuse the whole frame.
+    """
+    if version < VERSION:
+        messages = [one for one in messages if INTRODUCED.get(type(one), version) <= version]
     body = _ENCODER.encode(messages)
-    return _ENCODER.encode((VERSION, (zlib.crc32(body), msgspec.Raw(body))))
+    return _ENCODER.encode((version, (zlib.crc32(body), msgspec.Raw(body))))
 
 
-def decode_frame(data: bytes, *, peer: str = "peer") -> list[PeerMessage]:
+def decode_frame(
+    data: bytes, *, peer: str = "peer", versions: range = VERSIONS
+) -> list[PeerMessage]:
     """Decode a frame, in time and memory proportional to its length.
 
     Raises:
-        VersionRefused: The frame has another format version.
+        VersionRefused: The frame has none of `versions`.
         RemoteProtocolError: The frame is malformed. No other exception is raised.
     """
     try:
         version, checked = _HEAD.decode(data)
-        if version not in VERSIONS:
-            raise VersionRefused(peer=peer, theirs=version, ours=list(VERSIONS))
+        if version not in versions:
+            raise VersionRefused(peer=peer, theirs=version, ours=list(versions))
         checksum, body = _HEAD.decode(checked)
     except (msgspec.DecodeError, ValueError, RecursionError) as error:
         raise _malformed(peer, error) from error

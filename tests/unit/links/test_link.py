@@ -8,8 +8,9 @@ from hypothesis import strategies as st
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Instant
 from presence_actors.errors import LocalProtocolError
+from presence_actors.links.cluster_secret import fingerprint_of
 from presence_actors.links.frames import DATA, HELLO, KEEP_ALIVE, PROOF, frame, frame_header
-from presence_actors.links.handshake import Hello, LinkIdentity, Side
+from presence_actors.links.handshake import LinkIdentity, Role, Side
 from presence_actors.links.limits import LinkLimits
 from presence_actors.links.link import (
     FrameArrived,
@@ -61,6 +62,11 @@ def listener(*, nonce: bytes = b"l" * 32) -> LinkMachine:
     )
 
 
+def opened(node: NodeId, role: Role) -> LinkOpened:
+    """Return the effect of a link that opens with the newest version and the cluster's secret."""
+    return LinkOpened(LinkPeer(node, role, VERSION, (fingerprint_of(SECRET),)))
+
+
 def written(effects: list[LinkEffect]) -> bytes:
     """Return the bytes that these effects write."""
     return b"".join(effect.data for effect in effects if isinstance(effect, WriteBytes))
@@ -107,8 +113,8 @@ def closing(effects: list[LinkEffect]) -> LinkClosed:
 def test_two_ends_that_share_a_secret_open_and_know_each_other() -> None:
     """Hello and proof each way, then both sides are open and name the right peer."""
     ones, others = shake_hands(dialer(), listener())
-    assert ones == [LinkOpened(LinkPeer(LISTENER_NODE, "worker"))]
-    assert others == [LinkOpened(LinkPeer(DIALER_NODE, "gateway"))]
+    assert ones == [opened(LISTENER_NODE, "worker")]
+    assert others == [opened(DIALER_NODE, "gateway")]
 
 
 def test_a_peer_without_the_secret_is_refused_by_both_sides() -> None:
@@ -144,22 +150,16 @@ def test_a_version_refusal_names_the_supported_version() -> None:
     assert f"speaks {VERSION}" in refused.reason
 
 
-class OtherRelease(LinkIdentity):
-    """The identity of a gateway that speaks another range of versions."""
-
-    def __init__(self, lowest: int, highest: int) -> None:
-        self.versions = {"protocol_min": lowest, "protocol": highest}
-        super().__init__(cluster="demo", node=DIALER_NODE, role="gateway", secret=SECRET)
-
-    def hello(self, nonce: bytes) -> Hello:
-        """Return a hello with that range."""
-        return msgspec.structs.replace(super().hello(nonce), **self.versions)
-
-
 def other_release(lowest: int, highest: int) -> LinkMachine:
-    """Return the gateway's end of a link, which claims to speak these versions."""
+    """Return the gateway's end of a link, which speaks these versions."""
     return LinkMachine(
-        identity=OtherRelease(lowest, highest),
+        identity=LinkIdentity(
+            cluster="demo",
+            node=DIALER_NODE,
+            role="gateway",
+            secret=SECRET,
+            versions=range(lowest, highest + 1),
+        ),
         side=Side.DIALER,
         expected=NodeName("a/w0"),
         nonce=b"d" * 32,
@@ -169,8 +169,9 @@ def other_release(lowest: int, highest: int) -> LinkMachine:
 
 @pytest.mark.parametrize(("lowest", "highest"), [(VERSION, VERSION + 2), (7, VERSION)])
 def test_a_release_with_a_wider_range_links_at_our_version(lowest: int, highest: int) -> None:
-    _, ours = shake_hands(other_release(lowest, highest), listener())
-    assert ours == [LinkOpened(LinkPeer(DIALER_NODE, "gateway", version=VERSION))]
+    theirs, ours = shake_hands(other_release(lowest, highest), listener())
+    assert theirs == [opened(LISTENER_NODE, "worker")]
+    assert ours == [opened(DIALER_NODE, "gateway")]
 
 
 @pytest.mark.parametrize(
@@ -229,8 +230,8 @@ def test_a_seed_dialer_accepts_any_authenticated_peer() -> None:
     """A zone joins another by address alone."""
     far = NodeId("b/w0/01")
     ones, others = shake_hands(dialer(expected=None, node=far, role="worker"), listener())
-    assert ones == [LinkOpened(LinkPeer(LISTENER_NODE, "worker"))]
-    assert others == [LinkOpened(LinkPeer(far, "worker"))]
+    assert ones == [opened(LISTENER_NODE, "worker")]
+    assert others == [opened(far, "worker")]
 
 
 def test_s_fed_id_a_gateway_has_no_link_with_another_zone() -> None:
@@ -413,7 +414,7 @@ def test_frames_behind_the_last_proof_arrive_after_the_opening() -> None:
     proof_one = written(one.receive_bytes(hello_other, START))
     proof_other = written(other.receive_bytes(hello_one + proof_one, START))
     effects = one.receive_bytes(proof_other + written(other.send(b"first")), START)
-    assert effects == [LinkOpened(LinkPeer(LISTENER_NODE, "worker")), FrameArrived(b"first")]
+    assert effects == [opened(LISTENER_NODE, "worker"), FrameArrived(b"first")]
 
 
 def test_a_frame_above_the_limit_is_not_sent_and_harms_nothing() -> None:
@@ -577,7 +578,7 @@ def test_frames_do_not_depend_on_how_the_bytes_are_cut(
     for begin, end in zip([0, *cuts], [*cuts, len(stream)], strict=True):
         effects += non_writes(other.receive_bytes(stream[begin:end], START))
     assert effects == [
-        LinkOpened(LinkPeer(DIALER_NODE, "gateway")),
+        opened(DIALER_NODE, "gateway"),
         *(FrameArrived(payload) for payload in payloads),
     ]
 
