@@ -325,6 +325,12 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     #: The folder for users' records, at the same path on each machine. If empty, `data` in the
     #: zone's state folder. With `NO_DATA`, records are kept in memory only.
     data: str = ""
+    #: The address at which gateways serve metrics. They use `metrics_port`, `metrics_port` + 1, ...
+    #: The port 0 picks free ports, and None serves no metrics.
+    metrics_host: str = "127.0.0.1"
+    metrics_port: int | None = 9480
+    #: Whether metrics are served beyond loopback without a token.
+    metrics_public: bool = False
     knobs: Knobs = Knobs()
     limits: AbuseLimits = AbuseLimits()
 
@@ -371,6 +377,12 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         if not 1 <= self.port <= 65_536 - self.gateways:
             raise ConfigError(
                 "port", self.port, f"must leave room for {self.gateways} gateways below 65536"
+            )
+        if not 0 <= (self.metrics_port or 0) <= 65_536 - self.gateways:
+            raise ConfigError(
+                "metrics_port",
+                self.metrics_port,
+                f"must be 0 or off, or leave room for {self.gateways} gateways below 65536",
             )
         if self.webhook and not re.fullmatch(r"https?://[^\s/@#]+(/[^\s#]*)?", self.webhook):
             raise ConfigError(
@@ -477,24 +489,33 @@ def load_knobs(settings: Mapping[str, str], *, prefix: str = "PRESENCE_KNOB_") -
     Raises:
         ConfigError: A setting is unknown, is not a duration, or violates a constraint.
     """
-    values: dict[str, int] = {}
-    for key in sorted(settings):
-        if not key.startswith(prefix):
-            continue
-        short = key.removeprefix(prefix).lower()
-        name = next(
-            (
-                field
-                for field in Knobs.__struct_fields__
-                if short in (field, field.removesuffix("_ms"), field.replace("_ms_max", "_max"))
-            ),
-            None,
-        )
-        if name is None:
-            names = ", ".join(Knobs.__struct_fields__)
-            raise ConfigError(key, settings[key], f"is not a setting; choose one of {names}")
-        values[name] = parse_duration(key, settings[key])
-    return Knobs(**values).check()
+    keys = [key for key in sorted(settings) if key.startswith(prefix)]
+    return Knobs(**dict(parse_knob(key, settings[key], prefix=prefix) for key in keys)).check()
+
+
+def knob_spellings() -> dict[str, str]:
+    """Return {name: field of `Knobs`}. A name may leave out the unit."""
+    return {
+        name: field
+        for field in Knobs.__struct_fields__
+        for name in (field, field.replace("_ms", ""))
+    }
+
+
+def parse_knob(name: str, text: str, *, prefix: str = "") -> tuple[str, int]:
+    """Return the field of `Knobs` that a name stands for, and the duration.
+
+    >>> parse_knob("client-lease", "1m")
+    ('client_lease_ms', 60000)
+
+    Raises:
+        ConfigError: The setting is unknown, or the text is not a duration.
+    """
+    field = knob_spellings().get(name.removeprefix(prefix).strip().replace("-", "_").lower())
+    if field is None:
+        names = ", ".join(Knobs.__struct_fields__)
+        raise ConfigError(name, text, f"is not a setting; choose one of {names}")
+    return field, parse_duration(name, text)
 
 
 def load_limits(texts: Iterable[str]) -> AbuseLimits:
@@ -507,6 +528,11 @@ def load_limits(texts: Iterable[str]) -> AbuseLimits:
     Raises:
         ConfigError: A name is unknown, or a value is neither a positive number nor `off`.
     """
+    return AbuseLimits(**parse_limits(texts)).check()
+
+
+def parse_limits(texts: Iterable[str]) -> dict[str, int | None]:
+    """Return the fields of `AbuseLimits` that the texts set. Raises like `load_limits`."""
     names = AbuseLimits.__struct_fields__
     values: dict[str, int | None] = {}
     for text in texts:
@@ -518,4 +544,4 @@ def load_limits(texts: Iterable[str]) -> AbuseLimits:
             raise ConfigError("--limit", text, f"must name all, or one of {', '.join(names)}")
         value = None if match[2] == "off" else int(match[2])
         values |= dict.fromkeys(names if name == "all" else [name], value)
-    return AbuseLimits(**values).check()
+    return values

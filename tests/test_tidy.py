@@ -25,9 +25,7 @@ LONG_MODULES = {
     "presence_actors/core/replica/machine.py": "handles every message from peers and gateways",
 }
 #: {module::function: why it is longer than FUNCTION_LINES_MAX}
-LONG_FUNCTIONS = {
-    "presence_actors/cli/up.py::up": "declares and passes on each option in a line of its own",
-}
+LONG_FUNCTIONS: dict[str, str] = {}
 #: Where an order that depends on hashing would make two equal runs differ.
 DETERMINISTIC = ("crdt", "presence_actors/core", "presence_actors/wire", "presence_actors/sim")
 

@@ -30,9 +30,7 @@ from presence_actors.actors.preconditions import (
     require_free_ports,
     require_none_running,
     require_usable_certificate,
-    require_usable_data,
-    require_valid_edge,
-    require_valid_webhook,
+    require_valid,
 )
 from presence_actors.actors.ray_version import require_ray
 from presence_actors.actors.ray_watchdog import RayWatchdog
@@ -74,6 +72,7 @@ class Cluster(ClusterFaults):
         old_token_key: bytes | None = None,
         allowed_origins: Sequence[str] = (),
         webhook_key: bytes | Sequence[bytes] | None = None,
+        metrics_token: bytes | None = None,
         wait: bool = True,
         timeout_s: float = START_SECONDS,
         tied: bool = False,
@@ -95,6 +94,7 @@ class Cluster(ClusterFaults):
             old_token_key: A second such key, which is accepted during a change.
             allowed_origins: Web origins that may connect, in addition to the gateways' own.
             webhook_key: Signs webhooks (`config.webhook`). Several keys each sign every request.
+            metrics_token: The bearer token that a request for metrics must send.
             wait: Whether to wait until all gateways are ready.
             timeout_s: Time limit for the whole start.
             tied: Whether the local Ray stops when this process exits or crashes. Still call `stop`
@@ -105,16 +105,47 @@ class Cluster(ClusterFaults):
             PresenceError: The cluster cannot start, or the joined zone refuses it. Nothing is left
                 running.
         """
-        require_ray()
-        config.check()
-        if link_secret is None and config.join:
-            link_secret = find_secret(config, state_dir.parent)
-        require_valid_edge(config, token_key, allowed_origins, old_token_key)
         webhook_keys = [webhook_key] if isinstance(webhook_key, bytes) else webhook_key or ()
-        require_valid_webhook(config, webhook_keys)
+        requested = Settings(
+            config=config,
+            link_secret=Secret(link_secret or b""),
+            token_key=None if token_key is None else Secret(token_key),
+            old_token_key=None if old_token_key is None else Secret(old_token_key),
+            allowed_origins=tuple(allowed_origins),
+            webhook_keys=tuple(map(Secret, webhook_keys)),
+            metrics_token=None if metrics_token is None else Secret(metrics_token),
+        )
+        return cls.start_with(
+            requested,
+            state_dir=state_dir,
+            address=address,
+            wait=wait,
+            timeout_s=timeout_s,
+            tied=tied,
+            progress=progress,
+        )
+
+    @classmethod
+    def start_with(  # the arguments of `start`
+        cls,
+        requested: Settings,
+        *,
+        state_dir: Path,
+        address: str | None = None,
+        wait: bool = True,
+        timeout_s: float = START_SECONDS,
+        tied: bool = False,
+        progress: Progress = lambda _stage: None,
+    ) -> Self:
+        """Start a cluster like `start`. An empty link secret stands for the default."""
+        require_ray()
+        config = requested.config.check()
+        link_secret = requested.link_secret.value
+        if not link_secret and config.join:
+            link_secret = find_secret(config, state_dir.parent)
         folder = StateFolder(state_dir)
         data_folder = folder.data_folder(config)
-        require_usable_data(data_folder, config.zone)
+        require_valid(requested, folder)
         with folder.locked():
             require_none_running(folder)
             if address is None:
@@ -134,13 +165,9 @@ class Cluster(ClusterFaults):
                 address = address if ours is None else ours.address
                 state = ClusterState(config=config, address=str(address), local_ray=ours)
                 cluster = cls(state, folder, watchdog)
-                settings = Settings(
-                    config=config,
+                settings = msgspec.structs.replace(
+                    requested,
                     link_secret=Secret(link_secret or secrets.token_bytes(_LINK_SECRET_BYTES)),
-                    token_key=None if token_key is None else Secret(token_key),
-                    old_token_key=None if old_token_key is None else Secret(old_token_key),
-                    allowed_origins=tuple(allowed_origins),
-                    webhook_keys=tuple(map(Secret, webhook_keys)),
                     ended=folder.read_end(),
                     data_folder=None if data_folder is None else str(data_folder),
                 )

@@ -1,11 +1,13 @@
 """Checks the preconditions for starting a cluster. Each error names the remedy."""
 
 import os
+import re
 import socket
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from presence_actors.actors import local_ray
+from presence_actors.actors.settings import Settings
 from presence_actors.actors.state_folder import StateFolder, command_for
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import ZoneId
@@ -78,6 +80,39 @@ def _ports(config: ClusterConfig) -> Iterator[tuple[str, str, int]]:
     if config.link_port and is_loopback(config.link_host):
         for index in range(config.workers):
             yield "link_port", config.link_host, config.link_port + index
+
+
+def require_valid(settings: Settings, folder: StateFolder) -> None:
+    """Check all that does not depend on the Ray or on whether the cluster is running.
+
+    Raises:
+        PresenceError: The settings are invalid or unsafe, or the data folder cannot be used.
+    """
+    config = settings.config.check()
+    key, old_key = (
+        None if key is None else key.value for key in (settings.token_key, settings.old_token_key)
+    )
+    require_valid_edge(config, key, settings.allowed_origins, old_key)
+    require_valid_webhook(config, [key.value for key in settings.webhook_keys])
+    _require_guarded_metrics(settings)
+    require_usable_data(folder.data_folder(config), config.zone)
+
+
+def _require_guarded_metrics(settings: Settings) -> None:
+    config, token = settings.config, settings.metrics_token
+    if token is not None and not re.fullmatch(rb"[!-~]{16,}", token.value):
+        raise ConfigError(
+            "metrics-token-file",
+            settings.key_files.get("metrics_token_file", "..."),
+            "must hold one word of 16 or more ASCII characters, as from: openssl rand -hex 32",
+        )
+    guarded = token is not None or config.metrics_public or is_loopback(config.metrics_host)
+    if config.metrics_port is not None and not guarded:
+        raise ConfigError(
+            "metrics_host",
+            config.metrics_host,
+            "is not loopback, so it needs --metrics-token-file, or --metrics-public for no token",
+        )
 
 
 def require_valid_edge(

@@ -21,8 +21,9 @@ LINK_SECRET_FILE: Final = "cluster_secret"  # noqa: S105  # a file name
 _END_FILE: Final = "last_end"
 _CLIENT_KEY_FILE: Final = "client_key"
 #: The version of `STATE_FILE`. A file without one has version 0. Version 2 adds `config.nodes`;
-#: in earlier files, workers and gateways are apart. Version 3 adds `config.data`.
-VERSION: Final = 3
+#: in earlier files, workers and gateways are apart. Version 3 adds `config.data`, and version 4 the
+#: options for metrics and logs.
+VERSION: Final = 4
 _DATA_FOLDER: Final = "data"
 _LOCK_FILE: Final = "lock"
 _STATES_VARIABLE: Final = "PRESENCE_STATE_DIR"

@@ -15,15 +15,6 @@ if TYPE_CHECKING:
 
 _CA_KEY_FILE: Final = "ca.key"
 
-#: The options of `presence up` that use the certificates.
-LinkTlsFolder = Annotated[
-    Path | None,
-    typer.Option(metavar="DIR", help="Encrypt links between zones with these files; see `cert`."),
-]
-LinkTlsInside = Annotated[
-    bool, typer.Option("--link-tls-inside", help="Encrypt links within the zone too.")
-]
-
 
 def register(app: typer.Typer) -> None:
     """Add this module's command."""

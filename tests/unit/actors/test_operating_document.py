@@ -1,10 +1,9 @@
 """The settings and options in `docs/operating.md` match the code."""
 
-import inspect
 import re
 from pathlib import Path
 
-from presence_actors.cli.up import up
+from presence_actors.cli.option_table import BY_NAME
 from presence_actors.config import Knobs
 
 DOCUMENT = Path(__file__).parents[3] / "docs" / "operating.md"
@@ -20,7 +19,7 @@ def test_each_setting_is_documented_with_its_default() -> None:
 
 def test_each_option_of_up_is_documented() -> None:
     text = DOCUMENT.read_text() + DOCUMENT.with_name("tokens.md").read_text()
-    options = {name for name in inspect.signature(up).parameters if name != "wait"}
+    options = [*BY_NAME, "config", "knob", "limit", "timeout", "foreground"]
     missing = [name for name in options if f"| `--{name.replace('_', '-')}" not in text]
     assert not missing
     assert "| `--no-wait`" in text

@@ -71,10 +71,10 @@ def test_a_file_without_a_version_is_read_and_one_of_a_newer_release_is_refused(
     file.write_bytes(msgspec.json.encode(STATE))
     assert folder.read() == STATE
     folder.write(STATE)
-    assert msgspec.json.decode(file.read_bytes())["version"] == VERSION == 3
-    newer = b'{"version": 4, "config": "of another kind"}'
+    assert msgspec.json.decode(file.read_bytes())["version"] == VERSION == 4
+    newer = b'{"version": 5, "config": "of another kind"}'
     file.write_bytes(newer)
-    with pytest.raises(UsageError, match="has version 4, and this release reads up to 3"):
+    with pytest.raises(UsageError, match="has version 5, and this release reads up to 4"):
         folder.read()
     assert file.read_bytes() == newer
 

@@ -54,17 +54,17 @@ def test_the_client_commands_work_at_a_closed_gateway():
 
 @pytest.mark.ray
 def test_the_options_of_up_reach_the_cluster(folder, monkeypatch):
-    def start(config, **options):
-        raise InterruptedError(config, options["old_token_key"])
+    def start(settings, **_options):
+        raise InterruptedError(settings.config, settings.old_token_key)
 
     def requested(options: str):
         with pytest.raises(InterruptedError) as stopped:
             run(f"up {options}")
         return stopped.value.args
 
-    monkeypatch.setattr(Cluster, "start", start)
+    monkeypatch.setattr(Cluster, "start_with", start)
     config, old = requested("--jwt-key-file key --jwt-old-key-file old --closed")
-    assert (config.closed, config.idp, old) == (True, None, b"o" * 32)
+    assert (config.closed, config.idp, old.value) == (True, None, b"o" * 32)
     config, _ = requested(
         "--jwt-public-keys own.pem --idp-jwks https://login.example/keys --idp-issuer login "
         "--idp-audience chat --idp-user-claim email --idp-ns shop --idp-open --idp-scope kick"

@@ -7,7 +7,9 @@ from pathlib import Path
 import pytest
 
 from presence_actors.actors.cluster import Cluster
-from presence_actors.cli.up import knobs_of, run_in_foreground, up
+from presence_actors.actors.settings import Settings
+from presence_actors.cli.option_flags import given_options
+from presence_actors.cli.up import run_in_foreground, up
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import PresenceError
 
@@ -56,16 +58,17 @@ def test_all_keys_of_a_webhook_key_file_sign(
     file.write_text("".join(f"whsec_{base64.b64encode(key).decode()}\n" for key in keys))
     file.chmod(0o600)
 
-    def start(_: ClusterConfig, *, webhook_key: list[bytes], **_options: object) -> None:
-        assert webhook_key == keys
+    def start(requested: Settings, **_options: object) -> None:
+        assert [key.value for key in requested.webhook_keys] == keys
         raise PresenceError("far enough")
 
     monkeypatch.setenv("PRESENCE_STATE_DIR", str(tmp_path / "states"))
-    monkeypatch.setattr(Cluster, "start", start)
+    monkeypatch.setattr(Cluster, "start_with", start)
     with pytest.raises(PresenceError, match="far enough"):
-        up(webhook="http://127.0.0.1:1/", webhook_key_file=file)
+        up(given_options(webhook="http://127.0.0.1:1/", webhook_key_file=file))
 
 
 def test_an_option_overrides_the_environment_in_another_spelling(monkeypatch):
     monkeypatch.setenv("PRESENCE_KNOB_UNREACHABLE_MS_MAX", "200s")
-    assert knobs_of(["unreachable_max=100s"]).unreachable_ms_max == 100_000
+    config = given_options(knob=["unreachable_max=100s"]).settings().config
+    assert config.knobs.unreachable_ms_max == 100_000

@@ -1,0 +1,199 @@
+"""The options of a cluster. Flags, keys of the configuration file and `config show` derive from it.
+
+To add an option, add a field to `ClusterConfig` and an entry to `OPTIONS`. A secret has its field
+in `Settings` instead, and its entry has a `load` function.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from presence_actors.cli.gateways import read_secret
+from presence_actors.cli.option_kinds import (
+    DATA,
+    FILE,
+    FOLDER,
+    KEY_SOURCE,
+    NUMBER,
+    PORT_OR_OFF,
+    SCOPES,
+    SWITCH,
+    TEXT,
+    TEXTS,
+    Kind,
+    choice,
+)
+from presence_actors.config import SocketLibrary
+
+if TYPE_CHECKING:
+    from presence_actors.actors.settings import Secret
+
+
+@dataclass(frozen=True)
+class Option:
+    """One option: the flag `--link-host`, and the key `link_host` in a file."""
+
+    name: str
+    kind: Kind
+    help: str
+    #: The path of its field from `Settings`, if that is not `config.NAME`.
+    field: str = ""
+    #: For a file with a secret: takes its path and the flag's name, and returns the field's value.
+    load: Callable[[Path, str], object] | None = None
+    #: Whether `--help` shows the field's default. Off if that depends on other options.
+    shows_default: bool = True
+    #: The heading under which `--help` lists the flag.
+    panel: str | None = None
+
+    @property
+    def dashed(self) -> str:
+        """The flag's name, without the leading dashes."""
+        return self.name.replace("_", "-")
+
+    @property
+    def path(self) -> list[str]:
+        """The attributes that lead from `Settings` to the field."""
+        return (self.field or f"config.{self.name}").split(".")
+
+
+def _token_key(path: Path, option: str) -> "Secret":
+    from presence_actors.actors.settings import Secret
+
+    return Secret(read_secret(path, option))
+
+
+def _link_secret(path: Path, option: str) -> "Secret":
+    from presence_actors.actors.settings import Secret
+    from presence_actors.actors.zone_secret import parse_secret
+
+    return Secret(parse_secret(read_secret(path, option), str(path)))
+
+
+def _webhook_keys(path: Path, option: str) -> "tuple[Secret, ...]":
+    from presence_actors.actors.settings import Secret
+    from presence_actors.edge.webhooks import webhook_keys
+
+    return tuple(map(Secret, webhook_keys(read_secret(path, option))))
+
+
+def _count(name: str, text: str) -> Option:
+    return Option(name, NUMBER, text, shows_default=False)
+
+
+def _provider(name: str, field: str, kind: Kind, text: str) -> Option:
+    return Option(name, kind, text, field=f"config.idp.{field}", panel="Identity provider")
+
+
+_METRICS: Final = "Metrics"
+
+#: Selects the Ray, so `Settings` has no field for it.
+ADDRESS: Final = Option(
+    "address", TEXT, "Address of a running Ray, HOST:PORT or auto. Default: a local Ray."
+)
+
+OPTIONS: Final = (
+    _count("nodes", "Number of processes that each serve clients and store replicas; default 2."),
+    _count("workers", "Instead of nodes: number of processes that only store replicas; default 2."),
+    _count("gateways", "Instead of nodes: number of processes that only serve clients; default 2."),
+    Option("shards", NUMBER, "Number of shards."),
+    _count("replicas", "Number of replicas per shard; default 2, or 1 on a single node."),
+    Option("port", NUMBER, "First of the gateways' consecutive ports."),
+    Option("host", TEXT, "Host that gateways listen on."),
+    Option(
+        "link_host",
+        TEXT,
+        "Host that peer links listen on; `node` for each Ray node's address.",
+        shows_default=False,
+    ),
+    Option(
+        "link_port", NUMBER, "First of the workers' consecutive link ports; 0 picks free ports."
+    ),
+    Option("zone", TEXT, "Zone name of the cluster."),
+    Option("join", TEXTS, "Join another zone at this link address, HOST:PORT; repeatable."),
+    Option(
+        "secret_file",
+        FILE,
+        "File with the link secret shared by all zones, mode 0600.",
+        field="link_secret",
+        load=_link_secret,
+    ),
+    Option("link_tls", FOLDER, "Encrypt links between zones with these files; see `cert`."),
+    Option("link_tls_inside", SWITCH, "Encrypt links within the zone too."),
+    ADDRESS,
+    Option(
+        "data",
+        DATA,
+        "Folder for intents and last-seen times, on each machine; `none` for memory only. "
+        "Default: in the state folder.",
+    ),
+    Option("faults", SWITCH, "Allow `presence fault`."),
+    Option(
+        "jwt_key_file",
+        FILE,
+        "File with the key of client tokens, 32 bytes or more, mode 0600.",
+        field="token_key",
+        load=_token_key,
+    ),
+    Option(
+        "jwt_old_key_file",
+        FILE,
+        "File with a second such key, accepted during a change.",
+        field="old_token_key",
+        load=_token_key,
+    ),
+    Option(
+        "jwt_public_keys", KEY_SOURCE, "Public keys of your own tokens and permits: a JWKS, or PEM."
+    ),
+    Option("closed", SWITCH, "A token without permissions opens no room and no user."),
+    _provider("idp_jwks", "jwks", KEY_SOURCE, "The provider's keys."),
+    _provider("idp_issuer", "issuer", TEXT, "The required claim iss."),
+    _provider("idp_audience", "audience", TEXT, "The required claim aud."),
+    _provider("idp_user_claim", "user_claim", TEXT, "The claim that names the user; default sub."),
+    _provider("idp_ns", "namespace", TEXT, "The namespace of its users."),
+    _provider(
+        "idp_open", "open", SWITCH, "Its tokens without permissions open the whole namespace."
+    ),
+    _provider("idp_scope", "scopes", SCOPES, "A scope that its tokens may carry; repeatable."),
+    Option("origin", TEXTS, "A web origin that may connect; repeatable.", field="allowed_origins"),
+    Option(
+        "public_url", TEXT, "Public URL of gateways behind proxies; {n} is the gateway's index."
+    ),
+    Option(
+        "proxy",
+        TEXTS,
+        "Trust X-Forwarded-For from proxies in this network; repeatable.",
+        field="config.proxies",
+    ),
+    Option("reads_need_scope", SWITCH, "Allow only app servers to read over HTTP."),
+    Option("sockets", choice(SocketLibrary), "Library that serves WebSockets."),
+    Option("io_uring", SWITCH, "Send to many clients in one system call, if the kernel allows it."),
+    Option("webhook", TEXT, "URL to notify when a user's status changes."),
+    Option(
+        "webhook_key_file",
+        FILE,
+        "File with webhook signing keys, 24 bytes or more, mode 0600.",
+        field="webhook_keys",
+        load=_webhook_keys,
+    ),
+    Option("metrics_host", TEXT, "Host that gateways serve metrics on.", panel=_METRICS),
+    Option(
+        "metrics_port",
+        PORT_OR_OFF,
+        "First of the gateways' consecutive ports for metrics; 0 picks free ports.",
+        panel=_METRICS,
+    ),
+    Option(
+        "metrics_public", SWITCH, "Serve metrics beyond loopback without a token.", panel=_METRICS
+    ),
+    Option(
+        "metrics_token_file",
+        FILE,
+        "File with the bearer token that a scrape must send, mode 0600.",
+        field="metrics_token",
+        load=_token_key,
+        panel=_METRICS,
+    ),
+)
+
+BY_NAME: Final = {option.name: option for option in OPTIONS}

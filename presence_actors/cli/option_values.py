@@ -1,0 +1,272 @@
+"""Combines the options from flags, the environment, a file and a running cluster into `Settings`.
+
+Each source yields `Values`. An option's key is its name; a setting has `knob.NAME`, and a limit
+`limit.NAME`.
+"""
+
+import contextlib
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import msgspec
+
+from presence_actors.cli.option_table import ADDRESS, OPTIONS, Option
+from presence_actors.config import (
+    AbuseLimits,
+    ClusterConfig,
+    IdentityProvider,
+    Knobs,
+    check_zone,
+    parse_knob,
+    parse_limits,
+)
+from presence_actors.errors import ConfigError, UsageError
+
+if TYPE_CHECKING:
+    from presence_actors.actors.settings import Settings
+
+KNOB: Final = "knob."
+LIMIT: Final = "limit."
+_KNOB_PREFIX: Final = "PRESENCE_KNOB_"
+_APART: Final = ("workers", "gateways")
+#: The options that `Settings` has a field for.
+_STORED: Final = [option for option in OPTIONS if option is not ADDRESS]
+
+
+class Value(NamedTuple):
+    """A value as its field takes it; for a secret, the path of its file."""
+
+    value: Any
+    #: The file and line that gave it, for errors; empty for any other source.
+    where: str = ""
+
+
+Values = dict[str, Value]
+
+
+def read_option(option: Option, given: object, folder: Path) -> Any:  # noqa: ANN401  # by its kind
+    """Return the value of an option's field. Relative paths start in `folder`.
+
+    Raises:
+        ConfigError: The value is of another kind.
+    """
+    try:
+        return option.kind.read(given, folder)
+    except ValueError as error:
+        raise ConfigError(option.name, given, str(error)) from error
+
+
+def knob_values(texts: Iterable[str]) -> Values:
+    """Read settings that are given as `name=value`.
+
+    Raises:
+        ConfigError: A setting is unknown, or its value is not a duration.
+    """
+    values: Values = {}
+    for text in texts:
+        name, equals, duration = text.partition("=")
+        if not equals:
+            raise ConfigError("--knob", text, "must be name=value, such as client_lease=60s")
+        field, span_ms = parse_knob(name, duration)
+        values[KNOB + field] = Value(span_ms)
+    return values
+
+
+def limit_values(texts: Iterable[str]) -> Values:
+    """Read limits that are given as `name=value`. Raises like `parse_limits`."""
+    return {LIMIT + name: Value(value) for name, value in parse_limits(texts).items()}
+
+
+def environment_values(environment: Mapping[str, str], *, overridden: Values) -> Values:
+    """Read the settings in `PRESENCE_KNOB_*`, except those in `overridden`.
+
+    Raises:
+        ConfigError: A setting is unknown, or its value is not a duration.
+    """
+    values: Values = {}
+    for variable, text in sorted(environment.items()):
+        if variable.startswith(_KNOB_PREFIX):
+            key = KNOB + parse_knob(variable, "1", prefix=_KNOB_PREFIX)[0]
+            if key not in overridden:
+                values[key] = Value(parse_knob(variable, text, prefix=_KNOB_PREFIX)[1])
+    return values
+
+
+def field_of(settings: object, option: Option) -> Any:  # noqa: ANN401  # by its kind
+    """Return an option's field of `Settings`; None for that of a missing identity provider."""
+    for attribute in option.path:
+        settings = getattr(settings, attribute, None)
+    return settings
+
+
+def values_of(settings: "Settings") -> Values:
+    """Return the values that give these settings, without the options for secrets."""
+    config = settings.config
+    implied = _APART if config.nodes else ("nodes",)
+    values = {
+        option.name: Value(field_of(settings, option))
+        for option in _STORED
+        if option.load is None and option.name not in implied
+        if config.idp or "idp" not in option.path
+    }
+    for prefix, group in ((KNOB, config.knobs), (LIMIT, config.limits)):
+        values |= {prefix + name: Value(getattr(group, name)) for name in group.__struct_fields__}
+    return values
+
+
+def overlaid(lower: Values, upper: Values) -> Values:
+    """Return the values of both. If `upper` chooses nodes or processes apart, that form counts."""
+    replaced = {
+        *(_APART if "nodes" in upper else ()),
+        *(("nodes",) if upper.keys() & _APART else ()),
+    }
+    return {key: value for key, value in lower.items() if key not in replaced} | upper
+
+
+@dataclass(frozen=True)
+class GivenOptions:
+    """The options that a command was given by flags, the environment and a file."""
+
+    values: Values
+    #: The keys that the file sets; None without a file.
+    file_keys: tuple[str, ...] | None = None
+    #: The keys that go back to their defaults.
+    unset: frozenset[str] = frozenset()
+
+    @property
+    def zone(self) -> str:
+        """The name of the zone."""
+        with self.located_errors():
+            return check_zone(self.values.get("zone", Value(ClusterConfig().zone)).value)
+
+    @property
+    def address(self) -> str | None:
+        """The address of the Ray to use; None for a local Ray."""
+        return self.values.get(ADDRESS.name, Value(None)).value or None
+
+    def settings(self) -> "Settings":
+        """Return the settings of a new cluster. An empty link secret stands for any.
+
+        Raises:
+            PresenceError: A value is invalid, or a file with a secret cannot be used.
+        """
+        from presence_actors.actors.settings import Secret, Settings
+
+        return self._applied({}, Settings(config=ClusterConfig(), link_secret=Secret(b"")))
+
+    def applied_to(self, running: "Settings") -> "Settings":
+        """Return the settings of a running cluster with these options. Raises like `settings`.
+
+        All else stays, also the secrets whose files are not given. The exceptions go back to their
+        defaults: the keys in `unset`, and those that have been removed from the file.
+        """
+        dropped = set(self.unset)
+        if self.file_keys is not None:
+            dropped |= set(running.file_keys)
+        defaults = {
+            field.name: field.default
+            for field in msgspec.structs.fields(running)
+            if not field.required
+        }
+        cleared = [option for option in _STORED if option.name in dropped]
+        base = msgspec.structs.replace(
+            running,
+            key_files={
+                name: path for name, path in running.key_files.items() if name not in dropped
+            },
+            file_keys=tuple(key for key in running.file_keys if key not in dropped),
+            # The link secret has no default, and stays.
+            **{
+                option.field: defaults[option.field]
+                for option in cleared
+                if option.field in defaults
+            },
+        )
+        kept = {key: value for key, value in values_of(running).items() if key not in dropped}
+        return self._applied(kept, base)
+
+    @contextlib.contextmanager
+    def located_errors(self) -> Iterator[None]:
+        """Add the file and the line to an error about a value from a file."""
+        try:
+            yield
+        except ConfigError as error:
+            name = error.knob.removeprefix("--").replace("-", "_")
+            keys = [name, KNOB + name, LIMIT + name]
+            keys += [option.name for option in OPTIONS if option.path[-1] == name]
+            for key in keys:
+                if key in self.values and (where := self.values[key].where):
+                    raise located(where, error) from error
+            raise
+
+    def _applied(self, kept: Values, base: "Settings") -> "Settings":
+        values = overlaid(kept, self.values)
+        values.setdefault("link_host", Value("127.0.0.1" if self.address is None else "node"))
+        fields: dict[str, Any] = {}
+        key_files = dict(base.key_files)
+        with self.located_errors():
+            config = _config_of({key: given.value for key, given in values.items()}).check()
+        for option in _STORED:
+            if option.path[0] == "config" or option.name not in values:
+                continue
+            given = values[option.name]
+            if option.load is None:
+                fields[option.field] = tuple(given.value)
+                continue
+            try:
+                fields[option.field] = option.load(Path(given.value), option.dashed)
+            except (ConfigError, UsageError) as error:
+                raise located(given.where, error) from error
+            key_files[option.name] = given.value
+        # A key that a flag overrides does not come from the file.
+        file_keys = [key for key in base.file_keys if key not in self.values]
+        file_keys += [key for key, given in self.values.items() if given.where]
+        return msgspec.structs.replace(
+            base, config=config, key_files=key_files, file_keys=tuple(file_keys), **fields
+        )
+
+
+def located(where: str, error: ConfigError | UsageError) -> ConfigError | UsageError:
+    """Return the error with a file and line in front, if there is one."""
+    prefix = where and f"{where}: "
+    if isinstance(error, ConfigError):
+        return ConfigError(prefix + error.knob, error.value, error.constraint)
+    return UsageError(prefix + error.reason, remedy=error.remedy)
+
+
+def _config_of(values: Mapping[str, Any]) -> ClusterConfig:
+    """Build the configuration, unchecked.
+
+    Raises:
+        UsageError: The options ask for both nodes and separate processes.
+        ConfigError: `nodes` is 0, which `ClusterConfig` would read as separate processes.
+    """
+    if "nodes" in values and values.keys() & _APART:
+        raise UsageError(
+            "--nodes cannot be combined with --workers or --gateways",
+            remedy="give --nodes for processes with both roles, or the others for separate ones",
+        )
+    if values.get("nodes") == 0:
+        raise ConfigError("nodes", 0, "must be at least 1")
+
+    def fields(*parent: str) -> dict[str, Any]:
+        return {
+            option.path[-1]: values[option.name]
+            for option in _STORED
+            if option.name in values and tuple(option.path[:-1]) == parent
+        }
+
+    def group(prefix: str) -> dict[str, Any]:
+        return {key[len(prefix) :]: values[key] for key in values if key.startswith(prefix)}
+
+    provider = {name: value for name, value in fields("config", "idp").items() if value}
+    # `TokenVerifier` names the option that an incomplete provider lacks.
+    required = dict.fromkeys(("jwks", "issuer", "audience"), "")
+    return ClusterConfig(
+        **fields("config"),
+        idp=IdentityProvider(**required | provider) if provider else None,
+        knobs=Knobs(**group(KNOB)),
+        limits=AbuseLimits(**group(LIMIT)),
+    )
