@@ -22,7 +22,7 @@ from presence_actors.core.ids import (
 )
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import QUERY_ENTRIES_MAX
-from presence_actors.core.messages import PeerMessage, Worker, ZoneReport
+from presence_actors.core.messages import Layout, PeerMessage, Worker, ZoneReport
 from presence_actors.core.stored import StoredShard
 from presence_actors.core.values import Device, Meta
 from presence_actors.core.vocabulary import (
@@ -80,7 +80,7 @@ class DeadlineReached(msgspec.Struct, frozen=True, tag=True):
 
 
 class ClusterChanged(msgspec.Struct, frozen=True, tag=True):
-    """The supervisor's list of workers, or of the gateways' public URLs, changed."""
+    """The supervisor's list of workers, its layout, or the gateways' public URLs changed."""
 
     workers: list[Worker]
     gateways: dict[NodeName, str] = {}
@@ -92,6 +92,8 @@ class ClusterChanged(msgspec.Struct, frozen=True, tag=True):
     reports: list[ZoneReport] = []
     #: The workers of the other zones; a worker fills it in for its replicas.
     zones: dict[ZoneId, list[Worker]] = {}
+    #: Without a layout, shards are placed on all of `workers`.
+    layout: Layout | None = None
 
 
 class PeerLinked(msgspec.Struct, frozen=True, tag=True):

@@ -43,6 +43,7 @@ __all__ = [
     "GossipPromise",
     "Handover",
     "HandoverAck",
+    "Layout",
     "Operations",
     "PeerMessage",
     "Position",
@@ -71,15 +72,14 @@ class Worker(msgspec.Struct, frozen=True, array_like=True):
     """A worker of a zone: a process that owns replicas of several shards."""
 
     name: NodeName
-    #: The worker's Ray node when the cluster started. Replicas of a shard go to different hosts.
-    #: Unchanged when the worker moves, since shards do not move. Empty for a worker added later.
+    #: The Ray node that placement uses for the worker. Empty if the worker started late.
     host: str
     #: Where its peer links listen, for workers of other zones.
     address: tuple[str, int] | None = None
 
     @property
     def is_late(self) -> bool:
-        """Whether the worker was added to a running cluster, and so has to catch up."""
+        """Whether the cluster started without the worker, which so has to catch up."""
         return not self.host
 
     @property
@@ -88,12 +88,28 @@ class Worker(msgspec.Struct, frozen=True, array_like=True):
         return bool(self.host or self.address)
 
 
-class ZoneReport(msgspec.Struct, frozen=True, tag=True):
+class Layout(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Determines which workers of a zone have a replica of each shard (`core.shared.placement`)."""
+
+    #: {worker that shards are placed on: its host, or "" if that is unknown}.
+    hosts: dict[NodeName, str]
+    replicas: Annotated[int, msgspec.Meta(ge=1)]
+    #: {shard: the workers that keep a replica until the placed replicas have all its data}.
+    leaving: dict[ShardId, tuple[NodeName, ...]] = {}
+    #: Workers that are about to restart, or have just done so. Their silence hides nothing.
+    resting: tuple[NodeName, ...] = ()
+    #: The number of changes since the cluster started.
+    version: _Number = 0
+
+
+class ZoneReport(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """The workers of a zone, according to its supervisor. A greater version is newer."""
 
     zone: ZoneId
     version: _Number
     workers: list[Worker]
+    #: As in `ClusterChanged`.
+    layout: Layout | None = None
 
 
 class GatewayReport(msgspec.Struct, frozen=True, array_like=True):

@@ -4,8 +4,8 @@ Both are pure functions of names, and must give the same result in every process
 The built-in ``hash`` differs between processes and must not be used. Rendezvous hashing (Thaler and
 Ravishankar, 1998) moves only the shards of a worker that joins or leaves.
 
-No shard moves while a cluster runs. Placement uses the names and hosts that the cluster started
-with (`machines_at_start`), even if a worker is late, silent or has moved since.
+Placement uses the names and hosts in the zone's `Layout`, even if a worker is late, silent or on
+another host. Only the supervisor changes the layout (`core.shared.moves`).
 """
 
 from __future__ import annotations
@@ -15,13 +15,20 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from presence_actors.core.ids import NodeName, ShardId, Topic
+from presence_actors.core.messages import Layout, Worker
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from presence_actors.core.events import Worker
-
-__all__ = ["machines_at_start", "rank", "replicas_of", "shard_of"]
+__all__ = [
+    "layout_of",
+    "machines_at_start",
+    "members_of",
+    "placed_on",
+    "rank",
+    "replicas_of",
+    "shard_of",
+]
 
 
 #: The size of the hash cache. Every message needs the hashes of a few topics.
@@ -81,3 +88,26 @@ def replicas_of(shard: ShardId, workers: Sequence[Worker], *, replicas: int) -> 
             if worker not in chosen and not (fresh_hosts_only and host_taken):
                 chosen.append(worker)
     return [worker.name for worker in chosen]
+
+
+def layout_of(workers: Iterable[Worker], *, replicas: int) -> Layout:
+    """Return the layout that places shards on all these workers."""
+    return Layout({worker.name: worker.host for worker in workers}, replicas)
+
+
+def placed_on(shard: ShardId, layout: Layout) -> list[NodeName]:
+    """Return the workers whose replicas of the shard are to stay, best first."""
+    workers = [Worker(name, host) for name, host in layout.hosts.items()]
+    return replicas_of(shard, workers, replicas=layout.replicas)
+
+
+def members_of(shard: ShardId, layout: Layout) -> list[NodeName]:
+    """Return all workers with a replica of the shard, the leaving ones last."""
+    return [*placed_on(shard, layout), *layout.leaving.get(shard, ())]
+
+
+def retiring_from(shard: ShardId, layout: Layout) -> list[NodeName]:
+    """Return the leaving and resting members of a shard, unless no other could take their work."""
+    placed = placed_on(shard, layout)
+    resting = [name for name in placed if name in layout.resting]
+    return [] if resting == placed else [*resting, *layout.leaving.get(shard, ())]
