@@ -17,7 +17,8 @@ from presence_actors.actors.portable import Portable
 from presence_actors.config import ClusterConfig
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, zone_of
-from presence_actors.core.messages import Worker, ZoneReport
+from presence_actors.core.messages import Layout, Worker, ZoneReport
+from presence_actors.core.shared.moves import Progress
 from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.errors import UsageError
 from presence_actors.links.certificates import CertificateInfo
@@ -113,7 +114,7 @@ class WorkerEntry(msgspec.Struct, frozen=True):
 
     name: NodeName
     node: NodeId
-    #: The Ray node that the worker ran on when the cluster started; empty if the worker was late.
+    #: The host that placement uses, or last used, for the worker; empty if the worker was late.
     host: str
     #: None until the worker has started for the first time.
     link_address: tuple[str, int] | None
@@ -149,6 +150,8 @@ class Directory(Portable, frozen=True):
     retired: tuple[str, ...] = ()
     #: This zone's latest report of each other zone.
     zones: tuple[ZoneReport, ...] = ()
+    #: Where the shards are. Without a layout, they are placed on all of `workers`.
+    layout: Layout | None = None
 
     def with_version(self, version: int) -> Self:
         """Return a copy with a different version."""
@@ -177,6 +180,8 @@ class Description(Portable, frozen=True):
     zones: tuple[ZoneReport, ...] = ()
     #: The Ray actor that hosts the seat: `node-0` for both seats of a node, or else `worker-0`.
     actor: str = ""
+    #: Workers: how far they have followed the layout; None until they have one.
+    progress: Progress | None = None
 
 
 class Inspection(Portable, frozen=True):
@@ -217,6 +222,7 @@ def cluster_changed(directory: Directory) -> ClusterChanged:
         version=directory.version,
         retired=[ZoneId(zone) for zone in directory.retired],
         reports=list(directory.zones),
+        layout=directory.layout,
     )
 
 

@@ -22,7 +22,15 @@ from presence_actors.core.ids import NodeName, ShardId
 from presence_actors.core.messages import Layout
 from presence_actors.core.shared.placement import members_of, placed_on, retiring_from
 
-__all__ = ["Progress", "Wish", "awaited", "is_free_to_restart", "is_free_to_stop", "next_layout", "workers_of"]
+__all__ = [
+    "Progress",
+    "Wish",
+    "awaited",
+    "is_free_to_restart",
+    "is_free_to_stop",
+    "next_layout",
+    "workers_of",
+]
 
 
 class Wish(NamedTuple):

@@ -27,6 +27,7 @@ __all__ = [
     "placed_on",
     "rank",
     "replicas_of",
+    "retiring_from",
     "shard_of",
 ]
 
