@@ -1,0 +1,220 @@
+"""Plans a change of a running cluster: the next step from the actors that run to the wanted ones.
+
+`next_step` keeps no state. It compares what the actors report with what is wanted, so a supervisor
+that restarts, or gets another wish halfway, continues from wherever the cluster is.
+
+Rules:
+
+* Missing actors start first, so that they can take clients and shards.
+* An actor is taken out of service only while all actors are healthy, and one at a time.
+* Its gateway drains until it has no session. Its worker then rests until no gateway uses it.
+* An actor that serves nobody, because it is broken or never became healthy, is replaced at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from presence_actors.core.ids import NodeName
+
+__all__ = [
+    "Actor",
+    "Drain",
+    "MoveShards",
+    "Rest",
+    "Running",
+    "Shards",
+    "Start",
+    "Step",
+    "Stop",
+    "Undrain",
+    "Wait",
+    "next_step",
+    "pending",
+]
+
+
+class Actor(msgspec.Struct, frozen=True):
+    """A process and its seats."""
+
+    name: str
+    worker: NodeName | None = None
+    gateway: NodeName | None = None
+
+    @property
+    def seats(self) -> list[NodeName]:
+        """The worker, the gateway, or both."""
+        return [seat for seat in (self.worker, self.gateway) if seat is not None]
+
+
+class Running(msgspec.Struct, frozen=True):
+    """What is known of an actor that exists."""
+
+    actor: Actor
+    #: Whether it has another release or other settings than wanted, or runs on the wrong machine.
+    is_outdated: bool = False
+    #: Whether it answers and listens.
+    is_up: bool = True
+    #: Why it cannot be relied on, such as "a/w0 is not synced"; None if it is healthy.
+    ailment: str | None = None
+    #: Whether it serves nobody, so that stopping it loses nothing.
+    is_broken: bool = False
+    #: Whether its gateway accepts clients.
+    accepts: bool = True
+    #: Whether a `Drain` keeps its gateway from accepting clients. An operator's drain is not one.
+    is_draining: bool = False
+    #: The connections or the sessions of its gateway, whichever are more.
+    clients: int = 0
+    has_shards: bool = False
+    is_resting: bool = False
+    #: Whether any gateway is attached to its worker.
+    is_attached: bool = False
+
+
+class Shards(msgspec.Struct, frozen=True):
+    """Where the shards are, compared with where they are wanted."""
+
+    #: The number of replicas in the layout.
+    replicas: int
+    replicas_wanted: int
+    #: Whether the layout has the wanted workers and replicas. Until the shards have arrived there,
+    #: the workers that sync or hand over have an ailment.
+    is_placed: bool = True
+
+
+class Start(msgspec.Struct, frozen=True):
+    """Create these actors."""
+
+    actors: list[Actor]
+
+
+class MoveShards(msgspec.Struct, frozen=True):
+    """Give the layout the wanted workers and replicas."""
+
+
+class Drain(msgspec.Struct, frozen=True):
+    """Send the clients of the actor's gateway to the gateways `to`, in equal parts."""
+
+    actor: Actor
+    to: list[NodeName]
+
+
+class Undrain(msgspec.Struct, frozen=True):
+    """Let the actor's gateway accept clients again."""
+
+    actor: Actor
+
+
+class Rest(msgspec.Struct, frozen=True):
+    """Have all gateways leave the actor's worker, and its peers expect its silence."""
+
+    actor: Actor
+
+
+class Stop(msgspec.Struct, frozen=True):
+    """Have these actors save their records, and end them for good."""
+
+    actors: list[Actor]
+
+
+class Wait(msgspec.Struct, frozen=True):
+    """Do nothing for now. A wait that `is_bounded` ends by itself, however long it takes."""
+
+    reason: str
+    is_bounded: bool = False
+
+
+Step = Start | MoveShards | Drain | Undrain | Rest | Stop | Wait
+
+
+def next_step(wanted: Sequence[Actor], running: Sequence[Running], shards: Shards) -> Step | None:
+    """Return what to do next, or None if the cluster is healthy and as wanted."""
+    leaving = pending(wanted, running)
+    if broken := [one.actor for one in leaving if one.is_broken]:
+        return Stop(broken)
+    taken = {seat for one in running for seat in one.actor.seats}
+    if missing := [actor for actor in wanted if taken.isdisjoint(actor.seats)]:
+        return Start(missing)
+    if kept := [one for one in running if one.is_draining and one not in leaving]:
+        return Undrain(kept[0].actor)
+    if not shards.is_placed and _is_time_to_move(wanted, running, shards):
+        return MoveShards()
+    if ailing := [one for one in running if one.ailment is not None]:
+        # An actor that is not up is the cause of the others' ailments.
+        return Wait(str(min(ailing, key=lambda one: one.is_up).ailment))
+    steps = [_take_out(group, wanted, running, shards) for group in _groups(wanted, leaving)]
+    possible = (step for step in steps if not isinstance(step, Wait) or step.is_bounded)
+    return next(possible, steps[0] if steps else None)
+
+
+def pending(wanted: Sequence[Actor], running: Sequence[Running]) -> list[Running]:
+    """Return the actors that have yet to be replaced or removed."""
+    return [one for one in running if one.is_outdated or one.actor not in wanted]
+
+
+def _is_time_to_move(wanted: Sequence[Actor], running: Sequence[Running], shards: Shards) -> bool:
+    workers = [actor.worker for actor in wanted if actor.worker is not None]
+    if not {one.actor.worker for one in running if one.is_up}.issuperset(workers):
+        return False
+    # A worker can restart only while its shards have a second replica.
+    restarts = any(one.actor.worker in workers for one in pending(wanted, running))
+    return not restarts or shards.replicas_wanted >= min(shards.replicas, 2)
+
+
+def _groups(wanted: Sequence[Actor], leaving: Sequence[Running]) -> list[list[Running]]:
+    """Group the actors that stop together, because one node takes their seats. Sort by turn.
+
+    A group that has begun comes first. Gateways that go for good come last, since they can take the
+    clients of the others until then.
+    """
+    successors = {seat: actor.name for actor in wanted for seat in actor.seats}
+    groups: dict[str, list[Running]] = {}
+    for one in leaving:
+        groups.setdefault(successors.get(one.actor.seats[0], one.actor.name), []).append(one)
+    return sorted(
+        groups.values(),
+        key=lambda group: (
+            not any(one.is_draining or one.is_resting for one in group),
+            any(one.actor.gateway not in (None, *successors) for one in group),
+        ),
+    )
+
+
+def _take_out(
+    group: list[Running], wanted: Sequence[Actor], running: Sequence[Running], shards: Shards
+) -> Step:
+    """Return the next step towards stopping a group."""
+    seats = [seat for actor in wanted for seat in actor.seats]
+    storing = [one for one in group if one.has_shards]
+    for one in storing:
+        if shards.replicas == 1 or one.actor.worker not in seats:
+            return Wait(f"the shards of {one.actor.worker} have no other place")
+    for one in group:
+        if one.actor.gateway is not None and not one.is_draining:
+            to = _receivers(one, wanted, running)
+            alone = Wait(f"no gateway other than {one.actor.gateway} accepts clients")
+            return Drain(one.actor, to) if to else alone
+        if one.clients:
+            return Wait(f"{one.actor.gateway} still has {one.clients} sessions", is_bounded=True)
+    for one in storing:
+        if not one.is_resting or one.is_attached:
+            return Rest(one.actor)
+    return Stop([one.actor for one in group])
+
+
+def _receivers(
+    source: Running, wanted: Sequence[Actor], running: Sequence[Running]
+) -> list[NodeName]:
+    """Return the gateways that are to take the clients of `source`.
+
+    Gateways that will not drain later are preferred, so that no client moves more than twice. Of
+    those, the ones with less than an equal share are chosen.
+    """
+    leaving = pending(wanted, running)
+    others = [one for one in running if one.actor.gateway and one.accepts and one != source]
+    chosen = [one for one in others if one not in leaving] or others
+    total = source.clients + sum(one.clients for one in chosen)
+    chosen = [one for one in chosen if one.clients * len(chosen) < total] or chosen
+    return [one.actor.gateway for one in chosen if one.actor.gateway is not None]
