@@ -36,6 +36,7 @@ class DiskInfo(msgspec.Struct, frozen=True):
     trouble: str | None
     #: What has happened to files that were deleted or damaged, oldest first.
     incidents: list[str]
+    size_bytes: int = 0
 
 
 class DiskDriver:
@@ -76,7 +77,8 @@ class DiskDriver:
         """Return the state of the worker's file."""
         stuck_s = time.monotonic() - self._progress_at
         slow = f"the disk has not answered for {stuck_s:.0f} s" if self._is_slow else None
-        return DiskInfo(str(self._disk.path), slow or self._disk.trouble, self._disk.incidents)
+        disk = self._disk
+        return DiskInfo(str(disk.path), slow or disk.trouble, disk.incidents, disk.size_bytes)
 
     async def lock(self) -> None:
         """Lock the worker's file and begin to read it, unless the disk is slow.

@@ -64,6 +64,8 @@ class WorkerDisk:
         self.trouble: str | None = None
         #: What has happened to files that were deleted or damaged, oldest first.
         self.incidents: list[str] = []
+        #: The size of the file and its log after the latest read or save.
+        self.size_bytes = 0
         #: The number of shards read so far. It shows that a long read is not stuck.
         self.progress = 0
         #: The open file. Until it has been read, the machine may lack its records.
@@ -154,6 +156,11 @@ class WorkerDisk:
             file.sync()
             self._is_dirty = False
         self._set_trouble(None)
+        self._note_size()
+
+    def _note_size(self) -> None:
+        with contextlib.suppress(OSError):
+            self.size_bytes = sum(one.stat().st_size for one in parts_of(self.path) if one.exists())
 
     def _open(self) -> RecordFile:
         if self._file is None:
@@ -188,6 +195,7 @@ class WorkerDisk:
             return None
         self._is_read = True
         self._set_trouble(None)
+        self._note_size()
         return DiskRead(shards, salvaged)
 
     def _take(self, path: Path) -> list[StoredShard]:

@@ -363,6 +363,7 @@ class GatewayMachine:
         """Return the figures for metrics that `inspect` lacks."""
         return GatewayMeasures(
             users=self._registry.users,
+            changes=self._registry.changes + self._registry.ends,
             slow_readers=self._slow_readers.degraded,
             unacknowledged=sum(one.unacknowledged_rows for one in self._upstreams.by_shard),
             delays=self._subscriptions.delays.by_zone,

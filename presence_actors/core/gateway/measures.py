@@ -15,6 +15,8 @@ class GatewayMeasures(msgspec.Struct, frozen=True, kw_only=True):
 
     #: Users with a session at this gateway.
     users: int
+    #: Entries that sessions have added, changed or ended.
+    changes: int
     #: Clients that are paused, or get only counts or periodic snapshots.
     slow_readers: int
     #: Changed entries that no replica has acknowledged.

@@ -79,7 +79,8 @@ class SessionRegistry:
         self._intents = Intents(upstreams, subscriptions, knobs)
         self._table = SessionTable(node)
         #: Entries written so far, for metrics.
-        self.changes = 0
+        #: The numbers of live entries and of tombstones written.
+        self.changes = self.ends = 0
 
     def __len__(self) -> int:
         return len(self._table)
@@ -386,6 +387,7 @@ class SessionRegistry:
     def end_entry(self, session: Session, topic: Topic, reason: LeaveReason) -> None:
         """End the session's entry in a topic."""
         if session.is_written(topic):
+            self.ends += 1
             row = session.end_row(topic, self._node, reason)
             self._upstreams.of(topic).write(row)
         elif session.resume and not session.is_announced:

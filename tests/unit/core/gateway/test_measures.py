@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from presence_actors.core.events import ClientCaughtUp, ClientLagging
-from presence_actors.core.vocabulary import Set
+from presence_actors.core.vocabulary import Set, Unset
 from tests.unit.core.gateway.gateway_stage import Stage
 
 
@@ -12,6 +12,15 @@ def test_a_user_with_two_sessions_counts_once() -> None:
     for user, session in (("alice", "s1"), ("alice", "s2"), ("bob", "s3")):
         stage.enters(user, session=session)
     assert (stage.machine.measure().users, stage.machine.inspect().sessions) == (2, 3)
+
+
+def test_a_join_and_a_leave_are_a_change_each() -> None:
+    stage = Stage()
+    alice = stage.enters()
+    before = stage.machine.measure().changes
+    stage.says(alice, Set(topic="room:lobby"))
+    stage.says(alice, Unset(topic="room:lobby"))
+    assert stage.machine.measure().changes == before + 2
 
 
 def test_a_slow_reader_counts_until_it_has_caught_up() -> None:
