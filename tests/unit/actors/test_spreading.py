@@ -5,7 +5,7 @@ from itertools import product
 import pytest
 
 from presence_actors.actors.directory import Description
-from presence_actors.actors.spreading import Move, next_move
+from presence_actors.actors.spreading import AWAY_MS_MAX, Homes, Move, next_move
 
 HOMES = {"a/w0": "x", "a/w1": "y", "a/w2": "z"}
 
@@ -34,6 +34,8 @@ def nodes(hosts):
         ("zyz", "xyz", Move("node-0", "x")),
         ("zyz", "nyz", Move("node-0", "n")),
         ("zyz", "nxyz", Move("node-0", "x")),
+        ("zyy", "xyz", Move("node-0", "x")),
+        ("xzy", "xyz", Move("node-1", "y")),
         ("xxx", "xy", Move("node-1", "y")),
     ],
 )
@@ -51,13 +53,49 @@ def test_separate_gateways_are_spread_too():
     assert next_move(workers + gateways, ["x", "y"], HOMES) == Move("gateway-1", "y")
 
 
-@pytest.mark.parametrize("machines", ["xy", "xyz", "nxyz"])
-def test_moves_end_with_an_even_spread_and_move_no_actor_twice(machines):
-    for start in product(machines, repeat=4):
-        hosts, moved = list(start), set()
-        while move := next_move(nodes(hosts), list(machines), HOMES):
-            assert move.actor not in moved, start
-            moved.add(move.actor)
-            hosts[int(move.actor[-1])] = move.machine
-        loads = [hosts.count(machine) for machine in machines]
-        assert max(loads) - min(loads) <= 1, start
+def test_a_machine_that_returns_after_a_long_time_gets_the_node_that_it_had():
+    homes = {"a/w0": "y", "a/w1": "y", "a/w2": "z"}
+    assert next_move(nodes("yyz"), ["x", "y", "z"], homes) == Move("node-0", "x")
+
+
+def settled(start, machines, homes):
+    """Return the hosts after all moves."""
+    hosts = list(start)
+    by_name = {f"a/w{index}": home for index, home in enumerate(homes)}
+    for _ in range(2 * len(hosts)):
+        move = next_move(nodes(hosts), list(machines), by_name)
+        if move is None:
+            return "".join(hosts)
+        hosts[int(move.actor[-1])] = move.machine
+    pytest.fail(f"the moves from {start} to the homes {homes} do not end")
+
+
+@pytest.mark.parametrize("machines", ["xy", "xyz"])
+def test_moves_end_with_an_even_spread_whatever_the_homes_are(machines):
+    for start, homes in product(product(machines, repeat=4), product("xyz", repeat=4)):
+        loads = [settled(start, machines, homes).count(machine) for machine in machines]
+        assert max(loads) - min(loads) <= 1, (start, homes)
+
+
+@pytest.mark.parametrize("homes", ["xyz", "xyzx", "xyzxy"])
+def test_all_nodes_return_home_from_anywhere(homes):
+    for start in product("xyz", repeat=len(homes)):
+        assert settled(start, "xyz", homes) == homes, start
+
+
+def test_another_machine_becomes_the_home_of_a_worker_that_stays_there():
+    homes, away = Homes(), {**HOMES, "a/w2": "x"}
+    assert homes.renew(HOMES, away, 0) == HOMES
+    assert homes.renew(HOMES, away, AWAY_MS_MAX - 1) == HOMES
+    assert homes.renew(HOMES, away, AWAY_MS_MAX) == away
+
+
+def test_a_return_home_starts_the_time_again():
+    homes, away = Homes(), {**HOMES, "a/w2": "x"}
+    homes.renew(HOMES, away, 0)
+    homes.renew(HOMES, HOMES, 1)
+    assert homes.renew(HOMES, away, AWAY_MS_MAX) == HOMES
+
+
+def test_a_worker_without_a_home_takes_its_machine_at_once():
+    assert Homes().renew({"a/w0": ""}, HOMES, 0) == HOMES
