@@ -14,7 +14,7 @@ from presence_actors.cli.option_flags import with_cluster_options
 from presence_actors.cli.option_values import GivenOptions
 from presence_actors.cli.output import ENDING_SIGNALS, say, stages, warn
 from presence_actors.cli.times import parse_span
-from presence_actors.errors import PresenceError
+from presence_actors.errors import PresenceError, UsageError
 
 if TYPE_CHECKING:
     from presence_actors.actors.cluster import Cluster
@@ -24,6 +24,10 @@ if TYPE_CHECKING:
 _POLL_SECONDS: Final = 0.2
 
 Timeout = Annotated[str, typer.Option(help="Abort the start after this time, such as 10m.")]
+Machines = Annotated[
+    int,
+    typer.Option(min=0, help="With --address: wait until that Ray runs on this many machines."),
+]
 Foreground = Annotated[
     bool,
     typer.Option("--foreground", help="Run until Ctrl-C or SIGTERM, then stop the cluster."),
@@ -40,6 +44,7 @@ def up(
     *,
     wait: Annotated[bool, typer.Option(help="Wait until the cluster is ready.")] = True,
     timeout: Timeout = "3m",
+    machines: Machines = 0,
     foreground: Foreground = False,
 ) -> None:
     """Start a cluster. It keeps running until `presence down`.
@@ -48,8 +53,12 @@ def up(
     """
     requested = given.settings()
     timeout_s = parse_span("--timeout", timeout) / 1_000
+    if machines and given.address is None:
+        raise UsageError("--machines needs a running Ray", remedy="name it with --address")
     with given.located_errors():
-        cluster = _start(requested, given.address, wait=wait, timeout_s=timeout_s, tied=foreground)
+        cluster = _start(
+            requested, given.address, machines, wait=wait, timeout_s=timeout_s, tied=foreground
+        )
     announce = partial(
         _print_started, cluster, has_key=requested.token_key is not None, waited=wait
     )
@@ -60,7 +69,13 @@ def up(
 
 
 def _start(
-    requested: "Settings", address: str | None, *, wait: bool, timeout_s: float, tied: bool
+    requested: "Settings",
+    address: str | None,
+    machines: int,
+    *,
+    wait: bool,
+    timeout_s: float,
+    tied: bool,
 ) -> "Cluster":
     """Return the running cluster if it matches the request, or start one if none is running."""
     from presence_actors.actors.ray_version import require_ray
@@ -68,13 +83,28 @@ def _start(
     require_ray()
     from presence_actors.actors.cluster import Cluster
     from presence_actors.actors.cluster_reuse import find_running
+    from presence_actors.actors.external_ray import prepare_start
+    from presence_actors.actors.preconditions import require_valid
+    from presence_actors.actors.state_folder import StateFolder
 
-    state_dir = state_dir_of(requested.config.zone)
+    zone = requested.config.zone
+    state_dir = state_dir_of(zone)
     with stages("Starting Ray") as report:
 
         def progress(stage: str) -> None:
             report(f"waiting for {stage}")
 
+        if address is not None:
+            folder = StateFolder(state_dir)
+            require_valid(requested, folder)
+            prepare_start(
+                address,
+                folder,
+                zone=zone,
+                machines=machines,
+                timeout_s=timeout_s,
+                progress=progress,
+            )
         running = find_running(requested, state_dir=state_dir, address=address)
         if running is not None:
             if wait:
