@@ -244,6 +244,7 @@ class Cluster(ClusterFaults):
             UsageError: An actor reports that it cannot start, or a joined zone refuses this one.
         """
         wait_until_ready(self.config, self._descriptions_or_empty, progress, timeout_s=timeout_s)
+        self._folder.note_gateways(one.url for one in self._descriptions_or_empty() if one.url)
 
     def is_alive(self) -> bool:
         """Return whether the local Ray is running. An external Ray is assumed to be."""

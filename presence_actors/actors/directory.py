@@ -14,6 +14,7 @@ from typing import Literal, Self
 import msgspec
 
 from presence_actors.actors.portable import Portable
+from presence_actors.actors.signals import Signals
 from presence_actors.config import ClusterConfig
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, zone_of
@@ -195,6 +196,8 @@ class Inspection(Portable, frozen=True):
     disk: DiskInfo | None = None
     #: None if the seat has no encrypted links.
     certificate: CertificateInfo | None = None
+    #: None if an earlier release runs at the seat.
+    signals: Signals | None = None
 
     @classmethod
     def from_bytes(cls, encoded: bytes) -> Self:

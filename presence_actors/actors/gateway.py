@@ -2,8 +2,10 @@
 
 import secrets
 
+import msgspec
+
 from presence_actors.actors.addresses import bracketed
-from presence_actors.actors.directory import Seat
+from presence_actors.actors.directory import Inspection, Seat
 from presence_actors.actors.process import HostedSeat, Process, end_process
 from presence_actors.actors.ray_node import public_host
 from presence_actors.actors.settings import Settings
@@ -12,6 +14,7 @@ from presence_actors.core.ids import NodeName
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.driver.abuse_guard import AbuseGuard
 from presence_actors.edge.driver.driver import GatewayDriver
+from presence_actors.edge.http.status import StatusApi
 from presence_actors.edge.server import EdgeServer
 from presence_actors.links.cluster_secret import ClusterSecret
 from presence_actors.runtime.pseudonyms import Pseudonyms
@@ -60,6 +63,9 @@ class HostedGateway(HostedSeat):
             rings=config.io_uring,
         )
         process.drive(driver.host, machine.inspect)
+        process.health.counters = self._refusals
+        process.health.zones = lambda: machine.inspect().zones
+        secret = ClusterSecret.decode(settings.link_secret.value)
         self._server = EdgeServer(
             driver,
             host=config.host,
@@ -71,6 +77,7 @@ class HostedGateway(HostedSeat):
             beat_ms=config.knobs.heartbeat_ms,
             lease_ms=config.knobs.client_lease_ms,
             sockets=config.sockets,
+            status=StatusApi(secret.keys, process.health.survey),
         )
 
     async def start(self) -> None:
@@ -88,6 +95,25 @@ class HostedGateway(HostedSeat):
     async def stop(self) -> None:
         """Ask the clients to reconnect elsewhere, and close all connections."""
         await self._server.stop()
+
+    def inspect(self) -> Inspection:
+        """Return the inspection, with the gateway's capacity."""
+        inspection, driver = super().inspect(), self._driver
+        signals = msgspec.structs.replace(
+            self.process.health.signals(),
+            refusing=driver.refusal(""),
+            connections_max=driver.limits.connections_max,
+        )
+        return msgspec.structs.replace(inspection, signals=signals)
+
+    def _refusals(self) -> dict[str, int]:
+        counts, tokens = self._driver.counts, self._driver.verifier.counts
+        return {
+            "accept_failed": counts["accept_failed"],
+            "turned_away": counts["turned_away"],
+            "tokens_accepted": tokens["accepted"],
+            "tokens_refused": tokens["checked"] - tokens["accepted"],
+        }
 
     async def _open(self) -> str:
         await self._server.start()

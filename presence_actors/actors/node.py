@@ -8,7 +8,8 @@ from typing import Final
 from presence_actors.actors.directory import Description, Directory, Seat
 from presence_actors.actors.gateway import HostedGateway
 from presence_actors.actors.process import Process, exit_on_failure, log_to_stderr
-from presence_actors.actors.ray_node import is_restarted, link_host, ray_node
+from presence_actors.actors.ray_contact import RayContact
+from presence_actors.actors.ray_node import control_address, is_restarted, link_host, ray_node
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.worker import HostedWorker
 from presence_actors.runtime.ticker import Ticker
@@ -31,17 +32,23 @@ class NodeActor:
         self._hosted = _host(seats, settings, first=first and not is_restarted())
         loop = asyncio.get_running_loop()
         self._starting = [loop.create_task(one.start()) for one in self._hosted.values()]
-        for task in self._starting:
+        self._ray = RayContact(control_address())
+        self._watching = [loop.create_task(self._ray.run())]
+        for one in self._hosted.values():
+            one.process.health.ray = self._ray
+            self._watching.append(loop.create_task(one.process.health.run()))
+        for task in (*self._starting, *self._watching):
             exit_on_failure(task)
 
     async def describe(self) -> list[Description]:
-        """Return the identity, addresses and health of each seat."""
+        """Return the identity, addresses and health of each seat. Only the supervisor asks."""
+        self._ray.note_supervisor()
         return [one.describe() for one in self._hosted.values()]
 
     async def wait_for_change(self, known: list[Description], timeout_s: float) -> None:
         """Return when the descriptions differ from `known`, or after `timeout_s`."""
         for _ in range(round(timeout_s / _COMPARE_SECONDS)):
-            if await self.describe() != known:
+            if [one.describe() for one in self._hosted.values()] != known:
                 return
             await asyncio.sleep(_COMPARE_SECONDS)
 

@@ -29,7 +29,9 @@ from presence_actors.actors.directory import (
     is_worker,
     targets,
 )
+from presence_actors.actors.health_monitor import HealthMonitor
 from presence_actors.actors.settings import SERVICE, Settings
+from presence_actors.actors.survey import serve_inspections
 from presence_actors.config import parse_address
 from presence_actors.core.effects import Dial, Report
 from presence_actors.core.events import ClusterChanged, MessagesReceived, PeerLinked
@@ -148,6 +150,15 @@ class Process:
             workers=lambda: [entry.name for entry in self._directory.workers],
             first_number=secrets.randbits(48),
         )
+        self.health = HealthMonitor(
+            seat.node_name,
+            machine=ray_node,
+            inquiries=self.inquiries,
+            links=self._hub.links,
+            directory=self.directory,
+            clock=clock,
+            config=config,
+        )
 
     def drive(self, host: Host, inspect: Callable[[], object]) -> None:
         """Set the machine's host, and the function that inspects the machine."""
@@ -231,14 +242,15 @@ class Process:
             actor=self._actor,
         )
 
-    def inspect(self) -> Inspection:
-        """Return this actor's state, for operators and tests."""
+    def inspect(self, view: object = None) -> Inspection:
+        """Return this actor's state, for operators and tests, by default with its whole view."""
         return Inspection(
             self.describe(),
-            self._inspect(),
+            self._inspect() if view is None else view,
             self._hub.links(),
             self._own_faults(),
             certificate=self._hub.certificate(),
+            signals=self.health.signals(),
         )
 
     def send(self, to: NodeName, messages: list[PeerMessage]) -> None:
@@ -341,6 +353,7 @@ class HostedSeat:
 
     def __init__(self, process: Process) -> None:
         self.process = process
+        serve_inspections(process.inquiries, self.report)
 
     async def start(self) -> None:
         """Listen for peers."""
@@ -361,6 +374,10 @@ class HostedSeat:
     def inspect(self) -> Inspection:
         """Return this seat's state, for operators and tests."""
         return self.process.inspect()
+
+    def report(self, *, digests: bool) -> Inspection:  # noqa: ARG002  # only workers have digests
+        """Return this seat's state for a survey, at a cost that does not grow with its users."""
+        return self.inspect()
 
 
 def _link_tls(settings: Settings, seat: Seat) -> LinkTls | None:

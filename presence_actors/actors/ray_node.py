@@ -18,6 +18,11 @@ def ray_node() -> str:
     return _node_address()
 
 
+def control_address() -> str:
+    """Return the address of Ray's control service, as `HOST:PORT`."""
+    return str(ray.get_runtime_context().gcs_address)
+
+
 def is_restarted() -> bool:
     """Return whether Ray started this incarnation to replace an earlier one."""
     with warnings.catch_warnings():

@@ -3,7 +3,7 @@
 import contextlib
 import fcntl
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +18,7 @@ from presence_actors.errors import UsageError
 
 STATE_FILE: Final = "state.json"
 LINK_SECRET_FILE: Final = "cluster_secret"  # noqa: S105  # a file name
+_GATEWAYS_FILE: Final = "gateways"
 _END_FILE: Final = "last_end"
 _CLIENT_KEY_FILE: Final = "client_key"
 #: The version of `STATE_FILE`. A file without one has version 0. Version 2 adds `config.nodes`;
@@ -143,6 +144,22 @@ class StateFolder:
                 return (self.path / _CLIENT_KEY_FILE).read_bytes()
             except FileNotFoundError:
                 return None
+
+    def note_gateways(self, urls: Iterable[str]) -> None:
+        """Remember where gateways have listened, if the folder can be written to."""
+        path, text = self.path / _GATEWAYS_FILE, "\n".join(dict.fromkeys(urls)).encode()
+        with contextlib.suppress(OSError):
+            if (self.path / STATE_FILE).exists() and not (
+                path.exists() and path.read_bytes() == text
+            ):
+                write_secret(path, text)
+
+    def gateway_urls(self, state: ClusterState) -> list[str]:
+        """Return the gateways' URLs without asking Ray. Those on an external Ray may have moved."""
+        if state.local_ray is None:
+            with contextlib.suppress(OSError, ValueError):
+                return (self.path / _GATEWAYS_FILE).read_text().split()
+        return state.gateway_urls()
 
     def note_end(self, ended: WallMs | None) -> None:
         """Record whether clients of the stopping cluster may reconnect. The next stop replaces it.

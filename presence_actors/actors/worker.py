@@ -42,6 +42,8 @@ from presence_actors.storage.worker_disk import WorkerDisk
 #: How often `stop` checks whether all changes are saved, and how often at most.
 _FLUSH_POLL_SECONDS: Final = 0.01
 _FLUSH_POLLS_MAX: Final = 100
+#: Beyond this many entries, computing the digests would stall the clients of a node.
+_DIGEST_ENTRIES_MAX: Final = 10_000
 
 
 class HostedWorker(HostedSeat):
@@ -75,12 +77,14 @@ class HostedWorker(HostedSeat):
         keys = [key.value for key in settings.webhook_keys]
         self._webhooks = WebhookSender(config.webhook, keys, answered=host.post) if keys else None
         process.drive(host, machine.inspect)
+        process.health.counters = lambda: {"deltas_refused": machine.refusals}
         self._machine = machine
         self._host = host
         self._shards = config.shards
         self._disk: DiskDriver | None = None
         if settings.data_folder is not None:
             files = WorkerDisk(Path(settings.data_folder), name_of(process.node))
+            process.health.folders["data"] = settings.data_folder
             self._disk = DiskDriver(files, post=host.post, on_broken=end_process)
         #: Set by the first directory that lists workers.
         self._has_read = False
@@ -113,8 +117,18 @@ class HostedWorker(HostedSeat):
 
     def inspect(self) -> Inspection:
         """Return the inspection, with the state of the worker's file."""
+        return self._with_disk(super().inspect())
+
+    def report(self, *, digests: bool) -> Inspection:
+        """Return the inspection for a survey, with digests only if they are cheap."""
+        view = self._machine.inspect(digests=False)
+        if digests and sum(replica.entries for replica in view.replicas) <= _DIGEST_ENTRIES_MAX:
+            view = self._machine.inspect()
+        return self._with_disk(self.process.inspect(view))
+
+    def _with_disk(self, inspection: Inspection) -> Inspection:
         disk = None if self._disk is None else self._disk.inspect()
-        return msgspec.structs.replace(super().inspect(), disk=disk)
+        return msgspec.structs.replace(inspection, disk=disk)
 
     def export(
         self, shard: ShardId, node: NodeId | None, saved: SavedUpTo

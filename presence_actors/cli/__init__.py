@@ -22,6 +22,7 @@ from presence_actors.cli import (
     pseudonyms,
     secret,
     sim,
+    status,
     tokens,
     up,
     zones,
@@ -41,6 +42,7 @@ app = typer.Typer(
     pretty_exceptions_enable=False,
 )
 up.register(app)
+status.register(app)
 cluster.register(app)
 backup.register(app)
 faults.register(app)

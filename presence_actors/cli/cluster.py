@@ -1,7 +1,6 @@
-"""`presence status | down | drain | webhooks`: commands that operate a running cluster."""
+"""`presence down | drain | webhooks`: commands that operate a running cluster."""
 
-import time
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
 
@@ -10,51 +9,14 @@ from presence_actors.cli.output import AsJson, say, stages
 from presence_actors.cli.terminal import console, print_json
 from presence_actors.config import parse_duration
 
-#: Delay before a second inspection; longer than it takes to resend a refused delta.
-_RECHECK_SECONDS: Final = 1.5
-
 _out = console()
-_err = console(stderr=True)
 
 
 def register(app: typer.Typer) -> None:
     """Add this module's commands."""
-    app.command()(status)
     app.command()(down)
     app.command()(drain)
     app.command()(webhooks)
-
-
-def status(*, zone: Zone = "a", address: Address = None, as_json: AsJson = False) -> None:
-    """Show nodes, shards, replicas, lags, sessions and links.
-
-    If there are problems, lists them first and exits with status 1.
-    """
-    from presence_actors.actors.directory import actors_of
-    from presence_actors.cli.diagnosis import certificate_problems, find_problems, refusals
-    from presence_actors.cli.tables import tables_of
-    from presence_actors.runtime.clock import SystemClock
-
-    cluster = attach(zone, address)
-    nodes = actors_of(cluster.config) if cluster.config.nodes else {}
-    retired = cluster.directory().retired
-    inspections = cluster.inspect()
-    refused = refusals(inspections)
-    if refused:
-        # The counters never reset, so only a growing count indicates a problem.
-        time.sleep(_RECHECK_SECONDS)
-        inspections = cluster.inspect()
-    problems = find_problems(inspections, retired, refused_before=refused, nodes=nodes)
-    problems += certificate_problems(inspections, SystemClock().now().wall)
-    for problem in problems:
-        (_err if as_json else _out).print(f"trouble: {problem}", style="red")
-    if as_json:
-        print_json(inspections)
-    else:
-        for table in tables_of(inspections, retired, nodes=nodes):
-            _out.print(table)
-    if problems:
-        raise typer.Exit(1)
 
 
 def drain(

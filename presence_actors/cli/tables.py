@@ -1,35 +1,26 @@
 """Builds the tables of `presence status` and `presence webhooks`."""
 
 import datetime as dt
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 from rich.table import Table
 from rich.text import Text
 
-from presence_actors.actors.directory import Inspection, Seat
+from presence_actors.actors.diagnosis import utc_text
+from presence_actors.actors.directory import Inspection
+from presence_actors.actors.survey import Survey, seat_of
 from presence_actors.cli.terminal import clean
 from presence_actors.cli.terminal import table as _table
-from presence_actors.cli.times import utc_text
 from presence_actors.core.ids import ZoneId, short_name, zone_of
 from presence_actors.core.views import DeadNotice, GatewayView, PeerLag, WorkerView, zone_lags
 
 
-def tables_of(
-    inspections: Mapping[str, Inspection | None],
-    retired: Iterable[str] = (),
-    *,
-    nodes: Mapping[str, Sequence[Seat]] | None = None,
-) -> Iterator[Table]:
-    """Yield tables of workers, gateways, storage and links, and those that only some clusters have.
-
-    Args:
-        inspections: Each actor's inspection by name.
-        retired: Retired zones.
-        nodes: The seats of each node, unless workers and gateways are apart.
-    """
-    if nodes:
-        yield _nodes(inspections, nodes)
+def tables_of(survey: Survey) -> Iterator[Table]:
+    """Yield tables of workers, gateways, storage and links, and those that only some zones have."""
+    inspections, retired = survey.by_long_name(), survey.directory.retired
+    if survey.nodes:
+        yield _nodes(survey)
     yield _workers(inspections)
     yield _gateways(inspections)
     yield _storage(inspections)
@@ -56,15 +47,15 @@ def tables_of(
         yield table
 
 
-def _nodes(
-    inspections: Mapping[str, Inspection | None], nodes: Mapping[str, Sequence[Seat]]
-) -> Table:
-    table = _table("nodes", "node", "in one process", "process id")
-    for node, seats in nodes.items():
-        names = [seat.actor_name for seat in seats]
-        found = [one for name in names if (one := inspections.get(name)) is not None]
-        process = str(found[0].description.process_id) if found else Text("no answer", style="red")
-        table.add_row(node, " and ".join(names), process)
+def _nodes(survey: Survey) -> Table:
+    table = _table("nodes", "node", "in one process", "process id", "machine")
+    for node, names in survey.processes().items():
+        seats = " and ".join(seat_of(name).actor_name for name in names)
+        found = [one.description for name in names if (one := survey.seats[name]) is not None]
+        if found:
+            table.add_row(node, seats, str(found[0].process_id), found[0].host)
+        else:
+            table.add_row(node, seats, Text("no answer", style="red"))
     return table
 
 

@@ -13,7 +13,7 @@ from typing import Final
 from presence_actors.config import parse_duration
 from presence_actors.errors import ConfigError
 
-__all__ = ["parse_end", "parse_span", "utc_text"]
+__all__ = ["parse_end", "parse_span"]
 
 _BARE: Final = re.compile(r"-?\d+(\.\d+)?")
 _SPAN: Final = "a duration with its unit, such as 90s, 30m, 1h30m or 2d"
@@ -32,15 +32,6 @@ def parse_span(option: str, text: str) -> int:
             if span_ms > 0:
                 return span_ms
     raise ConfigError(option, text, f"must be {_SPAN}")
-
-
-def utc_text(wall_ms: int) -> str:
-    """Format a time in milliseconds since 1970.
-
-    >>> utc_text(90_000)
-    '1970-01-01 00:01 UTC'
-    """
-    return f"{dt.datetime.fromtimestamp(wall_ms // 1_000, dt.UTC):%Y-%m-%d %H:%M} UTC"
 
 
 def parse_end(option: str, text: str, now_ms: int) -> int:

@@ -75,10 +75,13 @@ class ReplicaView(msgspec.Struct, frozen=True):
     topics_watched: int
     gateways: list[GatewayReport]
     peers: list[PeerLag]
+    #: Of the live entries; empty if it was not asked for.
     digest: str
     deltas_refused: int
     #: None if notifications are disabled.
     notices: NoticesView | None = None
+    #: False while the clock is too far behind the replica's own stamps.
+    may_stamp: bool = True
 
 
 class WorkerView(msgspec.Struct, frozen=True):

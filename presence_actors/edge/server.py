@@ -38,6 +38,7 @@ from presence_actors.edge.http.monitoring import MonitoringApi
 from presence_actors.edge.http.pages import page_routes
 from presence_actors.edge.http.responses import ErrorResponse, failure, refusal
 from presence_actors.edge.http.rest import RestApi
+from presence_actors.edge.http.status import StatusApi
 from presence_actors.edge.phoenix.endpoint import PhoenixDialect, PhoenixEndpoint
 from presence_actors.edge.phoenix.longpoll import LongPoll
 from presence_actors.edge.phoenix.supabase import SupabaseApi, SupabaseDialect
@@ -105,6 +106,7 @@ class EdgeServer:
         beat_ms: The heartbeat interval of event streams and HTTP sessions.
         lease_ms: How long a silent WebSocket stays open. It is pinged before that time is up.
         sockets: The library that serves WebSockets. HTTP always uses aiohttp.
+        status: Serves the state of the zone to operators.
 
     Raises:
         ConfigError: An open gateway would be reachable from the network, or an origin is invalid.
@@ -123,6 +125,7 @@ class EdgeServer:
         beat_ms: int = 25_000,
         lease_ms: int = 60_000,
         sockets: SocketLibrary = SocketLibrary.PICOWS,
+        status: StatusApi | None = None,
     ) -> None:
         if driver.verifier.is_open and not is_loopback(host):
             raise ConfigError(
@@ -146,6 +149,7 @@ class EdgeServer:
         authorizer = Authorizer(driver.verifier, reads_need_scope=reads_need_scope)
         self._rest = RestApi(driver, authorizer, origins, beat_ms=beat_ms)
         self._monitoring = MonitoringApi(driver, authorizer, origins, gateway_name=gateway_name)
+        self._status = status or StatusApi()
         self._commands = CommandsApi(driver, authorizer, beat_ms=beat_ms)
         self._access_rules = AccessRulesApi(driver, authorizer)
         self._forgetting = ForgettingApi(driver, authorizer)
@@ -191,6 +195,7 @@ class EdgeServer:
         application.add_routes(
             [
                 *self._monitoring.routes(),
+                *self._status.routes(),
                 *self._rest.routes(),
                 *self._commands.routes(),
                 *self._access_rules.routes(),
@@ -215,7 +220,10 @@ class EdgeServer:
         await self._runner.setup()
         await self._driver.verifier.start()
         self._acceptor = Acceptor(
-            listener, self._protocol_factory(self._runner), per_turn=limits.accepts_per_turn
+            listener,
+            self._protocol_factory(self._runner),
+            per_turn=limits.accepts_per_turn,
+            counts=self._driver.counts,
         )
         self._acceptor.start()
         self._driver.host.start()

@@ -2,6 +2,7 @@
 
 Inquiries travel over the peer links, so they work without Ray. They never reach a machine, and are
 neither acknowledged nor repeated. Gateways have no links with each other, so workers relay.
+A process of another zone gets an answer only on its own link, and only on a subject that allows it.
 """
 
 import asyncio
@@ -67,11 +68,18 @@ class Inquiries:
         self._workers = workers
         self._number = first_number
         self._handlers: dict[str, Callable[[bytes], bytes]] = {}
-        self._waiting: dict[int, asyncio.Future[bytes | None]] = {}
+        #: The subjects on which other zones get an answer.
+        self._shared: set[str] = set()
+        #: {number of a question: its target and its answer}.
+        self._waiting: dict[int, tuple[NodeName, asyncio.Future[bytes | None]]] = {}
 
-    def serve(self, subject: str, handler: Callable[[bytes], bytes]) -> None:
+    def serve(
+        self, subject: str, handler: Callable[[bytes], bytes], *, other_zones: bool = False
+    ) -> None:
         """Answer questions on a subject. The handler only reads, and may see a question twice."""
         self._handlers[subject] = handler
+        if other_zones:
+            self._shared.add(subject)
 
     async def ask(
         self,
@@ -85,7 +93,8 @@ class Inquiries:
         if target == self._name:
             return self._answer(subject, body)
         self._number = number = self._number + 1
-        answer = self._waiting[number] = asyncio.get_running_loop().create_future()
+        answer = asyncio.get_running_loop().create_future()
+        self._waiting[number] = target, answer
         try:
             if not self._route(_Inquiry(self._name, target, number, subject, body)):
                 return None
@@ -108,12 +117,14 @@ class Inquiries:
         return dict(zip(targets, await asyncio.gather(*questions), strict=True))
 
     def receive(self, sender: NodeName, payload: bytes) -> None:
-        """Answer, relay or deliver a frame. Drop it if it is malformed or involves another zone."""
+        """Answer, relay or deliver a frame. Drop it if it is malformed or not allowed."""
         try:
             inquiry = _DECODER.decode(payload[len(_MARK) :])
         except (msgspec.DecodeError, ValueError):
             return
-        if {zone_of(sender), zone_of(inquiry.target)} != {zone_of(self._name)}:
+        is_local = {zone_of(sender), zone_of(inquiry.target)} == {zone_of(self._name)}
+        is_direct = (inquiry.source, inquiry.target) == (sender, self._name)
+        if not is_local and not (is_direct and inquiry.subject in (None, *self._shared)):
             return
         if inquiry.target != self._name:
             if sender == inquiry.source:
@@ -122,8 +133,10 @@ class Inquiries:
             body = self._answer(inquiry.subject, inquiry.body or b"")
             answer = _Inquiry(self._name, inquiry.source, inquiry.number, None, body)
             self._send(sender, _encode(answer))
-        elif (waiting := self._waiting.get(inquiry.number)) is not None and not waiting.done():
-            waiting.set_result(inquiry.body)
+        elif inquiry.number in self._waiting:
+            target, waiting = self._waiting[inquiry.number]
+            if target == inquiry.source and not waiting.done():
+                waiting.set_result(inquiry.body)
 
     def _route(self, question: _Inquiry) -> bool:
         """Send a question directly or through workers. Return whether any link took it."""

@@ -207,8 +207,8 @@ class ReplicaMachine:
                 if key not in stored:
                     raise InvariantBroken(f"shard {self._shard}: announced {key} is not in the map")
 
-    def inspect(self) -> ReplicaView:
-        """Return a view of the state for operators and metrics."""
+    def inspect(self, *, digest: bool = True) -> ReplicaView:
+        """Return a view of the state for operators and metrics. The digest reads every entry."""
         presence = self._store.presence
         return ReplicaView(
             shard=self._shard,
@@ -219,10 +219,11 @@ class ReplicaMachine:
             topics_watched=self._attached.topics_watched,
             gateways=self._attached.reports(),
             peers=self.peers(self._now),
-            digest=presence.digest_of_live().hex(),
+            digest=presence.digest_of_live().hex() if digest else "",
             origins=len(presence.vector),
             deltas_refused=self._store.deltas_refused,
             notices=None if self._notifications is None else self._notifications.inspect(),
+            may_stamp=self.may_stamp(self._now),
         )
 
     def peers(self, now: Now) -> list[PeerLag]:
@@ -236,6 +237,11 @@ class ReplicaMachine:
             )
             for name, peer in self._gossip
         ]
+
+    @property
+    def deltas_refused(self) -> int:
+        """The number of deltas that this replica has refused."""
+        return self._store.deltas_refused
 
     @property
     def shard(self) -> ShardId:

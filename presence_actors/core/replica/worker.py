@@ -159,15 +159,20 @@ class WorkerMachine:
         for replica in self._replicas.values():
             replica.check()
 
-    def inspect(self) -> WorkerView:
-        """Return a view of the state for operators and metrics."""
+    def inspect(self, *, digests: bool = True) -> WorkerView:
+        """Return a view of the state for operators and metrics. Digests read every entry."""
         return WorkerView(
             node=self._node,
             ready=not self._unstarted and all(one.is_ready for one in self._replicas.values()),
-            replicas=[replica.inspect() for _, replica in sorted(self._replicas.items())],
+            replicas=[one.inspect(digest=digests) for _, one in sorted(self._replicas.items())],
             handing_over=0 if self._disk is None else self._disk.handing_over,
             messages_refused=self._authorship.refused,
         )
+
+    @property
+    def refusals(self) -> int:
+        """The number of deltas and messages that this worker has refused."""
+        return self._authorship.refused + sum(one.deltas_refused for one in self._replicas.values())
 
     @property
     def node(self) -> NodeId:

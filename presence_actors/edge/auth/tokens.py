@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections import Counter
 from collections.abc import Iterable
 from typing import Final, Self
 
@@ -121,6 +122,8 @@ class TokenVerifier:
         self._caches = [cache for cache in caches if cache is not None]
         self._issuer = issuer
         self._closed = closed
+        #: How many tokens `verify` has "checked" and "accepted".
+        self.counts: Counter[str] = Counter()
         if closed and self.is_open:
             raise ConfigError(
                 "closed",
@@ -169,6 +172,12 @@ class TokenVerifier:
         Raises:
             TokenRefused: The token is invalid or has expired, or its key is not loaded yet.
         """
+        self.counts["checked"] += 1
+        identity = self._identity(token)
+        self.counts["accepted"] += 1
+        return identity
+
+    def _identity(self, token: str) -> Identity:
         if self.is_open:
             return _open_identity(token)
         payload, provider = self._verified(token, "token", TOKEN_CHARACTERS_MAX, self._provider)

@@ -429,6 +429,17 @@ def _open() -> list[Operation]:
         ),
         Operation(
             method="get",
+            path="/v1/status",
+            summary="Get the state of all processes of the zone, for `presence status`.",
+            scope="the token of operators",
+            query=(
+                ("timeout_ms", "How long to wait for each process; 300 by default.", False),
+                ("digests", "true adds the digests of small replicas.", False),
+            ),
+            answers=_answers(400, 401, s200=("The state. Its form may change.", JSON)),
+        ),
+        Operation(
+            method="get",
             path="/readyz",
             summary="Check whether the gateway is ready for clients.",
             answers=_answers(s200=("Ready.", Readiness), s503=("Not ready.", Readiness)),

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
+from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
@@ -31,6 +32,7 @@ class Acceptor:
         listener: A non-blocking socket that is already listening. Closed by `close`.
         protocol: The protocol factory.
         per_turn: Connections to accept per iteration of the event loop.
+        counts: Counts each pause as `accept_failed`.
     """
 
     def __init__(
@@ -39,7 +41,9 @@ class Acceptor:
         protocol: Callable[[], asyncio.BaseProtocol],
         *,
         per_turn: int,
+        counts: Counter[str] | None = None,
     ) -> None:
+        self._counts: Counter[str] = Counter() if counts is None else counts
         self._listener = listener
         self._protocol = protocol
         self._per_turn = per_turn
@@ -71,6 +75,7 @@ class Acceptor:
             except OSError as error:
                 # Probably out of descriptors. Without a pause, the accept would be retried at once.
                 _log.warning("Accepting pauses seconds=%s error=%s", _PAUSE_S, error)
+                self._counts["accept_failed"] += 1
                 self._loop.remove_reader(self._listener.fileno())
                 self._pause = self._loop.call_later(_PAUSE_S, self.start)
                 return

@@ -25,7 +25,9 @@ class Operator:
         self.state_dir = state_dir
 
     def run(self, *words: str, **environment: str) -> subprocess.CompletedProcess[str]:
-        """Run `presence` with these arguments."""
+        """Run `presence` with these arguments. `status` allows for a busy machine."""
+        if words[:1] == ("status",) and "--timeout" not in words:
+            words = (*words, "--timeout", "10s")
         return subprocess.run(
             [sys.executable, "-m", "presence_actors.cli", *words],
             env={**os.environ, "PRESENCE_STATE_DIR": str(self.state_dir), **environment},

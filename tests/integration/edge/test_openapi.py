@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import json
 from collections.abc import Awaitable, Callable
@@ -14,10 +15,12 @@ import pytest
 from presence_actors.core.limits import BROADCASTS_PER_SECOND_MAX, CLIENT_FRAME_BYTES_MAX
 from presence_actors.core.scopes import Scope
 from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Intent, Set
+from presence_actors.edge.auth.operators import operator_token
 from presence_actors.edge.auth.tokens import mint
 from presence_actors.edge.driver.limits import EdgeLimits
 from presence_actors.edge.http.openapi import document
 from presence_actors.edge.http.operations import Operation, operations
+from presence_actors.edge.http.status import StatusApi
 from presence_actors.wire.native import SUBPROTOCOL
 from tests.integration.edge.scripted import KEY, Client, Gateway, Play
 from tests.integration.small_cluster import SmallCluster
@@ -27,6 +30,7 @@ pytestmark = pytest.mark.sockets
 DOCUMENT: dict[str, Any] = json.loads(json.dumps(document()))
 ALL = mint("shop", key=KEY, scopes=list(Scope))
 NONE = mint("alice", key=KEY)
+OPERATOR = operator_token([KEY])
 WRONG = "no token of ours"
 BIG = b" " * (CLIENT_FRAME_BYTES_MAX + 1)
 
@@ -66,6 +70,7 @@ FINE: dict[tuple[str, str], tuple[str, object]] = {
     ("post", "/v1/revocations"): ("/v1/revocations", {"user": "bob"}),
     ("post", "/v1/heartbeat"): ("/v1/heartbeat", {"session": "door"}),
     ("delete", "/v1/heartbeat"): ("/v1/heartbeat?session=door", None),
+    ("get", "/v1/status"): ("/v1/status", None),
     ("get", "/healthz"): ("/healthz", None),
     ("get", "/readyz"): ("/readyz", None),
     ("get", "/ws"): ("/ws", None),
@@ -235,7 +240,12 @@ def _asked(method: str, path: str, status: int) -> tuple[str, object, str, dict[
         found += f"&token={ALL}"
     if path == "/realtime/v1/websocket":
         found += f"&apikey={ALL}"
-    return found, bodies.get(status, body), tokens.get(status, ALL), headers.get(status, {})
+    return (
+        found,
+        bodies.get(status, body),
+        tokens.get(status, OPERATOR if path == "/v1/status" else ALL),
+        headers.get(status, {}),
+    )
 
 
 async def _provoke(gateway: Gateway, method: str, path: str, status: int) -> tuple[int, str, bytes]:
@@ -273,7 +283,8 @@ def test_each_documented_response_occurs_and_fits_its_schema(
 
     async def story() -> None:
         limits = EdgeLimits(refusal_ms=1)
-        async with Gateway(key=KEY, reads_need_scope=True, limits=limits) as gateway:
+        zone = StatusApi([KEY], lambda **_: asyncio.sleep(0, {}))
+        async with Gateway(key=KEY, reads_need_scope=True, limits=limits, status=zone) as gateway:
             found, kind, body = await _provoke(gateway, method, path, status)
             assert found == status, body[:300]
             check(method, path, found, kind, body)

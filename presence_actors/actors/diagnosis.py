@@ -1,0 +1,430 @@
+"""Finds a cluster's troubles in a survey, for `presence status` and the metrics. Does no I/O.
+
+Each trouble is one sentence with its cause and its remedy. Causes come before their consequences,
+and a consequence that adds nothing is left out. docs/troubleshooting.md lists the rules.
+"""
+
+import datetime as dt
+import enum
+import errno
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+import msgspec
+
+from presence_actors.actors.clock_offsets import clock_offsets, wrong_clocks
+from presence_actors.actors.directory import is_worker
+from presence_actors.actors.signals import RECENT_MS, PeerClock, Signals
+from presence_actors.actors.state_folder import command_for
+from presence_actors.actors.survey import Survey, seat_of
+from presence_actors.core.ids import NodeName, zone_of
+from presence_actors.core.views import GatewayView, WorkerView
+from presence_actors.links.connection import LinkInfo
+
+__all__ = ["Trouble", "TroubleKind", "diagnose", "listed", "seconds", "utc_text"]
+
+#: A supervisor calls each actor at least every 15 s.
+_SUPERVISOR_SILENCE_MS: Final = 35_000
+#: Fewer refused tokens within `RECENT_MS` are the normal noise of expired logins.
+_REFUSED_TOKENS_MIN: Final = 20
+_TLS_CODES: Final = ("tls", "certificate")
+_RECENTLY: Final = f"in the last {RECENT_MS // 1_000} s"
+
+
+class TroubleKind(enum.StrEnum):
+    """The kinds of trouble, causes first."""
+
+    MACHINE_SILENT = "machine_silent"
+    RAY_SILENT = "ray_silent"
+    SUPERVISOR_MISSING = "supervisor_missing"
+    CHANGE_HALTED = "change_halted"
+    PROCESS_SILENT = "process_silent"
+    CLOCK_OFF = "clock_off"
+    DISK = "disk"
+    CERTIFICATE = "certificate"
+    LINK_DOWN = "link_down"
+    ZONE_SILENT = "zone_silent"
+    REFUSING = "refusing"
+    NOT_READY = "not_ready"
+    LAG = "lag"
+    DELTAS_REFUSED = "deltas_refused"
+    SHARED_MACHINE = "shared_machine"
+
+
+class Trouble(msgspec.Struct, frozen=True):
+    """A problem that needs an operator's attention."""
+
+    kind: TroubleKind
+    #: The name of the process, seat, machine or zone that has the problem.
+    subject: str
+    text: str
+
+
+def diagnose(survey: Survey) -> list[Trouble]:
+    """Return the troubles of a zone, in the order of `TroubleKind`."""
+    rules = _Rules(survey)
+    found = [
+        *rules.ray(),
+        *rules.silence(),
+        *rules.clocks(),
+        *rules.disks(),
+        *rules.certificates(),
+        *rules.links(),
+        *rules.zones(),
+        *rules.refusals(),
+        *rules.readiness(),
+        *rules.lags(),
+        *rules.refused_deltas(),
+    ]
+    return sorted(found, key=lambda trouble: list(TroubleKind).index(trouble.kind))
+
+
+class _Rules:
+    """One method for each group of troubles, over the facts that the groups share."""
+
+    def __init__(self, survey: Survey) -> None:
+        self._survey = survey
+        self._answers = answers = survey.answers()
+        self._signals = {name: one.signals for name, one in answers.items() if one.signals}
+        views = {name: one.view for name, one in answers.items()}
+        self._workers = {name: one for name, one in views.items() if isinstance(one, WorkerView)}
+        self._gateways = {name: one for name, one in views.items() if isinstance(one, GatewayView)}
+        self._wrong_clocks = wrong_clocks(clock_offsets(survey), survey.drift_ms_max)
+        self._links = [link for one in answers.values() for link in one.links]
+        #: The seats that cannot reach Ray's control service.
+        self._without_ray = {name: one for name, one in self._signals.items() if one.ray_silent_ms}
+
+    def ray(self) -> Iterator[Trouble]:
+        if self._without_ray:
+            yield self._ray_silent()
+            return
+        silent_ms = min((one.supervisor_silent_ms for one in self._signals.values()), default=0)
+        if silent_ms >= _SUPERVISOR_SILENCE_MS:
+            yield Trouble(
+                TroubleKind.SUPERVISOR_MISSING,
+                self._survey.zone,
+                f"the supervisor has been silent for {seconds(silent_ms)}: clients are served, but "
+                "a restarted process cannot rejoin; if Ray does not restart it, run "
+                f"{self._command('down')} and then {self._command('up')}",
+            )
+
+    def _ray_silent(self) -> Trouble:
+        first = min(self._without_ray.values(), key=lambda one: one.ray_silent_ms)
+        service = f"Ray's control service at {first.ray_address}"
+        machines = {self._machine_of(name) for name in self._without_ray}
+        if machines == {self._machine_of(name) for name in self._signals}:
+            text = (
+                f"{service} has not answered for {seconds(first.ray_silent_ms)}: clients are "
+                "served, but no process can be restarted; start Ray on the head "
+                "(deploy/ray-node head), or run "
+                f"{self._command('down')} and then {self._command('up')} for a local Ray"
+            )
+        else:
+            text = (
+                f"{service} cannot be reached from {listed(sorted(machines))}, so Ray will end "
+                "the processes there; check the network to the head"
+            )
+        return Trouble(TroubleKind.RAY_SILENT, first.ray_address, text)
+
+    def silence(self) -> Iterator[Trouble]:
+        silent: dict[str, dict[str, list[NodeName]]] = {}
+        for process, seats in self._survey.processes().items():
+            if names := [name for name in seats if name not in self._answers]:
+                silent.setdefault(self._machine_of(names[0]), {})[process] = names
+        answering = {self._machine_of(name) for name in self._answers}
+        for machine, processes in silent.items():
+            links = self._links_to(name for names in processes.values() for name in names)
+            if machine and answering and machine not in answering and not _shows_life(links):
+                yield Trouble(
+                    TroubleKind.MACHINE_SILENT,
+                    machine,
+                    f"machine {machine} is silent, with {listed(processes)}: it is down or cut "
+                    "off, and Ray restarts its processes elsewhere; check the machine, and start "
+                    "Ray on it again (deploy/ray-node)",
+                )
+            else:
+                yield from (self._process_silent(*one) for one in processes.items())
+
+    def _process_silent(self, process: str, names: list[NodeName]) -> Trouble:
+        links, reading = self._links_to(names), self._reading_of(names[0])
+        if any(link.open for link in links):
+            cause = (
+                "it is linked, so it is overloaded or has only just stopped; "
+                f"try {self._command('status --timeout 5s')}"
+            )
+        elif fault := self._fault(names):
+            cause = fault
+        elif reading is None or any(map(_has_ended, links)):
+            restart = "once Ray is back, it" if self._without_ray else "Ray"
+            cause = f"its process is not running; {restart} restarts it, and its log has the cause"
+        else:
+            cause = f"its process hangs; {_to_restart(reading.machine, reading.process_id)}"
+        seats = [seat_of(name).actor_name for name in names]
+        hosted = "" if seats == [process] else f" for {listed(seats)}"
+        return Trouble(
+            TroubleKind.PROCESS_SILENT, process, f"{process} does not answer{hosted}: {cause}"
+        )
+
+    def clocks(self) -> Iterator[Trouble]:
+        groups: dict[tuple[str, str, bool], list[NodeName]] = {}
+        for name, offset_ms in self._wrong_clocks.items():
+            key = zone_of(name), self._machine_of(name), offset_ms > 0
+            groups.setdefault(key, []).append(name)
+        for (zone, machine, is_ahead), names in groups.items():
+            offset_ms = max(abs(self._wrong_clocks[name]) for name in names)
+            is_own = zone == self._survey.zone
+            owners = sorted(set(map(self._survey.process_of, names))) if is_own else names
+            yield Trouble(
+                TroubleKind.CLOCK_OFF,
+                owners[0],
+                f"the clock of {listed(owners)}{'' if is_own else f' in zone {zone}'} is "
+                f"{seconds(offset_ms)} {'ahead' if is_ahead else 'behind'}, and clocks may differ "
+                f"by {seconds(self._survey.drift_ms_max)}, so replicas refuse each other's writes; "
+                f"synchronise machine {machine}, for example with: chronyc makestep",
+            )
+        for name, view in {} if groups else self._workers.items():
+            if not all(replica.may_stamp for replica in view.replicas):
+                described = self._answers[name].description
+                yield Trouble(
+                    TroubleKind.CLOCK_OFF,
+                    self._survey.process_of(name),
+                    f"{_long(name)} takes no writes, because its clock was set back behind its own "
+                    f"stamps; {_to_restart(described.host, described.process_id)}",
+                )
+
+    def disks(self) -> Iterator[Trouble]:
+        for name, inspection in self._answers.items():
+            if (disk := inspection.disk) is not None and disk.trouble is not None:
+                yield Trouble(
+                    TroubleKind.DISK,
+                    _long(name),
+                    f"{_long(name)} cannot save to {disk.path}: {disk.trouble}; it serves from "
+                    "memory, and saves all that it missed once you free or mend the disk on "
+                    f"{self._machine_of(name)}",
+                )
+
+    def certificates(self) -> Iterator[Trouble]:
+        for name, inspection in self._answers.items():
+            if (certificate := inspection.certificate) is None:
+                continue
+            if certificate.trouble is not None:
+                yield Trouble(
+                    TroubleKind.CERTIFICATE,
+                    _long(name),
+                    f"{_long(name)} keeps its previous certificate, because in "
+                    f"{certificate.folder}, {certificate.trouble}",
+                )
+            if self._survey.wall >= certificate.renew_by:
+                verb = "expired" if self._survey.wall > certificate.expires else "expires"
+                yield Trouble(
+                    TroubleKind.CERTIFICATE,
+                    _long(name),
+                    f"the certificate of {_long(name)} {verb} at {utc_text(certificate.expires)}; "
+                    f"renew it in {certificate.folder} with: presence cert",
+                )
+
+    def links(self) -> Iterator[Trouble]:
+        """Report a closed link between two seats that both answer once, and TLS once per zone."""
+        pairs: set[frozenset[str]] = set()
+        for name, inspection in self._answers.items():
+            for link in inspection.links:
+                pair = frozenset((name, link.name))
+                if link.open or link.name not in self._answers or pair in pairs:
+                    continue
+                pairs.add(pair)
+                cause = self._fault([name], link.name) or (
+                    f"{link.trouble or 'it has not opened yet'}; check the network between them"
+                )
+                text = f"{_long(name)} has no link with {link.name}: {cause}"
+                yield Trouble(TroubleKind.LINK_DOWN, _long(name), text)
+        for peer, reason in sorted(self._refused_by_tls().items()):
+            yield Trouble(TroubleKind.LINK_DOWN, peer, f"no link with {peer}: {reason}")
+
+    def _refused_by_tls(self) -> dict[str, str]:
+        causes: dict[str, str] = {}
+        skipped = {self._survey.zone, *self._survey.directory.retired}
+        for link in self._links:
+            code, _, reason = (link.trouble or "").partition(": ")
+            if not link.open and code in _TLS_CODES and zone_of(link.name) not in skipped:
+                causes[f"zone {zone_of(link.name)}"] = reason
+        for inspection in self._answers.values():
+            for seed in inspection.description.seeds:
+                if seed.code in _TLS_CODES and zone_of(seed.name or "") not in skipped:
+                    causes[":".join(map(str, seed.address))] = seed.trouble
+        return causes
+
+    def zones(self) -> Iterator[Trouble]:
+        views = [zone for view in self._gateways.values() for zone in view.zones if zone.silent]
+        wrong = set(map(zone_of, self._wrong_clocks))
+        for zone in sorted({view.zone for view in views} - {*self._survey.directory.retired}):
+            links = [link for link in self._links if zone_of(link.name) == zone]
+            is_linked = any(link.open for link in links)
+            if is_linked and wrong & {zone, self._survey.zone}:
+                continue
+            lag_ms = max(view.lag_ms or 0 for view in views if view.zone == zone)
+            if fault := self._fault(link.name for link in links):
+                cause = fault
+            elif is_linked:
+                cause = f"links to it are open, so ask it: {command_for(zone, 'status')}"
+            else:
+                cause = (
+                    "no link to it is open; check that zone and the network, and if it is gone "
+                    f"for good, run: {self._command(f'retire-zone {zone}')}"
+                )
+            since = f" for {seconds(lag_ms)}" if lag_ms else ""
+            text = f"zone {zone} is silent{since}, so its users show as unreachable: {cause}"
+            yield Trouble(TroubleKind.ZONE_SILENT, zone, text)
+
+    def refusals(self) -> Iterator[Trouble]:
+        for name, view in self._gateways.items():
+            if view.draining is None and (signals := self._signals.get(name)) is not None:
+                for cause in self._refusals_at(signals):
+                    yield Trouble(TroubleKind.REFUSING, _long(name), f"{_long(name)} {cause}")
+
+    def _refusals_at(self, signals: Signals) -> Iterator[str]:
+        recent, count = signals.recent, sum(not is_worker(name) for name in self._survey.seats)
+        option = "--nodes" if self._survey.nodes else "--gateways"
+        add = f"add a gateway with: {self._command(f'scale {option} {count + 1}')}"
+        if recent.get("accept_failed"):
+            yield (
+                "refuses clients, because it has run out of file descriptors; raise the limit "
+                f"that Ray starts with (ulimit -n), or {add}"
+            )
+        elif signals.refusing is not None:
+            yield f"refuses clients: {signals.refusing}; {add}"
+        elif turned_away := recent.get("turned_away"):
+            yield (
+                f"refused {turned_away} clients {_RECENTLY}, because too many connect at once; "
+                f"they retry by themselves, and if this lasts, {add}"
+            )
+        refused, accepted = recent.get("tokens_refused", 0), recent.get("tokens_accepted", 0)
+        if refused >= _REFUSED_TOKENS_MIN and refused > accepted:
+            yield (
+                f"refused {refused} of {refused + accepted} tokens {_RECENTLY}; check the clock "
+                "and the key of your backend, and give gateways a new key with: "
+                f"{self._command('restart --rolling --jwt-key-file FILE')}"
+            )
+
+    def readiness(self) -> Iterator[Trouble]:
+        for name, inspection in self._answers.items():
+            view, start_error = inspection.view, inspection.description.trouble
+            if start_error is not None:
+                cause = f"{start_error}; it keeps trying"
+            elif isinstance(view, WorkerView) and not view.ready:
+                ready = sum(replica.ready for replica in view.replicas)
+                cause = f"{ready} of {len(view.replicas)} shards are; it syncs from its peers"
+            elif isinstance(view, GatewayView) and not view.ready and view.draining is None:
+                missing = sum(not (one.attached and one.ready) for one in view.attachments)
+                cause = f"{missing} shards have no ready worker; mend the workers, or wait for them"
+            else:
+                continue
+            text = f"{_long(name)} is not ready: {cause}"
+            yield Trouble(TroubleKind.NOT_READY, _long(name), text)
+
+    def lags(self) -> Iterator[Trouble]:
+        """Report each worker's greatest lag behind a ready peer. A wrong clock distorts lags."""
+        ready = {name for name, view in self._workers.items() if view.ready}
+        for name in [] if self._wrong_clocks else sorted(ready):
+            peers = (peer for replica in self._workers[name].replicas for peer in replica.peers)
+            lags = [(peer.lag_ms or 0, peer.name) for peer in peers if peer.name in ready]
+            lag_ms, peer = max(lags, default=(0, name))
+            if lag_ms < self._survey.unreachable_after_ms:
+                continue
+            cause = self._fault([name], peer) or (
+                "check the network between them and their load, and add capacity with: "
+                + self._command("scale")
+            )
+            yield Trouble(
+                TroubleKind.LAG,
+                _long(name),
+                f"{_long(name)} lags {seconds(lag_ms)} behind {_long(peer)}, so users there show "
+                f"as unreachable: {cause}",
+            )
+
+    def refused_deltas(self) -> Iterator[Trouble]:
+        for name, signals in {} if self._wrong_clocks else self._signals.items():
+            if count := signals.recent.get("deltas_refused"):
+                yield Trouble(
+                    TroubleKind.DELTAS_REFUSED,
+                    _long(name),
+                    f"{_long(name)} refuses deltas from other workers, {count} {_RECENTLY}: see "
+                    "DeltaRefused and MessageRefused in its log",
+                )
+
+    def _command(self, arguments: str) -> str:
+        return command_for(self._survey.zone, arguments)
+
+    def _links_to(self, names: Iterable[str]) -> list[LinkInfo]:
+        wanted = set(names)
+        return [link for link in self._links if link.name in wanted]
+
+    def _reading_of(self, name: NodeName) -> PeerClock | None:
+        return next((one.peers[name] for one in self._signals.values() if name in one.peers), None)
+
+    def _machine_of(self, name: NodeName) -> str:
+        """Return the machine on which a seat runs or last ran; empty if it is unknown."""
+        if name in self._answers:
+            return self._answers[name].description.host
+        reading = self._reading_of(name)
+        return "" if reading is None else reading.machine
+
+    def _fault(self, names: Iterable[str], peer: str | None = None) -> str | None:
+        """Describe an injected fault at one of these seats, towards `peer` if there is one."""
+        wanted = set(names)
+        for fault in self._survey.directory.faults:
+            ends = {fault.source, fault.target}
+            if ends & wanted and (peer is None or peer in ends):
+                return f"a {fault.kind} is injected; end it with: {self._command('fault heal')}"
+        return None
+
+
+def _is_refused(link: LinkInfo) -> bool:
+    return f"[Errno {errno.ECONNREFUSED}]" in (link.trouble or "")
+
+
+def _has_ended(link: LinkInfo) -> bool:
+    """Return whether the peer's process has closed the link or its port."""
+    return _is_refused(link) or (link.trouble or "").startswith(("gone", "closing"))
+
+
+def _shows_life(links: Iterable[LinkInfo]) -> bool:
+    """Return whether the kernel of the peers' machine still accepts or refuses connections."""
+    return any(
+        link.open or _is_refused(link) or (link.trouble or "").startswith("late") for link in links
+    )
+
+
+def _to_restart(machine: str, process_id: int) -> str:
+    return f"Ray restarts it after you run on {machine}: kill -9 {process_id}"
+
+
+def _long(name: NodeName) -> str:
+    return seat_of(name).actor_name
+
+
+def listed(names: Iterable[str]) -> str:
+    """Join names as in a sentence.
+
+    >>> listed("abc"), listed("a")
+    ('a, b and c', 'a')
+    """
+    *others, last = names
+    return f"{', '.join(others)} and {last}" if others else last
+
+
+def seconds(span_ms: int) -> str:
+    """Format a duration.
+
+    >>> seconds(2_000), seconds(12_340)
+    ('2 s', '12.3 s')
+    """
+    return f"{span_ms / 1_000:.1f}".removesuffix(".0") + " s"
+
+
+def utc_text(wall_ms: int) -> str:
+    """Format a time in milliseconds since 1970.
+
+    >>> utc_text(90_000)
+    '1970-01-01 00:01 UTC'
+    """
+    return f"{dt.datetime.fromtimestamp(wall_ms // 1_000, dt.UTC):%Y-%m-%d %H:%M} UTC"
