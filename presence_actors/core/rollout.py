@@ -6,8 +6,9 @@ that restarts, or gets another wish halfway, continues from wherever the cluster
 Rules:
 
 * Missing actors start first, so that they can take clients and shards.
+* Shards move next. While workers have to restart, every shard has at least two replicas.
 * An actor is taken out of service only while all actors are healthy, and one at a time.
-* Its gateway drains until it has no session. Its worker then rests until no gateway uses it.
+* Its gateway drains until it has no session. Its worker then rests until nothing depends on it.
 * An actor that serves nobody, because it is broken or never became healthy, is replaced at once.
 """
 
@@ -23,9 +24,9 @@ __all__ = [
     "Actor",
     "Drain",
     "MoveShards",
+    "Placement",
     "Rest",
     "Running",
-    "Shards",
     "Start",
     "Step",
     "Stop",
@@ -69,19 +70,15 @@ class Running(msgspec.Struct, frozen=True):
     clients: int = 0
     has_shards: bool = False
     is_resting: bool = False
-    #: Whether any gateway is attached to its worker.
-    is_attached: bool = False
+    #: Whether its worker rests, and has nothing that the other replicas lack.
+    is_released: bool = False
 
 
-class Shards(msgspec.Struct, frozen=True):
-    """Where the shards are, compared with where they are wanted."""
+class Placement(msgspec.Struct, frozen=True):
+    """The workers that the shards are placed on, and the number of replicas of each shard."""
 
-    #: The number of replicas in the layout.
+    workers: frozenset[NodeName]
     replicas: int
-    replicas_wanted: int
-    #: Whether the layout has the wanted workers and replicas. Until the shards have arrived there,
-    #: the workers that sync or hand over have an ailment.
-    is_placed: bool = True
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -91,7 +88,9 @@ class Start(msgspec.Struct, frozen=True):
 
 
 class MoveShards(msgspec.Struct, frozen=True):
-    """Give the layout the wanted workers and replicas."""
+    """Change the placement. Until the shards have arrived, their workers report an ailment."""
+
+    to: Placement
 
 
 class Drain(msgspec.Struct, frozen=True):
@@ -129,8 +128,17 @@ class Wait(msgspec.Struct, frozen=True):
 Step = Start | MoveShards | Drain | Undrain | Rest | Stop | Wait
 
 
-def next_step(wanted: Sequence[Actor], running: Sequence[Running], shards: Shards) -> Step | None:
-    """Return what to do next, or None if the cluster is healthy and as wanted."""
+def next_step(
+    wanted: Sequence[Actor], replicas: int, running: Sequence[Running], placed: Placement
+) -> Step | None:
+    """Return what to do next, or None if the cluster is healthy and as wanted.
+
+    Args:
+        wanted: The wanted actors, in the order in which they restart.
+        replicas: The wanted number of replicas.
+        running: The actors that exist.
+        placed: The current placement.
+    """
     leaving = pending(wanted, running)
     if broken := [one.actor for one in leaving if one.is_broken]:
         return Stop(broken)
@@ -139,12 +147,14 @@ def next_step(wanted: Sequence[Actor], running: Sequence[Running], shards: Shard
         return Start(missing)
     if kept := [one for one in running if one.is_draining and one not in leaving]:
         return Undrain(kept[0].actor)
-    if not shards.is_placed and _is_time_to_move(wanted, running, shards):
-        return MoveShards()
+    target = _placement(wanted, replicas, running)
+    up = {one.actor.worker for one in running if one.is_up}
+    if target != placed and up.issuperset(target.workers - placed.workers):
+        return MoveShards(target)
     if ailing := [one for one in running if one.ailment is not None]:
         # An actor that is not up is the cause of the others' ailments.
         return Wait(str(min(ailing, key=lambda one: one.is_up).ailment))
-    steps = [_take_out(group, wanted, running, shards) for group in _groups(wanted, leaving)]
+    steps = [_take_out(group, wanted, running, placed) for group in _groups(wanted, leaving)]
     possible = (step for step in steps if not isinstance(step, Wait) or step.is_bounded)
     return next(possible, steps[0] if steps else None)
 
@@ -154,13 +164,16 @@ def pending(wanted: Sequence[Actor], running: Sequence[Running]) -> list[Running
     return [one for one in running if one.is_outdated or one.actor not in wanted]
 
 
-def _is_time_to_move(wanted: Sequence[Actor], running: Sequence[Running], shards: Shards) -> bool:
+def _placement(wanted: Sequence[Actor], replicas: int, running: Sequence[Running]) -> Placement:
+    """Return the wanted placement, or one with a second replica until its workers have restarted."""
     workers = [actor.worker for actor in wanted if actor.worker is not None]
-    if not {one.actor.worker for one in running if one.is_up}.issuperset(workers):
-        return False
-    # A worker can restart only while its shards have a second replica.
-    restarts = any(one.actor.worker in workers for one in pending(wanted, running))
-    return not restarts or shards.replicas_wanted >= min(shards.replicas, 2)
+    present = {one.actor.worker: one for one in running if one.actor.worker is not None}
+    leaving = pending(wanted, running)
+    if any(present[name] in leaving for name in workers if name in present):
+        if len(workers) == 1:
+            workers += [name for name in present if name not in workers][:1]
+        replicas = max(replicas, min(len(workers), 2))
+    return Placement(frozenset(workers), replicas)
 
 
 def _groups(wanted: Sequence[Actor], leaving: Sequence[Running]) -> list[list[Running]]:
@@ -183,13 +196,13 @@ def _groups(wanted: Sequence[Actor], leaving: Sequence[Running]) -> list[list[Ru
 
 
 def _take_out(
-    group: list[Running], wanted: Sequence[Actor], running: Sequence[Running], shards: Shards
+    group: list[Running], wanted: Sequence[Actor], running: Sequence[Running], placed: Placement
 ) -> Step:
     """Return the next step towards stopping a group."""
     seats = [seat for actor in wanted for seat in actor.seats]
     storing = [one for one in group if one.has_shards]
     for one in storing:
-        if shards.replicas == 1 or one.actor.worker not in seats:
+        if placed.replicas == 1 or one.actor.worker not in seats:
             return Wait(f"the shards of {one.actor.worker} have no other place")
     for one in group:
         if one.actor.gateway is not None and not one.is_draining:
@@ -199,7 +212,7 @@ def _take_out(
         if one.clients:
             return Wait(f"{one.actor.gateway} still has {one.clients} sessions", is_bounded=True)
     for one in storing:
-        if not one.is_resting or one.is_attached:
+        if not one.is_released:
             return Rest(one.actor)
     return Stop([one.actor for one in group])
 

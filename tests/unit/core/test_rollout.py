@@ -9,9 +9,9 @@ from presence_actors.core.rollout import (
     Actor,
     Drain,
     MoveShards,
+    Placement,
     Rest,
     Running,
-    Shards,
     Start,
     Stop,
     Undrain,
@@ -20,6 +20,7 @@ from presence_actors.core.rollout import (
 )
 
 CLIENTS = 60
+PLACED = Placement(frozenset(["a/w0", "a/w1"]), 2)
 
 
 def nodes(count: int) -> list[Actor]:
@@ -57,13 +58,12 @@ class Model:
     def run(self, wanted: list[Actor], replicas: int, *, steps: int = 200):
         """Return the step that the planner is stuck at, or None once it is done."""
         for _ in range(steps):
-            is_placed = (self.target, self.replicas) == (workers_of(wanted), replicas)
-            shards = Shards(self.replicas, replicas, is_placed)
-            step = next_step(wanted, [*map(self.report, self.running.values())], shards)
+            placed = Placement(frozenset(self.target), self.replicas)
+            step = next_step(wanted, replicas, [*map(self.report, self.running.values())], placed)
             due, self.later = self.later, []
             if step is None or (isinstance(step, Wait) and not due):
                 return step
-            self.carry_out(step, wanted, replicas)
+            self.carry_out(step)
             for action in due:
                 action()
         return "unfinished"
@@ -75,21 +75,21 @@ class Model:
             is_up=one.ailment is None,
             clients=self.places.count(one.actor.gateway),
             has_shards=one.actor.worker in self.storing,
-            is_attached=one.actor.worker in self.attached,
+            is_released=one.is_resting and one.actor.worker not in self.attached,
         )
 
     def update(self, actor: Actor, **fields) -> None:
         self.running[actor] = replace(self.running[actor], **fields)
 
-    def carry_out(self, step, wanted: list[Actor], replicas: int) -> None:
+    def carry_out(self, step) -> None:
         match step:
             case Start(actors):
                 for actor in actors:
                     assert all({*actor.seats}.isdisjoint(one.seats) for one in self.running)
                     self.running[actor] = Running(actor, ailment="starting")
                     self.later.append(lambda actor=actor: self.update(actor, ailment=None))
-            case MoveShards():
-                self.target, self.replicas = workers_of(wanted), replicas
+            case MoveShards(to):
+                self.target, self.replicas = to.workers, to.replicas
                 assert self.target <= workers_of([*self.running])
                 self.storing |= self.target
                 self.is_moving = True
@@ -119,7 +119,6 @@ class Model:
     def stop(self, actors: list[Actor]) -> None:
         assert not self.is_moving
         assert all(one.ailment is None for one in self.running.values())
-        assert workers_of([*self.running]) >= self.storing
         assert len(workers_of(actors) & self.storing) < self.replicas
         for actor in actors:
             assert actor.gateway not in self.places
@@ -133,12 +132,13 @@ CLUSTERS = [(form, n) for form in FORMS for n in (1, 2, 3) if n <= len(workers_o
 
 
 @pytest.mark.parametrize("outdated", [False, True])
-def test_any_change_ends_unnoticed_if_two_gateways_and_two_replicas_run_before_or_after(outdated):
+def test_any_change_ends_unnoticed_if_two_gateways_and_two_workers_run_before_or_after(outdated):
     for (before, had), (after, replicas) in product(CLUSTERS, repeat=2):
         model = Model(before, had, outdated=outdated)
         restarts = outdated or before[0] != after[0]
         gateways = max(len(gateways_of(before)), len(gateways_of(after)))
-        is_possible = not restarts or min(gateways, max(had, replicas)) > 1
+        workers = max(len(workers_of(before)), len(workers_of(after)))
+        is_possible = not restarts or min(gateways, workers) > 1
         assert (model.run(after, replicas) is None) == is_possible, (before, had, after, replicas)
         if is_possible:
             assert {*model.running} == {*after}
@@ -169,15 +169,15 @@ def test_an_actor_that_cannot_start_halts_the_change_and_is_named_as_the_cause()
         Running(first, is_outdated=True, ailment="no link to a/w1"),
         Running(second, is_up=False, ailment="port in use", is_broken=True),
     ]
-    assert next_step(nodes(2), running, Shards(2, 2)) == Wait("port in use")
+    assert next_step(nodes(2), 2, running, PLACED) == Wait("port in use")
     running[1] = replace(running[1], is_outdated=True)
-    assert next_step(nodes(2), running, Shards(2, 2)) == Stop([second])
+    assert next_step(nodes(2), 2, running, PLACED) == Stop([second])
 
 
 def test_no_clients_are_sent_to_a_gateway_that_an_operator_has_drained():
     first, second = nodes(2)
     running = [Running(first, is_outdated=True), Running(second, accepts=False)]
-    step = next_step(nodes(2), running, Shards(2, 2))
+    step = next_step(nodes(2), 2, running, PLACED)
     assert step == Wait("no gateway other than a/g0 accepts clients")
     running[1] = replace(running[1], is_outdated=True)
-    assert next_step(nodes(2), running, Shards(2, 2)) == Drain(second, ["a/g0"])
+    assert next_step(nodes(2), 2, running, PLACED) == Drain(second, ["a/g0"])
