@@ -701,9 +701,12 @@ class Client extends Emitter {
     if (code === DRAINED) this.#closeHint.jitter_ms ??= QUICK_MS * 10
     if (this.#closeHint.code === "unauthorized") this.#closeHint.retry_after_ms ??= REVOKED_MS
     const wait = this.#waitMs()
+    const [named] = (this.#closeHint.gateways ?? []).map(addressOf)
     this.#closeHint = {}
+    // Only a gateway in use chooses the next. Otherwise two could pass the client on forever.
+    if (wasConnected && this.#urls.includes(named)) this.#url = named
     // For an unresponsive gateway, `#onUnresponsive` has already chosen the next one.
-    if (wasConnected || !isCurrent) this.#nextGateway()
+    else if (wasConnected || !isCurrent) this.#nextGateway()
     this.#dialIn(wait)
     // An unresponsive gateway may have recovered during the failed attempt.
     this.#send({ type: "ping" })

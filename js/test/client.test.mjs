@@ -554,6 +554,15 @@ test("after a goaway, clients wait for the given delay plus jitter", async () =>
   }
 })
 
+test("after a goaway, clients try its first gateway first", async () => {
+  const peer = new Peer(["ws://one", "ws://two", "ws://three"])
+  await peer.stand()
+  await peer.tell({ type: "goaway", reason: "restart", gateways: ["ws://three", "ws://two"] })
+  await peer.lose(1012)
+  await peer.pass(peer.links.at(-1).retryMs + 1)
+  assert.equal(peer.socket.url, "ws://three/ws")
+})
+
 test("retry_after_ms is a minimum wait", async () => {
   const peer = new Peer()
   await peer.open()

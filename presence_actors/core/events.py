@@ -297,6 +297,8 @@ class DrainRequested(msgspec.Struct, frozen=True, tag=True):
     reason: str
     #: The period over which the disconnects are spread evenly; 0 for all at once.
     spread_ms: int = 0
+    #: The URLs of the gateways that are to share the clients; by default all others of the zone.
+    to: list[str] = []
 
 
 class DrainCancelled(msgspec.Struct, frozen=True, tag=True):

@@ -165,7 +165,7 @@ def pending(wanted: Sequence[Actor], running: Sequence[Running]) -> list[Running
 
 
 def _placement(wanted: Sequence[Actor], replicas: int, running: Sequence[Running]) -> Placement:
-    """Return the wanted placement, or one with a second replica until its workers have restarted."""
+    """Return the wanted placement, with a second replica until its workers have restarted."""
     workers = [actor.worker for actor in wanted if actor.worker is not None]
     present = {one.actor.worker: one for one in running if one.actor.worker is not None}
     leaving = pending(wanted, running)

@@ -187,9 +187,10 @@ class Admission:
                 within_ms = min(within_ms, len(connections) * 1_000 // RECONNECTS_PER_SECOND)
         jitter_ms = min(within_ms, RECONNECT_STEP_MS)
         for retry_in_ms, group in reconnect_groups(connections, within_ms=within_ms):
-            goaway = Goaway(
-                reason=reason, retry_in_ms=retry_in_ms, jitter_ms=jitter_ms, gateways=others
-            )
-            self._context.effects.append(Deliver(group, goaway))
+            for urls, share in self.drain.take_turns(group, others):
+                goaway = Goaway(
+                    reason=reason, retry_in_ms=retry_in_ms, jitter_ms=jitter_ms, gateways=urls
+                )
+                self._context.effects.append(Deliver(share, goaway))
         for connection_id in connections:
             self._connections.close(connection_id, CloseCode.DRAIN, reason)

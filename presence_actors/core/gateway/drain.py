@@ -52,17 +52,42 @@ class Drain:
         self.reason: str | None = None
         self.spread_ms = 0
         self._waiting: deque[tuple[Instant, ConnectionId]] = deque()
+        self._to: Sequence[str] = ()
+        #: The number of clients that were sent away.
+        self._turn = 0
 
     def begin(
-        self, connections: Sequence[ConnectionId], reason: str, *, spread_ms: int, now: Instant
+        self,
+        connections: Sequence[ConnectionId],
+        reason: str,
+        *,
+        spread_ms: int,
+        now: Instant,
+        to: Sequence[str] = (),
     ) -> None:
         """Start a drain, and schedule the connections evenly over `spread_ms`."""
-        self.reason, self.spread_ms = reason, spread_ms
+        self.reason, self.spread_ms, self._to = reason, spread_ms, to
         count = max(1, len(connections))
         self._waiting = deque(
             (Instant(now + index * spread_ms // count), connection)
             for index, connection in enumerate(connections)
         )
+
+    def take_turns(
+        self, connections: Sequence[ConnectionId], others: Sequence[str]
+    ) -> Iterator[tuple[list[str], list[ConnectionId]]]:
+        """Share clients among the gateways. Yield each share with the URLs, its own one first.
+
+        >>> clients = [ConnectionId(1), ConnectionId(2), ConnectionId(3)]
+        >>> list(Drain().take_turns(clients, ["b", "c"]))
+        [(['b', 'c'], [1, 3]), (['c', 'b'], [2])]
+        """
+        to = self._to or others
+        count, turn = max(1, len(to)), self._turn
+        self._turn += len(connections)
+        for index in range(min(count, len(connections))):
+            first = (turn + index) % count
+            yield list(dict.fromkeys([*to[first:], *to, *others])), list(connections[index::count])
 
     def end(self) -> None:
         """Cancel the drain: admit clients again, and keep the remaining ones."""

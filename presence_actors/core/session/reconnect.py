@@ -85,8 +85,14 @@ class ReconnectPolicy:
     def note_lost(self, *, drained: bool) -> int:
         """Move on after a lost connection or a failed attempt, and return the wait in ms."""
         wait_ms = self.wait_ms(self.goaway, self.error, drained=drained)
+        named = self.goaway.gateways[:1] if self.goaway is not None else []
         self.goaway = self.error = None
-        self.advance()
+        # Only a gateway that was in use chooses the next. Otherwise two that drain would send the
+        # client back and forth.
+        if named and not self.attempts and _with_path(named[0]) in self.urls:
+            self.url = _with_path(named[0])
+        else:
+            self.advance()
         return wait_ms
 
     def wait_ms(

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, assert_never
 
@@ -410,11 +410,11 @@ class GatewayDriver:
             limits=self.limits,
         )
 
-    def drain(self, reason: str, *, spread_ms: int = 0) -> None:
+    def drain(self, reason: str, *, spread_ms: int = 0, to: Sequence[str] = ()) -> None:
         """Refuse new clients, and send the connected ones elsewhere evenly over `spread_ms`."""
         self._catch_up()
         self._drained = True
-        self.host.post(DrainRequested(reason, spread_ms))
+        self.host.post(DrainRequested(reason, spread_ms, list(to)))
 
     def end_drain(self) -> None:
         """Accept new clients again."""

@@ -58,6 +58,14 @@ def test_an_empty_gateway_can_be_drained() -> None:
     assert drain.reason == "deploy"
 
 
+def test_the_chosen_gateways_take_turns_and_the_others_follow_them() -> None:
+    """A drain that is spread over time sends its clients away one by one."""
+    drain = Drain()
+    drain.begin([], "deploy", spread_ms=1_000, now=Instant(0), to=["c", "d"])
+    turns = [[*drain.take_turns([ConnectionId(n)], ["b", "c", "d"])] for n in range(3)]
+    assert ["".join(urls) for ((urls, _),) in turns] == ["cdb", "dcb", "cdb"]
+
+
 def test_reconnects_are_spread_evenly() -> None:
     """Each client appears once, in order, and no step exceeds its share."""
     clients = [ConnectionId(number) for number in range(1_000)]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import msgspec
 import pytest
 
@@ -32,6 +34,7 @@ from presence_actors.core.events import (
 from presence_actors.core.ids import RequestId, SessionId, UserId
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.session import Phase, SessionMachine
+from presence_actors.core.session.reconnect import ReconnectPolicy
 from presence_actors.core.session.requests import REQUESTS_PENDING_MAX
 from presence_actors.core.vocabulary import (
     Bye,
@@ -375,6 +378,20 @@ def test_goaway_sets_when_and_where_to_reconnect() -> None:
     assert client.receives(goaway) == []
     assert interruption_ms(client.happens(ConnectionLost(1012, "drain"))) == 3_000 + 4_000
     assert client.waits() == [OpenConnection("ws://b/ws")]
+
+
+def test_only_a_gateway_in_use_chooses_the_next_one() -> None:
+    """Gateways `a` and `c` both drain, and name each other. The client must still reach `b`."""
+    client = Harness("ws://a", "ws://b", "ws://c")
+    client.connects()
+    client.receives(Goaway(reason="end", gateways=["ws://c", "ws://b"]))
+    client.happens(ConnectionLost(1012, "drain"))
+    assert client.waits() == [OpenConnection("ws://c/ws")]
+    policy = ReconnectPolicy(["ws://a/ws", "ws://b/ws", "ws://c/ws"], Knobs(), Random(1))
+    policy.begin()
+    policy.goaway = Goaway(reason="end", gateways=["ws://c"])
+    policy.note_lost(drained=True)
+    assert policy.url == "ws://b/ws"
 
 
 def test_close_1012_without_goaway_uses_the_configured_jitter() -> None:
