@@ -19,7 +19,7 @@ from presence_actors.core.replica.disk_writer import SavedUpTo
 from presence_actors.core.replica.handover import batches_by_shard
 from presence_actors.core.replica.receipts import is_receipt
 from presence_actors.core.replica.session_notes import last_seen_records
-from presence_actors.core.shared.placement import replicas_of
+from presence_actors.core.shared.placement import layout_of, members_of
 from presence_actors.core.stored import Restored, ShardChanges
 from presence_actors.errors import Unavailable, UsageError
 from presence_actors.storage.errors import DiskError, FileDamaged, translated_errors
@@ -121,7 +121,7 @@ class _Shards:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._workers = cluster_changed(cluster.directory()).workers
+        self._zone = cluster_changed(cluster.directory())
 
     def export(self, shard: ShardId) -> Iterator[ShardChanges]:
         """Yield all records and sessions of a shard. A record that changes may come twice."""
@@ -135,7 +135,8 @@ class _Shards:
     def ask(self, shard: ShardId, method: str, *arguments: object) -> Any:  # noqa: ANN401
         """Return the first answer that is not None."""
         config = self._cluster.config
-        for name in replicas_of(shard, self._workers, replicas=config.replicas):
+        layout = self._zone.layout or layout_of(self._zone.workers, replicas=config.replicas)
+        for name in members_of(shard, layout):
             with contextlib.suppress(Unavailable):
                 answer = self._cluster.ask(find_seat(config, name), method, shard, *arguments)
                 if answer is not None:

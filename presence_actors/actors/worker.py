@@ -174,6 +174,8 @@ class HostedWorker(HostedSeat):
                 pass
 
     def describe(self) -> Description:
-        """Return the description, with the worker's reports of other zones."""
+        """Return the description, with the worker's progress and its reports of other zones."""
         reports = tuple(self._machine.zone_reports)
-        return msgspec.structs.replace(self.process.describe(), zones=reports)
+        return msgspec.structs.replace(
+            self.process.describe(), zones=reports, progress=self._machine.progress()
+        )

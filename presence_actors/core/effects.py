@@ -113,6 +113,8 @@ class Save(msgspec.Struct, frozen=True, tag=True):
     is_whole: bool
     #: Whether to remove every trace of deleted records from the file afterwards.
     purges: bool = False
+    #: The shards to delete before the changes are written, because they have moved away.
+    cleared: list[ShardKey] = []
 
 
 class Discard(msgspec.Struct, frozen=True, tag=True):

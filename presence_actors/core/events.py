@@ -94,6 +94,8 @@ class ClusterChanged(msgspec.Struct, frozen=True, tag=True):
     zones: dict[ZoneId, list[Worker]] = {}
     #: Without a layout, shards are placed on all of `workers`.
     layout: Layout | None = None
+    #: The layouts of the other zones, filled in like `zones`.
+    layouts: dict[ZoneId, Layout] = {}
 
 
 class PeerLinked(msgspec.Struct, frozen=True, tag=True):

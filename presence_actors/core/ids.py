@@ -28,6 +28,7 @@ __all__ = [
     "name_of",
     "short_name",
     "started_wall",
+    "successor_of",
     "user_topic",
     "zone_of",
 ]
@@ -58,6 +59,16 @@ def mint_node_id(name: NodeName, *, start_wall_ms: int, random_64: int) -> NodeI
     'a/w0/0000000000010000000000000002'
     """
     return NodeId(f"{name}/{start_wall_ms & (1 << 48) - 1:012x}{random_64 & (1 << 64) - 1:016x}")
+
+
+def successor_of(node: NodeId, *, start_wall_ms: int) -> NodeId:
+    """Return a later id with the same name and random bits, even if the clock was set back.
+
+    >>> successor_of(NodeId("a/w0/0000000000050000000000000002"), start_wall_ms=1)
+    'a/w0/0000000000060000000000000002'
+    """
+    started = max(start_wall_ms, started_wall(node) + 1)
+    return NodeId(f"{name_of(node)}/{started:012x}{incarnation_of(node)[12:]}")
 
 
 @lru_cache(maxsize=_CACHE_SIZE)

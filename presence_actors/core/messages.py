@@ -152,6 +152,8 @@ class GossipDelta(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     more: bool = False
     #: Whether the sender waits for a `GossipAck`.
     urgent: bool = False
+    #: The id of the sending replica, if that is not the id of its worker (`WorkerMachine`).
+    sender: NodeId | None = None
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
@@ -163,7 +165,7 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     stretch: tuple[_Number, _Number] | None = None
 
 
-class GossipPromise(msgspec.Struct, frozen=True, tag=True):
+class GossipPromise(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """An empty delta for both maps of several shards. An idle worker sends only these.
 
     Shards share a promise if they agree in all other fields, as idle shards do. Without a receiver,
@@ -180,9 +182,12 @@ class GossipPromise(msgspec.Struct, frozen=True, tag=True):
     #: The other zones to which the sender is its zone's bridge.
     bridges: tuple[ZoneId, ...]
     shards: dict[ShardId, tuple[Position, Position]]
+    sender: NodeId | None = None
+    #: For a leaving or resting receiver: its stamp that the sender's maps and file cover.
+    kept: _Stamp = Stamp(0)
 
 
-class GossipAck(msgspec.Struct, frozen=True, tag=True):
+class GossipAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """The answer to a delta that was urgent or was not merged, with the receiver's vector."""
 
     shard: ShardId
@@ -194,6 +199,8 @@ class GossipAck(msgspec.Struct, frozen=True, tag=True):
     seen: VersionVector
     #: Whether the delta with this number is missing, though a later one continues it.
     lost: bool = False
+    #: As in `GossipDelta`.
+    sender: NodeId | None = None
 
 
 class Handover(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -247,6 +254,8 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     lost: tuple[NodeId, _Number] | None = None
     #: For `Beat.relays`: the next rules and intents, with their start and end in the log.
     relayed: dict[ShardId, tuple[_Number, _Number, list[Row]]] = {}
+    #: The version of the layout that the worker follows.
+    layout: _Number = 0
 
 
 class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -292,7 +301,7 @@ class Operations(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     whole: bool = False
 
 
-class Reach(msgspec.Struct, frozen=True, array_like=True):
+class Reach(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """All nodes and zones that are silent to a replica, with the wall times of last contact."""
 
     ready: bool
@@ -300,6 +309,8 @@ class Reach(msgspec.Struct, frozen=True, array_like=True):
     holders: dict[NodeId, WallMs]
     #: Zones that are entirely silent. This zone cannot determine that a user is absent there.
     zones: dict[ZoneId, WallMs]
+    #: The workers with a replica of the shard. Origins of their zones' other workers have ended.
+    members: tuple[NodeName, ...] = ()
 
 
 class ErasureReport(msgspec.Struct, frozen=True, array_like=True):

@@ -161,6 +161,8 @@ class Disks:
 
     def _save(self, process: Process, save: Save) -> None:
         if self.is_saving(process):
+            for key in save.cleared:
+                self.files[process.name].shards.pop(key, None)
             self.files[process.name].write(save.changes)
         elif (own := self._open(process)) is not None:
             self._post(process, DiskRead(own))

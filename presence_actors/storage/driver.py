@@ -16,6 +16,7 @@ from presence_actors.core.effects import Discard, Save
 from presence_actors.core.events import DiskEvent, DiskRead, SaveAnswered
 from presence_actors.core.ids import NodeName
 from presence_actors.core.limits import SAVE_SLOW_MS
+from presence_actors.core.stored import ShardKey
 from presence_actors.storage.worker_disk import WorkerDisk
 
 __all__ = ["DiskDriver", "DiskInfo"]
@@ -68,6 +69,8 @@ class DiskDriver:
         self._progress = 0
         self._progress_at = time.monotonic()
         self._deletions: deque[Callable[[], None]] = deque()
+        #: The shards that have been among the deletions.
+        self._discarded: set[ShardKey] = set()
         #: Set by `read`. Cleared by the first `DiskRead`.
         self._owes_read = False
         self._is_slow = self._is_closed = False
@@ -100,10 +103,13 @@ class DiskDriver:
         """Start an effect of the machine."""
         if isinstance(effect, Save):
             # A purge must follow the deletions. Otherwise their bytes would stay in the file.
-            while effect.purges and self._deletions:
+            # So must a shard that has moved here since. Otherwise its new records would be deleted.
+            is_last = effect.purges or any(one.key in self._discarded for one in effect.changes)
+            while is_last and self._deletions:
                 self._run(self._deletions.popleft(), lambda _: None)
             self._run(partial(self._disk.save, effect), self._on_saved)
             return
+        self._discarded.update(effect.shards)
         self._deletions.extend(partial(self._disk.delete_shard, key) for key in effect.shards)
         self._deletions.extend(partial(self._disk.delete_file, one) for one in effect.files)
         self._delete_in_turns()

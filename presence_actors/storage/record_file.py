@@ -85,9 +85,11 @@ class RecordFile:
         """Read all shards that are intact."""
         return read_content(self._database, on_progress)
 
-    def write(self, changes: Iterable[ShardChanges]) -> None:
-        """Apply all the changes, or raise `DiskError` and apply none."""
+    def write(self, changes: Iterable[ShardChanges], cleared: Iterable[ShardKey] = ()) -> None:
+        """Delete the `cleared` shards and apply the changes, or raise `DiskError` and do none."""
         with self._transaction():
+            for key in cleared:
+                tables.delete_shard(self._database, key)
             tables.write_changes(self._database, changes)
 
     def delete(self, key: ShardKey) -> None:

@@ -148,7 +148,7 @@ class WorkerDisk:
             self._taken.popitem()[1].close()
 
     def _write(self, file: RecordFile, save: Save) -> None:
-        file.write(save.changes)
+        file.write(save.changes, save.cleared)
         if save.purges:
             file.purge()
         self._is_dirty |= any(one.records for one in save.changes)

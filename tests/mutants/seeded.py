@@ -187,8 +187,8 @@ MUTANTS: Final = (
     Mutant(
         "treat a restarted worker's entries as reachable while their gateway may live",
         "presence_actors/core/replica/orphans.py",
-        ") and all(",
-        ") and any(",
+        "is_replaced and all(",
+        "is_replaced and any(",
         "tests/unit/core/replica/test_orphans.py",
     ),
     Mutant(

@@ -150,19 +150,24 @@ class ResumedSubscribers:
         ours: VersionVector,
         given_up: Collection[Origin] = (),
         before: WallMs = _NEVER,
+        *,
+        departed: Collection[Origin] = (),
     ) -> tuple[list[ConnectionId], Diff] | None:
         """Return the subscribers that are ahead, with the leaves of entries never published here.
 
         A subscriber stops being ahead once `ours` covers all that it can have received. If it
-        resumed earlier than `before`, the rows of the replicas in `given_up` do not count.
+        resumed earlier than `before`, the rows of the replicas in `given_up` do not count. The
+        `departed` origins promise nothing more.
         """
         if not self._ahead:
             return None
         recipients, leaves = list(self._ahead), self._unknown_leaves
         self._unknown_leaves = []
-        self._settle(ours, (), complete_until(ours))
-        if given_up:
-            self._settle(ours, given_up, min(complete_until(ours.without(given_up)), before))
+        running = ours.without(departed)
+        self._settle(ours, (), complete_until(running))
+        if given_up or departed:
+            complete_at = min(complete_until(running.without(given_up)), before)
+            self._settle(ours, [*given_up, *departed], complete_at)
         if not (recipients and leaves):
             return None
         self._ended.update(dict.fromkeys(leave.ref for leave in leaves if self._ahead))

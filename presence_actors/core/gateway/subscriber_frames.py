@@ -143,8 +143,9 @@ def frames_for_resumed(
     """
     if view.resumed.is_ahead:
         before = WallMs(now.wall - wait_ms)
+        ours = upstream.progress.vectors[PRESENCE]
         ahead = view.resumed.take_unknown_leaves(
-            upstream.progress.vectors[PRESENCE], upstream.given_up(before), before
+            ours, upstream.given_up(before), before, departed=upstream.progress.departed(ours)
         )
         if ahead is not None:
             yield from (Deliver(group, part) for group, part in diffs_by_range(view, *ahead))

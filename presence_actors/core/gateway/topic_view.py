@@ -194,6 +194,7 @@ class TopicView:
 
     def forget_origins(self, origins: Collection[Origin]) -> bool:
         """Remove all rows of these origins without tombstones. Return whether there were any."""
+        self._dropped = self._dropped.without(origins)
         keys = [key for key, row in self.rows[PRESENCE].items() if row.origin in origins]
         for key in keys:
             self._forget(key)

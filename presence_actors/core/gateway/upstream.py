@@ -57,6 +57,8 @@ class Upstream:
         self._queued = queued
         #: Workers with a replica of the shard, in order of preference.
         self.candidates: list[NodeName] = []
+        #: The candidates that are leaving or resting. They come last.
+        self.retiring: list[NodeName] = []
         self.worker: NodeName | None = None
         self.node: NodeId | None = None
         #: Counts the attempts to attach. Part of the epoch of each entry written under it.

@@ -9,7 +9,8 @@ attaches all its shards again. No body in a stream can therefore belong to an ea
 
 Synced replicas are preferred, then the worker in the same process, then those on the same host.
 Among equals, each gateway starts at a different worker and uses it for as many shards as possible.
-This spreads the load, and packs the traffic into few frames.
+This spreads the load, and packs the traffic into few frames. A leaving or resting replica comes
+last, and the gateway changes over as soon as another one is synced.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from presence_actors.core.ids import (
 )
 from presence_actors.core.instants import JITTER_MS, Instant, Now, WallMs
 from presence_actors.core.messages import Attach, Beat, BeatAck, Changed, PeerMessage, Segment
-from presence_actors.core.shared.placement import replicas_of, shard_of
+from presence_actors.core.shared.placement import layout_of, members_of, retiring_from, shard_of
 from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.views import AttachmentView, ZoneView
 
@@ -48,7 +49,16 @@ _CHECKS_PER_BEAT: Final = 4
 class _WorkerState:
     """The last reported state of a worker, and the stream to it."""
 
-    __slots__ = ("last_message_at", "node", "ready", "silent_before", "since", "stream", "zones")
+    __slots__ = (
+        "last_message_at",
+        "layout",
+        "node",
+        "ready",
+        "silent_before",
+        "since",
+        "stream",
+        "zones",
+    )
 
     def __init__(self) -> None:
         self.node: NodeId | None = None
@@ -60,6 +70,8 @@ class _WorkerState:
         #: Whether the worker was silent at the previous check.
         self.silent_before = False
         self.ready: frozenset[ShardId] = frozenset()
+        #: The version of the worker's layout.
+        self.layout = 0
         #: The worker's last contact with each other zone.
         self.zones: dict[ZoneId, Instant | None] = {}
 
@@ -88,6 +100,8 @@ class Upstreams:
         #: The upstreams with operations to send, in the order in which they take turns.
         self._queued: dict[ShardId, Upstream] = {}
         self.by_shard = [Upstream(ShardId(index), now, self._queued) for index in range(shards)]
+        #: The version of our layout.
+        self._layout = 0
         #: The number of the newest stream.
         self._streams = 0
         #: Set when the gateway leaves a worker. Cleared by `take_reach_changes` once every shard
@@ -160,11 +174,15 @@ class Upstreams:
         """Update the workers, and the candidates of each shard."""
         hosts = {worker.name: worker.host for worker in event.workers}
         ranks = self._rank_workers(event)
+        layout = event.layout or layout_of(event.workers, replicas=self._replicas)
+        self._layout = layout.version
         for upstream in self.by_shard:
-            names = replicas_of(upstream.shard, event.workers, replicas=self._replicas)
+            names = [name for name in members_of(upstream.shard, layout) if name in hosts]
+            upstream.retiring = retiring_from(upstream.shard, layout)
             upstream.candidates = sorted(
                 names,
                 key=lambda name: (
+                    name in upstream.retiring,
                     name != self._own_worker,
                     hosts[name] != (self._host or None),
                     ranks[name],
@@ -201,7 +219,7 @@ class Upstreams:
         if state.node != message.worker:
             state.node, state.since = message.worker, now.instant
         state.last_message_at = now.instant
-        state.ready = frozenset(message.ready)
+        state.ready, state.layout = frozenset(message.ready), message.layout
         self.clock.note(message, now)
         for shard, relayed in message.relayed.items():
             self.by_shard[shard].relay(message.worker, *relayed)
@@ -361,17 +379,28 @@ class Upstreams:
     def _best(self, upstream: Upstream, now: Now) -> NodeName | None:
         if (
             upstream.candidates
+            and not upstream.number
             and now.instant < self._await_preferred_until
             and self._workers[upstream.candidates[0]].last_message_at is None
         ):
             return None
         alive = [name for name in upstream.candidates if not self._is_silent(name, now)]
         ready = [name for name in alive if upstream.shard in self._workers[name].ready]
-        return next(iter(ready or alive), None)
+        # Other workers may refuse the shard, which would end the stream for all shards.
+        willing = (
+            name
+            for name in alive
+            if name not in upstream.retiring and self._workers[name].layout == self._layout
+        )
+        return next(iter(ready or willing), None)
 
     def _is_worse(self, upstream: Upstream, current: NodeName, now: Now) -> bool:
-        """Return whether another replica is synced, and is our own or the only synced one."""
+        """Return whether another replica is synced, and is our own, or ours is not to be used."""
         is_synced = upstream.shard in self._workers[current].ready
+        if current in upstream.retiring:
+            best = self._best(upstream, now)
+            is_better = not is_synced or best not in upstream.retiring
+            return best is not None and is_better and upstream.shard in self._workers[best].ready
         if is_synced and (
             current == self._own_worker or self._own_worker not in upstream.candidates
         ):

@@ -18,7 +18,7 @@ import numpy as np
 
 from crdt import Key, KeyHasher, LWWMap, Row, VersionVector
 from presence_actors.config import Knobs
-from presence_actors.core.ids import NodeId, ShardId, Topic
+from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import ROWS_PER_SEGMENT_MAX, TOPICS_PER_SEGMENT_MAX
 from presence_actors.core.messages import (
@@ -276,8 +276,12 @@ class AttachedGateways:
         """Record that this incarnation of a gateway exists."""
         self._incarnations.note(gateway, now.instant)
 
+    def note_listed(self, names: Iterable[NodeName], now: Now) -> None:
+        """Set the gateways that our zone has."""
+        self._incarnations.note_listed(names, now.instant)
+
     def is_dead(self, gateway: NodeId, now: Now, *, for_ms: int = 0) -> bool:
-        """Return whether a newer incarnation of the gateway was seen at least `for_ms` ago."""
+        """Return whether the gateway was replaced or removed at least `for_ms` ago."""
         died = self._incarnations.died(gateway)
         return died is not None and now.instant - died >= for_ms
 
@@ -344,8 +348,8 @@ class AttachedGateways:
     def take_timed_out(self, now: Now, *, has_moved: Callable[[NodeId], bool]) -> list[NodeId]:
         """Expire leases, then detach and return the gateways that have been silent for too long.
 
-        The timeout starts when the lease expires. It is `grace_gateway_ms` if a newer incarnation
-        of the gateway was seen, otherwise `unreachable_ms_max`.
+        The timeout starts when the lease expires. It is `grace_gateway_ms` if the gateway was
+        replaced or removed, otherwise `unreachable_ms_max`.
 
         Args:
             now: The current time.

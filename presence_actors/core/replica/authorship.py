@@ -34,9 +34,11 @@ from presence_actors.core.messages import (
     GossipAck,
     GossipDelta,
     GossipPromise,
+    Layout,
     Operations,
     PeerMessage,
     Segment,
+    Worker,
     ZoneReport,
 )
 from presence_actors.core.replica.machine import ReplicaMachine
@@ -54,11 +56,10 @@ class Authorship:
     """Screens the messages that reach one worker."""
 
     def __init__(self, node: NodeId, knobs: Knobs, now: Now) -> None:
-        self._node = node
         self._zone = zone_of(node)
         self._knobs = knobs
-        #: The incarnations of this zone's other workers, and when one of them or we last started.
-        self._incarnations: dict[NodeName, NodeId] = {}
+        #: The ids of this zone's other replicas, and when one of them or we last started.
+        self._incarnations: dict[tuple[ShardId, NodeName], NodeId] = {}
         self._restarted_at = now.instant
         #: When a replica last had all the writes of a local peer, by that peer's own promise.
         self._level_at: dict[tuple[ShardId, NodeName], Instant] = {}
@@ -89,12 +90,12 @@ class Authorship:
         if zone_of(sender) != self._zone:
             return
         name, stamp = name_of(sender), promise.seen[PRESENCE][Origin(sender)]
-        if self._incarnations.get(name) != sender:
-            self._incarnations[name], self._restarted_at = sender, now.instant
+        if self._incarnations.get((replica.shard, name)) != sender:
+            self._incarnations[replica.shard, name], self._restarted_at = sender, now.instant
         # On a slow link, a relay through another zone is the better source.
         is_fresh = now.wall - stamp_wall(stamp) <= self._knobs.drift_ms_max
         is_level = replica.maps()[PRESENCE].vector.covers(Origin(sender), stamp)
-        if promise.receiver == self._node and is_fresh and is_level:
+        if promise.receiver == replica.node and is_fresh and is_level:
             self._level_at[replica.shard, name] = now.instant
 
     def screened(
@@ -136,7 +137,7 @@ class Authorship:
         """Lower a vector to ours for first-hand origins. Refuse it if it is ahead of our writes."""
         ours = replica.believed(which, now)
         ahead = [origin for origin in seen.beyond(ours) if zone_of(origin) == self._zone]
-        if Origin(self._node) in ahead:
+        if Origin(replica.node) in ahead:
             self._accept(sender, "claims to have writes that this worker has not made")
             return None
         lowered = [one for one in ahead if self._is_first_hand(one, which, replica, now)]
@@ -147,14 +148,14 @@ class Authorship:
     def _is_first_hand(self, origin: str, which: int, replica: ReplicaMachine, now: Now) -> bool:
         """Return whether the replica needs no other zone to learn of an origin in its own zone."""
         knobs = self._knobs
-        if origin == self._node or not replica.is_ready:
-            return origin == self._node
+        if origin == replica.node or not replica.is_ready:
+            return origin == replica.node
 
         def is_in_contact(name: NodeName) -> bool:
             level_at = self._level_at.get((replica.shard, name))
             return level_at is not None and now.instant - level_at < knobs.peer_silence_ms
 
-        if self._incarnations.get(name_of(origin)) == origin:
+        if self._incarnations.get((replica.shard, name_of(origin))) == origin:
             return is_in_contact(name_of(origin))
         # An ended origin's records are relayed for ever, and its entries only for the horizon.
         is_settled = now.instant - self._restarted_at >= knobs.horizon_ms + knobs.outlasts_ms
@@ -201,10 +202,22 @@ def _offence_of_zone(sender: NodeId, message: PeerMessage) -> str | None:
             return f"reported more than {WORKERS_REPORTED_MAX} workers"
         case ZoneReport() if any(zone_of(one.name) != message.zone for one in message.workers):
             return "reported a worker in a zone that is not the worker's own"
+        case ZoneReport(layout=Layout() as layout) if not _is_within(layout, message.workers):
+            return "reported a layout with workers that the zone does not have"
+        case GossipDelta() | GossipPromise() | GossipAck() if name_of(
+            message.sender or sender
+        ) != name_of(sender):
+            return "gossiped in the name of another worker"
         case GossipDelta() | GossipPromise() | GossipAck() | Broadcasts() | ZoneReport():
             return None
         case _:
             return f"sent a {type(message).__name__}, which stays within a zone"
+
+
+def _is_within(layout: Layout, workers: list[Worker]) -> bool:
+    names = {worker.name for worker in workers}
+    groups = (layout.hosts, layout.resting, *layout.leaving.values())
+    return all(len(group) <= len(names) and names.issuperset(group) for group in groups)
 
 
 def _rows_of(delta: GossipDelta, source: LWWMap) -> Iterator[Row]:

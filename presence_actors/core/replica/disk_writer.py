@@ -8,7 +8,8 @@ Records that must not be lost (`ReplicaMachine.urgent_position`) go out within `
 All other changes, and the session notes, go out every `SAVE_INTERVAL_MS`.
 
 After users were forgotten, such a save also *purges* the file. That rewrites all of it and delays
-other saves, so purges take at most a twentieth of the time.
+other saves, so purges take at most a twentieth of the time. A shard that has moved away is
+deleted and purged too, since no later marker would reach its records.
 """
 
 from __future__ import annotations
@@ -95,6 +96,27 @@ class DiskWriter:
         #: {shard: the vector of its sweep}, for which the save that is under way purges.
         self._purging: dict[ShardId, VersionVector] = {}
         self._next_purge = Instant(0)
+        #: The save that is under way, if any.
+        self._save: Save | None = None
+        #: The shards to delete from the file, oldest first.
+        self._cleared: list[ShardKey] = []
+        #: Set by a shard's deletion. Cleared by the next purge.
+        self._owes_purge = False
+
+    @property
+    def is_clearing(self) -> bool:
+        """Whether the file may have traces of a shard that was to be deleted."""
+        return bool(self._cleared) or self._owes_purge
+
+    def forget(self, shard: ShardId) -> None:
+        """Stop following a replica that the worker has dropped."""
+        for table in (self._saved, self._saving or {}, self._deleting, self._purging):
+            table.pop(shard, None)
+
+    def clear(self, key: ShardKey, now: Now) -> None:
+        """Delete a shard from the file with the next save."""
+        self._cleared.append(key)
+        self.flush(now)
 
     def note_loaded(self, shard: ShardId) -> None:
         """Record that a replica has just been loaded, so that the file has all its records."""
@@ -103,8 +125,10 @@ class DiskWriter:
     def start_over(self, now: Now) -> None:
         """Save everything again, because the file is new or was out of reach."""
         self._saved, self._has_failed = {}, False
+        for replica in self._replicas.values():
+            replica.note_saved(_NOTHING_SEEN)
         if self._saving is not None:
-            self._saving, self._deleting, self._purging = {}, {}, {}
+            self._saving, self._deleting, self._purging, self._save = {}, {}, {}, None
         self.flush(now)
 
     def flush(self, now: Now) -> None:
@@ -114,10 +138,16 @@ class DiskWriter:
     def note_answer(self, now: Now, *, is_saved: bool) -> None:
         """Record the outcome of the save that was under way."""
         saving, self._saving, self._has_failed = self._saving or {}, None, not is_saved
-        if self._purging:
+        save, self._save = self._save or Save([], is_whole=False), None
+        if save.purges:
             self._end_purge(now, is_saved=is_saved)
         if is_saved:
             self._saved.update(saving)
+            del self._cleared[: len(save.cleared)]
+            self._owes_purge = (self._owes_purge or bool(save.cleared)) and not save.purges
+            for one in save.changes:
+                if one.key.shard in saving and one.vector is not None and one.sessions is not None:
+                    self._replicas[one.key.shard].note_saved(one.vector)
             for shard, count in self._deleting.items():
                 del self._replicas[shard].erasure.dropped[:count]
             return
@@ -181,9 +211,12 @@ class DiskWriter:
             if not room:
                 self._next_whole = now.instant
                 break
-        if is_whole and not has_strays and now.instant >= self._next_purge:
+        purges = is_whole and not has_strays and now.instant >= self._next_purge
+        if purges:
             self._purging = self._swept(changes)
-        return Save(changes, is_whole=is_whole, purges=bool(self._purging))
+            purges = bool(self._purging) or self.is_clearing
+        self._save = Save(changes, is_whole=is_whole, purges=purges, cleared=self._cleared.copy())
+        return self._save
 
     def _swept(self, changes: list[ShardChanges]) -> dict[ShardId, VersionVector]:
         """Return the sweeps that wait for a purge, and whose session notes are in `changes`."""

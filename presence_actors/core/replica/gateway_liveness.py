@@ -17,6 +17,7 @@ from collections.abc import Iterable
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, is_newer, name_of, zone_of
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import GatewayReport
+from presence_actors.core.shared.cursors import is_departed
 
 __all__ = ["GatewayIncarnations", "GatewayReports"]
 
@@ -143,13 +144,21 @@ class GatewayReports:
 
 
 class GatewayIncarnations:
-    """Tracks the newest incarnation of each gateway. Older incarnations count as dead."""
+    """Tracks the newest incarnation of each gateway. Older and removed ones count as dead."""
 
-    __slots__ = ("_newest",)
+    __slots__ = ("_listed", "_listed_at", "_newest")
 
     def __init__(self) -> None:
         #: {gateway name: (its newest incarnation, when that was first seen)}.
         self._newest: dict[NodeName, tuple[NodeId, Instant]] = {}
+        #: The gateways in our zone's directory, and since when.
+        self._listed: list[NodeName] = []
+        self._listed_at = Instant(0)
+
+    def note_listed(self, names: Iterable[NodeName], now: Instant) -> None:
+        """Set the gateways of our zone. Any other gateway of the zone has been removed."""
+        if (listed := sorted(names)) != self._listed:
+            self._listed, self._listed_at = listed, now
 
     def note(self, gateway: NodeId, now: Instant) -> None:
         """Record that this incarnation exists."""
@@ -159,6 +168,8 @@ class GatewayIncarnations:
             self._newest[name] = gateway, now
 
     def died(self, gateway: NodeId) -> Instant | None:
-        """Return when a newer incarnation of the gateway was seen, or None."""
+        """Return when a newer incarnation of the gateway was seen or it was removed, or None."""
+        if is_departed(gateway, self._listed):
+            return self._listed_at
         newest, first_seen_at = self._newest.get(name_of(gateway), (gateway, None))
         return first_seen_at if is_newer(newest, gateway) else None

@@ -11,10 +11,10 @@ has not reported its vectors yet.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
-from crdt import Origin, VersionVector
+from crdt import Origin, Stamp, VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, is_newer, name_of, zone_of
 from presence_actors.core.instants import JITTER_MS, Instant, Now
@@ -44,6 +44,7 @@ class Peer:
         "bridges",
         "has_sent_records",
         "is_eager",
+        "kept",
         "last_message_at",
         "node",
         "ready",
@@ -52,7 +53,7 @@ class Peer:
         "transfers",
     )
 
-    def __init__(self, knobs: Knobs) -> None:
+    def __init__(self, knobs: Knobs, numbers: Iterable[int] = (0, 0)) -> None:
         #: The peer's current incarnation. None until its first message.
         self.node: NodeId | None = None
         self.last_message_at: Instant | None = None
@@ -67,7 +68,10 @@ class Peer:
         self.is_eager = False
         #: Before our sync: whether the last delta of the durable map reached the end of its log.
         self.has_sent_records = False
-        self.transfers = (Transfer(knobs), Transfer(knobs))
+        #: `GossipPromise.kept` of the peer's last promise to us.
+        self.kept = Stamp(0)
+        presence, durable = (Transfer(knobs, number) for number in numbers)
+        self.transfers = (presence, durable)
 
     def is_silent(self, now: Instant, after_ms: int) -> bool:
         """Return whether the peer has sent nothing for `after_ms`, or nothing at all."""
@@ -100,6 +104,10 @@ class Gossip:
         #: The peers in our zone, and those in each other zone, sorted by name.
         self._local: list[tuple[NodeName, Peer]] = []
         self._remote: dict[ZoneId, list[tuple[NodeName, Peer]]] = {}
+        #: The replicas of our zone that are leaving or resting, which may include this one.
+        self.retiring: Collection[NodeName] = ()
+        #: The durable vector of our file, or None without a disk.
+        self.saved: VersionVector | None = None
         self.next_round = now.instant
         self._next_promise = self._next_rows = now.instant
         #: The silence timeout. It tolerates one late or lost idle round.
@@ -123,6 +131,11 @@ class Gossip:
         """Set the other replicas of the shard, and schedule a round immediately."""
         self._former |= self._peers
         self._peers = {name: self._former.get(name) or Peer(self._knobs) for name in sorted(names)}
+        zones = {self._zone, *map(zone_of, self._peers)}
+        for name, peer in self._former.items():
+            if name not in self._peers and zone_of(name) in zones:
+                # The shard has moved away from that worker. If it returns, its replica is new.
+                self._former[name] = Peer(self._knobs, (one.number for one in peer.transfers))
         self._local, self._remote = [], {}
         for name, peer in self._peers.items():
             zone = zone_of(name)
@@ -134,6 +147,10 @@ class Gossip:
     def want_round(self, now: Now) -> None:
         """Schedule a round as soon as `gossip_interval_ms` allows."""
         self.next_round = min(self.next_round, max(now.instant, self._next_rows))
+
+    def want_idle_round(self, now: Now) -> None:
+        """Schedule the next idle round immediately."""
+        self._next_promise, self.next_round = now.instant, min(self.next_round, now.instant)
 
     def is_idle_round(self, now: Now) -> bool:
         """Return whether promises to all peers are due, and schedule the next idle round."""
@@ -158,11 +175,13 @@ class Gossip:
                 return None
             presence, durable = (Transfer(self._knobs, old.number) for old in peer.transfers)
             peer.node, peer.transfers, peer.has_sent_records = node, (presence, durable), False
+            peer.kept = Stamp(0)
             self.want_round(now)
         peer.last_message_at, peer.ready = now.instant, message.ready
         peer.receives_from_us = message.receiver is not None
         if isinstance(message, GossipPromise):
             peer.bridges = message.bridges
+            peer.kept = message.kept if message.receiver == self._node else Stamp(0)
             is_requested = message.receiver is None or self._zone in message.bridges
             peer.requested_at = now.instant if is_requested else None
         return peer
@@ -187,11 +206,23 @@ class Gossip:
             self.want_round(now)
 
     def is_zone_leader(self, now: Now) -> bool:
-        """Return whether we act for our zone, as the smallest name among its connected replicas."""
+        """Return whether we act for our zone, as the smallest name among its connected replicas.
+
+        A retiring replica comes last, so that it stops writing.
+        """
+        retiring, ours = self.retiring, name_of(self._node)
         return not any(
-            name < name_of(self._node) and self._is_connected(peer, now)
+            (name in retiring, name) < (ours in retiring, ours) and self._is_connected(peer, now)
             for name, peer in self._local
         )
+
+    def synced(self, names: Collection[NodeName], now: Now) -> list[Peer]:
+        """Return the local peers among `names` that are synced and connected."""
+        return [
+            peer
+            for name, peer in self._local
+            if name in names and peer.ready and self._is_connected(peer, now)
+        ]
 
     def _is_silent(self, peer: Peer, now: Now) -> bool:
         return peer.is_silent(now.instant, self._silence_ms)
@@ -328,9 +359,15 @@ class Gossip:
                 holders=for_local if zone_of(name) == self._zone else for_remote,
                 bridges=bridges,
                 shards={self._shard: (positions[PRESENCE], positions[DURABLE])},
+                kept=self._kept_of(peer) if name in self.retiring else Stamp(0),
             )
             messages.append((name, promise))
         return messages
+
+    def _kept_of(self, peer: Peer) -> Stamp:
+        """Return the peer's stamp that both our presence map and our saved records cover."""
+        origin, (presence, durable) = Origin(peer.node or ""), self._store.vectors
+        return min(presence[origin], (durable if self.saved is None else self.saved)[origin])
 
     def _next_range(
         self, name: NodeName, transfer: Transfer, which: int, now: Now, *, idle: bool

@@ -20,15 +20,16 @@ from typing import NamedTuple
 from crdt import Key, Row
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Send
+from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, name_of
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import HANDOVER_ROWS_MAX
 from presence_actors.core.markers import is_marker
-from presence_actors.core.messages import Handover, HandoverAck, Worker
+from presence_actors.core.messages import Handover, HandoverAck, Layout, Worker
 from presence_actors.core.replica.disk_writer import DiskWriter
 from presence_actors.core.replica.machine import ReplicaMachine
 from presence_actors.core.replica.receipts import is_receipt
-from presence_actors.core.shared.placement import replicas_of, shard_of
+from presence_actors.core.shared.placement import layout_of, members_of, shard_of
 
 __all__ = ["HandoverReceiver", "HandoverSender", "batches_by_shard"]
 
@@ -67,6 +68,9 @@ class HandoverSender:
         self._node = node
         self._shards = shards
         self._replicas = replicas
+        self._layout = Layout({}, replicas)
+        #: The workers that have never run. A batch visits them last.
+        self._late: set[NodeName] = set()
         self._resend_ms = 2 * knobs.resend_ms
         #: {worker: the batches that visit it next}. The first is in flight. No queue is empty.
         self._queues: dict[NodeName, deque[_Batch]] = {}
@@ -84,15 +88,26 @@ class HandoverSender:
         """The number of records that some receiver has yet to acknowledge."""
         return sum(len(one.message.records) for queue in self._queues.values() for one in queue)
 
-    def add(self, records: Iterable[Row], workers: Sequence[Worker], now: Now) -> None:
+    def note_cluster(self, event: ClusterChanged, now: Now) -> None:
+        """Set the receivers. After a change of the layout, each batch visits all of them again."""
+        self._late = {worker.name for worker in event.workers if not worker.has_started}
+        layout = event.layout or layout_of(event.workers, replicas=self._replicas)
+        if layout != self._layout:
+            batches = [batch for queue in self._queues.values() for batch in queue]
+            self._layout, self._queues, self._resend_at, self._owed = layout, {}, {}, Counter()
+            for batch in sorted(batches, key=lambda one: one.message.number):
+                self._begin(batch.message, now)
+
+    def add(self, records: Iterable[Row], now: Now) -> None:
         """Queue records for the replicas of their shards."""
-        late = {worker.name for worker in workers if not worker.has_started}
         for shard, rows in batches_by_shard(filter(self._is_new, records), shards=self._shards):
             self._number += 1
-            names = replicas_of(shard, workers, replicas=self._replicas)
-            names.sort(key=late.__contains__)
-            self._owed.update(names)
-            self._queue(_Batch(Handover(shard, self._number, rows), names), now)
+            self._begin(Handover(shard, self._number, rows), now)
+
+    def _begin(self, message: Handover, now: Now) -> None:
+        names = sorted(members_of(message.shard, self._layout), key=self._late.__contains__)
+        self._owed.update(names)
+        self._queue(_Batch(message, names), now)
 
     def _is_new(self, record: Row) -> bool:
         if not is_marker(record):
@@ -164,6 +179,10 @@ class HandoverReceiver:
         elif replica is not None and replica.may_stamp(now):
             replica.adopt(batch.records, now)
             self._adopted[sender] = _Adopted(batch.number, batch.shard, replica.urgent_position)
+
+    def note_moved(self) -> None:
+        """Start over after a replica has come or gone. Senders repeat unacknowledged batches."""
+        self._adopted, self._finished = {}, set()
 
     def awaited(self, workers: Sequence[Worker]) -> list[NodeName]:
         """Return the workers that may have more. A worker that has never run has read no file."""

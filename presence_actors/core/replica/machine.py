@@ -15,12 +15,15 @@ The main rules (see the invariants in ARCHITECTURE.md):
 * A replica is not `ready` until it has synced. Until then a missing entry does not mean offline.
 * With a disk, a replica that no synced peer can fill is not `ready` before it has the records of
   its local peers and of every handover. Otherwise it could reveal an invisible user.
+* A replica that the layout removes serves until the others have all its data (`departure`).
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
+
+import msgspec
 
 from crdt import (
     REMOVED,
@@ -66,10 +69,12 @@ from presence_actors.core.replica.adoption import (
     restored_records,
 )
 from presence_actors.core.replica.attached_gateways import AttachedGateway, AttachedGateways
+from presence_actors.core.replica.departure import Departure
 from presence_actors.core.replica.erasure import Erasure
 from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.gossip_rounds import Gossip, Peer
 from presence_actors.core.replica.invisible_intents import InvisibleIntents
+from presence_actors.core.replica.membership import Membership, membership_of
 from presence_actors.core.replica.merge_result import Interest, MergeResult
 from presence_actors.core.replica.notifications import Notifications
 from presence_actors.core.replica.orphans import Orphans
@@ -85,7 +90,6 @@ from presence_actors.core.replica.user_records import (
 )
 from presence_actors.core.rules import is_rule
 from presence_actors.core.shared.end_requests import end_request_of
-from presence_actors.core.shared.placement import replicas_of
 from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.shared.stall_guard import StallGuard
 from presence_actors.core.stored import Restored, Sessions
@@ -137,6 +141,9 @@ class ReplicaMachine:
         self._notifications = Notifications(shard, self._store, knobs, markers) if speaks else None
         self._gossip = Gossip(node, shard, self._store, knobs, now)
         self._attached = AttachedGateways(knobs)
+        self._gossip.saved = VersionVector() if has_disk else None
+        self._membership = Membership()
+        self.departure = Departure(node, self._store, self._gossip, self._attached, knobs)
         self._reports = GatewayReports()
         self._invisible = InvisibleIntents(markers)
         self._orphans = Orphans(
@@ -250,13 +257,18 @@ class ReplicaMachine:
 
     @property
     def node(self) -> NodeId:
-        """The incarnation of the worker that runs this replica."""
+        """The origin of this replica's stamps, and its id among its peers."""
         return self._node
 
     @property
     def is_ready(self) -> bool:
         """Whether this replica is synced, so that a missing entry means an absent user."""
         return self._ready_at is not None
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether the replica is ready, and has since found out which nodes it reaches."""
+        return self._reach.ready
 
     @property
     def is_sending(self) -> bool:
@@ -272,7 +284,7 @@ class ReplicaMachine:
 
     def may_serve(self, now: Now) -> bool:
         """Return whether gateways should prefer this replica: it is synced and can stamp."""
-        return self.is_ready and self._store.is_clock_usable(now)
+        return self.is_synced and self.may_stamp(now) and not self.departure.is_closed
 
     def maps(self) -> tuple[LWWMap, LWWMap]:
         """Return the two maps, for checkers and tests to read."""
@@ -294,6 +306,10 @@ class ReplicaMachine:
         self._invisible.note(self._store.durable.holder_rows(FOR_ALL))
         self.erasure.note_loaded(now)
         return is_loaded
+
+    def note_saved(self, vector: VersionVector) -> None:
+        """Record the durable vector that the file covers, together with the session notes."""
+        self._gossip.saved = vector
 
     def adopt(self, records: Sequence[Row], now: Now) -> None:
         """Write those records of another file that supersede the stored ones."""
@@ -319,15 +335,14 @@ class ReplicaMachine:
 
     def _on_cluster(self, event: ClusterChanged) -> None:
         mine = name_of(self._node)
-        zones = (event.workers, *event.zones.values())
-        started = {worker.name for workers in zones for worker in workers if worker.has_started}
-        names = [
-            name
-            for workers in zones
-            for name in replicas_of(self._shard, workers, replicas=self._replicas)
-            if name in started
-        ]
+        membership = self._membership = membership_of(self._shard, event, replicas=self._replicas)
+        names = list(membership.started)
         self._gossip.note_peers((name for name in names if name != mine), self._now)
+        self._gossip.retiring, self._store.members = membership.retiring, membership.members
+        self._store.track_only([*self._gossip.known(), *self._gossip.unmet()])
+        self.departure.note_successors(membership.staying if mine in membership.retiring else ())
+        self._attached.note_listed(event.gateways, self._now)
+        self._set_reach(msgspec.structs.replace(self._reach, members=membership.members))
         self._zones = sorted(event.zones)
         self._retired, self._calm_until = event.retired, 0
         self._reports.keep_only(names)
@@ -355,7 +370,7 @@ class ReplicaMachine:
                 if isinstance(message, Operations):
                     self._apply_operations(attachment, message)
             case Attach():
-                if not self._on_attach(message, stream):
+                if self.departure.is_closed or not self._on_attach(message, stream):
                     return False
             case GossipAck():
                 self._gossip.note_ack(sender, message, now)
@@ -464,6 +479,7 @@ class ReplicaMachine:
             peer.transfers[delta.map].synchronised = True
             if all(transfer.synchronised for transfer in peer.transfers):
                 self._become_ready()
+                self._gossip.want_idle_round(self._now)  # Gateways wait for its sweep.
 
     def _become_ready(self) -> None:
         self._ready_at, self.awaits_handover = self._now.instant, False
@@ -845,6 +861,7 @@ class ReplicaMachine:
                 self._send(name, delta)
             return
         self._store.promise(now)
+        self.departure.advance(now)
         if not self._stall_guard.is_active(now.instant) and not self._is_calm:
             self._sweep()
         holders = self._attached.reports()
@@ -888,10 +905,14 @@ class ReplicaMachine:
             peers=peers,
             unmet=self._gossip.unmet(),
             zones=self._zones,
+            resting=self._membership.resting,
         )
         has_trouble = reach.origins or self._zones or self._reports.silent()
         is_whole = reach.ready and may_stamp and not has_trouble
         self._calm_until = self._now.instant + (self._knobs.peer_silence_ms if is_whole else 0)
+        self._set_reach(reach)
+
+    def _set_reach(self, reach: Reach) -> None:
         if reach != self._reach:
             self._reach = reach
             for attachment in self._attached:
@@ -908,12 +929,15 @@ class ReplicaMachine:
         return self._is_first or (old_enough and self._attached.all_announced)
 
     def _end_orphans(self) -> None:
-        """End entries of this worker's old incarnations and, as zone leader, of retired zones."""
+        """End entries of this worker's old incarnations and, as leader, of those without heirs."""
+        is_leader = self._gossip.is_zone_leader(self._now)
         if self._ready_at is not None:
             ready_for_ms = self._now.instant - self._ready_at
-            old = self._orphans.of_old_incarnations(self._now, ready_for_ms=ready_for_ms)
+            old = self._orphans.of_old_incarnations(
+                self._now, ready_for_ms=ready_for_ms, is_leader=is_leader
+            )
             self._end(old, _GATEWAY_LOST)
-        if self._retired and self._gossip.is_zone_leader(self._now):
+        if self._retired and is_leader:
             self._end(self._orphans.of_zones(self._retired, self._now), _RETIRED)
 
     # Helpers.

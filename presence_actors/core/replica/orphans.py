@@ -16,6 +16,7 @@ from presence_actors.core.messages import Reach
 from presence_actors.core.replica.attached_gateways import AttachedGateways
 from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.store import ShardStore
+from presence_actors.core.shared.cursors import is_departed
 
 __all__ = ["Orphans"]
 
@@ -65,18 +66,27 @@ class Orphans:
         """
         return self._reports.is_beating(gateway) and bool(self.of_gateway(gateway))
 
-    def of_old_incarnations(self, now: Now, *, ready_for_ms: int) -> list[Row]:
-        """Return the entries of this worker's old incarnations that were not announced in time."""
+    def of_old_incarnations(
+        self, now: Now, *, ready_for_ms: int, is_leader: bool = False
+    ) -> list[Row]:
+        """Return the entries of this worker's old incarnations that were not announced in time.
+
+        The zone leader also succeeds the workers that the shard has moved away from.
+        """
         grace_ms, max_ms = self._knobs.grace_gateway_ms, self._knobs.unreachable_ms_max
         if ready_for_ms < grace_ms:
             return []
+
+        def has_ended(origin: Origin, for_ms: int) -> bool:
+            if is_leader and zone_of(origin) == zone_of(self._node) and self._is_departed(origin):
+                return self._store.is_over(origin, now, after_ms=for_ms)
+            return self._is_ended_incarnation(origin, now, over_for_ms=for_ms)
+
         ended: list[Row] = []
         for origin in self._store.origins():
-            if not self._is_ended_incarnation(origin, now, over_for_ms=grace_ms):
+            if not has_ended(origin, grace_ms):
                 continue
-            timed_out = ready_for_ms >= max_ms and self._is_ended_incarnation(
-                origin, now, over_for_ms=max_ms
-            )
+            timed_out = ready_for_ms >= max_ms and has_ended(origin, max_ms)
             ended += [
                 row
                 for row in self._store.presence.origin_rows(origin)
@@ -117,11 +127,12 @@ class Orphans:
         peers: Collection[NodeId],
         zones: Sequence[ZoneId],
         unmet: Collection[NodeId] = (),
+        resting: Collection[NodeName] = (),
     ) -> Reach:
         """Return the origins, holders and zones that this replica cannot reach.
 
         Peers that it has never seen are included. A peer that was partitioned before we started may
-        have accepted sessions that no other replica has.
+        have accepted sessions that no other replica has. A resting peer accepts none.
         """
         knobs, after_ms = self._knobs, self._knobs.unreachable_after_ms
         holders = {
@@ -129,7 +140,8 @@ class Orphans:
             for gateway, since in self._reports.silent().items()
             if now.wall - since >= knobs.gateway_lease_ms + knobs.grace_gateway_ms
         }
-        silent = self._store.silent_origins([*peers, *unmet], now, after_ms=after_ms)
+        expected = [peer for peer in (*peers, *unmet) if name_of(peer) not in resting]
+        silent = self._store.silent_origins(expected, now, after_ms=after_ms)
         return Reach(
             ready=ready,
             origins={
@@ -139,7 +151,11 @@ class Orphans:
             },
             holders=holders,
             zones=self._store.silent_zones(zones, now, after_ms=after_ms, since=self._started),
+            members=tuple(self._store.members),
         )
+
+    def _is_departed(self, origin: str) -> bool:
+        return is_departed(origin, self._store.members)
 
     def _died_with_its_gateways(self, origin: NodeId, peers: Collection[NodeId], now: Now) -> bool:
         """Return whether an origin and all holders of its entries have restarted, as in a node.
@@ -148,11 +164,12 @@ class Orphans:
         gateway, until the origin's successor ends them.
         """
         after_ms = self._knobs.unreachable_after_ms
-        return any(
+        is_replaced = self._is_departed(origin) or any(
             is_newer(node, origin)
             and not self._store.is_silent(Origin(node), now, after_ms=after_ms)
             for node in (self._node, *peers)
-        ) and all(
+        )
+        return is_replaced and all(
             self._attached.is_dead(one, now) for one in self._store.holders_of(Origin(origin))
         )
 

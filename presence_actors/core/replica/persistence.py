@@ -2,6 +2,7 @@
 
 A *stray* is a stored shard that this worker cannot load: it is of another layout, another worker or
 a damaged file, or it was read after the replicas had started. `handover` passes its records on.
+A replica that is removed from the layout before it was released becomes a stray too.
 """
 
 from __future__ import annotations
@@ -9,17 +10,18 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Mapping, Sequence
 
+from crdt import VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Discard, Save, Send
-from presence_actors.core.events import DiskRead
+from presence_actors.core.events import ClusterChanged, DiskRead
 from presence_actors.core.ids import NodeId, ShardId, name_of
 from presence_actors.core.instants import Instant, Now
-from presence_actors.core.messages import Handover, HandoverAck, PeerMessage, Worker
+from presence_actors.core.messages import DURABLE, Handover, HandoverAck, PeerMessage, Worker
 from presence_actors.core.replica.disk_writer import DiskWriter
 from presence_actors.core.replica.handover import HandoverReceiver, HandoverSender
 from presence_actors.core.replica.machine import ReplicaMachine
 from presence_actors.core.replica.session_notes import last_seen_records
-from presence_actors.core.stored import ShardKey, StoredShard
+from presence_actors.core.stored import Sessions, ShardKey, StoredShard
 
 __all__ = ["Persistence"]
 
@@ -51,7 +53,7 @@ class Persistence:
         self._sender = HandoverSender(node, shards=shards, replicas=replicas, knobs=knobs)
         self._receiver = HandoverReceiver(hosted, self.writer, knobs)
         #: The workers of the zone.
-        self.workers: Sequence[Worker] = ()
+        self._workers: Sequence[Worker] = ()
         #: Set by the first `DiskRead`.
         self._has_read = False
         #: The shards of the worker's own file that are still to be loaded or found to be strays.
@@ -59,18 +61,43 @@ class Persistence:
         self._strays: deque[StoredShard] = deque()
         #: What to discard once the handover is done.
         self._discard = Discard([], [])
+        #: The dropped replicas among the strays. They are cleared once the handover is done.
+        self._unreleased: list[ShardKey] = []
         #: Set once all replicas have started. Until then nothing is saved or handed over.
         self.has_started = False
 
     @property
     def may_load(self) -> bool:
         """Whether the disk has been read and the placement is known, so that replicas can start."""
-        return self._has_read and bool(self.workers)
+        return self._has_read and bool(self._workers)
 
     @property
     def handing_over(self) -> int:
         """The number of records that are still to be handed over."""
         return self._sender.waiting + sum(len(stored.records) for stored in self._strays)
+
+    @property
+    def is_clearing(self) -> bool:
+        """Whether records are still to be handed over, or to be deleted from the file."""
+        is_handing_over = bool(self._strays) or not self._sender.is_done()
+        return not self.has_started or is_handing_over or self.writer.is_clearing
+
+    def note_cluster(self, event: ClusterChanged, now: Now) -> None:
+        """Record the zone's workers and layout."""
+        self._workers = event.workers
+        self._sender.note_cluster(event, now)
+
+    def drop(self, replica: ReplicaMachine, now: Now) -> None:
+        """Delete a replica that the worker has dropped from the file, without losing a record."""
+        key = ShardKey(self._shards, replica.shard)
+        self.writer.forget(replica.shard)
+        self._receiver.note_moved()
+        if replica.departure.is_released(now):
+            self.writer.clear(key, now)
+            return
+        records, _, _ = replica.maps()[DURABLE].missing(VersionVector())
+        self._strays.append(StoredShard(key, records, VersionVector(), Sessions([], {})))
+        self._unreleased.append(key)
 
     def note_read(self, event: DiskRead, now: Now) -> None:
         """Take what the driver has read. After the first time, the file has to be filled again."""
@@ -86,12 +113,14 @@ class Persistence:
 
     def load(self, replica: ReplicaMachine, now: Now) -> bool:
         """Fill a new replica from the file. Return whether there were records for it."""
+        if self.has_started:
+            self._receiver.note_moved()
         stored = self._unloaded.pop(ShardKey(self._shards, replica.shard), None)
         if stored is None:
             return False
         if replica.load(stored.records, stored.vector, now):
             self.writer.note_loaded(replica.shard)
-            self._sender.add(last_seen_records(stored), self.workers, now)
+            self._sender.add(last_seen_records(stored), now)
         else:
             self._strays.append(stored)
         return len(stored.records) > 0
@@ -128,19 +157,19 @@ class Persistence:
             return []
         if self._strays:
             stored = self._strays.popleft()
-            self._sender.add([*stored.records, *last_seen_records(stored)], self.workers, now)
+            self._sender.add([*stored.records, *last_seen_records(stored)], now)
         sends = [*self._receiver.take_acks(now), *self._sender.take_due(now)]
         waiting = [one for one in self._hosted.values() if one.awaits_handover]
         if waiting:
-            sends += self._receiver.take_questions(self.workers, now)
+            sends += self._receiver.take_questions(self._workers, now)
         effects: list[Send | Save | Discard] = [*self._deliver_own(sends, now)]
-        for replica in waiting if waiting and not self._receiver.awaited(self.workers) else ():
+        for replica in waiting if waiting and not self._receiver.awaited(self._workers) else ():
             replica.awaits_handover = False
-        has_strays = bool(self._discard.shards or self._discard.files)
+        has_strays = bool(self._discard.shards or self._discard.files or self._unreleased)
         if (save := self.writer.take_save(now, has_strays=has_strays)) is not None:
             effects.append(save)
         if has_strays:
-            effects += self._take_discard()
+            effects += self._take_discard(now)
         return effects
 
     def _deliver_own(self, sends: list[Send], now: Now) -> list[Send]:
@@ -154,10 +183,13 @@ class Persistence:
                 others.append(send)
         return others
 
-    def _take_discard(self) -> list[Discard]:
+    def _take_discard(self, now: Now) -> list[Discard]:
         """Return the strays to discard, once every receiver has saved all their records."""
         if self._strays or not (self._sender.is_done() and self._sender.is_all_saved):
             return []
         discard, self._discard = self._discard, Discard([], [])
         hosted = [ShardKey(self._shards, shard) for shard in self._hosted]
+        while self._unreleased:
+            if (key := self._unreleased.pop()) not in hosted:
+                self.writer.clear(key, now)
         return [Discard([key for key in discard.shards if key not in hosted], discard.files)]

@@ -47,7 +47,7 @@ from presence_actors.core.replica.merge_result import (
     result_of_batch,
 )
 from presence_actors.core.replica.origin_resync import OriginResync
-from presence_actors.core.shared.cursors import has_other_incarnation, is_stale
+from presence_actors.core.shared.cursors import has_other_incarnation, is_departed, is_stale
 from presence_actors.errors import InvariantBroken
 
 __all__ = ["ShardStore"]
@@ -82,6 +82,10 @@ class ShardStore:
         #: clock too far ahead of ours, keys hashed under another secret, or a hash collision.
         self.deltas_refused = 0
         self.refusal: CrdtError | None = None
+        #: The workers with a replica of the shard.
+        self.members: Collection[NodeName] = ()
+        #: The stamp of the latest row that we wrote to either map.
+        self.last_write = Stamp(0)
 
     @property
     def presence(self) -> LWWMap:
@@ -218,8 +222,8 @@ class ShardStore:
     ) -> tuple[list[Row], bool]:
         """Drop a batch of expired rows. Return the live ones, and whether more may remain.
 
-        An origin beyond the horizon is dead if its worker has another active incarnation or its
-        zone is retired. Its component is dropped with its last row.
+        An origin beyond the horizon is dead if its worker has another active incarnation or no
+        replica, or if its zone is retired. Its component is dropped with its last row.
         """
         dropped = self.presence.columns.drop_tombstones(
             self.tombstones_kept_since(now), limit=DROPPED_ROWS_MAX
@@ -227,7 +231,7 @@ class ShardStore:
         withheld = self.withheld(PRESENCE, now)
         vector, gone = self.trusted(PRESENCE, now), list[Row]()
         for origin, old in withheld.items():
-            if not (has_other_incarnation(origin, vector) or zone_of(origin) in retired):
+            if not (self._has_ended(origin, vector) or zone_of(origin) in retired):
                 continue
             rows = self.presence.drop_origin(origin, up_to=old, limit=DROPPED_ROWS_MAX - dropped)
             dropped += len(rows)
@@ -247,16 +251,22 @@ class ShardStore:
                 if origin not in presence
                 and stamp <= over
                 and (
-                    has_other_incarnation(origin, presence)
+                    self._has_ended(origin, presence)
                     or zone_of(origin) in retired
                     or any(is_newer(other, origin) for other in durable.origins())
                 )
             ]
         )
-        self._liveness.keep_only(
-            dict.fromkeys([*presence.origins(), *(Origin(node) for node in peers)])
-        )
+        self.track_only(peers)
         return gone, dropped >= DROPPED_ROWS_MAX
+
+    def track_only(self, peers: Iterable[NodeId]) -> None:
+        """Stop measuring the silence of origins that are neither peers nor in the vector."""
+        origins = self.presence.vector.origins()
+        self._liveness.keep_only(dict.fromkeys([*origins, *map(Origin, peers)]))
+
+    def _has_ended(self, origin: Origin, vector: VersionVector) -> bool:
+        return has_other_incarnation(origin, vector) or is_departed(origin, self.members)
 
     def _forgotten(
         self, vector: VersionVector, base: VersionVector, new: VersionVector, clock: Stamp, now: Now
@@ -276,7 +286,7 @@ class ShardStore:
             for origin, stamp in base.merge(new).pairs()
             if origin not in vector
             and stamp_wall(stamp) <= limit
-            and (stamp_wall(clock) <= limit or has_other_incarnation(origin, vector))
+            and (stamp_wall(clock) <= limit or self._has_ended(origin, vector))
         ]
 
     def _without_forgotten(
@@ -406,7 +416,7 @@ class ShardStore:
                 stamps, newest.values(), strict=True
             )
         ]
-        own = VersionVector.at(origin, stamps[-1])
+        own, self.last_write = VersionVector.at(origin, stamps[-1]), stamps[-1]
         return self._apply_rows(which, stamped, _EMPTY_VECTOR, own, now)
 
     def write_records(
@@ -418,6 +428,7 @@ class ShardStore:
         rows, stamps = Rows.of(records), self.clock.tick_many(now.wall, len(records))
         rows.stamps, rows.origins = np.array(stamps, dtype=np.uint64), [self._origin] * len(rows)
         packed, own = PackedRows.of(rows, self.durable.columns.hasher), stamps[-1]
+        self.last_write = own
         delta = PackedDelta(_EMPTY_VECTOR, VersionVector.at(self._origin, own), packed, own)
         merged = self.durable.columns.apply(delta, wall_ms=now.wall, tell_replaced=True)
         return result_of_batch(self.durable, packed, merged, interest)
@@ -502,17 +513,22 @@ class ShardStore:
         self.deltas_refused += 1
         self.refusal = error
 
-    def promise(self, now: Now) -> None:
-        """Advance our component without a write, so that peers can tell idle from unreachable."""
+    def promise(self, now: Now, *, both_maps: bool = False) -> Stamp | None:
+        """Advance our component without a write, so that peers can tell idle from unreachable.
+
+        Return its new stamp, or None if our clock is too far behind.
+        """
         if not self.is_clock_usable(now):
-            return
+            return None
         stamp = self.clock.promise(now.wall)
         own = VersionVector.at(self._origin, stamp)
         self._apply_rows(PRESENCE, (), _EMPTY_VECTOR, own, now)
         # Silence is measured on the presence map. The other gets a promise once in each period, at
         # the same time in all shards, so that their vectors become equal.
-        if stamp // _DURABLE_PERIOD > self.durable.vector[self._origin] // _DURABLE_PERIOD:
+        is_due = stamp // _DURABLE_PERIOD > self.durable.vector[self._origin] // _DURABLE_PERIOD
+        if is_due or both_maps:
             self._apply_rows(DURABLE, (), _EMPTY_VECTOR, own, now)
+        return stamp
 
     def _apply_rows(
         self, which: int, rows: Sequence[Row], base: VersionVector, new: VersionVector, now: Now

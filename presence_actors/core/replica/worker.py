@@ -6,11 +6,15 @@ due, and combines their messages into one frame per node.
 
 With a disk, the replicas start once the driver has read it, one in each tick. The worker answers no
 beats until then, so that gateways use other workers.
+
+The worker hosts the shards that the layout gives it. A replica stamps under the worker's id, unless
+its shard has been here before in this incarnation. It then lacks the earlier writes of that id, and
+so gets an id of its own, which peers take for a new incarnation (A3).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 import msgspec
@@ -37,7 +41,15 @@ from presence_actors.core.events import (
     SaveAnswered,
     WorkerEvent,
 )
-from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId, name_of, zone_of
+from presence_actors.core.ids import (
+    NodeId,
+    NodeName,
+    ShardId,
+    ZoneId,
+    name_of,
+    successor_of,
+    zone_of,
+)
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.limits import RELAYED_BYTES_PER_SECOND_MAX
 from presence_actors.core.messages import (
@@ -60,7 +72,8 @@ from presence_actors.core.replica.machine import ReplicaMachine
 from presence_actors.core.replica.persistence import Persistence
 from presence_actors.core.replica.user_records import records_to_relay
 from presence_actors.core.replica.zones import ZoneDirectory
-from presence_actors.core.shared.placement import replicas_of
+from presence_actors.core.shared.moves import Progress
+from presence_actors.core.shared.placement import layout_of, members_of
 from presence_actors.core.shared.reliable_stream import Stream
 from presence_actors.core.shared.token_bucket import TokenBucket, size_of
 from presence_actors.core.views import WorkerView, zone_lags
@@ -99,6 +112,8 @@ class WorkerMachine:
         self._replicas: dict[ShardId, ReplicaMachine] = {}
         #: {shard that waits for the disk: whether its replica is a first one}.
         self._unstarted: dict[ShardId, bool] = {}
+        #: {shard that this incarnation has dropped: the id of its last replica here}.
+        self._dropped: dict[ShardId, NodeId] = {}
         self._disk = (
             Persistence(node, self._replicas, shards=shards, replicas=replicas, knobs=knobs)
             if has_disk
@@ -188,6 +203,20 @@ class WorkerMachine:
         """Return the replica of a shard, for checkers and tests to read."""
         return self._replicas.get(shard)
 
+    def progress(self) -> Progress | None:
+        """Return the report for the planner of moves, or None without a layout."""
+        if self._cluster.layout is None:
+            return None
+        replicas = sorted(self._replicas.items())
+        return Progress(
+            layout=self._cluster.layout.version,
+            syncing=(*self._unstarted, *(shard for shard, one in replicas if not one.is_synced)),
+            released=tuple(
+                shard for shard, one in replicas if one.departure.is_released(self._now)
+            ),
+            is_clearing=self._disk is not None and self._disk.is_clearing,
+        )
+
     def is_flushed(self, now: Now) -> bool:
         """Return whether no save is under way or overdue."""
         disk = self._disk
@@ -228,22 +257,35 @@ class WorkerMachine:
 
     def _on_cluster(self, now: Now) -> None:
         workers, mine = self._cluster.workers, name_of(self._node)
-        if any(worker.name == mine and worker.is_late for worker in workers):
+        layout = self._cluster.layout or layout_of(workers, replicas=self._replication)
+        if layout.version or any(worker.name == mine and worker.is_late for worker in workers):
             self._first = False  # Other workers have already served without this one.
         for shard in map(ShardId, range(self._shards)):
-            is_ours = mine in replicas_of(shard, workers, replicas=self._replication)
-            if is_ours and shard not in self._replicas:
+            if mine not in members_of(shard, layout):
+                self._drop(shard)
+            elif shard not in self._replicas:
                 self._unstarted.setdefault(shard, self._first)
         # Replicas that are created later must sync first.
         self._first = False
         for shard in self._replicas:
             self._dispatch(shard, self._cluster_with_zones())
         if self._disk is not None:
-            self._disk.workers = workers
+            self._disk.note_cluster(self._cluster, now)
         self._start_replicas(now)
 
+    def _drop(self, shard: ShardId) -> None:
+        """Remove the shard's replica, if there is one."""
+        self._unstarted.pop(shard, None)
+        self._deadlines.pop(shard, None)
+        self._sending.pop(shard, None)
+        if (replica := self._replicas.pop(shard, None)) is not None:
+            self._dropped[shard] = replica.node
+            if self._disk is not None:
+                self._disk.drop(replica, self._now)
+
     def _cluster_with_zones(self) -> ClusterChanged:
-        return msgspec.structs.replace(self._cluster, zones=dict(self._zones.others()))
+        zones, layouts = dict(self._zones.others()), self._zones.layouts()
+        return msgspec.structs.replace(self._cluster, zones=zones, layouts=layouts)
 
     def _start_replicas(self, now: Now) -> None:
         """Start the missing replicas, but load only one, so that other work runs in between."""
@@ -251,8 +293,9 @@ class WorkerMachine:
         if disk is not None and not disk.may_load:
             return
         for shard in list(self._unstarted):
+            before = self._dropped.get(shard)
             replica = self._replicas[shard] = ReplicaMachine(
-                self._node,
+                self._node if before is None else successor_of(before, start_wall_ms=now.wall),
                 shard,
                 replicas=self._replication,
                 knobs=self._knobs,
@@ -303,7 +346,8 @@ class WorkerMachine:
         due = [shard for shard, at in self._deadlines.items() if at <= now.instant]
         for shard in dict.fromkeys([*waiting[1:], *waiting[:1], *due]):
             replica = self._replicas[shard]
-            batch.take(replica.tick(now))
+            effects = replica.tick(now)
+            batch.take(_signed(effects, replica.node) if shard in self._dropped else effects)
             self._deadlines[shard] = replica.deadline()
             if replica.is_sending:
                 self._sending[shard] = None
@@ -324,15 +368,15 @@ class WorkerMachine:
             if not self._authorship.admits(sender, message):
                 continue
             match message:
-                case GossipDelta():
-                    self._on_gossip(message.shard, sender, message)
-                case GossipAck() | Broadcasts():
+                case GossipDelta() | GossipAck():
+                    self._on_gossip(message.shard, message.sender or sender, message)
+                case Broadcasts():
                     self._receive(message.shard, sender, message)
                 case Segment():
                     self._on_segment(sender, message, batch)
                 case GossipPromise():
                     for shard in message.shards:
-                        self._on_gossip(shard, sender, message)
+                        self._on_gossip(shard, message.sender or sender, message)
                 case Beat() if not self._unstarted:
                     self._on_beat(sender, message, batch)
                 case Handover() | HandoverAck() if self._disk is not None:
@@ -347,12 +391,16 @@ class WorkerMachine:
         batch.take(self._authorship.take_reports())
 
     def _on_gossip(
-        self, shard: ShardId, sender: NodeId, gossip: GossipDelta | GossipPromise
+        self, shard: ShardId, sender: NodeId, gossip: GossipDelta | GossipPromise | GossipAck
     ) -> None:
         replica = self._replicas.get(shard)
         if replica is None:
             return
-        if (screened := self._authorship.screened(sender, gossip, replica, self._now)) is not None:
+        if isinstance(gossip, GossipAck):
+            self._receive(shard, sender, gossip)
+        elif (
+            screened := self._authorship.screened(sender, gossip, replica, self._now)
+        ) is not None:
             self._receive(shard, sender, screened)
         if self._zones.has_others and isinstance(gossip, GossipPromise):
             self._authorship.note_promise(sender, gossip, replica, self._now)
@@ -413,6 +461,7 @@ class WorkerMachine:
                 for shard, (seen, after) in (beat.relays.items() if beat else ())
                 if shard in self._replicas
             },
+            layout=0 if self._cluster.layout is None else self._cluster.layout.version,
         )
 
 
@@ -445,6 +494,17 @@ class _Batch:
             if kept or promises:
                 sends.append(Send(to, [*kept, *promises]))
         return [*sends, *self._reports]
+
+
+def _signed(effects: Iterable[WorkerEffect], replica: NodeId) -> Iterator[WorkerEffect]:
+    """Yield the effects of a replica that has an id of its own, with that id in its gossip."""
+
+    def sign(message: PeerMessage) -> PeerMessage:
+        is_gossip = isinstance(message, GossipDelta | GossipPromise | GossipAck)
+        return msgspec.structs.replace(message, sender=replica) if is_gossip else message
+
+    for effect in effects:
+        yield Send(effect.to, [*map(sign, effect.messages)]) if isinstance(effect, Send) else effect
 
 
 def _add_promise(promises: list[GossipPromise], promise: GossipPromise) -> None:

@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from presence_actors.core.events import ClusterChanged, Worker
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
 from presence_actors.core.limits import ZONES_MAX
-from presence_actors.core.messages import ZoneReport
+from presence_actors.core.messages import Layout, ZoneReport
 
 __all__ = ["ZoneDirectory"]
 
@@ -41,7 +41,7 @@ class ZoneDirectory:
         self._retired = dict.fromkeys(event.retired)
         for report in event.reports:
             self.note_report(report)
-        mine = ZoneReport(self._zone, event.version, event.workers)
+        mine = ZoneReport(self._zone, event.version, event.workers, event.layout)
         changed = self._reports.get(self._zone) != mine
         self._reports[self._zone] = mine
         self._update_targets()
@@ -71,6 +71,10 @@ class ZoneDirectory:
         for zone, report in sorted(self._reports.items()):
             if zone != self._zone and zone not in self._retired:
                 yield zone, report.workers
+
+    def layouts(self) -> dict[ZoneId, Layout]:
+        """Return the layouts that other zones have reported."""
+        return {one.zone: one.layout for one in self.reports_of_others() if one.layout is not None}
 
     @property
     def retired(self) -> list[ZoneId]:

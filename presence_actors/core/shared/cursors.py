@@ -19,7 +19,7 @@ from __future__ import annotations
 import base64
 import binascii
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import lru_cache
 from typing import TypeAlias
 
@@ -28,7 +28,7 @@ import msgspec
 from crdt import Origin, Row, Stamp, VersionVector
 from crdt.errors import CrdtError
 from crdt.hlc import pack_stamp, stamp_wall
-from presence_actors.core.ids import ShardId, is_newer, name_of, started_wall, zone_of
+from presence_actors.core.ids import NodeName, ShardId, is_newer, name_of, started_wall, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import KeyRange
 
@@ -36,6 +36,7 @@ __all__ = [
     "after_changes",
     "complete_until",
     "has_other_incarnation",
+    "is_departed",
     "is_stale",
     "mark_of",
     "mark_of_range",
@@ -164,6 +165,18 @@ def has_other_incarnation(origin: Origin, vector: VersionVector) -> bool:
     """Return whether the vector has another incarnation of the origin's worker."""
     name = name_of(origin)
     return any(other != origin and name_of(other) == name for other, _ in vector.items())
+
+
+def is_departed(origin: str, members: Collection[NodeName]) -> bool:
+    """Return whether `members` has nodes of an origin's zone, but not the origin's own.
+
+    For the members of a shard, such an origin has ended like a replaced incarnation, but no vector
+    shows a successor.
+
+    >>> [is_departed(one, [NodeName("a/w0")]) for one in ("a/w0/1", "a/w1/1", "b/w1/1")]
+    [False, True, False]
+    """
+    return name_of(origin) not in members and zone_of(origin) in map(zone_of, members)
 
 
 def without_dead(vector: VersionVector, ours: VersionVector) -> VersionVector:

@@ -396,8 +396,9 @@ def test_gateways_are_notified_when_their_replica_is_synced() -> None:
     """Unknown users then become offline or online."""
     stage = Stage(first=False, peers=[W1])
     stage.hears(G0, attach())
+    assert [reach.ready for reach in reaches(stage, 300)] == [False]
     stage.hears(W1, gossip(), gossip(which=DURABLE))
-    assert [reach.ready for reach in reaches(stage, 600)] == [False, True]
+    assert [reach.ready for reach in reaches(stage, 600)] == [True]
 
 
 # --- entries of old incarnations

@@ -1,0 +1,84 @@
+"""Decides when a leaving or resting replica can go without a loss. It passes three states.
+
+* *Serving*, until every staying replica is synced, the gateways have changed over, and no live
+  entry has this worker's origin. Entries of a lost gateway are ended here first, as always.
+* *Closed*: the replica takes no more gateways, and promises a *final stamp* in both maps.
+* *Released*: every staying replica covers that stamp, in memory and in its file. A vector advances
+  only with the end of the sender's log, so the stamp stands for all rows that this replica had.
+
+If a staying replica fails, this one serves again. If it writes again, it needs a new final stamp.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from crdt import Stamp
+from presence_actors.config import Knobs
+from presence_actors.core.ids import NodeId, NodeName, name_of
+from presence_actors.core.instants import Now
+from presence_actors.core.replica.attached_gateways import AttachedGateways
+from presence_actors.core.replica.gossip_rounds import Gossip
+from presence_actors.core.replica.store import ShardStore
+
+__all__ = ["Departure"]
+
+
+class Departure:
+    """Tracks how far one replica is from being released."""
+
+    def __init__(
+        self,
+        node: NodeId,
+        store: ShardStore,
+        gossip: Gossip,
+        attached: AttachedGateways,
+        knobs: Knobs,
+    ) -> None:
+        self._name = name_of(node)
+        self._store = store
+        self._gossip = gossip
+        self._attached = attached
+        self._silence_ms = knobs.peer_silence_ms
+        #: The staying replicas if this one is to go. Otherwise empty.
+        self._successors: Sequence[NodeName] = ()
+        #: None while the replica serves.
+        self._final: Stamp | None = None
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the replica takes no gateways."""
+        return self._final is not None
+
+    def note_successors(self, names: Sequence[NodeName]) -> None:
+        """Set the replicas that take over. Without any, this replica stays."""
+        if names != self._successors:
+            self._successors, self._final = names, None
+
+    def advance(self, now: Now) -> None:
+        """Close or reopen the replica. Call this in each idle round."""
+        if not self._successors:
+            return
+        if self._kept(now) is None or self._is_in_use(now):
+            self._final = None
+        elif self._final is None or self._store.last_write > self._final:
+            self._final = self._store.promise(now, both_maps=True)
+            for attachment in list(self._attached):
+                self._attached.remove(attachment.gateway)
+
+    def is_released(self, now: Now) -> bool:
+        """Return whether the staying replicas have saved all that this one has."""
+        if self._final is None or self._store.last_write > self._final:
+            return False
+        return (self._kept(now) or 0) >= self._final
+
+    def _kept(self, now: Now) -> Stamp | None:
+        """Return the stamp of ours that all successors have saved; None if one is not synced."""
+        peers = self._gossip.synced(self._successors, now)
+        return min(peer.kept for peer in peers) if len(peers) == len(self._successors) else None
+
+    def _is_in_use(self, now: Now) -> bool:
+        return any(
+            now.instant - attachment.last_message_at < self._silence_ms
+            for attachment in self._attached
+        ) or any(name_of(origin) == self._name for origin in self._store.origins())
