@@ -15,6 +15,7 @@ from presence_actors.actors.directory import (
     Seat,
     actor_of,
     find_node,
+    find_seat,
     seats_of,
 )
 from presence_actors.core.ids import NodeName, zone_of
@@ -78,6 +79,18 @@ class ClusterFaults(ClusterCalls):
                 for source, target in directions
             ]
         )
+
+    def shift_clock(self, seat: str, offset_ms: int) -> list[str]:
+        """Make the clock of a seat's process run ahead, or behind if negative, until `heal`.
+
+        Returns:
+            The same as `inject`.
+
+        Raises:
+            UsageError: The cluster does not allow faults, or the seat does not exist.
+        """
+        name = find_seat(self.config, seat).node_name
+        return self._inject([Fault("clock", name, name, delay_ms=-offset_ms)])
 
     def cut_zone(self, zone: str, workers: int) -> list[str]:
         """Silently drop all frames between this zone's workers and another's, until `heal`.

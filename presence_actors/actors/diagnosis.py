@@ -373,7 +373,7 @@ class _Rules:
         wanted = set(names)
         for fault in self._survey.directory.faults:
             ends = {fault.source, fault.target}
-            if ends & wanted and (peer is None or peer in ends):
+            if fault.kind != "clock" and ends & wanted and (peer is None or peer in ends):
                 return f"a {fault.kind} is injected; end it with: {self._command('fault heal')}"
         return None
 

@@ -15,6 +15,7 @@ import msgspec
 
 from presence_actors.actors.portable import Portable
 from presence_actors.actors.signals import Signals
+from presence_actors.actors.usage import Usage
 from presence_actors.config import ClusterConfig
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, zone_of
@@ -27,7 +28,7 @@ from presence_actors.links.connection import LinkInfo, SeedInfo
 from presence_actors.storage.driver import DiskInfo
 
 Role = Literal["worker", "gateway"]
-FaultKind = Literal["cut", "delay", "loss"]
+FaultKind = Literal["cut", "delay", "loss", "clock"]
 
 SUPERVISOR = "supervisor"
 
@@ -128,10 +129,14 @@ class GatewayEntry(msgspec.Struct, frozen=True):
     node: NodeId
     #: The URL that clients connect to.
     url: str
+    metrics_url: str | None = None
 
 
 class Fault(Portable, frozen=True):
-    """A fault in one direction of a link. The reverse direction needs its own fault."""
+    """A fault in one direction of a link. The reverse direction needs its own fault.
+
+    A `clock` fault has one seat as both ends, and sets its process's clock back by `delay_ms`.
+    """
 
     kind: FaultKind
     source: NodeName
@@ -181,6 +186,8 @@ class Description(Portable, frozen=True):
     zones: tuple[ZoneReport, ...] = ()
     #: The Ray actor that hosts the seat: `node-0` for both seats of a node, or else `worker-0`.
     actor: str = ""
+    #: Gateways: where Prometheus scrapes; None if metrics are off or not served yet.
+    metrics_url: str | None = None
     #: Workers: how far they have followed the layout; None until they have one.
     progress: Progress | None = None
 
@@ -198,6 +205,7 @@ class Inspection(Portable, frozen=True):
     certificate: CertificateInfo | None = None
     #: None if an earlier release runs at the seat.
     signals: Signals | None = None
+    usage: Usage | None = None
 
     @classmethod
     def from_bytes(cls, encoded: bytes) -> Self:

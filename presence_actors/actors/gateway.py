@@ -1,16 +1,21 @@
 """Hosts a gateway: the server that clients connect to."""
 
 import secrets
+from collections.abc import Iterator
 
 import msgspec
 
 from presence_actors.actors.addresses import bracketed
 from presence_actors.actors.directory import Inspection, Seat
+from presence_actors.actors.metrics import readings
+from presence_actors.actors.metrics.catalog import Reading
+from presence_actors.actors.metrics.server import Address, MetricsServer
 from presence_actors.actors.process import HostedSeat, Process, end_process
 from presence_actors.actors.ray_node import public_host
 from presence_actors.actors.settings import Settings
+from presence_actors.config import ClusterConfig
 from presence_actors.core.gateway import GatewayMachine
-from presence_actors.core.ids import NodeName
+from presence_actors.core.ids import NodeName, name_of
 from presence_actors.edge.auth.tokens import TokenVerifier
 from presence_actors.edge.driver.abuse_guard import AbuseGuard
 from presence_actors.edge.driver.driver import GatewayDriver
@@ -35,7 +40,7 @@ class HostedGateway(HostedSeat):
         super().__init__(process)
         config = settings.config
         port = config.port + seat.index
-        self._url = f"ws://{bracketed(public_host(config))}:{port}"
+        self._url = f"ws://{bracketed(public_host(config.host))}:{port}"
         machine = GatewayMachine(
             process.node,
             shards=config.shards,
@@ -79,6 +84,8 @@ class HostedGateway(HostedSeat):
             sockets=config.sockets,
             status=StatusApi(secret.keys, process.health.survey),
         )
+        self._machine, self._ticker = machine, ticker
+        self._metrics = self._metrics_server(seat, settings)
 
     async def start(self) -> None:
         """Listen for peers, and then for clients."""
@@ -95,6 +102,8 @@ class HostedGateway(HostedSeat):
     async def stop(self) -> None:
         """Ask the clients to reconnect elsewhere, and close all connections."""
         await self._server.stop()
+        if self._metrics is not None:
+            await self._metrics.stop()
 
     def inspect(self) -> Inspection:
         """Return the inspection, with the gateway's capacity."""
@@ -105,6 +114,27 @@ class HostedGateway(HostedSeat):
             connections_max=driver.limits.connections_max,
         )
         return msgspec.structs.replace(inspection, signals=signals)
+
+    def edge_readings(self) -> Iterator[Reading]:
+        """Yield the metrics that the inspection lacks."""
+        name = name_of(self.process.node)
+        return readings.of_edge(name, self._machine.measure(), self._driver, self._ticker)
+
+    def _metrics_server(self, seat: Seat, settings: Settings) -> MetricsServer | None:
+        host, first = settings.config.metrics_host, settings.config.metrics_port
+        if first is None:
+            return None
+        is_default = first == ClusterConfig().metrics_port
+        return MetricsServer(
+            Address(host, first and first + seat.index, public_host(host), gives_way=is_default),
+            token=None if settings.metrics_token is None else settings.metrics_token.value,
+            read=self._scrape,
+            directory=self.process.directory,
+        )
+
+    async def _scrape(self, timeout_s: float) -> list[Reading]:
+        survey = await self.process.health.survey(timeout_s=timeout_s)
+        return [*readings.of_survey(survey), *self.edge_readings()]
 
     def _refusals(self) -> dict[str, int]:
         counts, tokens = self._driver.counts, self._driver.verifier.counts
@@ -117,4 +147,7 @@ class HostedGateway(HostedSeat):
 
     async def _open(self) -> str:
         await self._server.start()
+        # Metrics go second. Otherwise their port could give way to the previous incarnation.
+        if self._metrics is not None:
+            self.process.metrics_url = await self.process.retry(self._metrics.start)
         return self._url

@@ -1,12 +1,15 @@
 """The actor that runs workers and gateways: both seats of a node, or one seat if they are apart."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from inspect import isawaitable
 from typing import Final
 
 from presence_actors.actors.directory import Description, Directory, Seat
 from presence_actors.actors.gateway import HostedGateway
+from presence_actors.actors.metrics.catalog import Reading
+from presence_actors.actors.metrics.ray_export import RayExport, ray_exports_metrics
+from presence_actors.actors.metrics.readings import of_seat
 from presence_actors.actors.process import Process, exit_on_failure, log_to_stderr
 from presence_actors.actors.ray_contact import RayContact
 from presence_actors.actors.ray_node import control_address, is_restarted, link_host, ray_node
@@ -37,6 +40,8 @@ class NodeActor:
         for one in self._hosted.values():
             one.process.health.ray = self._ray
             self._watching.append(loop.create_task(one.process.health.run()))
+        if ray_exports_metrics():
+            self._watching.append(loop.create_task(RayExport(self._readings).run()))
         for task in (*self._starting, *self._watching):
             exit_on_failure(task)
 
@@ -76,6 +81,12 @@ class NodeActor:
         for one in self._hosted.values():
             if isinstance(one, HostedWorker):
                 await one.stop()
+
+    def _readings(self) -> Iterator[Reading]:
+        for one in self._hosted.values():
+            yield from of_seat(one.report(digests=False))
+            if isinstance(one, HostedGateway):
+                yield from one.edge_readings()
 
 
 def _host(

@@ -32,6 +32,7 @@ from presence_actors.actors.directory import (
 from presence_actors.actors.health_monitor import HealthMonitor
 from presence_actors.actors.settings import SERVICE, Settings
 from presence_actors.actors.survey import serve_inspections
+from presence_actors.actors.usage import UsageMeter
 from presence_actors.config import parse_address
 from presence_actors.core.effects import Dial, Report
 from presence_actors.core.events import ClusterChanged, MessagesReceived, PeerLinked
@@ -43,7 +44,7 @@ from presence_actors.links.faults import LinkFaults
 from presence_actors.links.hub import LinkHub
 from presence_actors.links.inquiries import Inquiries, is_inquiry
 from presence_actors.links.limits import LinkLimits
-from presence_actors.runtime.clock import SystemClock
+from presence_actors.runtime.clock import SystemClock, shift_wall
 from presence_actors.runtime.gc_tuning import tune_collector
 from presence_actors.wire.peer import VERSIONS, decode_frame, encode_frame
 
@@ -141,6 +142,9 @@ class Process:
         self._directory = Directory()
         self._link_address: tuple[str, int] | None = None
         self._url: str | None = None
+        #: Set by a gateway once it serves metrics.
+        self.metrics_url: str | None = None
+        self._usage = UsageMeter(self.born.wall)
         self._start_error: str | None = None
         #: Incarnations that sent an undecodable frame, so that each is logged only once.
         self._garbled: set[NodeId] = set()
@@ -240,17 +244,20 @@ class Process:
             trouble=self._start_error,
             seeds=tuple(self._hub.seeds()),
             actor=self._actor,
+            metrics_url=self.metrics_url,
         )
 
     def inspect(self, view: object = None) -> Inspection:
         """Return this actor's state, for operators and tests, by default with its whole view."""
+        view = self._inspect() if view is None else view
         return Inspection(
             self.describe(),
-            self._inspect() if view is None else view,
+            view,
             self._hub.links(),
             self._own_faults(),
             certificate=self._hub.certificate(),
             signals=self.health.signals(),
+            usage=self._usage.measure(view),
         )
 
     def send(self, to: NodeName, messages: list[PeerMessage]) -> None:
@@ -324,6 +331,8 @@ class Process:
             if before.get(peer) == after.get(peer):
                 continue
             self._faults.heal(peer)
+            if peer == self._seat.node_name:
+                shift_wall(0)
             for fault in after.get(peer, []):
                 self._apply(fault, peer)
 
@@ -339,6 +348,8 @@ class Process:
                 faults.delay(peer, fault.delay_ms, "out")
             case "loss" if outgoing:
                 faults.loss(peer, fault.loss, "out")
+            case "clock":
+                shift_wall(-fault.delay_ms)
             case _:
                 # Only the sender applies delay and loss. Otherwise they would count twice.
                 pass

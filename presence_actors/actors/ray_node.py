@@ -36,14 +36,14 @@ def link_host(config: ClusterConfig) -> str:
     return _node_address() if config.link_host == NODE_HOST else config.link_host
 
 
-def public_host(config: ClusterConfig) -> str:
-    """Return the host at which clients reach this gateway."""
-    if not is_wildcard(config.host):
-        return config.host
+def public_host(host: str) -> str:
+    """Return the host at which other machines reach a server of this process that binds `host`."""
+    if not is_wildcard(host):
+        return host
     node = _node_address()
     # Ray's node address is IPv4. For a local Ray it is loopback, which other machines cannot reach.
-    if config.host == "::" or is_loopback(node):
-        return external_address(config.host) or local_host(config.host)
+    if host == "::" or is_loopback(node):
+        return external_address(host) or local_host(host)
     return node
 
 

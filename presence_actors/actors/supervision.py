@@ -156,6 +156,7 @@ class Supervision:
                     actor.name,
                     actor.node,
                     url_for_clients(self._config, self._seats[actor.name], actor.url),
+                    actor.metrics_url,
                 )
                 for actor in self._of_role("gateway")
                 if actor.url is not None

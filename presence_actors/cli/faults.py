@@ -1,7 +1,7 @@
-"""`presence fault`: injects faults into the links between actors."""
+"""`presence fault`: injects faults into the links between actors, and into their clocks."""
 
 import contextlib
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
@@ -11,8 +11,11 @@ from presence_actors.config import parse_duration
 from presence_actors.errors import ConfigError, UsageError
 
 fault_app = typer.Typer(
-    no_args_is_help=True, help="Inject faults into links between actors (needs up --faults)."
+    no_args_is_help=True, help="Inject faults into links and clocks (needs up --faults)."
 )
+
+#: Stamps from a fast clock disturb the cluster for this long after the fault is healed.
+_CLOCK_OFFSET_MS_MAX: Final = 60_000
 
 
 def register(app: typer.Typer) -> None:
@@ -73,6 +76,24 @@ def loss(
     _require_actors_elsewhere(zone, source, target)
     cluster = attach(zone, address)
     report_unreached(cluster.inject("loss", source, target, one_way=one_way, loss=share))
+    _print_heal_hint(zone)
+
+
+@fault_app.command()
+def clock(
+    actor: Source,
+    offset: Annotated[str, typer.Argument(help="How far ahead, such as 10s; at most 1m.")],
+    *,
+    behind: Annotated[bool, typer.Option("--behind", help="Set the clock back instead.")] = False,
+    zone: Zone = "a",
+    address: Address = None,
+) -> None:
+    """Make the clock of an actor's process wrong."""
+    offset_ms = parse_duration("offset", offset)
+    if offset_ms > _CLOCK_OFFSET_MS_MAX:
+        raise ConfigError("offset", offset, "must be at most 1m")
+    cluster = attach(zone, address)
+    report_unreached(cluster.shift_clock(actor, -offset_ms if behind else offset_ms))
     _print_heal_hint(zone)
 
 

@@ -23,6 +23,9 @@ def tables_of(survey: Survey) -> Iterator[Table]:
         yield _nodes(survey)
     yield _workers(inspections)
     yield _gateways(inspections)
+    metrics = _metrics(inspections)
+    if metrics.row_count:
+        yield metrics
     yield _storage(inspections)
     zones = _zones(inspections, retired)
     if zones.row_count:
@@ -43,6 +46,7 @@ def tables_of(survey: Survey) -> Iterator[Table]:
         table = _table("faults", "from", "to", "what")
         for source, target, kind, delay_ms, loss in faults:
             what = {"cut": "cut", "delay": f"delay {delay_ms} ms", "loss": f"loss {loss:.1%}"}
+            what["clock"] = f"clock {-delay_ms:+} ms"
             table.add_row(source, target, what[kind])
         yield table
 
@@ -132,6 +136,14 @@ def _gateways(inspections: Mapping[str, Inspection | None]) -> Table:
             str(view.subscriptions),
             f"{attached}/{len(view.attachments)}",
         )
+    return table
+
+
+def _metrics(inspections: Mapping[str, Inspection | None]) -> Table:
+    table = _table("metrics", "name", "url")
+    for name, inspection in inspections.items():
+        if inspection is not None and inspection.description.metrics_url is not None:
+            table.add_row(name, inspection.description.metrics_url)
     return table
 
 

@@ -140,6 +140,8 @@ def _print_started(cluster: "Cluster", *, has_key: bool, waited: bool) -> None:
     for address in cluster.link_addresses[:1]:
         tls = " --link-tls DIR" if config.link_tls else ""
         say(f"to join another zone to it: presence up --zone NAME --join {address}{tls}")
+    if metrics := [one.metrics_url for one in cluster.descriptions() if one.metrics_url]:
+        say(f"metrics: {', '.join(metrics)}")
     say(f"{command_for(config.zone, 'status')} | {command_for(config.zone, 'down')}")
     _warn_if_retired(cluster)
 

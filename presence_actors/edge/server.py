@@ -59,7 +59,7 @@ from presence_actors.errors import ConfigError, UsageError
 from presence_actors.wire import native, native_msgpack
 from presence_actors.wire.phoenix_presence import Rooms
 
-__all__ = ["EdgeServer"]
+__all__ = ["EdgeServer", "Handler", "http_log"]
 
 _log = logging.getLogger(__name__)
 
@@ -208,7 +208,7 @@ class EdgeServer:
         self._runner = web.AppRunner(
             application,
             access_log=None,
-            logger=_http_log(),
+            logger=http_log(),
             shutdown_timeout=limits.close_ms / 1_000 + 1,
             max_line_size=_URL_BYTES_MAX,
             max_field_size=_HEADER_BYTES_MAX,
@@ -435,7 +435,7 @@ async def _hide_server(_request: web.Request, response: web.StreamResponse) -> N
     response.headers.popall("Server", None)
 
 
-def _http_log() -> logging.Logger:
+def http_log() -> logging.Logger:
     """Return a logger for aiohttp that omits errors caused by malformed requests."""
     log = logging.getLogger(f"{__name__}.http")
     if not log.filters:

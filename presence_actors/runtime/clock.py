@@ -9,6 +9,13 @@ from presence_actors.core.instants import Instant, Now, WallMs
 #: without it (macOS) use the plain monotonic clock.
 _INSTANT_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 _NS_PER_MS = 1_000_000
+_shift_ms = 0
+
+
+def shift_wall(offset_ms: int) -> None:
+    """Make every `SystemClock` of this process wrong by `offset_ms`, for `presence fault clock`."""
+    global _shift_ms  # noqa: PLW0603  # a process has one clock
+    _shift_ms = offset_ms
 
 
 class Clock(Protocol):
@@ -26,5 +33,5 @@ class SystemClock:
         """Read both clocks. `instant` never goes back, and `wall` is Unix time."""
         return Now(
             Instant(time.clock_gettime_ns(_INSTANT_CLOCK) // _NS_PER_MS),
-            WallMs(time.time_ns() // _NS_PER_MS),
+            WallMs(time.time_ns() // _NS_PER_MS + _shift_ms),
         )

@@ -3,7 +3,6 @@
 import pytest
 
 from presence_actors.actors import ray_node
-from presence_actors.config import ClusterConfig
 
 WILDCARD = "0.0.0.0"  # noqa: S104  # never bound
 
@@ -25,4 +24,4 @@ def test_clients_receive_an_address_that_other_machines_can_reach(
     """A local Ray has a loopback address, which would point remote clients at themselves."""
     monkeypatch.setattr(ray_node, "_node_address", lambda: in_ray)
     monkeypatch.setattr(ray_node, "external_address", lambda _host: outer)
-    assert ray_node.public_host(ClusterConfig(host=host)) == expected
+    assert ray_node.public_host(host) == expected

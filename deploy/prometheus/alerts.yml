@@ -1,0 +1,271 @@
+# Alert rules for presence-actors. `runbook` is a path in its source tree.
+groups:
+  # One alert for each kind of trouble that `presence status` reports. Every gateway judges the
+  # whole zone, and `max` makes one alert of their reports.
+  - name: presence-troubles
+    rules:
+      - alert: PresenceMachineSilent
+        expr: max by (zone, subject) (presence_trouble{kind="machine_silent"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Machine {{ $labels.subject }} of zone {{ $labels.zone }} is silent
+          description: >-
+            The machine is down or cut off, and Ray restarts its processes elsewhere. `presence
+            status` has the remedy.
+          runbook: docs/troubleshooting.md#presence-status
+
+      - alert: PresenceRaySilent
+        expr: max by (zone, subject) (presence_trouble{kind="ray_silent"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Ray's control service of zone {{ $labels.zone }} does not answer
+          description: >-
+            Ray's head is down or cut off. Clients are served, but no process can be restarted.
+            `presence status` has the remedy.
+          runbook: docs/troubleshooting.md#presence-status
+
+      - alert: PresenceSupervisorMissing
+        expr: max by (zone, subject) (presence_trouble{kind="supervisor_missing"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The supervisor of zone {{ $labels.zone }} is missing
+          description: >-
+            Ray has not restarted it. Clients are served, but a restarted process cannot rejoin.
+            `presence status` has the remedy.
+          runbook: docs/troubleshooting.md#presence-status
+
+      - alert: PresenceChangeHalted
+        expr: max by (zone, subject) (presence_trouble{kind="change_halted"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A change of zone {{ $labels.zone }} has halted
+          description: >-
+            A step of `presence scale` or `presence restart --rolling` cannot finish. `presence
+            status` has the remedy.
+          runbook: docs/troubleshooting.md#presence-status
+
+      - alert: PresenceProcessSilent
+        expr: max by (zone, subject) (presence_trouble{kind="process_silent"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            {{ $labels.subject }} of zone {{ $labels.zone }} does not answer
+          description: >-
+            The process is dead, hangs, or is cut off. Its shards have one replica less, and its
+            clients move. `presence status` has the remedy.
+          runbook: docs/troubleshooting.md#presence-status
+
+      - alert: PresenceClockOff
+        expr: max by (zone, subject) (presence_trouble{kind="clock_off"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The clock of {{ $labels.subject }} is off, seen from zone {{ $labels.zone }}
+          description: >-
+            The clock differs from the others by more than drift_ms_max, so replicas refuse each
+            other's writes. `presence status` has the remedy.
+          runbook: docs/troubleshooting.md#presence-status
+
+      - alert: PresenceDiskFailing
+        expr: max by (zone, subject) (presence_trouble{kind="disk"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            {{ $labels.subject }} of zone {{ $labels.zone }} cannot save to its disk
+          description: >-
+            The disk is full, read-only or stuck. The worker serves from memory. `presence status`
+            has the remedy.
+          runbook: docs/troubleshooting.md#presence-status
+
+      - alert: PresenceCertificateUnfit
+        expr: max by (zone, subject) (presence_trouble{kind="certificate"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The certificate of {{ $labels.subject }} in zone {{ $labels.zone }} needs attention
+          description: >-
+            The certificate is in the last tenth of its life, or its new files are unusable.
+            `presence status` has the remedy.
+          runbook: docs/troubleshooting.md#presence-status
+
+      - alert: PresenceLinkDown
+        expr: max by (zone, subject) (presence_trouble{kind="link_down"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: A peer link of {{ $labels.subject }} in zone {{ $labels.zone }} is down
+          description: >-
+            Both ends run, but the network or TLS keeps their link closed. `presence status` has the
+            remedy.
+          runbook: docs/troubleshooting.md#presence-status
+
+      - alert: PresenceZoneSilent
+        expr: max by (zone, subject) (presence_trouble{kind="zone_silent"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Zone {{ $labels.subject }} is silent to zone {{ $labels.zone }}
+          description: >-
+            That zone is down or cut off, so its users show as unreachable. `presence status` has
+            the remedy.
+          runbook: docs/troubleshooting.md#presence-status
+
+      - alert: PresenceGatewayRefusing
+        expr: max by (zone, subject) (presence_trouble{kind="refusing"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            {{ $labels.subject }} of zone {{ $labels.zone }} refuses clients
+          description: >-
+            The gateway is full or out of file descriptors, too many clients connect at once, or
+            most tokens are invalid. `presence status` has the remedy.
+          runbook: docs/troubleshooting.md#presence-status
+
+      - alert: PresenceNotReady
+        expr: max by (zone, subject) (presence_trouble{kind="not_ready"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.subject }} of zone {{ $labels.zone }} is not ready
+          description: >-
+            The process cannot start, or its shards have not synced. `presence status` has the
+            remedy.
+          runbook: docs/troubleshooting.md#presence-status
+
+      - alert: PresenceReplicaLagging
+        expr: max by (zone, subject) (presence_trouble{kind="lag"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.subject }} of zone {{ $labels.zone }} lags behind a peer
+          description: >-
+            Changes take longer than unreachable_after_ms to arrive, because of the network or the
+            load. `presence status` has the remedy.
+          runbook: docs/troubleshooting.md#presence-status
+
+      - alert: PresenceDeltasRefused
+        expr: max by (zone, subject) (presence_trouble{kind="deltas_refused"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.subject }} of zone {{ $labels.zone }} refuses other workers' messages
+          description: >-
+            A peer has another secret, or sends what it may not write. `presence status` has the
+            remedy.
+          runbook: docs/troubleshooting.md#presence-status
+
+      - alert: PresenceReplicasShareMachine
+        expr: max by (zone, subject) (presence_trouble{kind="shared_machine"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Replicas in zone {{ $labels.zone }} share machine {{ $labels.subject }}
+          description: >-
+            A machine was lost, so the loss of this one would take all replicas of some shards.
+            `presence status` has the remedy.
+          runbook: docs/troubleshooting.md#presence-status
+
+  # Problems that show only from outside, or only over time.
+  - name: presence-trends
+    rules:
+      - alert: PresenceGatewayUnreachable
+        expr: up{job="presence"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Prometheus cannot scrape {{ $labels.instance }}
+          description: >-
+            The gateway is down, or its metrics address or token has changed. Run `presence status`,
+            and read the target's error in Prometheus.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: PresenceNoGateways
+        expr: absent(up{job="presence"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Prometheus knows no gateway
+          description: >-
+            No address in http_sd_configs has answered since Prometheus started. Run `presence
+            status`, which shows the metrics addresses.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: PresenceProcessRestarting
+        expr: max by (zone, process) (changes(presence_process_start_time_seconds[30m])) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.process }} of zone {{ $labels.zone }} keeps restarting
+          description: >-
+            The process has started {{ $value }} times in 30 minutes. Its log has the cause.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: PresenceProcessBusy
+        expr: max by (zone, process) (rate(presence_process_cpu_seconds_total[5m])) > 0.8
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.process }} of zone {{ $labels.zone }} nearly fills its core
+          description: >-
+            A process serves on one thread, so delays grow from here. Add capacity with `presence
+            scale`.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: PresenceGatewayNearlyFull
+        expr: max by (zone, seat) (presence_connections / presence_connections_max) > 0.8
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.seat }} of zone {{ $labels.zone }} is nearly full
+          description: >-
+            The gateway cannot take the clients of another one that fails. Raise its limit on open
+            files, or add a gateway with `presence scale`.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: PresenceChangesSlow
+        expr: >-
+          histogram_quantile(0.99,
+          sum by (zone, from_zone, le) (rate(presence_change_delay_seconds_bucket[5m]))) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Changes from zone {{ $labels.from_zone }} reach subscribers in zone {{ $labels.zone }}
+            late
+          description: >-
+            More than 1 % of changes take over a second. Compare the dashboard's panels for CPU, lag
+            and clocks.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: PresenceDiskNearlyFull
+        expr: min by (zone, seat) (presence_storage_free_bytes) < 500e6
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of {{ $labels.seat }} of zone {{ $labels.zone }} is nearly full
+          description: The data folder has less than 500 MB left. Free some space.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: PresenceWebhooksAbandoned
+        expr: >-
+          max by (zone, seat) (increase(presence_webhooks_total{outcome="abandoned"}[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.seat }} of zone {{ $labels.zone }} has given up webhooks
+          description: >-
+            The receiver failed every attempt. `presence webhooks` lists the users and the errors.
+          runbook: docs/monitoring.md#alerts
