@@ -18,6 +18,7 @@ __all__ = [
     "CheckAccess",
     "Choose",
     "Command",
+    "Explain",
     "Forget",
     "Hide",
     "Kick",
@@ -151,5 +152,12 @@ class Forget(msgspec.Struct, frozen=True, tag=True):
     only_reports: bool = False
 
 
+class Explain(msgspec.Struct, frozen=True, tag=True):
+    """Ask for a user's `Standing`, as `watcher` or else a watcher without blocks sees the user."""
+
+    user: UserId
+    watcher: UserId | None = None
+
+
 AccessCommand = Hide | ShareLastSeen | ReadPrivacy | Revoke | RevokeToken | CheckAccess
-Command = Kick | Choose | Publish | Withdraw | Forget | AccessCommand
+Command = Kick | Choose | Publish | Withdraw | Forget | Explain | AccessCommand

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from presence_actors.core.commands import Privacy
+from presence_actors.core.explanation import Standing
 from presence_actors.core.grants import Action
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, RequestId, ShardId, UserId
 from presence_actors.core.instants import WallMs
@@ -216,6 +217,8 @@ class CommandResult(msgspec.Struct, frozen=True, tag=True):
     privacy: Privacy | None = None
     #: The answer to `Forget`: the nodes and shards that may still have data of the user.
     awaited: list[str] = []
+    #: The answer to `Explain`.
+    standing: Standing | None = None
 
 
 # --- client session -----------------------------------------------------------------------------

@@ -68,6 +68,8 @@ __all__ = [
     "TEXT_CHARACTERS_MAX",
     "TOMBSTONES_PER_TOPIC_VIEW_MAX",
     "TOPICS_PER_SEGMENT_MAX",
+    "TRANSITIONS_SHOWN_MAX",
+    "TRANSITION_RING_BYTES_MAX",
     "UNSENT_BYTES_MAX",
     "WATCH_HISTORY_BYTES_MAX",
     "WORKERS_REPORTED_MAX",
@@ -119,6 +121,11 @@ SUBSCRIPTIONS_PER_CONNECTION_MAX: Final = 2_000
 #: Memory of a gateway for the users that each user has watched today. Beyond: the oldest watcher's
 #: day ends early. The limits per user and address themselves are in `config.AbuseLimits`.
 WATCH_HISTORY_BYTES_MAX: Final = 128 * 1024 * 1024
+#: Memory of one gateway or worker for the transitions of users, so 64 MB for a node. Beyond: the
+#: oldest are overwritten.
+TRANSITION_RING_BYTES_MAX: Final = 32_000_000
+#: Transitions in the explanation of a status. Beyond: the oldest are left out.
+TRANSITIONS_SHOWN_MAX: Final = 20
 #: Resume attempts of one session: half of an epoch's 64 bits. Beyond: `bad_frame`.
 RESUME_MAX: Final = (1 << 31) - 1
 #: Rate at which the clients of a stopping gateway reconnect to other gateways. It is exceeded only

@@ -30,6 +30,8 @@ class Scope(enum.StrEnum):
     REVOKE = "presence:revoke"
     #: Erase all data of a user.
     FORGET = "presence:forget"
+    #: Ask why a user has a status. For operators: it reveals invisible users and blocks.
+    EXPLAIN = "presence:explain"
 
 
 def known_scopes(names: Iterable[str]) -> tuple[Scope, ...]:

@@ -26,6 +26,7 @@ from presence_actors.core.limits import (
     RESUME_MAX,
 )
 from presence_actors.core.randomness import Rng
+from presence_actors.core.transitions import Cause
 from presence_actors.core.values import EntryStatus
 from presence_actors.core.vocabulary import (
     CloseCode,
@@ -76,8 +77,10 @@ class Admission:
         if self.drain.reason is not None:
             self._send_away([event.connection])
         elif not self._permissions.admits(event.connection, event.identity):
+            self._note_refusal(event.identity, Cause.TOKEN_REFUSED)
             self._connections.close(event.connection, CloseCode.UNAUTHORIZED, "token revoked")
         elif err := self._connections.quotas.connect(account, self._context.now.instant):
+            self._note_refusal(event.identity, Cause.REFUSED, err.message)
             self._context.send(event.connection, err)
             self._connections.close(event.connection, CloseCode.TOO_MANY, err.message)
         elif isinstance(event, ClientConnected):
@@ -95,6 +98,9 @@ class Admission:
             connection.session = session.key
             self._permissions.resume(connection, session)
             self._connections.close_kicked(session.topic)
+
+    def _note_refusal(self, identity: Identity, cause: Cause, detail: str = "") -> None:
+        self._registry.history.note_refusal(identity, cause, self._context.now, detail)
 
     def on_hello(self, connection_id: ConnectionId, connection: Connection, hello: Hello) -> None:
         """Start or resume a session, and send the `welcome`."""

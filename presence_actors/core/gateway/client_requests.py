@@ -194,6 +194,7 @@ class ClientRequests:
         if status != session.status:
             session.status = status
             self._registry.rewrite(session)
+            self._registry.history.note_status(session, self._context.now)
         since: WallMs | None = None
         enters = topic is not None and topic not in session.entries
         if topic is not None:

@@ -6,6 +6,7 @@ take effect after its caller has timed out. All commands are idempotent, so the 
 
 * `Choose` writes an intent as if the user had sent it.
 * An `AccessCommand` writes or reads rules (`rule_commands`).
+* `Explain` only reads (`explanations`).
 * `Kick` writes an end request (`core.shared.end_requests`), which reaches the session's holder.
 * `Publish` starts or renews an HTTP session, which has no connection and ends with its lease. A
   post to another gateway resumes the session there, with a resume number from the wall clock, and
@@ -23,6 +24,7 @@ from presence_actors.core.commands import (
     AccessCommand,
     CheckAccess,
     Choose,
+    Explain,
     Forget,
     Kick,
     Publish,
@@ -32,6 +34,7 @@ from presence_actors.core.commands import (
 from presence_actors.core.effects import CommandResult
 from presence_actors.core.events import ActRequested
 from presence_actors.core.gateway.credentials import Credentials
+from presence_actors.core.gateway.explanations import Explanations
 from presence_actors.core.gateway.forget_commands import ForgetCommands
 from presence_actors.core.gateway.guest_slots import guest_resume, row_in, since_in
 from presence_actors.core.gateway.pending_acks import PendingAcks
@@ -89,7 +92,7 @@ class _Written:
 class Commands:
     """Tracks up to `COMMANDS_PENDING_MAX` pending commands."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  # each is a part of the gateway
         self,
         *,
         upstreams: Upstreams,
@@ -99,6 +102,7 @@ class Commands:
         revocations: Revocations,
         check_soon: Callable[[Topic], None],
         forgetting: ForgetCommands,
+        explanations: Explanations,
         knobs: Knobs,
     ) -> None:
         self._upstreams = upstreams
@@ -109,6 +113,7 @@ class Commands:
         self._check_soon = check_soon
         self._rules = RuleCommands(upstreams, subscriptions)
         self._forgetting = forgetting
+        self._explanations = explanations
         self._knobs = knobs
         self._waiting: dict[RequestId, _Waiting] = {}
         self._deadlines: LeaseTable[RequestId] = LeaseTable()
@@ -184,6 +189,8 @@ class Commands:
         if isinstance(command, Choose):
             return []  # An intent is dated when it runs, so it must not wait.
         own = user_topic(event.namespace, command.user)
+        if isinstance(command, Explain):
+            return [own, user_topic(event.namespace, command.watcher or command.user)]
         if isinstance(command, Kick | Forget):
             return [own]
         session = self._registry.get((event.namespace, command.user, command.session))
@@ -238,6 +245,9 @@ class Commands:
                 self._results += self._forgetting.execute(
                     event.request, event.namespace, command, now, is_loaded=is_loaded
                 )
+            case Explain() as command:
+                standing = self._explanations.standing(event.namespace, command, now)
+                self._results.append(CommandResult(event.request, standing=standing))
             case Publish() as command:
                 self._publish(event, command, topic, now)
             case Withdraw() as command:
@@ -287,6 +297,7 @@ class Commands:
         if (session.status, session.device) != (status, command.device):
             session.status, session.device = status, command.device
             self._registry.rewrite(session)
+            self._registry.history.note_status(session, now)
         rooms = command.topics(event.namespace)
         touched = list(session.entries) if self._registry.changes != before else []
         for room in [room for room in session.rooms() if room not in rooms]:

@@ -8,6 +8,7 @@ from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.heartbeats import Heartbeats
 from presence_actors.core.gateway.pending_acks import PendingAcks
+from presence_actors.core.gateway.session_history import cause_of_close
 from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.sessions import Session
 from presence_actors.core.gateway.slow_reader_policy import SlowReaderPolicy
@@ -16,11 +17,13 @@ from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.user_quotas import UserQuotas
 from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.ids import ConnectionId, Topic
+from presence_actors.core.instants import Instant
 from presence_actors.core.limits import (
     BAD_FRAMES_MAX,
     DUE_AT_ONCE,
 )
 from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.transitions import Cause
 from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import (
     CloseCode,
@@ -87,9 +90,25 @@ class Connections:
         """Return the session of a connection, if it has one."""
         return None if connection.session is None else self._registry.get(connection.session)
 
-    def on_disconnected(self, connection_id: ConnectionId, *, orderly: bool) -> None:
+    def last_frame_at(self, session: Session) -> Instant:
+        """Return when the client of a session last sent a frame."""
+        if session.connection is None:
+            return session.last_frame_at
+        return self._heartbeats.last_frame_at(session.connection, self.by_id[session.connection])
+
+    def on_disconnected(
+        self,
+        connection_id: ConnectionId,
+        *,
+        orderly: bool,
+        cause: Cause | None = None,
+        detail: str = "",
+    ) -> None:
         """Remove a connection. Its session ends if `orderly`, else gets a grace period."""
         connection = self.by_id.pop(connection_id, None)
+        session = None if connection is None else self.session_of(connection)
+        if connection is not None and session is not None:
+            session.last_frame_at = self._heartbeats.last_frame_at(connection_id, connection)
         self._heartbeats.leases.release(connection_id)
         self.tokens.release(connection_id)
         self._pending_acks.forget(connection_id)
@@ -102,14 +121,15 @@ class Connections:
             self._subscriptions.unsubscribe(topic, connection_id, self._context.now)
         self._broadcaster.forget(connection_id, connection, self._context.now)
         self._watchers.remove(connection_id, connection, self._context.now)
-        session = self.session_of(connection)
         if session is None or session.connection != connection_id:
             return
         session.connection, session.credentials = None, connection.credentials
         if orderly:
-            self._registry.end(session, LeaveReason.LEFT, self._context.now)
+            self._registry.end(session, LeaveReason.LEFT, self._context.now, cause)
         else:
-            self._registry.start_grace(session, self._context.now)
+            self._registry.start_grace(
+                session, self._context.now, cause or Cause.CONNECTION_LOST, detail
+            )
 
     def on_bad_frame(self, connection_id: ConnectionId) -> None:
         """Count a frame that the edge refused, and close the connection after too many."""
@@ -126,7 +146,8 @@ class Connections:
     ) -> None:
         """Close a connection without waiting for the driver. By default it counts as lost."""
         self._context.effects.append(CloseClient(connection_id, code, reason))
-        self.on_disconnected(connection_id, orderly=ends_session)
+        cause = cause_of_close(code, ends_session=ends_session)
+        self.on_disconnected(connection_id, orderly=ends_session, cause=cause, detail=reason)
 
     def close_kicked(self, topic: Topic) -> None:
         """End the sessions of this user that have an end request, and close their connections."""

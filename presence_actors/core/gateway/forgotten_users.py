@@ -66,7 +66,9 @@ class ForgottenUsers:
         """Take the markers among a replica's changes, and return them without the erased rows."""
         markers = self._markers
         for row in filter(is_marker, changed.durable):
-            self._wants_sweep |= markers.add(row)
+            if markers.add(row):
+                self._wants_sweep = True
+                self._registry.history.ring.note_marker()
         if not markers:
             return changed
         markers.drop_ended(self._context.now.wall)

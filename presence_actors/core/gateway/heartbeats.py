@@ -14,6 +14,7 @@ from __future__ import annotations
 from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.ids import ConnectionId
+from presence_actors.core.instants import Instant
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.vocabulary import (
     ErrorCode,
@@ -38,6 +39,11 @@ class Heartbeats:
         """Grant or renew the lease of a connection. Event streams have none."""
         if connection.lease_ms is not None:
             self.leases.renew(connection_id, self._context.after(connection.lease_ms))
+
+    def last_frame_at(self, connection_id: ConnectionId, connection: Connection) -> Instant:
+        """Return when a connection last renewed its lease, which may have expired just now."""
+        expiry = self.leases.expiry_of(connection_id) or self._context.now.instant
+        return Instant(expiry - (connection.lease_ms or 0))
 
     def on_batch(self, connections: list[ConnectionId]) -> None:
         """Renew leases for heartbeats that need no answer.

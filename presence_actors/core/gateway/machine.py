@@ -44,12 +44,14 @@ from presence_actors.core.events import (
     QueryReceived,
     TokenRenewed,
 )
+from presence_actors.core.explanation import SeatReport
 from presence_actors.core.gateway.admission import Admission
 from presence_actors.core.gateway.broadcasts import Broadcaster
 from presence_actors.core.gateway.client_requests import ClientRequests
 from presence_actors.core.gateway.commands import Commands
 from presence_actors.core.gateway.connections import Connections
 from presence_actors.core.gateway.event_context import EventContext
+from presence_actors.core.gateway.explanations import Explanations
 from presence_actors.core.gateway.forget_commands import ForgetCommands
 from presence_actors.core.gateway.forgotten_users import ForgottenUsers
 from presence_actors.core.gateway.heartbeats import Heartbeats
@@ -71,6 +73,7 @@ from presence_actors.core.ids import (
     NodeId,
     NodeName,
     RequestId,
+    Topic,
 )
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import (
@@ -188,6 +191,15 @@ class GatewayMachine:
         )
 
     def _build_requests(self, rng: Rng) -> None:
+        self._explanations = Explanations(
+            self._node,
+            upstreams=self._upstreams,
+            subscriptions=self._subscriptions,
+            registry=self._registry,
+            connections=self._connections,
+            watchers=self._watchers,
+            revocations=self._revocations,
+        )
         self._forgetting = ForgetCommands(
             self._upstreams, self._subscriptions, rng, kept_ms=self._knobs.forgotten_ms
         )
@@ -199,6 +211,7 @@ class GatewayMachine:
             revocations=self._revocations,
             check_soon=self._permissions.check_soon,
             forgetting=self._forgetting,
+            explanations=self._explanations,
             knobs=self._knobs,
         )
         self._admission = Admission(
@@ -313,6 +326,7 @@ class GatewayMachine:
             self._permissions,
             self._forgotten,
             self._forgetting,
+            self._registry.history.ring,
             self._subscription_requests,
         )
         for part in parts:
@@ -369,6 +383,10 @@ class GatewayMachine:
             unacknowledged=sum(one.unacknowledged_rows for one in self._upstreams.by_shard),
             delays=self._subscriptions.delays.by_zone,
         )
+
+    def report_on(self, topic: Topic, now: Now) -> SeatReport:
+        """Return what this gateway holds and has recorded of the user with this topic."""
+        return self._explanations.report(topic, now)
 
     @property
     def ready(self) -> bool:
@@ -462,6 +480,7 @@ class GatewayMachine:
             self._connections.close_expired()
             self._registry.run_due(now)
         self._forgotten.run_due()
+        self._registry.history.ring.run_due(now)
         self._permissions.run_due()
         self._subscription_requests.run_due()
         self._admission.send_away_due()

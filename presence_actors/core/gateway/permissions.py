@@ -28,6 +28,7 @@ from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import DUE_AT_ONCE, PERMITTED_TOPICS_MAX, REQUESTS_COOLDOWN_MS
 from presence_actors.core.rules import ALL, REVOKED_ID
 from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.transitions import Cause
 from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import CloseCode, Err, ErrorCode, Identity, Unlisten
 
@@ -209,7 +210,7 @@ class Permissions:
             if credentials is None:
                 continue
             if self._revocations.is_revoked(credentials.identity, credentials.issued):
-                self._registry.end(session, LeaveReason.LEFT, self._context.now)
+                self._registry.end(session, LeaveReason.LEFT, self._context.now, Cause.REVOKED)
             else:
                 self._check_by(user, credentials.drop_expired(self._context.now.wall))
                 self._leave_forbidden(session, credentials)

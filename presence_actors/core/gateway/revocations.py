@@ -98,6 +98,11 @@ class Revocations:
             or rule_key(token.namespace, ALL, REVOKED_ID + token.token_id) in self._rows
         )
 
+    def revoked_up_to(self, namespace: str, user: str) -> WallMs | None:
+        """Return the time up to which a user's tokens are revoked, alone or with the namespace."""
+        rows = (self._rows.get(rule_key(namespace, one, REVOKED)) for one in (user, ALL))
+        return max((WallMs(row.epoch) for row in rows if row is not None), default=None)
+
     def allows(self, credentials: Credentials, action: Action, topic: str, wall: WallMs) -> bool:
         """Return whether an unrevoked token, or one of its permits, opens a topic."""
         identity = credentials.identity

@@ -22,7 +22,8 @@ from presence_actors.core.gateway.guest_slots import (
     slot_to_move_to,
 )
 from presence_actors.core.gateway.intents import Intents
-from presence_actors.core.gateway.session_states import Announcement, Deadline, State
+from presence_actors.core.gateway.session_history import SessionHistory
+from presence_actors.core.gateway.session_states import EXPIRES_BY, Announcement, Deadline, State
 from presence_actors.core.gateway.session_table import SessionTable
 from presence_actors.core.gateway.sessions import (
     NO_TOPICS,
@@ -54,6 +55,7 @@ from presence_actors.core.shared.end_requests import (
     is_goodbye,
     matching_end_request,
 )
+from presence_actors.core.transitions import Cause
 from presence_actors.core.values import (
     Device,
     EntryStatus,
@@ -78,6 +80,7 @@ class SessionRegistry:
         self._knobs = knobs
         self._intents = Intents(upstreams, subscriptions, knobs)
         self._table = SessionTable(node)
+        self.history = SessionHistory(node, subscriptions.markers)
         #: Entries written so far, for metrics.
         #: The numbers of live entries and of tombstones written.
         self.changes = self.ends = 0
@@ -106,6 +109,11 @@ class SessionRegistry:
         """Return the sessions of the user with this topic."""
         return self._table.of_user(topic)
 
+    def ends_at(self, session: Session) -> Instant | None:
+        """Return when the grace period or the HTTP lease of a session ends, if it has one."""
+        deadline = EXPIRES_BY.get(session.state)
+        return None if deadline is None else self._table.due_at(session, deadline)
+
     # Lifecycle.
 
     def admit(
@@ -133,6 +141,7 @@ class SessionRegistry:
     def _begin(self, session: Session, hello: Hello, now: Now) -> Session:
         session.forgotten_at = self._forgotten_at(session)
         self._table.add(session)
+        self.history.note(session, Cause.RESUMED if hello.resume else Cause.CONNECTED, now)
         view = self._subscriptions.want(session.topic)
         view.pins += 1
         self._note_hello(session, hello, now)
@@ -296,6 +305,7 @@ class SessionRegistry:
         before = (session.resume, session.effective_status, session.device)
         session.resume, session.status, session.device = hello.resume, status, hello.device
         self._note_hello(session, hello, now)
+        self.history.note(session, Cause.RESUMED, now)
         missing = session.topic not in session.entries
         if missing:
             self.set_entry(session, session.topic, session.since, {})
@@ -311,7 +321,7 @@ class SessionRegistry:
         idle_at = self._in(self._knobs.auto_away_ms - age_ms, now)
         if idle_at > max(now.instant, self._table.due_at(session, Deadline.IDLE) or 0):
             self._table.schedule(session, Deadline.IDLE, idle_at)
-            self._set_idle(session, idle=False)
+            self._set_idle(session, now, idle=False)
 
     def _note_hello(self, session: Session, hello: Hello, now: Now) -> None:
         intent = hello.intent
@@ -325,19 +335,26 @@ class SessionRegistry:
         if remaining_ms > 0:
             self._table.schedule(session, Deadline.IDLE, self._in(remaining_ms, now))
 
-    def _set_idle(self, session: Session, *, idle: bool) -> None:
+    def _set_idle(self, session: Session, now: Now, *, idle: bool) -> None:
         before = session.effective_status
         session.idle = idle
         if session.effective_status != before:
+            self.history.note(session, Cause.IDLE if idle else Cause.ACTIVE, now)
             self.rewrite(session)
 
-    def start_grace(self, session: Session, now: Now) -> None:
+    def start_grace(
+        self, session: Session, now: Now, cause: Cause = Cause.CONNECTION_LOST, detail: str = ""
+    ) -> None:
         """Start the grace period of a session that has lost its connection."""
         if session.state is not State.REPLACED:
+            self.history.note(session, cause, now, detail)
             self._table.enter(session, State.GRACE, self._grace_end(now))
 
-    def end(self, session: Session, reason: LeaveReason, now: Now) -> None:
-        """End a session and all its entries, with a reason that subscribers receive."""
+    def end(
+        self, session: Session, reason: LeaveReason, now: Now, cause: Cause | None = None
+    ) -> None:
+        """End a session and all its entries. Subscribers get `reason`, and operators `cause`."""
+        self.history.note_end(session, reason, now, cause)
         if not session.is_announced and session.resume:
             # Otherwise its entries from the previous gateway would stay until they time out.
             self._announce(session, now)
@@ -572,7 +589,7 @@ class SessionRegistry:
                 case Deadline.ANNOUNCE:
                     self._announce(session, now)
                 case Deadline.IDLE:
-                    self._set_idle(session, idle=True)
+                    self._set_idle(session, now, idle=True)
 
     def check(self) -> None:
         """Raise `InvariantBroken` if a session is in an illegal state."""

@@ -115,6 +115,7 @@ class Session:
         "idle",
         "intent",
         "key",
+        "last_frame_at",
         "leaving",
         "namespace",
         "posted",
@@ -155,6 +156,8 @@ class Session:
         self.forgotten_at = 0
         self.state = State.OPENING
         self.connection: ConnectionId | None = None
+        #: When the last frame of the previous connection arrived.
+        self.last_frame_at = Instant(0)
         #: What the client last showed, while it has no connection. An app server shows nothing.
         self.credentials: Credentials | None = None
         self.entries: dict[Topic, SessionEntry] = {}

@@ -12,7 +12,7 @@ from presence_actors.core.ids import ConnectionId, NodeId
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.cursors import mark_of_range, write_cursor
-from presence_actors.core.shared.user_status import fold_user
+from presence_actors.core.shared.user_status import OnRule, fold_user
 from presence_actors.core.vocabulary import KeyRange, StatusFrame, ViewFrame
 
 __all__ = ["TopicReporter"]
@@ -26,7 +26,14 @@ class TopicReporter:
         self._upstreams = upstreams
         self._intent_expiry = intent_expiry
 
-    def status(self, view: TopicView, now: Now, hidden: Hidden = NO_BLOCKS.hidden) -> StatusFrame:
+    def status(
+        self,
+        view: TopicView,
+        now: Now,
+        hidden: Hidden = NO_BLOCKS.hidden,
+        *,
+        on_rule: OnRule | None = None,
+    ) -> StatusFrame:
         """Return the status of the topic's user, and schedule the expiry of the intent."""
         user = view.user
         if user is None:
@@ -43,6 +50,7 @@ class TopicReporter:
             silent_since=min(upstream.reach.zones.values(), default=None),
             wall=now.wall,
             instead=hidden.get(user),
+            on_rule=on_rule,
         )
 
     def view_frame(self, view: TopicView, hidden: Hidden = NO_BLOCKS.hidden) -> ViewFrame:
@@ -56,6 +64,10 @@ class TopicReporter:
             is_synced=upstream.is_synced,
             silent_since=upstream.silent_since,
         )
+
+    def unreachable_since(self, view: TopicView, row: Row) -> WallMs | None:
+        """Return the last contact with the origin or holder of an entry, if it is unreachable."""
+        return self._unreachable_since(self._upstream(view), row)
 
     def _unreachable_since(self, upstream: Upstream, row: Row) -> WallMs | None:
         return None if row.holder == self._node else upstream.unreachable_since(row)

@@ -79,6 +79,7 @@ from presence_actors.core.replica.merge_result import Interest, MergeResult
 from presence_actors.core.replica.notifications import Notifications
 from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.replica.repair import Transfer
+from presence_actors.core.replica.row_history import RowHistory
 from presence_actors.core.replica.session_notes import sessions_since
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.replica.unsure_rows import resolve_unsure
@@ -126,12 +127,14 @@ class ReplicaMachine:
         now: Now,
         speaks: bool = False,
         has_disk: bool = False,
+        history: RowHistory | None = None,
     ) -> None:
         self._node = node
         self._shard = shard
         self._replicas = replicas
         self._knobs = knobs
         self._hasher = hasher
+        self._history = history
         self._store = ShardStore(node, horizon=knobs.horizon, hasher=hasher)
         self.erasure = Erasure(
             name_of(node), self._store, knobs, has_disk=has_disk, on_dropped=self._on_dropped
@@ -305,6 +308,8 @@ class ReplicaMachine:
         is_loaded = self._store.load(records, vector, now)
         self._invisible.note(self._store.durable.holder_rows(FOR_ALL))
         self.erasure.note_loaded(now)
+        if self._history is not None:
+            self._history.note_markers(self._store.durable.holder_rows(FOR_ALL))
         return is_loaded
 
     def note_saved(self, vector: VersionVector) -> None:
@@ -744,6 +749,8 @@ class ReplicaMachine:
             self._publish_gone(result.gone)
         if not result.has_changed:
             return
+        if self._history is not None:
+            self._history.note(which, result, self._now, is_synced=self.is_ready)
         rows = [row for row, _ in result.rows]
         if which == DURABLE and (void := self.erasure.drop_arrived(rows, self._now)):
             rows = [row for row in rows if row.key not in void]

@@ -36,6 +36,8 @@ class MergeResult(NamedTuple):
     has_changed: bool
     #: Live rows that were dropped without a tombstone.
     gone: Sequence[Row] = ()
+    #: Each changed row with the version that it replaced. Empty after a merge in columns.
+    versions: Sequence[tuple[Row, Row | None]] = ()
 
 
 NOTHING_MERGED: Final = MergeResult((), has_changed=False)

@@ -549,7 +549,7 @@ class ShardStore:
                     self._live_by_origin[row.origin] += 1
                 if previous:
                     self._uncount(previous)
-        return MergeResult(result, has_changed=True)
+        return MergeResult(result, has_changed=True, versions=changed)
 
     def _apply_batch(
         self,

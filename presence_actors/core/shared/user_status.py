@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from crdt import Row
+from presence_actors.core.explanation import StatusRule
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.rules import LAST_SEEN_PRIVATE, is_on
@@ -40,7 +41,18 @@ from presence_actors.core.values import (
 )
 from presence_actors.core.vocabulary import StatusFrame, UserStatus
 
-__all__ = ["as_shared", "fold_user", "goodbye_of", "has_expiry", "intent_expiry", "intent_of"]
+__all__ = [
+    "OnRule",
+    "as_shared",
+    "fold_user",
+    "goodbye_of",
+    "has_expiry",
+    "intent_expiry",
+    "intent_of",
+]
+
+#: Receives the rule that decides a status, and the entries from which the status comes.
+OnRule = Callable[[StatusRule, list[Row]], None]
 
 _NO_INTENT = IntentValue("", "", "", None)
 
@@ -67,7 +79,7 @@ def has_expiry(durable: Iterable[Row]) -> bool:
     return any(decode_intent(row.value).until is not None for row in intents)
 
 
-def fold_user(  # each is an input of the rules above
+def fold_user(  # noqa: PLR0913  # each is an input of the rules above
     user: UserId,
     entries: Iterable[Row],
     durable: Iterable[Row],
@@ -77,6 +89,7 @@ def fold_user(  # each is an input of the rules above
     wall: WallMs,
     silent_since: WallMs | None = None,
     instead: Goodbye | None = None,
+    on_rule: OnRule | None = None,
 ) -> StatusFrame:
     """Return the status that subscribers see for a user.
 
@@ -90,26 +103,41 @@ def fold_user(  # each is an input of the rules above
         silent_since: Since when a whole zone has been unreachable, if one is. The user may be
             there.
         instead: The goodbye to show, if the user is hidden from the watcher.
+        on_rule: Called once, for an explanation of the status.
     """
     records = list(durable)
     intent = intent_of(records, wall)
     is_invisible = instead is not None or intent.status == IntentStatus.INVISIBLE
+    live = [row for row in entries if row.live]
     visible = [
         row
-        for row in entries
-        if row.live and not is_invisible and entry_intent(row.status) != IntentStatus.INVISIBLE
+        for row in live
+        if not is_invisible and entry_intent(row.status) != IntentStatus.INVISIBLE
     ]
     doubts = [doubt(row) for row in visible]
     reachable = [row for row, as_of in zip(visible, doubts, strict=True) if as_of is None]
     if reachable:
         best = max(entry_status(row.status) for row in reachable)
         status = intent.status or best.word
+        if on_rule is not None and intent.status:
+            on_rule(StatusRule.INTENT, reachable)
+        elif on_rule is not None:
+            on_rule(
+                StatusRule.DEVICE, [one for one in reachable if entry_status(one.status) is best]
+            )
         return _present(user, UserStatus(status), reachable, intent)
     if visible:
         as_of = max(as_of for as_of in doubts if as_of is not None)
+        if on_rule is not None:
+            on_rule(StatusRule.UNREACHABLE, visible)
         return _present(user, UserStatus.UNREACHABLE, visible, intent, as_of=as_of)
     if not is_synced:
+        if on_rule is not None:
+            on_rule(StatusRule.NOT_SYNCED, [])
         return StatusFrame(user=user, status=UserStatus.UNKNOWN)
+    if on_rule is not None:
+        hiding = StatusRule.INVISIBLE if instead is None else StatusRule.BLOCKED
+        on_rule(hiding if is_invisible or live else StatusRule.NO_ENTRY, [])
     goodbye = as_shared(instead or _gone(records, intent), records)
     is_expired = goodbye.until is not None and goodbye.until <= wall
     return StatusFrame(

@@ -68,7 +68,7 @@ def test_a_batch_is_filtered_by_interest() -> None:
         in_hall("erin", origin=W2, written=9, holder=ELSEWHERE),
     ]
     result = result_of(map_of(*old), *batch, wanted=interest(LOBBY, gateways=(G0,)))
-    assert result == ([(batch[0], ""), (batch[1], G0), (batch[3], "")], True, [])
+    assert result == ([(batch[0], ""), (batch[1], G0), (batch[3], "")], True, [], ())
     assert result_of(map_of(*old), *batch, wanted=interest()) == ([], True, [])
     assert result_of(map_of(*old), *old, wanted=interest(HALL)) == ((), False, [])
 
@@ -89,7 +89,7 @@ def test_the_changes_of_a_list_are_not_filtered() -> None:
     store = ShardStore(W0, horizon=KNOBS.horizon, hasher=HASHER)
     merge(store, gossip(entry("bob", holder=G0, origin=W1)), at(0))
     new = entry("bob", origin=W2, written=6, resume=1, holder=G1)
-    assert merge(store, gossip(new), at(0), interest=interest()) == ([(new, G0)], True, ())
+    assert merge(store, gossip(new), at(0), interest=interest())[:3] == ([(new, G0)], True, ())
 
 
 def test_live_rows_are_counted_by_origin_whatever_they_replaced() -> None:
