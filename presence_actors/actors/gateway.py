@@ -1,7 +1,7 @@
 """Hosts a gateway: the server that clients connect to."""
 
 import secrets
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
@@ -13,6 +13,7 @@ from presence_actors.actors.metrics.server import Address, MetricsServer
 from presence_actors.actors.process import HostedSeat, Process, end_process
 from presence_actors.actors.ray_node import public_host
 from presence_actors.actors.settings import Settings
+from presence_actors.actors.takeover_reports import SeatState, serve_seat
 from presence_actors.config import ClusterConfig
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeName, name_of
@@ -70,6 +71,7 @@ class HostedGateway(HostedSeat):
         process.drive(driver.host, machine.inspect)
         process.health.counters = self._refusals
         process.health.zones = lambda: machine.inspect().zones
+        serve_seat(process, self._seat_state)
         secret = ClusterSecret.decode(settings.link_secret.value)
         self._server = EdgeServer(
             driver,
@@ -94,6 +96,10 @@ class HostedGateway(HostedSeat):
     def drain(self, spread_ms: int) -> None:
         """Refuse new clients, and move the current ones elsewhere evenly over `spread_ms`."""
         self._driver.drain("this gateway is draining", spread_ms=spread_ms)
+
+    def drain_to_zone(self, spread_ms: int, urls: Sequence[str]) -> None:
+        """Like `drain`, but send the clients to these gateways of another zone."""
+        self._driver.drain("this zone is draining", spread_ms=spread_ms, to=urls)
 
     def end_drain(self) -> None:
         """Accept clients again."""
@@ -135,6 +141,15 @@ class HostedGateway(HostedSeat):
     async def _scrape(self, timeout_s: float) -> list[Reading]:
         survey = await self.process.health.survey(timeout_s=timeout_s)
         return [*readings.of_survey(survey), *self.edge_readings()]
+
+    def _seat_state(self) -> SeatState:
+        view = self._machine.inspect()
+        return SeatState(
+            is_ready=view.ready,
+            is_draining=view.draining is not None,
+            connections=view.connections,
+            sessions=view.sessions,
+        )
 
     def _refusals(self) -> dict[str, int]:
         counts, tokens = self._driver.counts, self._driver.verifier.counts

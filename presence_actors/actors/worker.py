@@ -10,6 +10,13 @@ from crdt import KeyHasher, Row
 from presence_actors.actors.directory import Description, Directory, Inspection
 from presence_actors.actors.process import HostedSeat, Process, end_process
 from presence_actors.actors.settings import Settings
+from presence_actors.actors.takeover_reports import (
+    SeatState,
+    ZoneState,
+    ask_zone,
+    serve_seat,
+    serve_zone,
+)
 from presence_actors.core.effects import (
     Dial,
     Discard,
@@ -26,7 +33,7 @@ from presence_actors.core.events import (
     RestoreRequested,
     WorkerEvent,
 )
-from presence_actors.core.ids import NodeId, ShardId, name_of
+from presence_actors.core.ids import NodeId, NodeName, ShardId, name_of
 from presence_actors.core.limits import SAVED_ROWS_MAX
 from presence_actors.core.replica.disk_writer import SavedUpTo, changes_since
 from presence_actors.core.replica.worker import WorkerMachine
@@ -78,6 +85,8 @@ class HostedWorker(HostedSeat):
         self._webhooks = WebhookSender(config.webhook, keys, answered=host.post) if keys else None
         process.drive(host, machine.inspect)
         process.health.counters = lambda: {"deltas_refused": machine.refusals}
+        serve_seat(process, self._seat_state)
+        serve_zone(process, settings)
         self._machine = machine
         self._host = host
         self._shards = config.shards
@@ -129,6 +138,15 @@ class HostedWorker(HostedSeat):
     def _with_disk(self, inspection: Inspection) -> Inspection:
         disk = None if self._disk is None else self._disk.inspect()
         return msgspec.structs.replace(inspection, disk=disk)
+
+    async def ask_zone(self, worker: NodeName) -> ZoneState | None:
+        """Return the state of a worker's zone, which may be another one, for a takeover."""
+        return await ask_zone(self.process, worker)
+
+    def _seat_state(self) -> SeatState:
+        view = self._machine.inspect(digests=False)
+        is_ready = view.ready and not view.handing_over
+        return SeatState(is_ready=is_ready, replicas=tuple(self._machine.coverage()))
 
     def export(
         self, shard: ShardId, node: NodeId | None, saved: SavedUpTo

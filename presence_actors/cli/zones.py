@@ -1,11 +1,12 @@
-"""`presence retire-zone | cut | heal`: commands that involve several zones."""
+"""`presence drain-zone | retire-zone | cut | heal`: commands that involve several zones."""
 
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from presence_actors.cli.cluster_access import Address, Zone, attach, attached_to, state_dir_of
-from presence_actors.cli.output import report_unreached, say
+from presence_actors.cli.output import report_unreached, say, stages
+from presence_actors.cli.times import parse_span
 from presence_actors.errors import PresenceError, UsageError
 
 if TYPE_CHECKING:
@@ -14,9 +15,38 @@ if TYPE_CHECKING:
 
 def register(app: typer.Typer) -> None:
     """Add this module's commands."""
+    app.command(name="drain-zone")(drain_zone)
     app.command(name="retire-zone")(retire_zone)
     app.command()(cut)
     app.command()(heal)
+
+
+def drain_zone(
+    zone: Annotated[str, typer.Argument(metavar="ZONE", help="The zone to empty.")],
+    *,
+    to: Annotated[str, typer.Option(metavar="ZONE", help="The zone that takes over.")] = "",
+    over: Annotated[str, typer.Option(help="Spread the reconnects over this time.")] = "10s",
+    timeout: Annotated[str, typer.Option(help="Stop waiting after this time.")] = "10m",
+    undo: Annotated[bool, typer.Option("--undo", help="Accept clients again.")] = False,
+    address: Address = None,
+) -> None:
+    """Move all clients to another zone without events, and wait until it has saved all records."""
+    from presence_actors.actors import takeover
+    from presence_actors.actors.state_folder import command_for
+
+    if undo == bool(to):
+        raise UsageError("drain-zone needs either --to ZONE or --undo")
+    spread_ms, timeout_s = parse_span("--over", over), parse_span("--timeout", timeout) / 1_000
+    cluster = attach(zone, address)
+    if undo:
+        takeover.end_zone_drain(cluster)
+        say(f"zone {zone} accepts clients again")
+        return
+    with stages(f"Asking zone {to}") as report:
+        takeover.drain_zone(cluster, to, spread_ms=spread_ms, timeout_s=timeout_s, progress=report)
+    say(f"zone {zone} is empty, and zone {to} has all its records")
+    say(f"next, in every other zone: presence retire-zone {zone} --zone {to}")
+    say(f"and then: {command_for(zone, 'down')}")
 
 
 def retire_zone(

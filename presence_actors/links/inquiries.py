@@ -7,7 +7,7 @@ A process of another zone gets an answer only on its own link, and only on a sub
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -23,6 +23,10 @@ _MARK: Final = b"\xc1"
 #: More than one, because a relay may have no link with the target either.
 _RELAYS: Final = 2
 _TIMEOUT_SECONDS: Final = 0.5
+#: Questions beyond this many unanswered ones are dropped.
+_REPLIES_MAX: Final = 256
+
+_Handler = Callable[[bytes], bytes | Awaitable[bytes]]
 
 
 class _Inquiry(msgspec.Struct, frozen=True):
@@ -67,15 +71,15 @@ class Inquiries:
         self._send = send
         self._workers = workers
         self._number = first_number
-        self._handlers: dict[str, Callable[[bytes], bytes]] = {}
+        self._handlers: dict[str, _Handler] = {}
+        #: The answers that are being made.
+        self._replies: set[asyncio.Task[None]] = set()
         #: The subjects on which other zones get an answer.
         self._shared: set[str] = set()
         #: {number of a question: its target and its answer}.
         self._waiting: dict[int, tuple[NodeName, asyncio.Future[bytes | None]]] = {}
 
-    def serve(
-        self, subject: str, handler: Callable[[bytes], bytes], *, other_zones: bool = False
-    ) -> None:
+    def serve(self, subject: str, handler: _Handler, *, other_zones: bool = False) -> None:
         """Answer questions on a subject. The handler only reads, and may see a question twice."""
         self._handlers[subject] = handler
         if other_zones:
@@ -91,7 +95,7 @@ class Inquiries:
     ) -> bytes | None:
         """Return the answer of a seat, which may be this one, or None if it gives none in time."""
         if target == self._name:
-            return self._answer(subject, body)
+            return await self._answer(subject, body)
         self._number = number = self._number + 1
         answer = asyncio.get_running_loop().create_future()
         self._waiting[number] = target, answer
@@ -130,9 +134,10 @@ class Inquiries:
             if sender == inquiry.source:
                 self._send(inquiry.target, payload)
         elif inquiry.subject is not None:
-            body = self._answer(inquiry.subject, inquiry.body or b"")
-            answer = _Inquiry(self._name, inquiry.source, inquiry.number, None, body)
-            self._send(sender, _encode(answer))
+            if len(self._replies) < _REPLIES_MAX:
+                reply = asyncio.create_task(self._reply(sender, inquiry, inquiry.subject))
+                self._replies.add(reply)
+                reply.add_done_callback(self._replies.discard)
         elif inquiry.number in self._waiting:
             target, waiting = self._waiting[inquiry.number]
             if target == inquiry.source and not waiting.done():
@@ -148,10 +153,16 @@ class Inquiries:
                 relays += self._send(worker, payload)
         return relays > 0
 
-    def _answer(self, subject: str, body: bytes) -> bytes | None:
+    async def _reply(self, sender: NodeName, question: _Inquiry, subject: str) -> None:
+        body = await self._answer(subject, question.body or b"")
+        answer = _Inquiry(self._name, question.source, question.number, None, body)
+        self._send(sender, _encode(answer))
+
+    async def _answer(self, subject: str, body: bytes) -> bytes | None:
         handler = self._handlers.get(subject)
         try:
-            return None if handler is None else handler(body)
+            answer = None if handler is None else handler(body)
+            return await answer if isinstance(answer, Awaitable) else answer
         except Exception as error:  # noqa: BLE001  # a question must not end the process
             # The error's message may contain a user's id.
             _log.error("InquiryFailed subject=%s error=%s", subject, type(error).__name__)

@@ -49,6 +49,8 @@ class SavedUpTo(NamedTuple):
     sessions: int = 0
     #: `ReplicaMachine.drops` when the sessions were read. A drop leaves no trace in the log.
     drops: int = 0
+    #: The durable map's vector when the file last had all its records.
+    vector: VersionVector = _NOTHING_SEEN
 
 
 def changes_since(
@@ -69,11 +71,12 @@ def changes_since(
         )
         records = list(rows)
     vector = durable.vector if is_complete else None
+    saved = saved._replace(records=reached, vector=saved.vector if vector is None else vector)
     # An unsynced replica lacks sessions, and may not have adopted the notes of its predecessor.
     if not (with_sessions and is_complete and replica.is_ready):
-        return ShardChanges(key, records, vector), saved._replace(records=reached)
+        return ShardChanges(key, records, vector), saved
     sessions = replica.sessions_since(saved.sessions if saved.drops == replica.drops else 0)
-    saved = SavedUpTo(reached, presence.log_position, replica.drops)
+    saved = saved._replace(sessions=presence.log_position, drops=replica.drops)
     return ShardChanges(key, records, vector, sessions), saved
 
 
@@ -166,6 +169,10 @@ class DiskWriter:
     def has_saved(self, shard: ShardId, position: int) -> bool:
         """Return whether the file has a shard's records up to a log position."""
         return position <= (self._saved[shard].records if shard in self._saved else 0)
+
+    def saved_vector(self, shard: ShardId) -> VersionVector:
+        """Return a vector that covers only records that the file has."""
+        return self._saved.get(shard, SavedUpTo()).vector
 
     def is_in_trouble(self, now: Now) -> bool:
         """Return whether the last save has failed, or the current one takes too long."""

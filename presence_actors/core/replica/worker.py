@@ -67,6 +67,7 @@ from presence_actors.core.messages import (
     ZoneReport,
 )
 from presence_actors.core.replica.authorship import Authorship
+from presence_actors.core.replica.coverage import Coverage, coverage_of
 from presence_actors.core.replica.gateway_streams import GatewayStreams
 from presence_actors.core.replica.machine import ReplicaMachine
 from presence_actors.core.replica.persistence import Persistence
@@ -183,6 +184,14 @@ class WorkerMachine:
             handing_over=0 if self._disk is None else self._disk.handing_over,
             messages_refused=self._authorship.refused,
         )
+
+    def coverage(self) -> list[Coverage]:
+        """Return the writes that each replica has, in memory and in the file."""
+        disk = self._disk
+        return [
+            coverage_of(one, None if disk is None else disk.writer.saved_vector(shard), self._now)
+            for shard, one in self._replicas.items()
+        ]
 
     @property
     def refusals(self) -> int:

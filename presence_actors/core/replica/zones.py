@@ -59,12 +59,15 @@ class ZoneDirectory:
         return True
 
     def reports(self) -> list[ZoneReport]:
-        """Return the reports of all zones, sorted."""
-        return [report for _, report in sorted(self._reports.items())]
+        """Return the reports to pass on, sorted.
+
+        Retired zones are left out. Otherwise a zone that joins later would wait for them forever.
+        """
+        return [one for zone, one in sorted(self._reports.items()) if zone not in self._retired]
 
     def reports_of_others(self) -> list[ZoneReport]:
         """Return the reports of other zones, even retired ones, for the supervisor to keep."""
-        return [report for report in self.reports() if report.zone != self._zone]
+        return [one for zone, one in sorted(self._reports.items()) if zone != self._zone]
 
     def others(self) -> Iterator[tuple[ZoneId, list[Worker]]]:
         """Yield the other zones and their workers, except retired zones."""

@@ -74,3 +74,11 @@ def test_a_malformed_inquiry_is_dropped_and_a_machines_frame_is_none():
     zone.seats["a/w0"].receive("a/g0", b"\xc1\xff\x00")
     assert zone.frames == 0
     assert not is_inquiry(encode_frame([]))
+
+
+def test_a_handler_may_ask_others_before_it_answers():
+    zone = Zone("a/g0 a/w0", "a/w0 b/w0")
+    worker = zone.seats["a/w0"]
+    worker.serve("gateway", lambda body: worker.ask("a/g0", "name", body), other_zones=True)
+    assert zone.ask("b/w0", ["a/w0"], "gateway") == {"a/w0": b">a/g0"}
+    assert zone.ask("a/w0", ["a/w0"], "gateway") == {"a/w0": b">a/g0"}

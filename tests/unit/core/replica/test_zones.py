@@ -96,12 +96,12 @@ def test_a_worker_without_an_address_is_not_dialled() -> None:
 
 
 def test_a_retired_zone_is_neither_dialled_nor_counted_until_it_is_restored() -> None:
-    """Its report is still kept and forwarded."""
+    """Its report is still kept."""
     directory = directory_of("a/w0/01", OF_B, OF_C, retired=(B,))
     assert [zone for zone, _ in directory.others()] == [C]
     assert list(directory.targets) == ["c/w0"]
     assert directory.retired == [B]
-    assert OF_B in directory.reports()
+    assert OF_B in directory.reports_of_others()
     directory.note_cluster(ClusterChanged(workers_of("a", 1, 2), version=2))
     assert [zone for zone, _ in directory.others()] == [B, C]
 
@@ -123,3 +123,10 @@ def test_reports_are_forwarded_to_all_other_workers_except_their_source() -> Non
     """This includes other zones. A worker does not forward a report that it already has."""
     directory = directory_of("a/w0/01", OF_B, OF_C)
     assert directory.neighbours(NodeId("b/w1/01")) == ["a/w1", "b/w0", "c/w0"]
+
+
+def test_a_retired_zone_is_not_passed_on_to_a_zone_that_joins_later() -> None:
+    """That zone would never hear from it, and would show all rooms as partial."""
+    directory = directory_of("b/w0/01", OF_A, OF_C, retired=(A,))
+    assert [report.zone for report in directory.reports()] == [B, C]
+    assert directory.reports_of_others() == [OF_A, OF_C]
