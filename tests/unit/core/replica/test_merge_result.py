@@ -69,8 +69,8 @@ def test_a_batch_is_filtered_by_interest() -> None:
     ]
     result = result_of(map_of(*old), *batch, wanted=interest(LOBBY, gateways=(G0,)))
     assert result == ([(batch[0], ""), (batch[1], G0), (batch[3], "")], True, [], ())
-    assert result_of(map_of(*old), *batch, wanted=interest()) == ([], True, [])
-    assert result_of(map_of(*old), *old, wanted=interest(HALL)) == ((), False, [])
+    assert result_of(map_of(*old), *batch, wanted=interest()) == ([], True, [], ())
+    assert result_of(map_of(*old), *old, wanted=interest(HALL)) == ((), False, [], ())
 
 
 def test_a_superseded_tombstone_has_no_previous_holder() -> None:
