@@ -7,6 +7,7 @@ import msgspec
 
 from presence_actors.actors.addresses import bracketed
 from presence_actors.actors.directory import Inspection, Seat
+from presence_actors.actors.explanations import serve_reports
 from presence_actors.actors.metrics import readings
 from presence_actors.actors.metrics.catalog import Reading
 from presence_actors.actors.metrics.server import Address, MetricsServer
@@ -69,6 +70,7 @@ class HostedGateway(HostedSeat):
             rings=config.io_uring,
         )
         process.drive(driver.host, machine.inspect)
+        serve_reports(process, machine)
         process.health.counters = self._refusals
         process.health.zones = lambda: machine.inspect().zones
         serve_seat(process, self._seat_state)

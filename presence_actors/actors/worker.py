@@ -8,6 +8,7 @@ import msgspec
 
 from crdt import KeyHasher, Row
 from presence_actors.actors.directory import Description, Directory, Inspection
+from presence_actors.actors.explanations import serve_reports
 from presence_actors.actors.process import HostedSeat, Process, end_process
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.takeover_reports import (
@@ -88,6 +89,7 @@ class HostedWorker(HostedSeat):
         serve_seat(process, self._seat_state)
         serve_zone(process, settings)
         self._machine = machine
+        serve_reports(process, machine)
         self._host = host
         self._shards = config.shards
         self._disk: DiskDriver | None = None

@@ -41,10 +41,12 @@ from presence_actors.core.events import (
     SaveAnswered,
     WorkerEvent,
 )
+from presence_actors.core.explanation import SeatReport
 from presence_actors.core.ids import (
     NodeId,
     NodeName,
     ShardId,
+    Topic,
     ZoneId,
     name_of,
     successor_of,
@@ -71,6 +73,7 @@ from presence_actors.core.replica.coverage import Coverage, coverage_of
 from presence_actors.core.replica.gateway_streams import GatewayStreams
 from presence_actors.core.replica.machine import ReplicaMachine
 from presence_actors.core.replica.persistence import Persistence
+from presence_actors.core.replica.row_history import RowHistory
 from presence_actors.core.replica.user_records import records_to_relay
 from presence_actors.core.replica.zones import ZoneDirectory
 from presence_actors.core.shared.moves import Progress
@@ -125,6 +128,7 @@ class WorkerMachine:
         #: The replicas with changes that wait for room in a stream. They run on every tick.
         self._sending: dict[ShardId, None] = {}
         self._streams = GatewayStreams(knobs)
+        self._history = RowHistory(node)
         self._due: Instant | None = None
         self._now = now
         self._cluster = ClusterChanged([])
@@ -197,6 +201,10 @@ class WorkerMachine:
     def refusals(self) -> int:
         """The number of deltas and messages that this worker has refused."""
         return self._authorship.refused + sum(one.deltas_refused for one in self._replicas.values())
+
+    def report_on(self, topic: Topic, _now: Now) -> SeatReport:
+        """Return what this worker has recorded of the user with this topic."""
+        return self._history.report(topic)
 
     @property
     def node(self) -> NodeId:
@@ -313,6 +321,7 @@ class WorkerMachine:
                 now=now,
                 speaks=self._notifies,
                 has_disk=disk is not None,
+                history=self._history,
             )
             self._dispatch(shard, self._cluster_with_zones())
             if disk is not None and disk.load(replica, now):
@@ -363,7 +372,9 @@ class WorkerMachine:
         batch.take(self._streams.take_segments(now.instant))
         if disk is not None:
             batch.take(disk.tick(now))
+        self._history.run_due(now)
         deadlines = (
+            self._history.deadline(),
             *self._deadlines.values(),
             self._streams.deadline(now.instant),
             None if disk is None else disk.deadline(now),
