@@ -75,6 +75,7 @@ def diagnose(survey: Survey) -> list[Trouble]:
         *rules.readiness(),
         *rules.lags(),
         *rules.refused_deltas(),
+        *rules.shared_machines(),
     ]
     return sorted(found, key=lambda trouble: list(TroubleKind).index(trouble.kind))
 
@@ -350,6 +351,31 @@ class _Rules:
                     f"{_long(name)} refuses deltas from other workers, {count} {_RECENTLY}: see "
                     "DeltaRefused and MessageRefused in its log",
                 )
+
+    def shared_machines(self) -> Iterator[Trouble]:
+        """Report shards with all their replicas on one machine, in a cluster that had several."""
+        homes = {entry.host for entry in self._survey.directory.workers if entry.host}
+        machines = {name: self._machine_of(name) for name in self._workers}
+        if len({*homes, *machines.values()}) == 1 or None in self._survey.seats.values():
+            return
+        holders: dict[int, list[NodeName]] = {}
+        for name, view in self._workers.items():
+            for replica in view.replicas:
+                holders.setdefault(replica.shard, []).append(name)
+        exposed: dict[str, list[list[NodeName]]] = {}
+        for names in holders.values():
+            if len(names) > 1 and len({machines[name] for name in names}) == 1:
+                exposed.setdefault(machines[names[0]], []).append(names)
+        lost = listed(sorted(homes - {*machines.values()}) or ["another machine"])
+        for machine, shards in sorted(exposed.items()):
+            workers = sorted({_long(name) for names in shards for name in names})
+            yield Trouble(
+                TroubleKind.SHARED_MACHINE,
+                machine,
+                f"{listed(workers)} share machine {machine}, which has all replicas of "
+                f"{len(shards)} of {len(holders)} shards; a worker moves by itself once Ray runs "
+                f"on {lost} (deploy/ray-node)",
+            )
 
     def _command(self, arguments: str) -> str:
         return command_for(self._survey.zone, arguments)

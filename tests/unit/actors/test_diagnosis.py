@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from presence_actors.actors.clock_offsets import clock_offsets
 from presence_actors.actors.diagnosis import diagnose
-from presence_actors.actors.directory import Fault
+from presence_actors.actors.directory import Fault, WorkerEntry
 from presence_actors.actors.survey import decode_survey
 from presence_actors.cli.survey_client import merge
 from presence_actors.cli.tables import tables_of
@@ -267,3 +267,22 @@ def test_the_surveys_of_two_sides_of_a_partition_add_up() -> None:
     other.silence("a/w0", "a/g0", trouble=TIMED_OUT)
     troubles = diagnose(merge([one.survey(), other.survey()]))
     assert {trouble.kind for trouble in troubles} == {"link_down"}
+
+
+def test_replicas_on_one_machine_are_a_trouble_only_if_the_cluster_had_several() -> None:
+    zone = Zone()
+    zone.change("a/w1", "description", host="10.0.0.0")
+    assert found(zone) == []
+    homes = [WorkerEntry(f"a/w{index}", "", f"10.0.0.{index}", None) for index in range(2)]
+    zone.directory = replace(zone.directory, workers=tuple(homes))
+    text = only(zone, "shared_machine 10.0.0.0")
+    assert text.startswith("worker-0 and worker-1 share machine 10.0.0.0")
+    assert "once Ray runs on 10.0.0.1" in text
+
+
+def test_workers_may_share_a_machine_if_each_shard_has_a_replica_elsewhere() -> None:
+    zone = Zone(nodes=3)
+    zone.change("a/w1", "description", host="10.0.0.0")
+    assert found(zone) == []
+    zone.change_replica("a/w2", shard=1)
+    assert "all replicas of 1 of 2 shards" in only(zone, "shared_machine 10.0.0.0")
