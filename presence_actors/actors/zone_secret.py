@@ -14,6 +14,7 @@ from presence_actors.actors.state_folder import (
 from presence_actors.config import ClusterConfig, parse_address
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.links.cluster_secret import SECRET_SIZE_MIN, ClusterSecret
+from presence_actors.runtime.saved_text import plain_key
 
 
 def parse_secret(text: bytes, source: str) -> bytes:
@@ -22,7 +23,8 @@ def parse_secret(text: bytes, source: str) -> bytes:
     Raises:
         ConfigError: The secret is too short or damaged.
     """
-    secret = text.strip()
+    # A byte-order mark counts as a part of a secret that is too short without it.
+    secret = plain if len(plain := plain_key(text)) >= SECRET_SIZE_MIN else text.strip()
     with contextlib.suppress(ValueError):
         secret = bytes.fromhex(secret.decode("ascii"))
     if len(secret) < SECRET_SIZE_MIN:

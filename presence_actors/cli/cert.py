@@ -9,6 +9,7 @@ import typer
 from presence_actors.cli.output import say
 from presence_actors.config import check_zone
 from presence_actors.errors import UsageError
+from presence_actors.runtime.saved_text import plain_pem
 
 if TYPE_CHECKING:
     from presence_actors.links.authority import KeyPair
@@ -67,7 +68,7 @@ def _authority(folder: Path, now: dt.datetime) -> "KeyPair":
         return authority
     remedy = "make a new CA in another --dir"
     try:
-        authority = KeyPair.from_pem(certificate.read_bytes(), key.read_bytes())
+        authority = KeyPair.from_pem(*(plain_pem(one.read_bytes()) for one in (certificate, key)))
     except ValueError as error:
         reason = f"{certificate} and {key} are not a CA that presence cert made"
         raise UsageError(reason, remedy=remedy) from error

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import binascii
+import contextlib
 import datetime as dt
 import hashlib
 import hmac
@@ -28,6 +29,7 @@ from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
 from presence_actors.errors import ConfigError
 from presence_actors.runtime.clock import Clock, SystemClock
+from presence_actors.runtime.saved_text import plain_key
 
 __all__ = ["KEY_ADVICE", "WebhookSender", "body_of", "signature", "webhook_keys"]
 
@@ -35,6 +37,7 @@ _log = logging.getLogger(__name__)
 
 #: The conventional prefix of a base64-encoded secret.
 _PREFIX: Final = b"whsec_"
+_ANY_CASE_PREFIX: Final = re.compile(b"^" + _PREFIX, re.IGNORECASE | re.MULTILINE)
 #: A shorter secret could be guessed.
 KEY_BYTES_MIN: Final = 24
 #: A shell command that generates a key that every Standard Webhooks library accepts.
@@ -58,7 +61,17 @@ def webhook_keys(text: bytes) -> list[bytes]:
     Raises:
         ConfigError: A key is malformed or too short.
     """
-    text = text.strip()
+    exact = text.strip()
+    plain = _ANY_CASE_PREFIX.sub(_PREFIX, plain_key(exact))
+    if plain == exact or exact.startswith(_PREFIX):
+        return _keys_of(plain)
+    # A receiver may use the file's exact bytes, with a byte-order mark for example.
+    with contextlib.suppress(ConfigError):
+        return [*_keys_of(plain), _key_of(exact)]
+    return [_key_of(exact)]
+
+
+def _keys_of(text: bytes) -> list[bytes]:
     # Without the prefix a line break is a part of the key.
     lines = text.splitlines() if text.startswith(_PREFIX) else [text]
     return [_key_of(line.strip()) for line in lines if line.strip()] or [_key_of(b"")]

@@ -4,8 +4,11 @@ Files are used only if they pass a TLS handshake with themselves. That checks al
 the dates, the chain, the use at both ends of a link, and the zone's name.
 """
 
+import contextlib
 import logging
 import ssl
+import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
@@ -15,6 +18,7 @@ from presence_actors.core.ids import ZoneId
 from presence_actors.core.instants import WallMs
 from presence_actors.errors import ConfigError, RemoteProtocolError
 from presence_actors.links.tls import ZONE_SUFFIX, Certificate, TlsContexts, TlsSession
+from presence_actors.runtime.saved_text import plain_pem
 
 _log = logging.getLogger(__name__)
 
@@ -144,12 +148,14 @@ def _context(folder: Path, protocol: "ssl._SSLMethod") -> ssl.SSLContext:
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
     try:
-        context.load_verify_locations(folder / CA_FILE)
+        with _for_openssl(folder / CA_FILE) as authorities:
+            context.load_verify_locations(authorities)
     except OSError:
         _refuse(folder, f"{CA_FILE} must hold certificates in PEM")
     try:
-        # Without a password, OpenSSL would ask for one on the terminal.
-        context.load_cert_chain(folder / CERTIFICATE_FILE, folder / KEY_FILE, password="")
+        with _for_openssl(folder / CERTIFICATE_FILE) as own, _for_openssl(folder / KEY_FILE) as key:
+            # Without a password, OpenSSL would ask for one on the terminal.
+            context.load_cert_chain(own, key, password="")
     except OSError as error:
         if str(getattr(error, "reason", "")).endswith("MISMATCH"):
             _refuse(folder, f"{KEY_FILE} is not the key of {CERTIFICATE_FILE}")
@@ -159,6 +165,19 @@ def _context(folder: Path, protocol: "ssl._SSLMethod") -> ssl.SSLContext:
             "without a password",
         )
     return context
+
+
+@contextlib.contextmanager
+def _for_openssl(path: Path) -> Iterator[Path]:
+    """Yield the file, or a private copy without a name if OpenSSL cannot read its encoding."""
+    content = path.read_bytes()
+    plain = plain_pem(content)
+    if plain in (content, content.replace(b"\r\n", b"\n")):
+        yield path
+        return
+    with tempfile.TemporaryFile(buffering=0) as copy:
+        copy.write(plain)
+        yield Path(f"/proc/self/fd/{copy.fileno()}")
 
 
 def _own_certificate(folder: Path, contexts: TlsContexts) -> Certificate:

@@ -1,6 +1,7 @@
 """Decodes text files as editors and shells save them, on Windows too."""
 
 import codecs
+import contextlib
 import re
 from typing import Final
 
@@ -30,3 +31,29 @@ def decode_text(content: bytes) -> str:
     encodings += [encoding for start, encoding in _UNMARKED if start.match(content)]
     text = content.decode(encodings[0] if encodings else "utf-8")
     return _LINE_END.sub("\n", text.lstrip("\ufeff"))
+
+
+def plain_key(content: bytes) -> bytes:
+    r"""Return a key file as a Unix editor would have saved it, without the whitespace around it.
+
+    Only a byte-order mark, or UTF-16 with ASCII in it, is undone. Any other file may be random
+    bytes, and stays as it is.
+
+    >>> plain_key("key\r\n".encode("utf-16")), plain_key(b"\xff\xfe\x80\x81\r\n")
+    (b'key', b'\xff\xfe\x80\x81')
+    """
+    # Stripping a big-endian file has removed half of its last character.
+    for whole in (content, content + b"\n"):
+        with contextlib.suppress(UnicodeDecodeError):
+            text = decode_text(whole)
+            is_wide = b"\0" in content and text.isascii() and "\0" not in text
+            if is_wide or content.startswith(codecs.BOM_UTF8):
+                return text.encode().strip()
+    return content.strip()
+
+
+def plain_pem(content: bytes) -> bytes:
+    """Return PEM or JSON in UTF-8 with Unix line ends, also if it was joined from several files."""
+    with contextlib.suppress(UnicodeDecodeError):
+        return decode_text(content).replace("\ufeff", "").encode()
+    return content

@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from presence_actors.errors import ConfigError
+from presence_actors.runtime.saved_text import plain_key, plain_pem
 
 __all__ = [
     "KEY_BYTES_MIN",
@@ -23,6 +24,7 @@ __all__ = [
     "public_keys",
     "secret_keys",
     "signing_key",
+    "usual_reading",
 ]
 
 SECRET_ALGORITHM: Final = "HS256"  # noqa: S105  # a name, not a secret
@@ -55,16 +57,25 @@ class _KeySet(msgspec.Struct):
 
 
 def secret_keys(secret: bytes, setting: str = "jwt_key") -> list[Key]:
-    """Return a secret with and without a trailing newline.
+    """Return the keys that programs may read from a file with this secret.
 
-    Most key files end with one, and some programs sign with it.
+    Some sign with the file's exact bytes, and others without its line end or its byte-order mark.
 
     Raises:
         ConfigError: The secret is too short, or is a PEM key.
     """
     _check_secret(secret, setting)
-    line = secret.removesuffix(b"\n")
-    return [Key(SECRET_ALGORITHM, one) for one in (line, line + b"\n") if len(one) >= KEY_BYTES_MIN]
+    line, plain = secret.removesuffix(b"\n"), plain_key(secret)
+    readings = [line, line + b"\n", line + b"\r\n"]
+    if plain != secret.strip():
+        readings = [plain, *readings, plain + b"\n", plain + b"\r\n"]
+    return [Key(SECRET_ALGORITHM, one) for one in readings if len(one) >= KEY_BYTES_MIN]
+
+
+def usual_reading(key: bytes) -> bytes:
+    """Return the reading of a key file to sign with. Any copy of the file has it too."""
+    plain = plain_key(key)
+    return plain if len(plain) >= KEY_BYTES_MIN else key
 
 
 def signing_key(key: bytes) -> Key:
@@ -77,7 +88,7 @@ def signing_key(key: bytes) -> Key:
         _check_secret(key, "jwt_key")
         return Key(SECRET_ALGORITHM, key)
     with contextlib.suppress(ValueError, TypeError, UnsupportedAlgorithm):
-        private = serialization.load_pem_private_key(key, password=None)
+        private = serialization.load_pem_private_key(plain_pem(key), password=None)
         if algorithm := _algorithm_of(private.public_key()):
             return Key(algorithm, private)
     raise ConfigError("jwt_key", "PEM", f"must be a private key without a password: {KEY_RULE}")
@@ -91,6 +102,7 @@ def public_keys(document: bytes) -> list[Key]:
     Raises:
         ValueError: The document has neither format, or has a private key.
     """
+    document = plain_pem(document)
     if b"PRIVATE KEY-----" in document:
         raise ValueError(_PRIVATE)
     if blocks := _PEM_PUBLIC_KEY.findall(document):
@@ -139,5 +151,5 @@ def _check_secret(secret: bytes, setting: str) -> None:
             f"{len(secret)} bytes",
             f"must have at least {KEY_BYTES_MIN} bytes; make one with: openssl rand -hex 32",
         )
-    if _PEM in secret:
+    if _PEM in plain_key(secret):
         raise ConfigError(setting, "PEM", "must be a secret; for a key pair use --jwt-public-keys")
