@@ -26,6 +26,8 @@ __all__ = [
     "ClusterConfig",
     "IdentityProvider",
     "Knobs",
+    "LogFormat",
+    "LogLevel",
     "SocketLibrary",
     "load_knobs",
     "load_limits",
@@ -247,6 +249,22 @@ class SocketLibrary(StrEnum):
     AIOHTTP = "aiohttp"
 
 
+class LogFormat(StrEnum):
+    """The format of the lines in the log."""
+
+    TEXT = "text"
+    JSON = "json"
+
+
+class LogLevel(StrEnum):
+    """The least important kind of event that the log gets."""
+
+    DEBUG = "debug"
+    INFO = "info"
+    WARNING = "warning"
+    ERROR = "error"
+
+
 class IdentityProvider(msgspec.Struct, frozen=True, kw_only=True):
     """An issuer of login tokens that is not one's own, such as an OpenID Connect provider."""
 
@@ -331,6 +349,13 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     metrics_port: int | None = 9480
     #: Whether metrics are served beyond loopback without a token.
     metrics_public: bool = False
+    #: The absolute path of the folder for the log, on each machine. If empty, `logs` in the zone's
+    #: state folder.
+    logs: str = ""
+    log_format: LogFormat = LogFormat.TEXT
+    log_level: LogLevel = LogLevel.INFO
+    #: The size of the zone's log files on each machine, together.
+    log_megabytes: int = 50
     knobs: Knobs = Knobs()
     limits: AbuseLimits = AbuseLimits()
 
@@ -397,9 +422,19 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         for text in self.proxies:
             parse_network("proxies", text)
         self._check_links()
+        self._check_logs()
         self.knobs.check()
         self.limits.check()
         return self
+
+    def _check_logs(self) -> None:
+        if self.logs and not self.logs.startswith("/"):
+            raise ConfigError("logs", self.logs, "must be an absolute path")
+        if self.log_megabytes < 1:
+            raise ConfigError("log_megabytes", self.log_megabytes, "must be at least 1")
+        for name, among in (("log_format", LogFormat), ("log_level", LogLevel)):
+            if (value := getattr(self, name)) not in list(among):
+                raise ConfigError(name, value, f"must be one of {', '.join(among)}")
 
     def _check_links(self) -> None:
         for text in self.join:

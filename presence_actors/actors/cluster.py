@@ -27,9 +27,8 @@ from presence_actors.actors.idle_machines import collect_files
 from presence_actors.actors.inspections import has_clients
 from presence_actors.actors.preconditions import (
     already_running,
-    require_free_ports,
     require_none_running,
-    require_usable_certificate,
+    require_usable_machine,
     require_valid,
 )
 from presence_actors.actors.ray_version import require_ray
@@ -149,8 +148,7 @@ class Cluster(ClusterFaults):
         with folder.locked():
             require_none_running(folder)
             if address is None:
-                require_usable_certificate(config)
-                require_free_ports(config)
+                require_usable_machine(config)
             watchdog = RayWatchdog(state_dir) if address is None else None
             deadline = time.monotonic() + timeout_s
             try:
@@ -170,6 +168,7 @@ class Cluster(ClusterFaults):
                     link_secret=Secret(link_secret or secrets.token_bytes(_LINK_SECRET_BYTES)),
                     ended=folder.read_end(),
                     data_folder=None if data_folder is None else str(data_folder),
+                    default_log_folder=str(folder.log_folder()),
                 )
                 cluster._begin(settings, progress)
                 if wait:

@@ -176,10 +176,15 @@ class HealthMonitor:
     def _log_silence(self, kind: str, name: str, *, is_silent: bool) -> None:
         if not self._has_changed(kind, name, is_bad=is_silent):
             return
-        if is_silent:
-            _log.warning("%sSilent %s=%s", kind, kind.lower(), name)
-        else:
-            _log.info("%sBack %s=%s", kind, kind.lower(), name)
+        match kind, is_silent:
+            case "Zone", True:
+                _log.warning("ZoneSilent zone=%s", name)
+            case "Zone", False:
+                _log.info("ZoneBack zone=%s", name)
+            case _, True:
+                _log.warning("MachineSilent machine=%s", name)
+            case _:
+                _log.info("MachineBack machine=%s", name)
 
     def _has_changed(self, kind: str, name: str, *, is_bad: bool) -> bool:
         if is_bad == ((kind, name) in self._logged):

@@ -28,7 +28,8 @@ from presence_actors.actors.secret_files import write_secret
 from presence_actors.errors import Unavailable
 
 TOKEN_FILE: Final = "ray_token"  # noqa: S105  # a file name
-LOG_FILE: Final = "ray.log"
+#: The path of Ray's output in the state folder. It outlives the Ray.
+LOG_FILE: Final = "logs/ray_output.log"
 #: Without this file in its home folder, Ray's head queries cloud metadata services, even with
 #: `--disable-usage-stats`.
 LAUNCHER_FILE: Final = "ray_bootstrap_config.yaml"
@@ -37,6 +38,9 @@ _FOLDER_PREFIX: Final = "presence-ray-"
 _POLL_SECONDS: Final = 0.05
 #: Number of log lines to quote when Ray fails to start.
 _LAST_LINES: Final = 3
+#: How many of Ray's files with errors outlive it, and how much of each.
+_ERROR_FILES: Final = 50
+_ERROR_BYTES: Final = 16_000
 _TERMINATE_SECONDS: Final = 10.0
 _STARTED: Final = b"Ray runtime started"
 _TOKEN_BYTES: Final = 32
@@ -83,6 +87,8 @@ class LocalRay(msgspec.Struct, frozen=True):
     process_id: int
     #: Ray's own files. Not in the state directory: paths of Unix sockets must be short.
     folder: str
+    #: The file with Ray's output; empty for a Ray of an earlier release.
+    log: str = ""
 
 
 def settings_of(state_dir: Path) -> dict[str, str]:
@@ -109,12 +115,16 @@ def start(
     Raises:
         Unavailable: Ray failed to start. Nothing is left running.
     """
+    log_path = state_dir / LOG_FILE
+    log_path.parent.mkdir(mode=0o700, exist_ok=True)
+    with contextlib.suppress(FileNotFoundError):
+        # A service manager starts again at once, which would overwrite the cause of a failure.
+        log_path.replace(f"{log_path}.1")
     write_secret(state_dir / TOKEN_FILE, secrets.token_hex(_TOKEN_BYTES).encode())
     # Ray opens its folder to all accounts, so a private folder encloses it.
     folder = Path(tempfile.mkdtemp(prefix=_FOLDER_PREFIX)) / "ray"
     folder.mkdir()
     (folder / LAUNCHER_FILE).write_text("provider: {type: local}\n")
-    log_path = state_dir / LOG_FILE
     _raise_descriptor_limit()
     with log_path.open("wb") as log:
         process = subprocess.Popen(  # noqa: S603  # this interpreter, with trusted arguments
@@ -127,14 +137,15 @@ def start(
             start_new_session=True,
         )
     _children[process.pid] = process
-    started = LocalRay("", process.pid, str(folder))
+    started = LocalRay("", process.pid, str(folder), str(log_path.absolute()))
     try:
         on_spawn(started)
         deadline = time.monotonic() + timeout_s
         while (address := _started_at(process, log_path, folder)) is None:
             if time.monotonic() > deadline:
                 raise Unavailable(  # noqa: TRY301  # cleaned up like any other failure
-                    what=f"Ray did not start in {timeout_s:g} s (increase --timeout)",
+                    what=f"Ray did not start in {timeout_s:g} s "
+                    f"(increase --timeout; its log is {log_path})",
                     where="",
                 )
             on_wait()
@@ -160,6 +171,7 @@ def stop(ray: LocalRay) -> None:
     child = _children.pop(ray.process_id, None)
     if child is not None:
         child.wait(timeout=_TERMINATE_SECONDS)
+    _keep_errors(ray)
     # An earlier release may have started this Ray, without an enclosing folder.
     for folder in (Path(ray.folder), Path(ray.folder).parent):
         if folder.name.startswith(_FOLDER_PREFIX):
@@ -181,6 +193,19 @@ def processes_of(
         if _belongs_to(process, ray):
             found[process.pid] = process
     return [process for process in found.values() if not _is_zombie(process)]
+
+
+def _keep_errors(ray: LocalRay) -> None:
+    """Append to Ray's log the last errors of its processes, such as the trace of a crash."""
+    with contextlib.suppress(OSError), Path(ray.log).open("ab") as log:
+        paths = (Path(ray.folder) / "session_latest" / "logs").glob("*.err")
+        for path in sorted(paths, key=lambda path: path.stat().st_mtime)[-_ERROR_FILES:]:
+            with path.open("rb") as file:
+                file.seek(max(0, path.stat().st_size - _ERROR_BYTES))
+                # Ray labels each file with lines such as `:job_id:01000000`.
+                errors = b"".join(line for line in file if not line.startswith(b":"))
+            if errors.strip():
+                log.write(f"\n== {path.name}\n".encode() + errors)
 
 
 def _raise_descriptor_limit() -> None:
@@ -238,12 +263,13 @@ def written_address(folder: Path) -> str | None:
 def _started_at(process: subprocess.Popen[bytes], log_path: Path, folder: Path) -> str | None:
     """Return Ray's address, or None while Ray is still starting."""
     if process.poll() is not None:
-        raise Unavailable(what=f"Ray exited during startup: {_log_tail(log_path)}", where="")
+        what = f"Ray exited during startup: {_log_tail(log_path)} (its log is {log_path})"
+        raise Unavailable(what=what, where="")
     return written_address(folder) if _STARTED in log_path.read_bytes() else None
 
 
 def _log_tail(log_path: Path) -> str:
-    """Return the last lines of the log, which is itself removed after a failed start."""
+    """Return the last lines of the log as one line."""
     lines = log_path.read_text(errors="replace").split("\n")
     return " | ".join([line.strip() for line in lines if line.strip()][-_LAST_LINES:])
 

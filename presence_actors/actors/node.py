@@ -5,16 +5,17 @@ from collections.abc import Iterator, Sequence
 from inspect import isawaitable
 from typing import Final
 
-from presence_actors.actors.directory import Description, Directory, Seat
+from presence_actors.actors.directory import Description, Directory, Seat, actor_of
 from presence_actors.actors.gateway import HostedGateway
 from presence_actors.actors.metrics.catalog import Reading
 from presence_actors.actors.metrics.ray_export import RayExport, ray_exports_metrics
 from presence_actors.actors.metrics.readings import of_seat
-from presence_actors.actors.process import Process, exit_on_failure, log_to_stderr
+from presence_actors.actors.process import Process, exit_on_failure
 from presence_actors.actors.ray_contact import RayContact
 from presence_actors.actors.ray_node import control_address, is_restarted, link_host, ray_node
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.worker import HostedWorker
+from presence_actors.runtime.logs.handler import start_logging
 from presence_actors.runtime.ticker import Ticker
 
 #: How often `wait_for_change` compares the descriptions.
@@ -31,7 +32,8 @@ class NodeActor:
     """
 
     def __init__(self, seats: Sequence[Seat], settings: Settings, *, first: bool) -> None:
-        log_to_stderr()
+        actor = actor_of(settings.config, seats[0])
+        start_logging(settings.config, actor=actor, default_folder=settings.default_log_folder)
         self._hosted = _host(seats, settings, first=first and not is_restarted())
         loop = asyncio.get_running_loop()
         self._starting = [loop.create_task(one.start()) for one in self._hosted.values()]

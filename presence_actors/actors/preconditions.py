@@ -9,7 +9,8 @@ from pathlib import Path
 from presence_actors.actors import local_ray
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.state_folder import StateFolder, command_for
-from presence_actors.config import ClusterConfig
+from presence_actors.actors.zone_secret import find_secret
+from presence_actors.config import ClusterConfig, parse_address
 from presence_actors.core.ids import ZoneId
 from presence_actors.edge.auth.origins import check_origins, is_loopback
 from presence_actors.edge.auth.tokens import TokenVerifier
@@ -96,6 +97,45 @@ def require_valid(settings: Settings, folder: StateFolder) -> None:
     require_valid_webhook(config, [key.value for key in settings.webhook_keys])
     _require_guarded_metrics(settings)
     require_usable_data(folder.data_folder(config), config.zone)
+    if os.path.isfile(config.logs):  # noqa: PTH113  # as for the data folder
+        raise ConfigError("logs", config.logs, "must be a folder")
+
+
+def require_usable_machine(config: ClusterConfig) -> None:
+    """Check what a cluster needs of this machine if all its processes are to run here.
+
+    Raises:
+        ConfigError: The certificate is unfit, the log cannot be written, or a port is in use.
+    """
+    require_usable_certificate(config)
+    if config.logs:
+        folder = Path(config.logs)
+        existing = next(one for one in (folder, *folder.parents) if os.path.exists(one))  # noqa: PTH110
+        if not (existing.is_dir() and os.access(existing, os.W_OK | os.X_OK)):
+            raise ConfigError("logs", config.logs, f"must be writable, and {existing} is not")
+    require_free_ports(config)
+
+
+def require_startable(settings: Settings, folder: StateFolder, address: str | None) -> None:
+    """Make the checks of a start, and change nothing. A running cluster may keep its ports.
+
+    Raises:
+        PresenceError: A start would be refused.
+    """
+    config = settings.config
+    require_valid(settings, folder)
+    state = folder.read()
+    is_running = state is not None and (
+        state.local_ray is None or local_ray.is_running(state.local_ray)
+    )
+    if config.join and not settings.link_secret.value and not is_running:
+        find_secret(config, folder.path.parent)
+    if address not in (None, "auto"):
+        parse_address("address", str(address))
+    if address is None and is_running:
+        require_usable_certificate(config)
+    elif address is None:
+        require_usable_machine(config)
 
 
 def _require_guarded_metrics(settings: Settings) -> None:

@@ -11,8 +11,6 @@ import asyncio
 import logging
 import os
 import secrets
-import sys
-import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
@@ -432,16 +430,3 @@ def exit_on_failure(task: "asyncio.Task[None]") -> None:
             end_process(error)
 
     task.add_done_callback(finished)
-
-
-def log_to_stderr() -> None:
-    """Send this package's log to standard error, which Ray stores for each process."""
-    handler = logging.StreamHandler(sys.stderr)
-    formatter = logging.Formatter("%(asctime)s.%(msecs)03dZ %(levelname)s %(message)s")
-    formatter.converter = time.gmtime
-    formatter.datefmt = "%Y-%m-%dT%H:%M:%S"
-    handler.setFormatter(formatter)
-    log = logging.getLogger("presence_actors")
-    log.handlers = [handler]
-    log.setLevel(logging.INFO)
-    log.propagate = False

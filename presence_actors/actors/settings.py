@@ -45,6 +45,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     webhook_keys: tuple[Secret, ...] = ()
     #: The absolute path of the data folder; None if records are kept in memory only.
     data_folder: str | None = None
+    #: The absolute path of the folder for the log, unless `config.logs` names one.
+    default_log_folder: str | None = None
     #: The bearer token that a request for metrics must send.
     metrics_token: Secret | None = None
     #: {option: path} of the files that the secrets were read from.

@@ -26,6 +26,9 @@ _CLIENT_KEY_FILE: Final = "client_key"
 #: options for metrics and logs.
 VERSION: Final = 4
 _DATA_FOLDER: Final = "data"
+_LOG_FOLDER: Final = "logs"
+#: Names the folder of the log, if that is elsewhere.
+_LOG_FOLDER_FILE: Final = "log_folder"
 _LOCK_FILE: Final = "lock"
 _STATES_VARIABLE: Final = "PRESENCE_STATE_DIR"
 
@@ -109,6 +112,10 @@ class StateFolder:
         self._make()
         content = _StateFile(**msgspec.structs.asdict(state))
         write_secret(self.path / STATE_FILE, msgspec.json.format(msgspec.json.encode(content)))
+        if state.config.logs:
+            write_secret(self.path / _LOG_FOLDER_FILE, os.fsencode(state.config.logs))
+        else:
+            (self.path / _LOG_FOLDER_FILE).unlink(missing_ok=True)
 
     def write_link_secret(self, secret: bytes) -> None:
         """Store the secret of the peer links."""
@@ -190,10 +197,22 @@ class StateFolder:
             return None
         return Path(config.data or self.path / _DATA_FOLDER).expanduser().absolute()
 
+    def log_folder(self, config: ClusterConfig | None = None) -> Path:
+        """Return the absolute path of the folder for the log; without `config`, the default."""
+        chosen = "" if config is None else config.logs
+        return Path(chosen or self.path / _LOG_FOLDER).absolute()
+
+    def read_log_folder(self) -> Path | None:
+        """Return the folder for the log of the latest cluster, or None if that is the default."""
+        with self._translated_errors(), contextlib.suppress(FileNotFoundError):
+            return Path(os.fsdecode((self.path / _LOG_FOLDER_FILE).read_bytes()))
+        return None
+
     def forget(self) -> None:
-        """Remove all files except users' records and the stop time, then the empty folders."""
+        """Remove all files except users' records, the log and the stop time, then empty folders."""
+        kept = (_END_FILE, _LOG_FOLDER_FILE)
         for path in list(self.path.glob("*")):
-            if path.name != _END_FILE and ".sqlite" not in path.name and not path.is_dir():
+            if path.name not in kept and ".sqlite" not in path.name and not path.is_dir():
                 path.unlink(missing_ok=True)
         for folder in (self.path / _DATA_FOLDER, self.path):
             with contextlib.suppress(OSError):

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from ray.exceptions import ActorDiedError, RayActorError, RayError
 
 from presence_actors.actors.directory import (
+    SUPERVISOR,
     Description,
     Directory,
     Fault,
@@ -24,7 +25,7 @@ from presence_actors.actors.directory import (
     actor_of,
     actors_of,
 )
-from presence_actors.actors.process import exit_on_failure, log_to_stderr
+from presence_actors.actors.process import exit_on_failure
 from presence_actors.actors.ray_node import is_restarted
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.state_folder import command_for
@@ -32,6 +33,7 @@ from presence_actors.actors.supervision import Supervision
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import UsageError
 from presence_actors.runtime.clock import SystemClock
+from presence_actors.runtime.logs.handler import start_logging
 
 if TYPE_CHECKING:
     from ray.actor import ActorHandle
@@ -64,7 +66,7 @@ class SupervisorActor:
     """
 
     def __init__(self, settings: Settings, create_actor: CreateActor) -> None:
-        log_to_stderr()
+        start_logging(settings.config, actor=SUPERVISOR, default_folder=settings.default_log_folder)
         self._settings = settings
         self._create_actor = create_actor
         self._clock = SystemClock()

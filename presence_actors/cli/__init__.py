@@ -18,7 +18,9 @@ from presence_actors.cli import (
     cert,
     client_commands,
     cluster,
+    configuration,
     faults,
+    logs,
     pseudonyms,
     secret,
     sim,
@@ -44,6 +46,8 @@ app = typer.Typer(
 up.register(app)
 status.register(app)
 cluster.register(app)
+configuration.register(app)
+logs.register(app)
 backup.register(app)
 faults.register(app)
 client_commands.register(app)

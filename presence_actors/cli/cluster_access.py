@@ -7,12 +7,20 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from presence_actors.cli.config_file import configured_zone
 from presence_actors.config import check_zone
 
 if TYPE_CHECKING:
     from presence_actors.actors.cluster import Cluster
 
-Zone = Annotated[str, typer.Option(help="Zone name of the cluster.")]
+
+def _zone_or_configured(context: typer.Context, zone: str) -> str:
+    source = context.get_parameter_source("zone")
+    is_default = source is not None and source.name == "DEFAULT"
+    return configured_zone(context.params.get("config")) if is_default else zone
+
+
+Zone = Annotated[str, typer.Option(help="Zone name of the cluster.", callback=_zone_or_configured)]
 Address = Annotated[
     str | None,
     typer.Option(help="Address of a running Ray, HOST:PORT or auto. Default: a local Ray."),

@@ -1,6 +1,7 @@
 """Reads and writes the configuration file: TOML with the options, settings and limits."""
 
 import difflib
+import os
 import re
 import tomllib
 from collections.abc import Iterable, Iterator, Mapping
@@ -12,7 +13,7 @@ import typer
 from presence_actors.cli.option_kinds import OFF
 from presence_actors.cli.option_table import BY_NAME, OPTIONS
 from presence_actors.cli.option_values import KNOB, LIMIT, Value, Values, located, read_option
-from presence_actors.config import AbuseLimits, Knobs, knob_spellings, parse_duration
+from presence_actors.config import AbuseLimits, ClusterConfig, Knobs, knob_spellings, parse_duration
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.runtime.saved_text import decode_text
 
@@ -23,11 +24,14 @@ ConfigFile = Annotated[
         metavar="FILE",
         envvar=CONFIG_VARIABLE,
         readable=False,
+        # The default of `--zone` depends on it.
+        is_eager=True,
         help="TOML file with options, settings and limits. Flags override it.",
     ),
 ]
 
 _BYTES_MAX: Final = 1_000_000
+_NAME_CHARACTERS_MAX: Final = 30
 _ALL_LIMITS: Final = LIMIT + "all"
 #: {prefix of keys: the names of its table, the usual one first}
 _TABLES: Final = {KNOB: ("settings", "setting", "knobs", "knob"), LIMIT: ("limits", "limit")}
@@ -84,6 +88,18 @@ def read_config_file(path: Path) -> Values:
     if (every := values.pop(_ALL_LIMITS, None)) is not None:
         return dict.fromkeys(find_keys("", "limits"), every) | values
     return values
+
+
+def configured_zone(path: Path | None = None) -> str:
+    """Return the zone in a file, by default that of `$PRESENCE_CONFIG`, or the default zone.
+
+    Other keys are not checked, so that a mistake in one cannot keep `presence down` from working.
+    """
+    if given := path or os.environ.get(CONFIG_VARIABLE):
+        for key, value in _parse(Path(given), _read_text(Path(given))).items():
+            if _plain(key) == "zone" and value != "":
+                return str(value).strip()
+    return ClusterConfig().zone
 
 
 def find_keys(flag: str, name: str) -> list[str]:
@@ -162,7 +178,8 @@ def _parse(path: Path, text: str) -> dict[str, Any]:
             raise UsageError(f"{path} is not TOML ({error})") from error
         line = int(found[2] or text.rstrip().count("\n") + 1)
         key = _ASSIGNMENT.match(text.split("\n")[line - 1])
-        subject = "this line" if key is None else key[1]
+        # A key file that was given by mistake may look like a long name and `=`.
+        subject = key[1] if key and len(key[1]) <= _NAME_CHARACTERS_MAX else "this line"
         if re.match("Cannot (overwrite|declare)", found[1]):
             raise UsageError(
                 f"{path}, line {line}: {subject} repeats an earlier one", remedy="remove one"

@@ -19,8 +19,9 @@ from urllib.parse import quote
 import msgspec
 import typer
 
-from presence_actors.config import ClusterConfig
-from presence_actors.errors import ConfigError, PresenceError, Unavailable, UsageError
+from presence_actors.cli.config_file import configured_zone
+from presence_actors.cli.key_files import read_secret
+from presence_actors.errors import PresenceError, Unavailable, UsageError
 
 if TYPE_CHECKING:
     from presence_actors.actors.state_folder import StateFolder
@@ -47,7 +48,6 @@ URL_VARIABLE: Final = "PRESENCE_URL"
 _DEFAULT_URL: Final = "ws://127.0.0.1:4000"
 #: How long a command tries to reach a gateway.
 _CONNECT_S: Final = 3.0
-_OTHERS_MODE: Final = 0o077
 
 Url = Annotated[
     list[str] | None,
@@ -130,7 +130,7 @@ def _state_folder(zone: str | None) -> StateFolder:
     from presence_actors.actors.state_folder import StateFolder, command_for
     from presence_actors.cli.cluster_access import state_dir_of
 
-    folder = StateFolder(state_dir_of(zone or ClusterConfig().zone))
+    folder = StateFolder(state_dir_of(zone or configured_zone()))
     if zone is not None and folder.read() is None:
         raise UsageError(
             f"no cluster {zone} is running here", remedy=f"start it: {command_for(zone, 'up')}"
@@ -166,24 +166,11 @@ def token_factory(user: str, key: bytes | None, namespace: str) -> Callable[[], 
 
 
 def _given_key(key_file: Path | None) -> bytes | None:
+    from presence_actors.edge.auth.keys import usual_reading
+
     if key_file is not None:
-        return read_secret(key_file, "key-file")
+        return usual_reading(read_secret(key_file, "key-file"))
     return os.environ.get(KEY_VARIABLE, "").strip().encode() or None
-
-
-def read_secret(path: Path, option: str) -> bytes:
-    """Read a secret from a file that only its owner may access.
-
-    Raises:
-        ConfigError: Other users have access to the file.
-        UsageError: The file cannot be read.
-    """
-    try:
-        if path.stat().st_mode & _OTHERS_MODE:
-            raise ConfigError(option, str(path), f"can be read by others; run: chmod 600 {path}")
-        return path.read_bytes().strip()
-    except OSError as error:
-        raise UsageError(f"--{option} {path} cannot be read ({error.strerror})") from error
 
 
 @asynccontextmanager

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from presence_actors.cli.gateways import read_secret
+from presence_actors.cli.key_files import read_secret
 from presence_actors.cli.option_kinds import (
     DATA,
     FILE,
@@ -24,7 +24,8 @@ from presence_actors.cli.option_kinds import (
     Kind,
     choice,
 )
-from presence_actors.config import SocketLibrary
+from presence_actors.config import LogFormat, LogLevel, SocketLibrary
+from presence_actors.runtime.saved_text import plain_key
 
 if TYPE_CHECKING:
     from presence_actors.actors.settings import Secret
@@ -63,6 +64,12 @@ def _token_key(path: Path, option: str) -> "Secret":
     return Secret(read_secret(path, option))
 
 
+def _bearer_token(path: Path, option: str) -> "Secret":
+    from presence_actors.actors.settings import Secret
+
+    return Secret(plain_key(read_secret(path, option)))
+
+
 def _link_secret(path: Path, option: str) -> "Secret":
     from presence_actors.actors.settings import Secret
     from presence_actors.actors.zone_secret import parse_secret
@@ -86,6 +93,7 @@ def _provider(name: str, field: str, kind: Kind, text: str) -> Option:
 
 
 _METRICS: Final = "Metrics"
+_LOGS: Final = "Logs"
 
 #: Selects the Ray, so `Settings` has no field for it.
 ADDRESS: Final = Option(
@@ -191,9 +199,18 @@ OPTIONS: Final = (
         FILE,
         "File with the bearer token that a scrape must send, mode 0600.",
         field="metrics_token",
-        load=_token_key,
+        load=_bearer_token,
         panel=_METRICS,
     ),
+    Option(
+        "logs",
+        FOLDER,
+        "Folder for the log, on each machine. Default: in the state folder.",
+        panel=_LOGS,
+    ),
+    Option("log_format", choice(LogFormat), "Format of the log's lines.", panel=_LOGS),
+    Option("log_level", choice(LogLevel), "Leave out events of lower levels.", panel=_LOGS),
+    Option("log_megabytes", NUMBER, "Size of all log files of a machine together.", panel=_LOGS),
 )
 
 BY_NAME: Final = {option.name: option for option in OPTIONS}

@@ -146,7 +146,7 @@ class GivenOptions:
         """The address of the Ray to use; None for a local Ray."""
         return self.values.get(ADDRESS.name, Value(None)).value or None
 
-    def settings(self) -> "Settings":
+    def settings(self, *, read_secrets: bool = True) -> "Settings":
         """Return the settings of a new cluster. An empty link secret stands for any.
 
         Raises:
@@ -154,7 +154,8 @@ class GivenOptions:
         """
         from presence_actors.actors.settings import Secret, Settings
 
-        return self._applied({}, Settings(config=ClusterConfig(), link_secret=Secret(b"")))
+        base = Settings(config=ClusterConfig(), link_secret=Secret(b""))
+        return self._applied({}, base, read_secrets=read_secrets)
 
     def applied_to(self, running: "Settings") -> "Settings":
         """Return the settings of a running cluster with these options. Raises like `settings`.
@@ -194,14 +195,15 @@ class GivenOptions:
             yield
         except ConfigError as error:
             name = error.knob.removeprefix("--").replace("-", "_")
-            keys = [name, KNOB + name, LIMIT + name]
+            # An error about a key itself names `jwt_key`, and the option is `jwt_key_file`.
+            keys = [name, f"{name}_file", KNOB + name, LIMIT + name]
             keys += [option.name for option in OPTIONS if option.path[-1] == name]
             for key in keys:
                 if key in self.values and (where := self.values[key].where):
                     raise located(where, error) from error
             raise
 
-    def _applied(self, kept: Values, base: "Settings") -> "Settings":
+    def _applied(self, kept: Values, base: "Settings", *, read_secrets: bool = True) -> "Settings":
         values = overlaid(kept, self.values)
         values.setdefault("link_host", Value("127.0.0.1" if self.address is None else "node"))
         fields: dict[str, Any] = {}
@@ -215,11 +217,12 @@ class GivenOptions:
             if option.load is None:
                 fields[option.field] = tuple(given.value)
                 continue
+            key_files[option.name] = given.value
             try:
-                fields[option.field] = option.load(Path(given.value), option.dashed)
+                if read_secrets:
+                    fields[option.field] = option.load(Path(given.value), option.dashed)
             except (ConfigError, UsageError) as error:
                 raise located(given.where, error) from error
-            key_files[option.name] = given.value
         # A key that a flag overrides does not come from the file.
         file_keys = [key for key in base.file_keys if key not in self.values]
         file_keys += [key for key, given in self.values.items() if given.where]

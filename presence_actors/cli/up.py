@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from presence_actors.cli.cluster_access import attached_to, state_dir_of
+from presence_actors.cli.logs import echoed_log
 from presence_actors.cli.option_flags import with_cluster_options
 from presence_actors.cli.option_values import GivenOptions
 from presence_actors.cli.output import ENDING_SIGNALS, say, stages, warn
@@ -30,7 +31,10 @@ Machines = Annotated[
 ]
 Foreground = Annotated[
     bool,
-    typer.Option("--foreground", help="Run until Ctrl-C or SIGTERM, then stop the cluster."),
+    typer.Option(
+        "--foreground",
+        help="Run until Ctrl-C or SIGTERM, then stop the cluster. Prints the log meanwhile.",
+    ),
 ]
 
 
@@ -55,17 +59,18 @@ def up(
     timeout_s = parse_span("--timeout", timeout) / 1_000
     if machines and given.address is None:
         raise UsageError("--machines needs a running Ray", remedy="name it with --address")
-    with given.located_errors():
-        cluster = _start(
-            requested, given.address, machines, wait=wait, timeout_s=timeout_s, tied=foreground
+    with echoed_log(requested.config) if foreground else contextlib.nullcontext():
+        with given.located_errors():
+            cluster = _start(
+                requested, given.address, machines, wait=wait, timeout_s=timeout_s, tied=foreground
+            )
+        announce = partial(
+            _print_started, cluster, has_key=requested.token_key is not None, waited=wait
         )
-    announce = partial(
-        _print_started, cluster, has_key=requested.token_key is not None, waited=wait
-    )
-    if foreground:
-        run_in_foreground(cluster, announce)
-    else:
-        announce()
+        if foreground:
+            run_in_foreground(cluster, announce)
+        else:
+            announce()
 
 
 def _start(

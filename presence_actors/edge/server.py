@@ -280,9 +280,11 @@ class EdgeServer:
                 raise
             return _http_failure(request, error)
 
-    async def _count_refusal(self, _request: web.Request, response: web.StreamResponse) -> None:
+    async def _count_refusal(self, request: web.Request, response: web.StreamResponse) -> None:
         if isinstance(response, ErrorResponse):
-            self._driver.refusals.note(response.code)
+            is_foreign = response.code == "forbidden_origin"
+            origin = request.headers.get("Origin", "") if is_foreign else ""
+            self._driver.refusals.note(response.code, cause=response.cause, origin=origin)
 
     def _is_app_server(self, request: web.Request) -> bool:
         token = bearer(request.headers.get("Authorization"))
@@ -310,7 +312,10 @@ class EdgeServer:
             now_ms = asyncio.get_running_loop().time() * 1_000
             wait_ms = self._driver.admission_rate.assign_retry(now_ms)
             headers = {"Retry-After": str(math.ceil(wait_ms / 1_000))}
-        return failure(decision.status, decision.code, decision.message, headers=headers)
+        response = failure(decision.status, decision.code, decision.message, headers=headers)
+        if decision.status == _BUSY:
+            response.cause = decision.message
+        return response
 
     def _check_native(self, request: UpgradeRequest) -> Admitted | Refused:
         refused = self._refusal(request)

@@ -2,7 +2,6 @@
 
 import itertools
 import logging
-import traceback
 from collections import deque
 from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar
@@ -12,6 +11,7 @@ import msgspec
 from presence_actors.core.instants import Instant, Now
 from presence_actors.runtime.alarm import Alarm
 from presence_actors.runtime.clock import Clock, SystemClock
+from presence_actors.runtime.logs.lines import redacted_trace
 from presence_actors.runtime.pseudonyms import Pseudonyms
 from presence_actors.runtime.ticker import TimerFactory
 
@@ -19,6 +19,7 @@ _log = logging.getLogger(__name__)
 
 #: The number of recorded events that are logged when a machine fails.
 _TAIL_EVENTS: Final = 20
+_EVENT_CHARACTERS_MAX: Final = 1_500
 
 Event = TypeVar("Event")
 Effect = TypeVar("Effect")
@@ -133,21 +134,15 @@ class MachineHost(Generic[Event, Effect]):
 
     def _break(self, error: Exception) -> None:
         self.close()
-        # Events and error messages contain user ids and metas. Stack frames, which are indented,
-        # contain only source code.
-        redact = Pseudonyms().redact
-        trace = "".join(
-            part if part.startswith("  ") else redact(part)
-            for part in traceback.format_exception(error)
-        )
+        # Events and error messages contain user ids and metas.
+        pseudonyms = Pseudonyms()
         skipped = max(0, len(self._recorder) - _TAIL_EVENTS)
         tail = "\n".join(
-            f"  {entry.now.instant} {redact(repr(entry.event))}"
+            f"{entry.now.instant} {pseudonyms.redact(repr(entry.event))[:_EVENT_CHARACTERS_MAX]}"
             for entry in itertools.islice(self._recorder, skipped, None)
         )
-        _log.error(
-            "MachineBroken machine=%s; the latest events were\n%s\n%s", self._name, tail, trace
-        )
+        trace = redacted_trace(error, pseudonyms)
+        _log.error("MachineBroken machine=%s events=%s trace=%s", self._name, tail, trace)
         self._on_broken(error)
 
     def _on_due(self) -> None:

@@ -6,7 +6,7 @@ import msgspec
 
 from presence_actors.core.grants import Permit
 from presence_actors.core.values import Device, Meta
-from presence_actors.core.vocabulary import ClientMessage, Identity, Talk
+from presence_actors.core.vocabulary import ClientMessage, ErrorCode, Identity, Talk
 
 __all__ = ["Introduction", "Turn"]
 
@@ -37,3 +37,5 @@ class Turn(msgspec.Struct, kw_only=True):
     permits: list[tuple[Permit, int | None]] = []
     #: Messages for the machine.
     messages: list[ClientMessage | Talk] = []
+    #: Why the dialog itself has refused the frame, for the gateway's counters and log.
+    refused: ErrorCode | None = None

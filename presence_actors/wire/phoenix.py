@@ -114,7 +114,7 @@ class PhoenixDialog:
         if frame.event == "phx_leave":
             return self._leave(frame, channel)
         if channel is None:
-            return self._channels.refuse(frame, _UNMATCHED)
+            return self._channels.refuse(frame, FrameRefused(ErrorCode.NOT_JOINED, _UNMATCHED))
         if is_stale(frame, channel):
             return Turn()
         match frame.event:
@@ -134,23 +134,25 @@ class PhoenixDialog:
     def _control(self, frame: Frame) -> Turn:
         if frame.event == "heartbeat":
             return self._channels.accept(frame)
-        return self._channels.refuse(frame, _UNMATCHED)
+        return self._channels.refuse(frame, FrameRefused(ErrorCode.NOT_JOINED, _UNMATCHED))
 
     def _join(self, frame: Frame) -> Turn:
         channels = self._channels
         frame = msgspec.structs.replace(frame, join_ref=join_ref_of(frame))
         if not frame.topic.startswith(ROOM):
-            return channels.refuse(frame, _UNMATCHED)
+            return channels.refuse(frame, FrameRefused(ErrorCode.NOT_JOINED, _UNMATCHED))
         try:
             room = room_topic(frame.topic)
             params = fields_of(frame.payload, "the payload of a join")
             meta = checked_meta(params.get("meta", self._claims.meta))
             permit = permit_in(params, self._verify_permit)
         except FrameRefused as refused:
-            return channels.refuse(frame, refused.message)
+            return channels.refuse(frame, refused)
         old = channels.get(room)
         if old is None and channels.are_full:
-            return channels.refuse(frame, "too many channels joined")
+            return channels.refuse(
+                frame, FrameRefused(ErrorCode.TOO_MANY, "too many channels joined")
+            )
         turn = Turn()
         if old is not None:
             turn.frames.append(channels.encode_close(old))
@@ -186,7 +188,7 @@ class PhoenixDialog:
         try:
             meta = checked_meta(frame.payload)
         except FrameRefused as refused:
-            return self._channels.refuse(frame, refused.message, channel)
+            return self._channels.refuse(frame, refused, channel)
         channel.tracked = meta
         request = self._channels.ask("track", channel, frame.ref)
         return Turn(messages=[Set(id=request, topic=channel.room, meta=meta)])

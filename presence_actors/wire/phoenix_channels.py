@@ -270,7 +270,7 @@ class Channels:
         try:
             permit = permit_in(fields_of(frame.payload, "the payload of permit"), verify)
         except FrameRefused as refused:
-            return self.refuse(frame, refused.message, channel)
+            return self.refuse(frame, refused, channel)
         if permit is None:
             return self.refuse(frame, "the payload of permit needs the field permit", channel)
         return Turn(permits=[(permit, self.ask("permit", channel, frame.ref))])
@@ -365,11 +365,14 @@ class Channels:
         """Reply "ok" immediately."""
         return self._answer(frame, "ok", {}, channel)
 
-    def refuse(self, frame: Frame, reason: str, channel: Channel | None = None) -> Turn:
-        """Reply with an error, if the client expects a reply."""
-        if not _expects_reply(frame.ref, is_join=frame.event == JOIN):
-            return Turn()
-        return self._answer(frame, "error", {"reason": reason}, channel)
+    def refuse(self, frame: Frame, why: FrameRefused | str, channel: Channel | None = None) -> Turn:
+        """Reply with an error, if the client expects a reply. A text stands for `bad_frame`."""
+        refused = FrameRefused(ErrorCode.BAD_FRAME, why) if isinstance(why, str) else why
+        turn = Turn()
+        if _expects_reply(frame.ref, is_join=frame.event == JOIN):
+            turn = self._answer(frame, "error", {"reason": refused.message}, channel)
+        turn.refused = refused.code
+        return turn
 
     def _answer(
         self, frame: Frame, status: str, response: dict[str, str], channel: Channel | None

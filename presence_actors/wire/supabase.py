@@ -192,7 +192,7 @@ class SupabaseDialog:
         if frame.topic == _CONTROL_TOPIC:
             if frame.event == "heartbeat":
                 return self._heartbeat(frame)
-            return self._channels.refuse(frame, _UNMATCHED)
+            return self._channels.refuse(frame, FrameRefused(ErrorCode.NOT_JOINED, _UNMATCHED))
         if frame.event == JOIN:
             return self._join(frame)
         channel = self._channel_of(frame.topic)
@@ -202,13 +202,13 @@ class SupabaseDialog:
         if frame.event == "phx_leave":
             return self._leave(frame, channel)
         if channel is None:
-            return self._channels.refuse(frame, _UNMATCHED)
+            return self._channels.refuse(frame, FrameRefused(ErrorCode.NOT_JOINED, _UNMATCHED))
         if is_stale(frame, channel):
             return Turn()
         try:
             return self._push(frame, channel)
         except FrameRefused as refused:
-            return self._channels.refuse(frame, refused.message, channel)
+            return self._channels.refuse(frame, refused, channel)
 
     def closed(self) -> None:
         """Release all channels after the connection has closed."""
@@ -240,7 +240,9 @@ class SupabaseDialog:
             config = _config(frame.payload)
             old = channels.get(room)
             if old is None and channels.are_full:
-                return channels.refuse(frame, "too many channels joined")
+                return channels.refuse(
+                    frame, FrameRefused(ErrorCode.TOO_MANY, "too many channels joined")
+                )
             permit = permit_in(fields_of(frame.payload, "a join"), self._verify_permit)
             permits = [*filter(None, [permit, self._permit_of(config.token)])]
             needs_grants = config.is_private and not any(
@@ -248,7 +250,7 @@ class SupabaseDialog:
             )
             identity = self._identify(config.token, needs_grants=needs_grants)
         except FrameRefused as refused:
-            return channels.refuse(frame, refused.message)
+            return channels.refuse(frame, refused)
         if old is not None:
             if self._version is not Version.V1:
                 # Omitted in version 1, where a client could apply it to the channel just joined.
@@ -325,6 +327,7 @@ class SupabaseDialog:
             permit = self._permit_of(token)
             self._adopt_identity(self._identify(token, needs_grants=channel.needs_grants), turn)
         except FrameRefused as refused:
+            turn.refused = refused.code
             if refused.code is ErrorCode.UNAVAILABLE:
                 # The client rejoins with the new token.
                 turn.frames.append(

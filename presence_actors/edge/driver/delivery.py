@@ -118,6 +118,13 @@ class Delivery:
             adapter = client.shared
             self.buffer(client, adapter.encode(message), binary=adapter.binary)
 
+    def write_turn(self, client: Client, turn: Turn) -> None:
+        """Send the frames of a dialog's turn."""
+        if turn.refused is not None:
+            self.refusals.note(turn.refused)
+        for frame in turn.frames:
+            self.buffer(client, frame, binary=turn.binary)
+
     def buffer(self, client: Client, data: bytes, *, binary: bool = False) -> None:
         """Queue an encoded frame, or disconnect a client whose backlog is too long."""
         if not client.dirty:

@@ -517,8 +517,7 @@ class GatewayDriver:
 
     def _apply_turn(self, client: Client, turn: Turn, *, from_client: bool = False) -> None:
         """Send the frames of a dialog's turn, and post its events."""
-        for frame in turn.frames:
-            self._delivery.buffer(client, frame, binary=turn.binary)
+        self._delivery.write_turn(client, turn)
         if client.closing:
             return
         if turn.introduction is not None:
@@ -590,6 +589,7 @@ class GatewayDriver:
 
     def _hello_missed(self, client: Client) -> None:
         self.counts["hello_missed"] += 1
+        self.refusals.log("no_hello")
         self._disconnect(client, CloseCode.IDLE, f"no hello within {self.limits.hello_ms} ms")
 
     def _disconnect(self, client: Client, code: int, reason: str, *, orderly: bool = False) -> None:
@@ -629,5 +629,7 @@ class GatewayDriver:
                 assert_never(effect)
 
     def _close(self, client: Client, code: int, reason: str) -> None:
+        if code == CloseCode.TOO_SLOW:
+            self.refusals.log("too_slow")
         client.closing = True
         client.conn.close(code, reason)

@@ -229,5 +229,5 @@ def find_ring() -> SendRing | None:
     try:
         return SendRing()
     except OSError as error:
-        _log.info("using one system call per send: %s", error)
+        _log.info("IoUringUnavailable reason=%s", error)
         return None

@@ -106,7 +106,7 @@ class WriteQueue:
         batch.send()
         self._counts["sent_together"] += batch.sent
         if ring.broken is not None:
-            _log.warning("io_uring failed, using one system call per send: %s", ring.broken)
+            _log.warning("IoUringFailed reason=%s", ring.broken)
             self.close()
 
 

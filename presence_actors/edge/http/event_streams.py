@@ -113,13 +113,13 @@ class EventStreams:
         address = request.remote or ""
         full = self._driver.refusal(address)
         if full is not None:
-            return self._retry_later(request, full)
+            return self._retry_later(request, ErrorCode.UNAVAILABLE, full)
         over = self._driver.abuse.connect(address)
         if over is not None:
             self._driver.abuse.report_address(over.name, address)
             if _MEDIA_TYPE not in request.headers.get("Accept", ""):
                 raise RequestRefused(over.err)
-            return self._retry_later(request, over.err.message)
+            return self._retry_later(request, over.err.code, over.err.message)
         response = web.StreamResponse(headers=_HEADERS)
         await response.prepare(request)
         transport = request.transport
@@ -143,10 +143,11 @@ class EventStreams:
         await self._finish(response, conn)
         return response
 
-    def _retry_later(self, request: web.Request, reason: str) -> web.Response:
+    def _retry_later(self, request: web.Request, code: ErrorCode, reason: str) -> web.Response:
         """Return a response that makes the reader reconnect in its own retry slot."""
         if _MEDIA_TYPE not in request.headers.get("Accept", ""):
             raise Unavailable(what=reason, where="", retry_after_ms=_BUSY_RETRY_MS)
+        self._driver.refusals.note(code, cause=reason if code is ErrorCode.UNAVAILABLE else "")
         now_ms = asyncio.get_running_loop().time() * 1_000
         retry_ms = _BUSY_RETRY_MS + self._driver.admission_rate.assign_retry(now_ms)
         return web.Response(

@@ -42,6 +42,8 @@ class ErrorResponse(web.Response):
             headers={**HEADERS, **(headers or {})},
         )
         self.code = str(body["code"])
+        #: A fixed text for the log, which never gets the body.
+        self.cause = ""
 
 
 def encode(body: object) -> bytes:
@@ -63,7 +65,7 @@ def answer(
 
 def failure(
     status: int, code: str, message: str, *, headers: dict[str, str] | None = None
-) -> web.Response:
+) -> ErrorResponse:
     """Return an error response with a machine-readable code and a human-readable message."""
     if status == _UNAUTHORIZED:
         # RFC 9110, section 15.5.2: a 401 names the required scheme.

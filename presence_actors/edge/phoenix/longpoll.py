@@ -37,7 +37,7 @@ from presence_actors.edge.http.cors import CorsPolicy
 from presence_actors.edge.http.parameters import body_in_time
 from presence_actors.edge.http.responses import answer
 from presence_actors.edge.phoenix.endpoint import PhoenixEndpoint
-from presence_actors.edge.sockets.upgrade import Refused
+from presence_actors.edge.sockets.upgrade import TOO_MANY, Refused
 from presence_actors.wire.phoenix_claims import Claims
 from presence_actors.wire.refusals import FrameRefused
 
@@ -239,11 +239,14 @@ class LongPoll:
     async def _begin(self, request: web.Request) -> tuple[int, str | None]:
         """Start a session. Return the status and the session token, which is None if refused."""
         address = request.remote or ""
-        if self._driver.refusal(address) is not None:
+        refusals = self._driver.refusals
+        if (full := self._driver.refusal(address)) is not None:
+            refusals.note(ErrorCode.UNAVAILABLE, cause=full)
             return _SERVER_ERROR, None
         over = self._driver.abuse.connect(address)
         if over is not None:
             self._driver.abuse.report_address(over.name, address)
+            refusals.note(over.err.code)
             await self._endpoint.delay_refusal()
             return _SERVER_ERROR, None
         token = (
@@ -258,12 +261,14 @@ class LongPoll:
             request.query, token, agent=request.headers.get("User-Agent", "")
         )
         if isinstance(result, Refused):
+            refusals.note(result.code)
             await self._endpoint.delay_refusal()
             return (_FORBIDDEN if result.status == _FORBIDDEN else _SERVER_ERROR), None
         dialog, identity = result
         wait_ms = self._driver.reserve()
         if wait_ms is None:
             self._driver.counts["turned_away"] += 1
+            refusals.note(TOO_MANY.code, cause=TOO_MANY.message)
             await self._endpoint.delay_refusal()
             return _SERVER_ERROR, None
         await asyncio.sleep(wait_ms / 1_000)

@@ -74,7 +74,7 @@ class Acceptor:
                 return
             except OSError as error:
                 # Probably out of descriptors. Without a pause, the accept would be retried at once.
-                _log.warning("Accepting pauses seconds=%s error=%s", _PAUSE_S, error)
+                _log.warning("AcceptPaused seconds=%s error=%s", _PAUSE_S, error)
                 self._counts["accept_failed"] += 1
                 self._loop.remove_reader(self._listener.fileno())
                 self._pause = self._loop.call_later(_PAUSE_S, self.start)

@@ -23,6 +23,7 @@ from presence_actors.actors.directory import SUPERVISOR
 from presence_actors.actors.local_ray import LocalRay
 from presence_actors.actors.state_folder import ClusterState, StateFolder
 from presence_actors.config import ClusterConfig
+from tests.command_line import run_here
 from tests.integration.cli.conftest import UP_S, Operator, remember
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
@@ -37,6 +38,11 @@ def unused_proxy():
         yield {"http_proxy": url, "https_proxy": url, "no_proxy": "127.0.0.1"}
         arrived, _, _ = select.select([proxy], [], [], 0)
         assert not arrived, "a process sent a request that was meant for another machine"
+
+
+def left_besides_logs(operator: Operator) -> list[Path]:
+    files = (path for path in operator.state_dir.rglob("*") if path.is_file())
+    return [path for path in files if path.parent.name != "logs"]
 
 
 @pytest.mark.ray
@@ -90,10 +96,17 @@ def test_a_cluster_comes_up_answers_and_goes_down_without_a_trace(operator, unus
     assert (worker["node"], worker["ready"]) == (inspections["worker-0"]["view"]["node"], True)
     assert operator.run("drain", "g0", "--undo").returncode == 0
 
+    shown = operator.run("config", "show", "--running").stdout
+    assert shown == run_here("config", "show", *options, "--knob", "grace_connection=5s").stdout
+    assert operator.run("config", "check", *options).returncode == 0
+
     down = operator.run("down")
     assert down.returncode == 0, down.stderr
     assert operator.processes() == []
-    assert list(operator.state_dir.iterdir()) == [key]
+    assert left_besides_logs(operator) == [key]
+    entries = map(json.loads, operator.run("logs", "--json").stdout.splitlines())
+    events = {(entry["process"], entry["event"]) for entry in entries}
+    assert events >= {("a/node-1", "Listening"), ("a/supervisor", "DirectoryChanged")}
 
 
 @pytest.mark.ray
@@ -104,8 +117,10 @@ def test_a_cluster_that_cannot_start_leaves_nothing_behind(operator: Operator) -
         "up", "--port", str(port), "--link-host", "192.0.2.1", "--shards", "4"
     )
     assert "cannot start" in line
+    assert "StartFailed" in operator.run("logs", "--level", "error").stdout
+    assert "Ray runtime started" in (operator.state_dir / "a" / local_ray.LOG_FILE).read_text()
     assert operator.processes() == []
-    assert list(operator.state_dir.iterdir()) == []
+    assert left_besides_logs(operator) == []
 
 
 @pytest.mark.ray
@@ -129,12 +144,12 @@ def test_an_interrupted_start_leaves_nothing_behind(
     """No manual cleanup is needed, whichever signal interrupts the start."""
     port = first_of_free_ports(2)
     up = operator.begin("up", "--port", str(port))
-    log = operator.state_dir / "a" / "ray.log"
+    log = operator.state_dir / "a" / local_ray.LOG_FILE
     sign = b"Ray runtime started" if moment == "Connecting" else b""
 
     def is_there() -> bool | None:
         if moment == "Waiting":
-            return log.with_name("state.json").exists() or None
+            return (operator.state_dir / "a" / "state.json").exists() or None
         return (log.exists() and sign in log.read_bytes()) or None
 
     until(is_there, within_s=UP_S, what=f"the moment of {moment}")
@@ -143,7 +158,7 @@ def test_an_interrupted_start_leaves_nothing_behind(
     assert up.returncode == status, errors
     assert [line for line in errors.splitlines() if not line.startswith("waiting for ")] == []
     until(lambda: not operator.processes() or None, within_s=20, what="no process is left")
-    assert list(operator.state_dir.iterdir()) == []
+    assert left_besides_logs(operator) == []
 
 
 @pytest.mark.ray
@@ -167,7 +182,8 @@ def test_after_ray_crashes_status_names_the_remedy_and_a_new_start_works(
     up.terminate()
     output, errors = up.communicate(timeout=UP_S)
     assert (up.returncode, output.splitlines()[-1]) == (0, "cluster a is down"), errors
-    assert list(operator.state_dir.iterdir()) == []
+    assert errors.count(f" Listening host=127.0.0.1 port={port}") == 1
+    assert left_besides_logs(operator) == []
     assert not Path(state["local_ray"]["folder"]).exists()
 
 

@@ -98,7 +98,7 @@ def test_s_scrape_a_scraper_is_stopped_on_every_path_and_logged_without_its_name
         await visitor.refusals({"user_watched": 3})
 
     play(story, user_watched=2)
-    (line,) = caplog.messages
+    (line,) = (one for one in caplog.messages if not one.startswith("ClientRefused"))
     assert line.startswith("LimitReached limit=user_watched user=")
     assert "scraper" not in line
 

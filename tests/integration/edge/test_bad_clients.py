@@ -444,7 +444,7 @@ def test_a_body_that_does_not_match_its_headers_is_a_bad_request(
                 assert (answer.status, (await answer.json())["code"]) == (400, "bad_request")
 
     play(story)
-    assert not caplog.records
+    assert caplog.messages == ["ClientRefused code=bad_request count=1"]
 
 
 def test_s_slow_an_incomplete_body_times_out(
@@ -472,4 +472,4 @@ def test_s_slow_an_incomplete_body_times_out(
             await writer.wait_closed()
 
     play(story)
-    assert not caplog.records
+    assert caplog.messages == ["ClientRefused code=bad_request count=1"]

@@ -64,7 +64,7 @@ class Exposure:
     def _outputs(self) -> Iterator[tuple[str, bytes]]:
         cluster = self._cluster
         yield "status", repr((cluster.inspect(), cluster.directory(), cluster.settings())).encode()
-        state = [cluster._folder.path / name for name in ("state.json", local_ray.LOG_FILE)]
+        state = [cluster._folder.path / "state.json", *cluster._folder.log_folder().iterdir()]
         for path in (*state, *self.ray_folder.rglob("*")):
             if path.is_file():
                 yield str(path), path.read_bytes()

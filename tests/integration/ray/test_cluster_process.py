@@ -82,4 +82,4 @@ def test_the_cluster_stops_with_the_parent_process(tmp_path: Path) -> None:
         finally:
             wanting.kill()
         until(lambda: not marked(str(tmp_path)) or None, within_s=40, what="all of it has ended")
-    assert not state_dir.exists()
+    assert [path.name for path in state_dir.iterdir()] == ["logs"]

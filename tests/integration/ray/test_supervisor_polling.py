@@ -70,7 +70,7 @@ def test_a_settled_cluster_is_polled_only_after_a_change_or_a_death(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(supervisor, "is_restarted", lambda: False)
-    monkeypatch.setattr(supervisor, "log_to_stderr", lambda: None)
+    monkeypatch.setattr(supervisor, "start_logging", lambda *_config, **_names: None)
     monkeypatch.setattr(supervisor, "exit_on_failure", lambda _task: None)
     monkeypatch.setattr(supervisor, "_CHECK_SECONDS", 0.01)
 

@@ -1,12 +1,14 @@
-"""The settings and options in `docs/operating.md` match the code."""
+"""The settings and options in `docs/configuration.md` match the code."""
 
 import re
 from pathlib import Path
 
+from presence_actors.cli.option_flags import given_options
 from presence_actors.cli.option_table import BY_NAME
 from presence_actors.config import Knobs
+from tests.test_documents import blocks
 
-DOCUMENT = Path(__file__).parents[3] / "docs" / "operating.md"
+DOCUMENT = Path(__file__).parents[3] / "docs" / "configuration.md"
 
 
 def test_each_setting_is_documented_with_its_default() -> None:
@@ -18,8 +20,17 @@ def test_each_setting_is_documented_with_its_default() -> None:
 
 
 def test_each_option_of_up_is_documented() -> None:
-    text = DOCUMENT.read_text() + DOCUMENT.with_name("tokens.md").read_text()
+    text = "".join(
+        DOCUMENT.with_stem(page).read_text() for page in (DOCUMENT.stem, "tokens", "logs")
+    )
     options = [*BY_NAME, "config", "knob", "limit", "timeout", "foreground"]
     missing = [name for name in options if f"| `--{name.replace('_', '-')}" not in text]
     assert not missing
     assert "| `--no-wait`" in text
+
+
+def test_the_example_file_is_valid(tmp_path) -> None:
+    path = tmp_path / "presence.toml"
+    path.write_text(next(blocks(DOCUMENT.read_text(), "toml")))
+    config = given_options(config=path).settings(read_secrets=False).config
+    assert (config.zone, config.knobs.grace_connection_ms) == ("eu", 20_000)
