@@ -7,7 +7,7 @@ import platform
 import resource
 import shutil
 import stat
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from importlib import metadata
 from pathlib import Path
 from typing import Final
@@ -15,14 +15,15 @@ from typing import Final
 import psutil
 
 from presence_actors.actors.signals import Environment, FolderSpace
+from presence_actors.wire.peer import VERSION
 
 _BACKLOG_FILE: Final = Path("/proc/sys/net/core/somaxconn")
 #: Inside a container, this folder describes the container's own control group.
 _CONTROL_GROUP: Final = Path("/sys/fs/cgroup")
 
 
-def measure_environment(folders: Mapping[str, str]) -> Environment:
-    """Return this process's environment, with the state of these folders by purpose."""
+def measure_environment(folders: Mapping[str, str], key_files: Iterable[str] = ()) -> Environment:
+    """Return this process's environment, with the state of these folders and files."""
     free_bytes, total_bytes = memory()
     backlog_max = None
     with contextlib.suppress(OSError, ValueError):
@@ -31,13 +32,23 @@ def measure_environment(folders: Mapping[str, str]) -> Environment:
         release=_version("presence-actors"),
         ray=_version("ray"),
         python=platform.python_version(),
-        ray_token=os.environ.get("RAY_AUTH_MODE", "disabled").lower() != "disabled",
+        protocol=VERSION,
         descriptors_max=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
         backlog_max=backlog_max,
         memory_free_bytes=free_bytes,
         memory_total_bytes=total_bytes,
         folders={purpose: _space(path) for purpose, path in folders.items()},
+        key_files=modes_of(key_files),
     )
+
+
+def modes_of(paths: Iterable[str]) -> dict[str, int]:
+    """Return the permission bits of those paths that exist."""
+    modes: dict[str, int] = {}
+    for path in paths:
+        with contextlib.suppress(OSError):
+            modes[path] = stat.S_IMODE(Path(path).stat().st_mode)
+    return modes
 
 
 def memory(control_group: Path = _CONTROL_GROUP) -> tuple[int, int]:

@@ -72,7 +72,7 @@ class HostedGateway(HostedSeat):
         process.drive(driver.host, machine.inspect)
         serve_reports(process, machine)
         process.health.counters = self._refusals
-        process.health.zones = lambda: machine.inspect().zones
+        process.health.zones = machine.zones
         serve_seat(process, self._seat_state)
         secret = ClusterSecret.decode(settings.link_secret.value)
         self._server = EdgeServer(

@@ -31,6 +31,7 @@ _log = logging.getLogger(__name__)
 
 _ROUND_MS: Final = 2_000
 _ENVIRONMENT_SECONDS: Final = 20.0
+_START_SECONDS: Final = 0.5
 _SUBJECT: Final = "clock"
 
 
@@ -72,10 +73,11 @@ class HealthMonitor:
         self._clock = clock
         self._config = config
         #: Sources that the seat's host sets: its counters of refusals, its view of other zones,
-        #: the folders that it writes to by purpose, and its process's contact with Ray.
+        #: the folders that it writes to by purpose, its files with keys, and its contact with Ray.
         self.counters: Callable[[], Mapping[str, int]] = dict
         self.zones: Callable[[], Iterable[ZoneView]] = tuple
         self.folders: dict[str, str] = {}
+        self.key_files: list[str] = []
         self.ray: RayContact | None = None
         self._peers: dict[NodeName, PeerClock] = {}
         #: The counters at each of the latest rounds, oldest first.
@@ -95,6 +97,7 @@ class HealthMonitor:
             recent={name: count for name, count in grown.items() if count > 0},
             ray_address="" if ray is None else ray.address,
             ray_silent_ms=0 if ray is None else ray.ray_silent_ms(now.instant),
+            ray_has_token=ray is not None and ray.has_token,
             supervisor_silent_ms=0 if ray is None else ray.supervisor_silent_ms(now.instant),
             environment=self._environment,
         )
@@ -135,10 +138,14 @@ class HealthMonitor:
             await self.run_round()
 
     async def _follow_environment(self) -> None:
+        # The worker creates its folder as it starts.
+        await asyncio.sleep(_START_SECONDS)
         while True:
             # A process without a free descriptor keeps its previous measurement.
             with contextlib.suppress(OSError):
-                self._environment = await asyncio.to_thread(measure_environment, self.folders)
+                self._environment = await asyncio.to_thread(
+                    measure_environment, self.folders, self.key_files
+                )
             await asyncio.sleep(_ENVIRONMENT_SECONDS)
 
     def _tell_time(self, _body: bytes) -> bytes:

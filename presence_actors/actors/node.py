@@ -12,7 +12,14 @@ from presence_actors.actors.metrics.ray_export import RayExport, ray_exports_met
 from presence_actors.actors.metrics.readings import of_seat
 from presence_actors.actors.process import Process, exit_on_failure
 from presence_actors.actors.ray_contact import RayContact
-from presence_actors.actors.ray_node import control_address, is_restarted, link_host, ray_node
+from presence_actors.actors.ray_node import (
+    control_address,
+    has_token,
+    is_restarted,
+    link_host,
+    ray_node,
+    token_file,
+)
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.worker import HostedWorker
 from presence_actors.runtime.logs.handler import start_logging
@@ -37,10 +44,13 @@ class NodeActor:
         self._hosted = _host(seats, settings, first=first and not is_restarted())
         loop = asyncio.get_running_loop()
         self._starting = [loop.create_task(one.start()) for one in self._hosted.values()]
-        self._ray = RayContact(control_address())
+        self._ray = RayContact(control_address(), has_token=has_token())
         self._watching = [loop.create_task(self._ray.run())]
         for one in self._hosted.values():
             one.process.health.ray = self._ray
+            one.process.health.key_files = [*settings.key_files.values(), token_file()]
+            if log_folder := settings.config.logs or settings.default_log_folder:
+                one.process.health.folders["log"] = log_folder
             self._watching.append(loop.create_task(one.process.health.run()))
         if ray_exports_metrics():
             self._watching.append(loop.create_task(RayExport(self._readings).run()))

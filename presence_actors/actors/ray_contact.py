@@ -46,7 +46,8 @@ async def ray_answers(address: str, *, timeout_s: float) -> bool | None:
 class RayContact:
     """Tracks one process's contact with the control service at `address`, and the supervisor."""
 
-    def __init__(self, address: str, clock: Clock | None = None) -> None:
+    def __init__(self, address: str, *, has_token: bool, clock: Clock | None = None) -> None:
+        self.has_token = has_token
         self.address = address
         self._clock = clock or SystemClock()
         self._answered_at = self._supervised_at = self._clock.now().instant

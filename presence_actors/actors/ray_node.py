@@ -1,7 +1,8 @@
 """Looks up this process's node, addresses and restart state in Ray."""
 
+import os
 import warnings
-from typing import Final
+from typing import Any, Final
 
 import ray
 
@@ -21,6 +22,17 @@ def ray_node() -> str:
 def control_address() -> str:
     """Return the address of Ray's control service, as `HOST:PORT`."""
     return str(ray.get_runtime_context().gcs_address)
+
+
+def has_token() -> bool:
+    """Return whether this process's Ray asks for a token. Ray has no public API for this."""
+    library: Any = ray._raylet  # noqa: SLF001
+    return bool(library.get_authentication_mode() != library.AuthenticationMode.DISABLED)
+
+
+def token_file() -> str:
+    """Return where Ray looks for its token on this machine."""
+    return os.environ.get("RAY_AUTH_TOKEN_PATH") or os.path.expanduser("~/.ray/auth_token")  # noqa: PTH111  # never raises
 
 
 def is_restarted() -> bool:

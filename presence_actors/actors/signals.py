@@ -42,8 +42,8 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     release: str = ""
     ray: str = ""
     python: str = ""
-    #: Whether the process's Ray asks for a token.
-    ray_token: bool = False
+    #: The newest version of peer frames.
+    protocol: int = 0
     descriptors_max: int = 0
     #: The kernel's limit on connections that wait to be accepted; None if it is unknown.
     backlog_max: int | None = None
@@ -51,6 +51,8 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     memory_total_bytes: int = 0
     #: By purpose, such as `data`.
     folders: dict[str, FolderSpace] = {}
+    #: {path: permission bits} of the files with keys that exist on the machine.
+    key_files: dict[str, int] = {}
 
 
 class Signals(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,6 +66,7 @@ class Signals(msgspec.Struct, frozen=True, kw_only=True):
     #: The address of Ray's control service, and how long it has been silent; 0 if it answers.
     ray_address: str = ""
     ray_silent_ms: int = 0
+    ray_has_token: bool = False
     #: The time since the supervisor's latest call.
     supervisor_silent_ms: int = 0
     #: Gateways: why new connections are refused, or None; and the limit on connections.

@@ -7,7 +7,6 @@ and no stack trace. The tests are in `tests/unit/cli` and `tests/integration/cli
 
 import signal
 import sys
-from importlib import metadata
 from typing import Annotated, Final
 
 import typer
@@ -62,6 +61,8 @@ demo.register(app)
 
 def _print_version(requested: bool) -> None:  # noqa: FBT001  # typer passes it positionally
     if requested:
+        from importlib import metadata
+
         typer.echo(f"presence-actors {metadata.version('presence-actors')}")
         raise typer.Exit
 

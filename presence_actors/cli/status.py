@@ -1,17 +1,23 @@
 """`presence status | doctor`: commands that examine a running cluster."""
 
 from pathlib import Path
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from presence_actors.cli.cluster_access import Address, Zone
+from presence_actors.cli.cluster_access import Address, Zone, state_dir_of
 from presence_actors.cli.output import AsJson
 from presence_actors.cli.terminal import clean, console, print_json
 from presence_actors.config import parse_duration
-from presence_actors.errors import ConfigError
+from presence_actors.errors import ConfigError, Unavailable
+
+if TYPE_CHECKING:
+    from presence_actors.cli.checks import Check
 
 _TIMEOUT_MS_MAX: Final = 60_000
+_AREAS: Final = ("cluster", "ports", "files", "clocks", "limits", "versions")
+_SECRET_FILES: Final = ("cluster_secret", "client_key", "ray_token")
+_STYLES: Final = {"warning": "yellow", "failure": "red"}
 
 Url = Annotated[
     list[str] | None,
@@ -30,6 +36,7 @@ _err = console(stderr=True)
 def register(app: typer.Typer) -> None:
     """Add this module's commands."""
     app.command()(status)
+    app.command()(doctor)
 
 
 def status(
@@ -67,6 +74,62 @@ def status(
             _out.print(table)
     if troubles:
         raise typer.Exit(1)
+
+
+def doctor(
+    *,
+    zone: Zone = "a",
+    address: Address = None,
+    url: Url = None,
+    secret_file: SecretFile = None,
+    timeout: Timeout = "3s",
+    as_json: AsJson = False,
+) -> None:
+    """Check a running cluster from outside: ports, files, clocks, limits and versions.
+
+    Prints one line for each check, and exits with status 1 if one fails.
+    """
+    from presence_actors.actors.environment import measure_environment
+    from presence_actors.cli.checks import Check, Level, check_survey
+    from presence_actors.cli.port_checks import check_ports
+    from presence_actors.cli.survey_client import find_survey
+
+    try:
+        survey = find_survey(
+            zone,
+            address=address,
+            urls=url or (),
+            secret_file=secret_file,
+            timeout_s=_seconds(timeout),
+        )
+    except Unavailable as error:
+        checks = [Check("cluster", Level.FAILURE, str(error))]
+    else:
+        checks = [*check_ports(survey, url or ()), *check_survey(survey, measure_environment({}))]
+    if not url:
+        checks += _state_checks(state_dir_of(zone))
+    checks.sort(key=lambda check: _AREAS.index(check.area))
+    if as_json:
+        print_json({"checks": checks})
+    else:
+        for check in checks:
+            line = f"{check.level:<8} {check.area:<9} {clean(check.text)}"
+            _out.print(line, style=_STYLES.get(check.level))
+    if any(check.level is Level.FAILURE for check in checks):
+        raise typer.Exit(1)
+
+
+def _state_checks(folder: Path) -> list["Check"]:
+    """Check the state folder, and name each of its secrets that is not private."""
+    from presence_actors.actors.environment import modes_of
+    from presence_actors.cli.checks import Level, privacy_check
+
+    secrets = modes_of(str(folder / name) for name in _SECRET_FILES).items()
+    files = (privacy_check(path, mode) for path, mode in secrets)
+    return [
+        *(privacy_check(*found, is_folder=True) for found in modes_of([str(folder)]).items()),
+        *(check for check in files if check.level is not Level.OK),
+    ]
 
 
 def _seconds(timeout: str) -> float:

@@ -168,6 +168,9 @@ def _ask_gateways(
             surveys.append(result)
             if result.directory.version and all(result.seats.values()):
                 break
+            if result.directory.version:
+                # A gateway beyond a partition answers about as soon; one that hangs never does.
+                deadline = min(deadline, time.monotonic() + _MARGIN_SECONDS)
     return surveys, "; ".join(f"{url}: {reason}" for url, reason in reasons.items())
 
 
@@ -184,6 +187,8 @@ def _request(connection: http.client.HTTPConnection, path: str, token: str) -> S
         survey = decode_survey(body)
     except (OSError, http.client.HTTPException) as error:
         return clean(getattr(error, "strerror", None) or str(error))
+    except UnicodeError:
+        return "its name is invalid"
     except ValueError:
         return "this release cannot read its answer"
     finally:

@@ -39,6 +39,18 @@ class _Inquiry(msgspec.Struct, frozen=True):
     subject: str | None
     #: None in the answer of a process that cannot answer.
     body: bytes | None
+    #: Set by a relay that has no link with the target, so that the asker need not wait.
+    declined: bool = False
+
+
+class _Question:
+    """A question that waits for its answer."""
+
+    def __init__(self, target: NodeName) -> None:
+        self.target = target
+        self.answer: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
+        #: The links that took the question, minus the relays that declined it.
+        self.ways = 0
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(_Inquiry)
@@ -76,8 +88,7 @@ class Inquiries:
         self._replies: set[asyncio.Task[None]] = set()
         #: The subjects on which other zones get an answer.
         self._shared: set[str] = set()
-        #: {number of a question: its target and its answer}.
-        self._waiting: dict[int, tuple[NodeName, asyncio.Future[bytes | None]]] = {}
+        self._waiting: dict[int, _Question] = {}
 
     def serve(self, subject: str, handler: _Handler, *, other_zones: bool = False) -> None:
         """Answer questions on a subject. The handler only reads, and may see a question twice."""
@@ -97,12 +108,14 @@ class Inquiries:
         if target == self._name:
             return await self._answer(subject, body)
         self._number = number = self._number + 1
-        answer = asyncio.get_running_loop().create_future()
-        self._waiting[number] = target, answer
+        question = self._waiting[number] = _Question(target)
         try:
-            if not self._route(_Inquiry(self._name, target, number, subject, body)):
+            # The other seat of a node may decline during this call.
+            ways = self._route(_Inquiry(self._name, target, number, subject, body))
+            question.ways += ways
+            if not question.ways:
                 return None
-            return await asyncio.wait_for(answer, timeout_s)
+            return await asyncio.wait_for(question.answer, timeout_s)
         except TimeoutError:
             return None
         finally:
@@ -132,26 +145,31 @@ class Inquiries:
             return
         if inquiry.target != self._name:
             if sender == inquiry.source:
-                self._send(inquiry.target, payload)
+                self._relay(inquiry, payload)
         elif inquiry.subject is not None:
             if len(self._replies) < _REPLIES_MAX:
                 reply = asyncio.create_task(self._reply(sender, inquiry, inquiry.subject))
                 self._replies.add(reply)
                 reply.add_done_callback(self._replies.discard)
-        elif inquiry.number in self._waiting:
-            target, waiting = self._waiting[inquiry.number]
-            if target == inquiry.source and not waiting.done():
-                waiting.set_result(inquiry.body)
+        elif (question := self._waiting.get(inquiry.number)) and question.target == inquiry.source:
+            question.ways -= inquiry.declined
+            if not (question.answer.done() or (inquiry.declined and question.ways)):
+                question.answer.set_result(inquiry.body)
 
-    def _route(self, question: _Inquiry) -> bool:
-        """Send a question directly or through workers. Return whether any link took it."""
+    def _relay(self, inquiry: _Inquiry, payload: bytes) -> None:
+        if not self._send(inquiry.target, payload) and inquiry.subject is not None:
+            source, target, number = inquiry.source, inquiry.target, inquiry.number
+            self._send(source, _encode(_Inquiry(target, source, number, None, None, declined=True)))
+
+    def _route(self, question: _Inquiry) -> int:
+        """Send a question directly or through workers. Return how many links took it."""
         payload, relays = _encode(question), 0
         if self._send(question.target, payload):
-            return True
+            return 1
         for worker in self._workers():
             if relays < _RELAYS and worker not in (self._name, question.target):
                 relays += self._send(worker, payload)
-        return relays > 0
+        return relays
 
     async def _reply(self, sender: NodeName, question: _Inquiry, subject: str) -> None:
         body = await self._answer(subject, question.body or b"")

@@ -86,7 +86,7 @@ from presence_actors.core.messages import (
 )
 from presence_actors.core.randomness import Rng
 from presence_actors.core.shared.stall_guard import StallGuard
-from presence_actors.core.views import GatewayView
+from presence_actors.core.views import GatewayView, ZoneView
 from presence_actors.core.vocabulary import (
     CloseCode,
     Ok,
@@ -353,6 +353,10 @@ class GatewayMachine:
             if session.connection is not None and session.connection not in self._heartbeats.leases:
                 raise InvariantBroken(f"{self._node}: a connection is open without a lease")
 
+    def zones(self) -> list[ZoneView]:
+        """Return the state of the other zones. Unlike `inspect`, this visits no topic."""
+        return self._upstreams.zones(self._context.now)
+
     def inspect(self) -> GatewayView:
         """Return a summary of the state for operators and metrics."""
         return GatewayView(
@@ -364,7 +368,7 @@ class GatewayMachine:
             subscriptions=self._subscriptions.subscriptions,
             topics=len(self._subscriptions),
             attachments=self._upstreams.inspect(),
-            zones=self._upstreams.zones(self._context.now),
+            zones=self.zones(),
             heartbeats=self._heartbeats.count,
             changes_in=self._registry.changes,
             frames_out=self._subscriptions.frames,

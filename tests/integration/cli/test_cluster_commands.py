@@ -45,6 +45,13 @@ def left_besides_logs(operator: Operator) -> list[Path]:
     return [path for path in files if path.parent.name != "logs"]
 
 
+def check_doctor(operator: Operator) -> None:
+    doctor = operator.run("doctor", "--timeout", "10s")
+    assert doctor.returncode == 0, doctor.stdout
+    for words in ("Ray's control service answers", "Ray's ports need a token"):
+        assert f"ok       ports     {words}" in doctor.stdout
+
+
 @pytest.mark.ray
 def test_a_cluster_comes_up_answers_and_goes_down_without_a_trace(operator, unused_proxy):
     """Also covers the commands that are refused while the cluster runs."""
@@ -72,6 +79,8 @@ def test_a_cluster_comes_up_answers_and_goes_down_without_a_trace(operator, unus
     described = [inspection["description"] for inspection in inspections.values()]
     assert [one["actor"] for one in described] == ["node-0", "node-1"] * 2
     assert len({one["process_id"] for one in described}) == 2
+
+    check_doctor(operator)
 
     again = operator.run("up", *options, "--knob", "grace_connection=5s")
     assert (again.returncode, again.stdout) == (0, up.stdout)

@@ -19,7 +19,7 @@ ENVIRONMENT = Environment(
     release="1.0",
     ray="2.60.0",
     python="3.11.7",
-    ray_token=True,
+    protocol=12,
     descriptors_max=65_536,
     backlog_max=4_096,
     memory_free_bytes=8 * 10**9,
@@ -117,6 +117,7 @@ class Zone:
             wall=WALL,
             peers={one: PeerClock(0, f"10.0.0.{one[-1]}", 100 + int(one[-1])) for one in peers},
             ray_address="10.0.0.0:6379",
+            ray_has_token=True,
             connections_max=65_336 if role == "gateway" else None,
             environment=ENVIRONMENT,
         )

@@ -52,7 +52,20 @@ def test_a_second_relay_makes_up_for_one_without_a_link():
 def test_a_question_is_relayed_only_once():
     zone = Zone("a/g0 a/w0", "a/w0 a/w1", "a/w1 a/g1")
     assert zone.ask("a/g0", ["a/g1"]) == {"a/g1": None}
-    assert zone.frames == 1
+    assert zone.frames == 2
+
+
+def test_a_question_that_all_relays_decline_does_not_wait():
+    zone = Zone("a/g0 a/w0", "a/g0 a/w1")
+    asked = zone.seats["a/g0"].ask("a/g1", "name", timeout_s=3_600)
+    assert asyncio.run(asyncio.wait_for(asked, 60)) is None
+
+
+def test_another_zone_is_answered_on_a_shared_subject_but_never_through_a_relay():
+    zone = Zone("a/g0 a/w0", "a/w0 b/w0")
+    for name in ("a/w0", "a/g0"):
+        zone.seats[name].serve("time", lambda _body: b"noon", other_zones=True)
+    assert zone.ask("b/w0", ["a/w0", "a/g0"], "time") == {"a/w0": b"noon", "a/g0": None}
 
 
 def test_another_zone_neither_answers_nor_is_answered():
