@@ -15,9 +15,9 @@ scrape_configs:
     http_sd_configs:
       - url: http://127.0.0.1:9480/targets
         refresh_interval: 30s
-        # authorization: {credentials_file: /etc/presence/metrics-token}
+        # authorization: {type: Bearer, credentials_file: /etc/presence/metrics-token}
       - url: http://127.0.0.1:9481/targets
         refresh_interval: 30s
-        # authorization: {credentials_file: /etc/presence/metrics-token}
+        # authorization: {type: Bearer, credentials_file: /etc/presence/metrics-token}
     # With --metrics-token-file, enable this line and the two above.
-    # authorization: {credentials_file: /etc/presence/metrics-token}
+    # authorization: {type: Bearer, credentials_file: /etc/presence/metrics-token}
