@@ -50,6 +50,7 @@ _ASSIGNMENT: Final = re.compile(rf"\s*({_KEY})\s*=")
 _SWITCH: Final = re.compile(
     r"^([ \t]*[\w.-]+[ \t]*=[ \t]*)(true|false)\b", re.IGNORECASE | re.MULTILINE
 )
+_AROUND_KEY: Final = re.compile(r"^[ \t\xa0]*[\w.-]+[ \t\xa0]*=[ \t\xa0]*", re.MULTILINE)
 _POSITION: Final = re.compile(r"(.*) \(at (?:line (\d+), column \d+|end of document)\)", re.DOTALL)
 
 KeyPath = tuple[str, ...]
@@ -98,7 +99,7 @@ def configured_zone(path: Path | None = None) -> str:
     if given := path or os.environ.get(CONFIG_VARIABLE):
         for key, value in _parse(Path(given), _read_text(Path(given))).items():
             if _plain(key) == "zone" and value != "":
-                return str(value).strip()
+                return str(value).strip().lower()
     return ClusterConfig().zone
 
 
@@ -157,6 +158,9 @@ def _read_text(path: Path) -> str:
             f"the configuration file {path} cannot be read ({error.strerror})",
             remedy=f"check --config and ${CONFIG_VARIABLE}",
         ) from error
+    if not content and path.is_file():
+        # A rolling restart would set all that the file has given back to the defaults.
+        raise UsageError(f"the configuration file {path} is empty", remedy="write it again")
     if len(content) > _BYTES_MAX:
         raise UsageError(f"{path} is too long for a configuration file")
     try:
@@ -170,6 +174,8 @@ def _read_text(path: Path) -> str:
 
 def _parse(path: Path, text: str) -> dict[str, Any]:
     """Parse TOML, in which `True` and `FALSE` count too. An error never quotes a value."""
+    # Text that is pasted from a web page has no-break spaces.
+    text = _AROUND_KEY.sub(lambda found: found[0].replace("\xa0", " "), text)
     try:
         return tomllib.loads(_SWITCH.sub(lambda found: found[1] + found[2].lower(), text))
     except (ValueError, RecursionError) as error:
@@ -254,6 +260,8 @@ def _read(key: str, name: str, given: object, folder: Path) -> Any:  # noqa: ANN
         if isinstance(given, float) and not given.is_integer():
             raise ConfigError(name, given, 'needs a unit, such as "1.5s"')
         return parse_duration(name, str(given).lower())
+    if key == "zone" and isinstance(given, str):
+        given = given.lower()
     if not key.startswith(LIMIT):
         return read_option(BY_NAME[key], given, folder)
     text = str(given).strip().lower()

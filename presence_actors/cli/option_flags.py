@@ -99,7 +99,7 @@ def given_options(
 def _unset_keys(names: Iterable[str], typed: Iterable[str]) -> Iterator[str]:
     for name in names:
         for key in find_keys("--unset", name):
-            if key in ("zone", "address", "secret_file"):
+            if key in ("zone", "address", "link_host", "secret_file"):
                 raise ConfigError("--unset", name, "has no default to go back to")
             if key in typed:
                 raise ConfigError("--unset", name, "is also given a value; choose one")

@@ -90,6 +90,16 @@ def _data(value: object, folder: Path) -> str:
     return NO_DATA if text.lower() == NO_DATA else str(Path(_path(text, folder)).resolve())
 
 
+def host_or(word: str) -> Kind:
+    """Return the kind that takes a host, or this word in any letter case."""
+
+    def read(value: object, folder: Path) -> str:
+        text = _text(value, folder)
+        return word if text.lower() == word else text
+
+    return Kind(str, read)
+
+
 def choice(among: type[StrEnum]) -> Kind:
     """Return the kind that takes one member of an enumeration, in any letter case."""
 

@@ -23,6 +23,7 @@ from presence_actors.cli.option_kinds import (
     TEXTS,
     Kind,
     choice,
+    host_or,
 )
 from presence_actors.config import LogFormat, LogLevel, SocketLibrary
 from presence_actors.runtime.saved_text import plain_key
@@ -97,7 +98,7 @@ _LOGS: Final = "Logs"
 
 #: Selects the Ray, so `Settings` has no field for it.
 ADDRESS: Final = Option(
-    "address", TEXT, "Address of a running Ray, HOST:PORT or auto. Default: a local Ray."
+    "address", host_or("auto"), "Address of a running Ray, HOST:PORT or auto. Default: a local Ray."
 )
 
 OPTIONS: Final = (
@@ -110,7 +111,7 @@ OPTIONS: Final = (
     Option("host", TEXT, "Host that gateways listen on."),
     Option(
         "link_host",
-        TEXT,
+        host_or("node"),
         "Host that peer links listen on; `node` for each Ray node's address.",
         shows_default=False,
     ),

@@ -165,7 +165,8 @@ class GivenOptions:
         """
         dropped = set(self.unset)
         if self.file_keys is not None:
-            dropped |= set(running.file_keys)
+            # The default of `link_host` depends on `address`, which a change need not repeat.
+            dropped |= set(running.file_keys) - {"link_host"}
         defaults = {
             field.name: field.default
             for field in msgspec.structs.fields(running)
@@ -205,7 +206,8 @@ class GivenOptions:
 
     def _applied(self, kept: Values, base: "Settings", *, read_secrets: bool = True) -> "Settings":
         values = overlaid(kept, self.values)
-        values.setdefault("link_host", Value("127.0.0.1" if self.address is None else "node"))
+        if not values.get("link_host", Value("")).value:
+            values["link_host"] = Value("127.0.0.1" if self.address is None else "node")
         fields: dict[str, Any] = {}
         key_files = dict(base.key_files)
         with self.located_errors():

@@ -79,6 +79,8 @@ def test_each_field_of_the_configuration_has_an_option():
         USUAL.replace("\n", "\r\n").encode("utf-16"),
         USUAL.replace("\n", "\r"),
         USUAL.replace("_", "-"),
+        USUAL.replace(" = ", "\xa0=\xa0"),
+        'zone = "A"\n' + USUAL,
         USUAL.upper()
         .replace('"KEY"', '"key"')
         .replace("HTTPS://APP.EXAMPLE", "https://app.example"),
@@ -157,6 +159,17 @@ def test_check_reads_key_files_and_starts_nothing(folder):
     result = run_here("config", "check", "--address", "auto", "--zone", "b")
     assert (result.returncode, result.stdout) == (0, "the configuration of zone b is valid\n")
     assert not (folder / "states").exists()
+
+
+def test_an_empty_or_missing_file_is_refused():
+    assert "presence.toml is empty" in refusal("")
+    assert "none.toml cannot be read" in run_here("up", PRESENCE_CONFIG="none.toml").stderr
+
+
+def test_peer_links_never_listen_on_a_host_that_was_not_asked_for():
+    assert given_options(link_host="").settings().config.link_host == "127.0.0.1"
+    running = given("address = 'AUTO'\nlink_host = 'Node'").settings()
+    assert given("port = 4000").applied_to(running).config.link_host == "node"
 
 
 def test_a_key_given_as_the_configuration_is_not_printed():
