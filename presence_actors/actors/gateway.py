@@ -7,7 +7,7 @@ import msgspec
 
 from presence_actors.actors.addresses import bracketed
 from presence_actors.actors.directory import Inspection, Seat
-from presence_actors.actors.explanations import serve_reports
+from presence_actors.actors.explanations import ask_seats, serve_reports
 from presence_actors.actors.metrics import readings
 from presence_actors.actors.metrics.catalog import Reading
 from presence_actors.actors.metrics.server import Address, MetricsServer
@@ -86,6 +86,7 @@ class HostedGateway(HostedSeat):
             beat_ms=config.knobs.heartbeat_ms,
             lease_ms=config.knobs.client_lease_ms,
             sockets=config.sockets,
+            ask_seats=lambda question: ask_seats(process, question),
             status=StatusApi(secret.keys, process.health.survey),
         )
         self._machine, self._ticker = machine, ticker

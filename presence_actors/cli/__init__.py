@@ -18,6 +18,7 @@ from presence_actors.cli import (
     client_commands,
     cluster,
     configuration,
+    explain,
     faults,
     logs,
     pseudonyms,
@@ -50,6 +51,7 @@ logs.register(app)
 backup.register(app)
 faults.register(app)
 client_commands.register(app)
+explain.register(app)
 tokens.register(app)
 zones.register(app)
 pseudonyms.register(app)

@@ -37,6 +37,7 @@ __all__ = [
     "connected",
     "find_gateways",
     "find_key",
+    "get_from_any",
     "get_topic",
     "mint_token",
     "read_secret",
@@ -48,6 +49,8 @@ URL_VARIABLE: Final = "PRESENCE_URL"
 _DEFAULT_URL: Final = "ws://127.0.0.1:4000"
 #: How long a command tries to reach a gateway.
 _CONNECT_S: Final = 3.0
+#: How long a command waits for a gateway that asks other processes in turn.
+_ANSWER_S: Final = 5.0
 
 Url = Annotated[
     list[str] | None,
@@ -205,31 +208,51 @@ async def get_topic(url: str, room: str, bearer: str | None, *, page: str | None
     Raises:
         PresenceError: The gateway does not respond, or refuses the request.
     """
-    import aiohttp
-    import yarl
-
-    from presence_actors.client.connector import gateway_url
     from presence_actors.wire.native import FrameRefused, room_topic
 
     try:
         topic = room_topic(room)
     except FrameRefused as refused:
         raise UsageError(refused.message) from refused
-    socket = yarl.URL(gateway_url(url))
-    http_scheme = "https" if socket.scheme == "wss" else "http"
     # A room name may contain any character, including those with a special meaning in URLs.
     path = f"/v1/topics/{quote(topic, safe='')}"
+    return await _get(url, path, {} if page is None else {"page": page}, bearer, _CONNECT_S)
+
+
+async def get_from_any(urls: list[str], path: str, query: dict[str, str], bearer: str) -> bytes:
+    """Fetch a response from the first gateway that gives one.
+
+    Raises:
+        UsageError: A gateway refuses the request.
+        PresenceError: No gateway can answer. The error is that of the last.
+    """
+    for url in urls[:-1]:
+        try:
+            return await _get(url, path, query, bearer, _ANSWER_S)
+        except UsageError:
+            raise
+        except PresenceError:
+            continue
+    return await _get(urls[-1], path, query, bearer, _ANSWER_S)
+
+
+async def _get(
+    url: str, path: str, query: dict[str, str], bearer: str | None, timeout_s: float
+) -> bytes:
+    import aiohttp
+    import yarl
+
+    from presence_actors.client.connector import gateway_url
+
+    socket = yarl.URL(gateway_url(url))
+    http_scheme = "https" if socket.scheme == "wss" else "http"
     address = socket.with_scheme(http_scheme).with_path(path, encoded=True)
     headers = {} if bearer is None else {"Authorization": f"Bearer {bearer}"}
-    timeout = aiohttp.ClientTimeout(total=_CONNECT_S)
+    timeout = aiohttp.ClientTimeout(total=timeout_s, connect=_CONNECT_S)
     try:
         async with (
             aiohttp.ClientSession(timeout=timeout) as http,
-            http.get(
-                address,
-                headers=headers,
-                params={} if page is None else {"page": page},
-            ) as response,
+            http.get(address, headers=headers, params=query) as response,
         ):
             body = await response.read()
     except (aiohttp.ClientError, OSError, TimeoutError) as error:

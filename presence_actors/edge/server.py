@@ -33,6 +33,7 @@ from presence_actors.edge.http.access_rules import AccessRulesApi
 from presence_actors.edge.http.authorization import Authorizer
 from presence_actors.edge.http.commands import CommandsApi
 from presence_actors.edge.http.cors import CorsPolicy
+from presence_actors.edge.http.explanations import AskSeats, ExplanationsApi
 from presence_actors.edge.http.forgetting import ForgettingApi
 from presence_actors.edge.http.monitoring import MonitoringApi
 from presence_actors.edge.http.pages import page_routes
@@ -107,6 +108,7 @@ class EdgeServer:
         lease_ms: How long a silent WebSocket stays open. It is pinged before that time is up.
         sockets: The library that serves WebSockets. HTTP always uses aiohttp.
         status: Serves the state of the zone to operators.
+        ask_seats: Asks the gateways and workers of the zone about a user, for explanations.
 
     Raises:
         ConfigError: An open gateway would be reachable from the network, or an origin is invalid.
@@ -126,6 +128,7 @@ class EdgeServer:
         lease_ms: int = 60_000,
         sockets: SocketLibrary = SocketLibrary.PICOWS,
         status: StatusApi | None = None,
+        ask_seats: AskSeats | None = None,
     ) -> None:
         if driver.verifier.is_open and not is_loopback(host):
             raise ConfigError(
@@ -153,6 +156,7 @@ class EdgeServer:
         self._commands = CommandsApi(driver, authorizer, beat_ms=beat_ms)
         self._access_rules = AccessRulesApi(driver, authorizer)
         self._forgetting = ForgettingApi(driver, authorizer)
+        self._explanations = ExplanationsApi(driver, authorizer, ask_seats)
         self._upgrade_checks: dict[str, UpgradeCheck] = {
             "/ws": self._check_native,
             "/socket/websocket": self._check_phoenix,
@@ -200,6 +204,7 @@ class EdgeServer:
                 *self._commands.routes(),
                 *self._access_rules.routes(),
                 *self._forgetting.routes(),
+                *self._explanations.routes(),
             ]
         )
         application.on_response_prepare.extend(

@@ -42,6 +42,7 @@ from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.host import MachineHost
 from presence_actors.runtime.ticker import Ticker
 from presence_actors.wire.peer import decode_frame, encode_frame
+from presence_actors.wire.reports import Reporter, answer_question
 
 __all__ = ["SmallCluster"]
 
@@ -87,6 +88,7 @@ class SmallCluster:
         webhook: tuple[str, bytes] | None = None,
     ) -> None:
         self._posts: dict[NodeName, tuple[NodeId, MachineHost]] = {}  # type: ignore[type-arg]
+        self._reporters: dict[NodeName, Reporter] = {}
         self._workers = [NodeName(f"a/w{index}") for index in range(workers)]
         self.machines: list[GatewayMachine] = []
         self.drivers: list[GatewayDriver] = []
@@ -171,6 +173,7 @@ class SmallCluster:
             name=node,
         )
         self._posts[name] = (node, host)
+        self._reporters[name] = machine
         if self._webhook is not None:
             url, key = self._webhook
             sender = WebhookSender(url, [key], answered=host.post)
@@ -198,6 +201,7 @@ class SmallCluster:
             name=node,
         )
         self._posts[name] = (node, driver.host)
+        self._reporters[name] = machine
         self.machines.append(machine)
         self.drivers.append(driver)
         self.servers.append(
@@ -207,8 +211,17 @@ class SmallCluster:
                 port=0,
                 gateway_name=name,
                 allowed_origins=self._origins,
+                ask_seats=self._ask_seats,
             )
         )
+
+    async def _ask_seats(self, question: bytes) -> dict[NodeName, bytes | None]:
+        return {
+            name: None
+            if host.stopped
+            else answer_question(self._reporters[name], question, _CLOCK.now())
+            for name, (_node, host) in self._posts.items()
+        }
 
     def _mint(self, name: NodeName) -> NodeId:
         return mint_node_id(name, start_wall_ms=_CLOCK.now().wall, random_64=secrets.randbits(64))

@@ -10,6 +10,7 @@ from typing import Final, Literal
 import msgspec
 
 from presence_actors.core.effects import TopicAnswer
+from presence_actors.core.explanation import Explanation
 from presence_actors.core.grants import Action
 from presence_actors.core.limits import QUERY_ENTRIES_MAX
 from presence_actors.core.scopes import Scope
@@ -336,6 +337,20 @@ def _forgetting() -> list[Operation]:
     ]
 
 
+def _explanation() -> Operation:
+    return Operation(
+        method="get",
+        path="/v1/explain",
+        summary="Explain a user's status: the rule, the sessions and the last transitions.",
+        scope=Scope.EXPLAIN,
+        query=(
+            ("user", "The user to explain.", True),
+            ("watcher", "Explain what this user sees, with blocks.", False),
+        ),
+        answers=_answers(400, 401, 403, 503, s200=("The explanation.", Explanation)),
+    )
+
+
 def _long_polling() -> list[Operation]:
     """Return the operations of Phoenix's long-poll transport."""
     path, foreign = "/socket/longpoll", (_FOREIGN, Failure)
@@ -484,6 +499,7 @@ def operations() -> list[Operation]:
         *_commands(),
         *_access_rules(),
         *_forgetting(),
+        _explanation(),
         *_sockets(),
         *_long_polling(),
         *_broadcasts(),

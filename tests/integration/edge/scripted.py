@@ -11,7 +11,7 @@ import jwt
 import msgspec
 
 from presence_actors.config import SocketLibrary
-from presence_actors.core.commands import Privacy, ReadPrivacy
+from presence_actors.core.commands import Explain, Privacy, ReadPrivacy
 from presence_actors.core.effects import Answer, CommandResult, Deliver, GatewayEffect, TopicAnswer
 from presence_actors.core.events import (
     ActRequested,
@@ -21,6 +21,7 @@ from presence_actors.core.events import (
     GatewayEvent,
     QueryReceived,
 )
+from presence_actors.core.explanation import Restrictions, Standing, StatusRule
 from presence_actors.core.ids import ConnectionId, NodeName, SessionId
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import PeerMessage
@@ -108,6 +109,20 @@ class ScriptedMachine:
                 return [] if answer is None else [Deliver([connection], answer)]
             case QueryReceived():
                 return [] if self.mute else [_answer_to(event, stale=self.stale)]
+            case ActRequested(act=Explain(user=user)):
+                standing = Standing(
+                    namespace=event.namespace,
+                    watcher=None,
+                    gateway=NodeName("a/g0"),
+                    at=now.wall,
+                    shown=StatusFrame(user=user, status=UserStatus.OFFLINE),
+                    rule=StatusRule.NO_ENTRY,
+                    entries=[],
+                    intent=None,
+                    restrictions=Restrictions(),
+                    silent=[],
+                )
+                return [CommandResult(event.request, refusal=self.refusal, standing=standing)]
             case ActRequested(request=request, act=command):
                 privacy = (
                     Privacy([], shares_last_seen=True) if isinstance(command, ReadPrivacy) else None

@@ -49,6 +49,7 @@ FINE: dict[tuple[str, str], tuple[str, object]] = {
     ("get", "/v1/users"): ("/v1/users?ids=alice", None),
     ("get", "/v1/events"): ("/v1/events?topics=lobby", None),
     ("get", "/v1/stats"): ("/v1/stats", None),
+    ("get", "/v1/explain"): ("/v1/explain?user=bob", None),
     ("get", "/v1/openapi.json"): ("/v1/openapi.json", None),
     ("delete", "/v1/users/{user}/sessions"): ("/v1/users/bob/sessions", None),
     ("delete", "/v1/users/{user}/sessions/{ref}"): (
@@ -311,8 +312,8 @@ def test_answers_of_a_whole_cluster_fit_their_schemas_too(play: Play) -> None:
                 assert (await client.hear())["type"] == "ok"
             base = cluster.urls[0].replace("ws:", "http:")
 
-            async def get(url: str, path: str) -> dict[str, Any]:
-                async with session.get(base + url) as answer:
+            async def get(url: str, path: str, **headers: str) -> dict[str, Any]:
+                async with session.get(base + url, headers=headers) as answer:
                     body = await answer.read()
                     check("get", path, answer.status, answer.content_type, body)
                     assert answer.status == 200
@@ -324,6 +325,7 @@ def test_answers_of_a_whole_cluster_fit_their_schemas_too(play: Play) -> None:
             await get("/v1/users?ids=alice,nobody", "/v1/users")
             await get("/v1/stats", "/v1/stats")
             await get("/readyz", "/readyz")
+            await get("/v1/explain?user=alice", "/v1/explain", Authorization="Bearer dev-server:x")
 
     play(story)
 
