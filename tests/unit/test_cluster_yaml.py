@@ -9,8 +9,6 @@ import yaml
 from jsonschema import ValidationError
 from ray.autoscaler._private.util import prepare_config, validate_config
 
-from presence_actors.actors import local_ray
-
 pytestmark = pytest.mark.ray
 
 CLUSTER_YAML = Path(__file__).parents[2] / "cluster.yaml"
@@ -21,13 +19,6 @@ def cluster() -> dict[str, Any]:
     """Load the file again for each test, because `prepare_config` mutates it."""
     read: dict[str, Any] = yaml.safe_load(CLUSTER_YAML.read_text(encoding="utf-8"))
     return read
-
-
-def start_commands(cluster: dict[str, Any]) -> dict[str, str]:
-    """Return {head or worker: the commands that start Ray there}."""
-    return {
-        place: "\n".join(cluster[f"{place}_start_ray_commands"]) for place in ("head", "worker")
-    }
 
 
 def test_the_launcher_accepts_the_file(cluster: dict[str, Any]) -> None:
@@ -55,42 +46,10 @@ def test_each_worker_machine_is_used(cluster: dict[str, Any]) -> None:
     assert (cluster["min_workers"], cluster["max_workers"]) == (machines, machines)
 
 
-@pytest.mark.parametrize("place", ["head", "worker"])
-def test_s_ray_exp_each_node_asks_for_the_token(cluster: dict[str, Any], place: str) -> None:
-    """Without the token, access to any port of Ray allows running code."""
-    assert "RAY_AUTH_MODE=token" in start_commands(cluster)[place]
-
-
-@pytest.mark.parametrize("place", ["head", "worker"])
-def test_each_node_may_hold_many_connections(cluster: dict[str, Any], place: str) -> None:
-    """The limit on descriptors is raised in the shell that starts Ray, before Ray starts."""
-    commands = start_commands(cluster)[place]
-    assert 0 <= commands.find("ulimit -n 65536") < commands.find("ray start")
-
-
-@pytest.mark.parametrize("place", ["head", "worker"])
-def test_each_node_treats_actors_like_a_local_ray_does(cluster: dict[str, Any], place: str) -> None:
-    """Ray neither lowers their priority nor kills them when another program exhausts memory."""
-    for name in ("RAY_worker_niceness", "RAY_memory_monitor_refresh_ms"):
-        setting = f"{name}={local_ray.settings_of(Path())[name]}"
-        assert setting.endswith("=0")
-        assert setting in start_commands(cluster)[place]
-
-
-@pytest.mark.parametrize(
-    "setting",
-    [
-        "RAY_enable_autoscaler_v2=0",
-        "--dashboard-host=127.0.0.1",
-        "--disable-usage-stats",
-        "RAY_USAGE_STATS_REPORT_URL= ",
-    ],
-)
-def test_the_head_is_started_with_what_a_local_cluster_needs(
-    cluster: dict[str, Any], setting: str
-) -> None:
-    """All workers start, the dashboard stays on loopback, and no usage data is sent."""
-    assert setting in start_commands(cluster)["head"]
+def test_the_head_uses_the_autoscaler_that_starts_all_workers(cluster: dict[str, Any]) -> None:
+    (command,) = cluster["head_start_ray_commands"]
+    assert "RAY_enable_autoscaler_v2=0" in command
+    assert "--autoscaling-config=" in command
 
 
 def test_s_secrets_the_file_contains_no_secret(cluster: dict[str, Any]) -> None:

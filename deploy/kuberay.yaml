@@ -1,0 +1,223 @@
+# A presence cluster of three nodes on Kubernetes, for the KubeRay operator 1.7.
+# README.md in this folder has the commands, including those that make the secret and config maps.
+
+apiVersion: ray.io/v1
+kind: RayCluster
+metadata:
+  name: presence
+spec:
+  rayVersion: "2.60.0"
+  authOptions: {mode: token, secretName: presence}
+  gcsFaultToleranceOptions:
+    redisAddress: presence-valkey:6379
+    redisPassword:
+      valueFrom: {secretKeyRef: {name: presence, key: redis_password}}
+
+  headGroupSpec:
+    rayStartParams:
+      # Without CPUs the head gets no actors, so its restart touches no client.
+      num-cpus: "0"
+      node-manager-port: "6380"
+      object-store-memory: "100000000"
+      include-dashboard: "false"
+      disable-usage-stats: "true"
+    template:
+      metadata:
+        labels: {app: presence, role: head}
+      spec:
+        containers:
+          - name: ray
+            image: &image presence:0.1.0
+            envFrom: &ray-settings [{configMapRef: {name: presence-ray}}]
+            # KubeRay's own probes need Ray's dashboard agent, which the image lacks.
+            readinessProbe: &raylet {tcpSocket: {port: 6380}, periodSeconds: 2}
+            livenessProbe: &raylet-alive {tcpSocket: {port: 6380}, initialDelaySeconds: 120}
+            resources:
+              requests: {cpu: 250m, memory: 1Gi}
+              limits: {memory: 1Gi}
+
+  # One group for each node, because the pods of a group cannot have a volume each.
+  workerGroupSpecs:
+    - &group
+      groupName: machine-0
+      replicas: 1
+      minReplicas: 1
+      maxReplicas: 1
+      rayStartParams: {num-cpus: "2", node-manager-port: "6380", object-store-memory: "100000000"}
+      template:
+        metadata: &worker
+          labels: {app: presence, role: worker}
+        spec:
+          <<: &pod
+            securityContext: {fsGroup: 1000}
+            affinity:
+              podAntiAffinity:
+                requiredDuringSchedulingIgnoredDuringExecution:
+                  - topologyKey: kubernetes.io/hostname
+                    labelSelector: {matchLabels: {app: presence, role: worker}}
+            containers:
+              - name: ray
+                image: *image
+                envFrom: *ray-settings
+                readinessProbe: *raylet
+                livenessProbe: *raylet-alive
+                resources:
+                  requests: {cpu: "1", memory: 2Gi}
+                  limits: {memory: 2Gi}
+                volumeMounts: [{name: data, mountPath: /data}]
+              - name: nginx
+                image: docker.io/library/nginx:1.28-alpine
+                readinessProbe: {httpGet: {path: /readyz, port: 8000}, periodSeconds: 2}
+                volumeMounts: [{name: nginx, mountPath: /etc/nginx}]
+          volumes:
+            - &nginx {name: nginx, configMap: {name: presence-nginx}}
+            - {name: data, persistentVolumeClaim: {claimName: presence-0}}
+    - <<: *group
+      groupName: machine-1
+      template:
+        metadata: *worker
+        spec:
+          <<: *pod
+          volumes: [*nginx, {name: data, persistentVolumeClaim: {claimName: presence-1}}]
+    - <<: *group
+      groupName: machine-2
+      template:
+        metadata: *worker
+        spec:
+          <<: *pod
+          volumes: [*nginx, {name: data, persistentVolumeClaim: {claimName: presence-2}}]
+---
+apiVersion: v1
+kind: List
+items:
+  - apiVersion: v1
+    kind: PersistentVolumeClaim
+    metadata: {name: presence-0}
+    spec: &claim {accessModes: [ReadWriteOnce], resources: {requests: {storage: 2Gi}}}
+  - {apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: presence-1}, spec: *claim}
+  - {apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: presence-2}, spec: *claim}
+---
+# Starts the cluster. A command needs a Ray node in its own pod, so the job runs one without CPUs.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: presence-up
+spec:
+  # The job deletes itself, so that applying this file runs it again.
+  ttlSecondsAfterFinished: 600
+  template:
+    metadata:
+      labels: {app: presence, role: job}
+    spec:
+      restartPolicy: Never
+      containers:
+        - name: up
+          image: presence:0.1.0
+          command: [bash, -ec]
+          args:
+            - |
+              # Mounted files are readable by others, which presence refuses for a key.
+              install -m 600 /etc/presence/* .
+              ray start --address=presence-head-svc:6379 --num-cpus=0 --object-store-memory=100000000
+              presence up --config presence.toml --address auto --machines 3 --timeout 10m
+          envFrom: [{configMapRef: {name: presence-ray}}]
+          env:
+            - name: RAY_AUTH_TOKEN
+              valueFrom: {secretKeyRef: {name: presence, key: auth_token}}
+          volumeMounts: [{name: config, mountPath: /etc/presence}]
+      volumes:
+        - name: config
+          projected:
+            sources:
+              - configMap: {name: presence}
+              - secret: {name: presence, items: [{key: jwt.key, path: jwt.key}]}
+---
+# Point your ingress at this service.
+apiVersion: v1
+kind: Service
+metadata:
+  name: presence
+spec:
+  selector: {app: presence, role: worker}
+  ports: [{name: http, port: 80, targetPort: 8000}]
+---
+# Each gateway has a port of its own and may run in any pod, while a service needs one port for all.
+# nginx therefore passes port 8000 to the gateways that run in its pod.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: presence-nginx
+data:
+  nginx.conf: |
+    error_log stderr crit;
+    worker_rlimit_nofile 65536;
+    events { worker_connections 60000; }
+    http {
+        # Query strings may contain tokens.
+        access_log off;
+        map $http_upgrade $connection_of_upgrade {
+            default upgrade;
+            ""      "";
+        }
+        upstream gateways {
+            server 127.0.0.1:4000 max_fails=0;
+            server 127.0.0.1:4001 max_fails=0;
+            server 127.0.0.1:4002 max_fails=0;
+        }
+        server {
+            listen 8000;
+            location / {
+                proxy_pass http://gateways;
+                proxy_http_version 1.1;
+                proxy_set_header Upgrade $http_upgrade;
+                proxy_set_header Connection $connection_of_upgrade;
+                proxy_set_header Host $http_host;
+                proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;
+                proxy_read_timeout 75s;
+            }
+        }
+    }
+---
+# Stores the state of Ray's control service.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: presence-valkey
+spec:
+  serviceName: presence-valkey
+  selector:
+    matchLabels: {app: presence, role: valkey}
+  template:
+    metadata:
+      labels: {app: presence, role: valkey}
+    spec:
+      containers:
+        - name: valkey
+          image: docker.io/valkey/valkey:8-alpine
+          args: [--dir, /data, --appendonly, "yes", --appendfsync, always, --requirepass, $(PASSWORD)]
+          env:
+            - name: PASSWORD
+              valueFrom: {secretKeyRef: {name: presence, key: redis_password}}
+          volumeMounts: [{name: data, mountPath: /data}]
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: presence-valkey
+spec:
+  selector: {app: presence, role: valkey}
+  ports: [{port: 6379}]
+---
+# Ray runs any code that it receives, so other pods reach only the clients' port.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: presence
+spec:
+  podSelector: {matchLabels: {app: presence}}
+  ingress:
+    - from: [{podSelector: {matchLabels: {app: presence}}}]
+    - ports: [{port: 8000}]

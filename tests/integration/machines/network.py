@@ -1,0 +1,243 @@
+"""Machines for tests and benchmarks, made of Linux namespaces. Needs root.
+
+A machine has its own processes, network, `/tmp` and home folder, and shares the other files with
+this host. The machines hang on one bridge, which has a namespace of its own and no route out.
+
+No namespace has a name. Each belongs to a process that reads a pipe from this one, so all of them
+vanish when this process ends, even by SIGKILL.
+"""
+
+import contextlib
+import ctypes
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cache
+from itertools import product
+from pathlib import Path
+from typing import Final, Self
+
+import psutil
+
+__all__ = ["HOME", "Machine", "Network", "why_unavailable"]
+
+#: The home folder inside every machine. Its content outlives a loss of power.
+HOME: Final = Path("/tmp/machine")  # noqa: S108  # private to the machine
+
+_PROJECT: Final = Path(__file__).parents[3]
+_TMP: Final = HOME.parent
+_NAMESPACES: Final = ("--net", "--pid", "--mount", "--uts", "--ipc")
+_CLONE_NEWNET: Final = 0x40000000
+#: No interface has this address, so frames that are sent to it vanish.
+_NOWHERE: Final = "02:00:00:00:ff:ff"
+_COMMAND_SECONDS: Final = 240.0
+
+#: Process 1 of a machine: mounts its folders, then reaps orphans until its input ends.
+_BOOT: Final = """
+set -e
+name=$1 hosts=$2 tmp=$3
+shift 3
+echo "$name" >/proc/sys/kernel/hostname
+mount --bind "$hosts" /etc/hosts
+mount -t tmpfs shm /dev/shm
+while [ $# -gt 0 ]; do
+  mkdir -p "$tmp/$2"
+  mount --bind "$1" "$tmp/$2"
+  shift 2
+done
+mount --rbind "$tmp" /tmp
+echo ready
+read -r _
+"""
+
+
+@cache
+def why_unavailable() -> str | None:
+    """Return why this host cannot make machines, or None if it can."""
+    if os.geteuid() != 0:
+        return "needs root, to make network namespaces"
+    for program in ("ip", "unshare", "nsenter"):
+        if shutil.which(program) is None:
+            return f"needs the program {program} (iproute2 and util-linux of Debian)"
+    try:
+        _run("unshare", *_NAMESPACES, "--fork", "--mount-proc", "ip", "link", "add", "type", "veth")
+    except RuntimeError as error:
+        return f"needs namespaces and veth devices: {error}"
+    return None
+
+
+class Network:
+    """A private network of machines. Leaving its `with` block ends all their processes.
+
+    Args:
+        folder: Where the machines' disks are kept.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.machines: list[Machine] = []
+        self._cuts: list[tuple[Machine, Machine]] = []
+        self._switch = _hold("unshare", "--net", "bash", "-c", "echo ready; read -r _")
+
+    def __enter__(self) -> Self:
+        self.ip("link add switch up type bridge")
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        with contextlib.ExitStack() as stack:
+            stack.callback(_release, self._switch)
+            for machine in self.machines:
+                stack.callback(machine.power_off)
+
+    def add(self, name: str, environment: Mapping[str, str] | None = None) -> "Machine":
+        """Power on a new machine. The first has the address 10.0.0.1, the next 10.0.0.2."""
+        machine = Machine(self, name, len(self.machines) + 1, environment or {})
+        self.machines.append(machine)
+        machine.power_on()
+        return machine
+
+    def cut(self, side: Iterable["Machine"], other: Iterable["Machine"]) -> None:
+        """Silently drop all packets between two groups of running machines, until `heal`."""
+        for one, two in product(side, other):
+            for source, target in ((one, two), (two, one)):
+                source.run(f"ip neighbour replace {target.address} dev eth0 lladdr {_NOWHERE}")
+                self._cuts.append((source, target))
+
+    def heal(self) -> None:
+        """End all cuts."""
+        while self._cuts:
+            source, target = self._cuts.pop()
+            if source.is_on:
+                source.run(f"ip neighbour del {target.address} dev eth0", check=False)
+
+    def ip(self, command: str) -> None:
+        """Run `ip` in the namespace of the bridge."""
+        _run("nsenter", f"--target={self._switch.pid}", "--net", "ip", *command.split())
+
+
+class Machine:
+    """One machine. Create it with `Network.add`."""
+
+    def __init__(
+        self, network: Network, name: str, number: int, environment: Mapping[str, str]
+    ) -> None:
+        self.name = name
+        self.address = f"10.0.0.{number}"
+        #: The machine's `HOME` as this host sees it, also while the machine is off.
+        self.disk = network.folder / name / "disk"
+        #: The machine's `/tmp` as this host sees it. Each boot empties it.
+        self.tmp = network.folder / name / "tmp"
+        self._network = network
+        self._number = number
+        self._environment = {
+            "HOME": str(HOME),
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "PYTHONPATH": str(_PROJECT),
+            "LANG": "C.UTF-8",
+            **environment,
+        }
+        self._holder: subprocess.Popen[str] | None = None
+        self._init = 0
+
+    @property
+    def is_on(self) -> bool:
+        """Whether the machine has power."""
+        return self._holder is not None
+
+    def power_on(self) -> None:
+        """Boot the machine. It runs no programs until `run` starts some."""
+        shutil.rmtree(self.tmp, ignore_errors=True)
+        self.tmp.mkdir(parents=True)
+        self.disk.mkdir(exist_ok=True)
+        hosts = self.tmp / "hosts"
+        hosts.write_text(f"127.0.0.1 localhost\n{self.address} {self.name}\n")
+        mounts = [str(self.disk), HOME.name]
+        # The machine's /tmp would hide a project or an interpreter in this host's /tmp.
+        for needed in sorted({_PROJECT, Path(sys.prefix), Path(sys.base_prefix)}):
+            if needed.is_relative_to(_TMP):
+                mounts += [str(needed), str(needed.relative_to(_TMP))]
+        self._holder = _hold(
+            *("unshare", *_NAMESPACES, "--fork", "--mount-proc"),
+            *("bash", "-c", _BOOT, "init", self.name, str(hosts), str(self.tmp), *mounts),
+        )
+        self._init = psutil.Process(self._holder.pid).children()[0].pid
+        self._network.ip(
+            f"link add port{self._number} up master switch type veth "
+            f"peer eth0 address 02:00:00:00:00:{self._number:02x} netns {self._init}"
+        )
+        self.run(f"ip link set lo up; ip address add {self.address}/24 dev eth0")
+        self.run("ip link set eth0 up")
+
+    def power_off(self) -> None:
+        """End all processes at once. No peer is told that its connections have closed."""
+        holder, self._holder = self._holder, None
+        if holder is not None:
+            try:
+                self._network.ip(f"link del port{self._number}")
+            finally:
+                _release(holder)
+
+    def erase_disk(self) -> None:
+        """Replace the disk of a machine that is off with an empty one."""
+        shutil.rmtree(self.disk)
+        self.disk.mkdir()
+
+    def command(self, script: str) -> list[str]:
+        """Return the arguments that run a shell script on this machine, in its home folder."""
+        if not self.is_on:
+            raise RuntimeError(f"{self.name} is off")
+        variables = [f"{name}={value}" for name, value in self._environment.items()]
+        enter = ["nsenter", f"--target={self._init}", *_NAMESPACES]
+        return [*enter, "env", "-i", *variables, "bash", "-ec", f"cd\n{script}"]
+
+    def run(self, script: str, *, check: bool = True) -> subprocess.CompletedProcess[str]:
+        """Run a shell script on this machine, and wait for it."""
+        return _run(*self.command(script), check=check)
+
+    @contextlib.contextmanager
+    def entered(self) -> Iterator[None]:
+        """Put this thread on the machine's network. Its new sockets and threads stay there."""
+        with Path("/proc/thread-self/ns/net").open("rb") as before:
+            with Path(f"/proc/{self._init}/ns/net").open("rb") as inside:
+                _enter(inside.fileno())
+            try:
+                yield
+            finally:
+                _enter(before.fileno())
+
+
+def _enter(namespace: int) -> None:
+    if ctypes.CDLL(None, use_errno=True).setns(namespace, _CLONE_NEWNET) != 0:
+        raise OSError(ctypes.get_errno(), "cannot enter a network namespace")
+
+
+def _run(*words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
+    done = subprocess.run(
+        words,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=_COMMAND_SECONDS,
+        check=False,
+    )
+    if check and done.returncode != 0:
+        raise RuntimeError(f"{words[-1]!r} failed: {done.stdout}{done.stderr}".strip())
+    return done
+
+
+def _hold(*words: str) -> subprocess.Popen[str]:
+    """Start a process that owns namespaces, and wait until they exist."""
+    holder = subprocess.Popen(
+        words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True
+    )
+    if holder.stdout.readline() != "ready\n":
+        _release(holder)
+        raise RuntimeError("cannot make namespaces; the cause is on standard error")
+    return holder
+
+
+def _release(holder: subprocess.Popen[str]) -> None:
+    """End a holder. If it is process 1 of a machine, the kernel kills all other processes."""
+    holder.communicate("\n", timeout=_COMMAND_SECONDS)

@@ -1,0 +1,76 @@
+"""The real programs accept the files in deploy/, and `ray-node` refuses a machine that is unfit."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.command_line import run_here
+from tests.integration.machines.conftest import require_programs
+from tests.project_files import ROOT, text_of
+
+DEPLOY = ROOT / "deploy"
+UNITS = sorted(DEPLOY.glob("systemd/*.service"))
+
+
+def verify(folder: Path, *, replace: tuple[str, str] = ("", "")) -> str:
+    """Return what systemd says about the units, with this project as the installed release."""
+    require_programs("systemd-analyze")
+    (folder / ".venv").symlink_to(sys.prefix)
+    (folder / "deploy").symlink_to(DEPLOY)
+    for unit in UNITS:
+        text = text_of(unit).replace("/opt/presence/current", str(folder))
+        (folder / unit.name).write_text(text.replace(*replace))
+    words = ["systemd-analyze", "verify", *(str(folder / unit.name) for unit in UNITS)]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=60, check=False)
+    return "\n".join(line for line in done.stderr.splitlines() if "presence" in line)
+
+
+def test_systemd_accepts_the_units(tmp_path: Path) -> None:
+    assert verify(tmp_path) == ""
+
+
+def test_systemd_reports_a_misspelt_key(tmp_path: Path) -> None:
+    assert "KilMode" in verify(tmp_path, replace=("KillMode", "KilMode"))
+
+
+def test_presence_has_the_options_that_the_files_use() -> None:
+    texts = [text_of(path) for path in (*UNITS, DEPLOY / "kuberay.yaml", DEPLOY / "README.md")]
+    used = " ".join(re.findall(r"presence up (--[^`\n]*)", "\n".join(texts)))
+    known = run_here("up", "--help", COLUMNS="200", NO_COLOR="1").stdout
+    assert "--machines" in used
+    assert set(re.findall(r"--[a-z-]+", used)) <= set(re.findall(r"--[a-z-]+", known))
+
+
+@pytest.mark.parametrize(
+    ("words", "status", "message"),
+    [
+        ([], 2, "usage: ray-node"),
+        (["worker"], 2, "usage: ray-node"),
+        (["--background", "worker", "127.0.0.1"], 1, "there is no token in"),
+        (["stop"], 0, ""),
+    ],
+)
+def test_ray_node_starts_nothing_without_a_role_a_head_and_a_token(
+    tmp_path: Path, words: list[str], status: int, message: str
+) -> None:
+    require_programs("pgrep", "flock")
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    done = subprocess.run(
+        [DEPLOY / "ray-node", *words],
+        env={"HOME": str(tmp_path), "PATH": path},
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+    assert (done.returncode, message in done.stderr) == (status, True), done.stderr
+
+
+def test_machines_need_an_address() -> None:
+    done = run_here("up", "--machines", "3")
+    assert done.returncode != 0
+    assert "name it with --address" in done.stderr
