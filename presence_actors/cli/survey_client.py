@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
@@ -30,6 +30,7 @@ from presence_actors.actors.survey import Survey, decode_survey, in_order, surve
 from presence_actors.actors.zone_secret import parse_secret
 from presence_actors.cli.cluster_access import attach, state_dir_of
 from presence_actors.cli.gateways import read_secret
+from presence_actors.cli.output import warn
 from presence_actors.cli.terminal import clean
 from presence_actors.edge.auth.operators import operator_token
 from presence_actors.errors import ConfigError, Unavailable, UsageError
@@ -43,10 +44,20 @@ _MARGIN_SECONDS: Final = 0.1
 #: The same with `--url`, where the way may be long and no Ray can answer instead.
 _REMOTE_MARGIN_SECONDS: Final = 3.0
 _RAY_PROBE_SECONDS: Final = 1.0
+#: Also the text of a socket's own timeout.
+_TIMED_OUT: Final = "timed out"
 _REASONS: Final = {
     401: "it has another cluster secret",
     404: "it is no gateway, or runs an earlier release",
 }
+
+
+class _Answer(NamedTuple):
+    """A response's body, with the times of the request and of the response."""
+
+    before: int
+    after: int
+    body: bytes
 
 
 def find_survey(
@@ -88,6 +99,8 @@ def find_survey(
         token, wait_s = _token(folder, secret_file), timeout_s + _MARGIN_SECONDS
         surveys, reasons = _ask_gateways(known, token, query, wait_s=wait_s, zone=zone)
     if not surveys:
+        if _TIMED_OUT in reasons:
+            warn(f"waiting for Ray, because no gateway answers ({reasons})")
         _require_ray(state, reasons)
     survey = merge(surveys) if surveys else _ask_ray(zone, address)
     if state.local_ray is None:
@@ -142,7 +155,7 @@ def _ask_gateways(
     urls: Iterable[str], token: str, query: str, *, wait_s: float, zone: str | None
 ) -> tuple[list[Survey], str]:
     """Return the surveys that arrive until one is complete, and why the other gateways failed."""
-    results: queue.SimpleQueue[tuple[str, Survey | str]] = queue.SimpleQueue()
+    results: queue.SimpleQueue[tuple[str, _Answer | str]] = queue.SimpleQueue()
     connections = {url: connection_to(url, timeout_s=wait_s) for url in urls}
 
     def ask(url: str) -> None:
@@ -154,12 +167,14 @@ def _ask_gateways(
         threading.Thread(target=ask, args=(url,), daemon=True).start()
     deadline = time.monotonic() + wait_s
     surveys: list[Survey] = []
-    reasons = dict.fromkeys(connections, "timed out")
+    reasons = dict.fromkeys(connections, _TIMED_OUT)
     for _ in connections:
         try:
-            url, result = results.get(timeout=max(0, deadline - time.monotonic()))
+            url, answer = results.get(timeout=max(0, deadline - time.monotonic()))
         except queue.Empty:
             break
+        # Decode in this thread only: msgspec crashes if two threads first use a type at once.
+        result = answer if isinstance(answer, str) else _decode(answer)
         if isinstance(result, str):
             reasons[url] = result
         elif result.zone != (zone := zone or result.zone):
@@ -174,26 +189,29 @@ def _ask_gateways(
     return surveys, "; ".join(f"{url}: {reason}" for url, reason in reasons.items())
 
 
-def _request(connection: http.client.HTTPConnection, path: str, token: str) -> Survey | str:
-    """Return a gateway's survey, or why there is none."""
+def _request(connection: http.client.HTTPConnection, path: str, token: str) -> _Answer | str:
+    """Return a gateway's answer, or why there is none."""
     clock = SystemClock()
     before = clock.now().wall
     try:
         connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
         response = connection.getresponse()
-        after, body = clock.now().wall, response.read()
-        if response.status != http.client.OK:
-            return _REASONS.get(response.status, f"it answers with status {response.status}")
-        survey = decode_survey(body)
-    except (OSError, http.client.HTTPException) as error:
+        answer = _Answer(before, clock.now().wall, response.read())
+    except (OSError, ValueError, http.client.HTTPException) as error:
         return clean(getattr(error, "strerror", None) or str(error))
-    except UnicodeError:
-        return "its name is invalid"
-    except ValueError:
-        return "this release cannot read its answer"
     finally:
         connection.close()
-    offset_ms = -least_offset_ms(survey.wall, before=before, after=after)
+    if response.status != http.client.OK:
+        return _REASONS.get(response.status, f"it answers with status {response.status}")
+    return answer
+
+
+def _decode(answer: _Answer) -> Survey | str:
+    try:
+        survey = decode_survey(answer.body)
+    except ValueError:
+        return "this release cannot read its answer"
+    offset_ms = -least_offset_ms(survey.wall, before=answer.before, after=answer.after)
     return msgspec.structs.replace(survey, command_offset_ms=offset_ms)
 
 
