@@ -185,9 +185,9 @@ class Process:
         tune_collector()
         loop = type(asyncio.get_running_loop()).__module__.partition(".")[0]
         _log.info(
-            "ActorStarted node=%s links=%s url=%s loop=%s",
+            "ActorStarted node=%s links=%s:%d url=%s loop=%s",
             self.node,
-            self._link_address,
+            *self._link_address,
             self._url,
             loop,
         )

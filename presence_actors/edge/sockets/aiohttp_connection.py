@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from aiohttp import WSCloseCode, WSMsgType, web
+from aiohttp import WebSocketError, WSCloseCode, WSMsgType, web
 
 from presence_actors.edge.driver.connection import FlushOnlyConn
 from presence_actors.edge.driver.driver import GatewayDriver
@@ -158,9 +158,16 @@ async def serve_socket(
                 case WSMsgType.CLOSE:
                     orderly = admitted.is_orderly_close(int(message.data), message.extra or "")
                     break
+                case WSMsgType.ERROR if _is_protocol_error(message.data):
+                    driver.refusals.log("bad_websocket")
+                    break
                 case _:
                     break
     finally:
         driver.closed(connection, orderly=orderly)
         await conn.closed()
     return socket
+
+
+def _is_protocol_error(error: object) -> bool:
+    return isinstance(error, WebSocketError) and error.code != WSCloseCode.MESSAGE_TOO_BIG

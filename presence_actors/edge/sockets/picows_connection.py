@@ -305,6 +305,7 @@ class PicowsConn(WSListener):
 
     def _fail(self, code: int, reason: str) -> None:
         """Close after a protocol error, and ignore the client's further messages."""
+        self._sockets.driver.refusals.log("bad_websocket")
         self.close(code, reason)
         self._sockets.driver.closed(self._connection)
 

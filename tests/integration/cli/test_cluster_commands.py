@@ -286,6 +286,8 @@ def test_stopping_a_cluster_leaves_an_external_ray_running(
             assert down.returncode == 0, down.stderr
             assert remembered.exists(), "the state of the unrelated local cluster was removed"
         assert actors_in(ray.address, settings) == []
+        logs = operator.run("logs", "--process", "w2", *at, **settings)
+        assert "ActorStarted node=a/w2/" in logs.stdout, logs.stderr
         assert local_ray.is_running(ray)
         assert operator.is_refused("status", settings=settings, status=1)
         assert operator.run("down", **settings).returncode == 0

@@ -4,8 +4,11 @@ import os
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from presence_actors.actors import local_ray
 from presence_actors.actors.local_ray import LocalRay
+from presence_actors.errors import Unavailable
 
 
 def start(words: str, **settings: str) -> "subprocess.Popen[bytes]":
@@ -47,3 +50,23 @@ def test_processes_that_outlive_the_head_are_stopped(tmp_path: Path) -> None:
     assert [process.pid for process in local_ray.processes_of(ray)] == [int(said)]
     local_ray.stop(ray)
     assert local_ray.processes_of(ray) == []
+
+
+def test_the_output_of_a_ray_that_fails_to_start_outlives_the_next_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """So do the errors of its processes, which are in the folder that is removed."""
+    python = tmp_path / "python"
+    python.write_text(
+        '#!/bin/sh\nlogs="$PRESENCE_RAY_FOLDER/session_latest/logs"; mkdir -p "$logs"\n'
+        'echo "no memory" > "$logs/raylet.err"; echo "attempt $ATTEMPT"; exit 1\n'
+    )
+    python.chmod(0o700)
+    monkeypatch.setattr("sys.executable", str(python))
+    log = tmp_path / local_ray.LOG_FILE
+    for attempt in "12":
+        monkeypatch.setenv("ATTEMPT", attempt)
+        with pytest.raises(Unavailable, match=f"attempt {attempt} .its log is {log}"):
+            local_ray.start(tmp_path)
+    assert log.read_text() == "attempt 2\n\n== raylet.err\nno memory\n"
+    assert Path(f"{log}.1").read_text().startswith("attempt 1")

@@ -8,11 +8,12 @@ import aiohttp
 import msgspec
 import pytest
 
+from presence_actors.core.events import ClientDisconnected
 from presence_actors.core.vocabulary import Hello, Set
 from presence_actors.edge.auth.tokens import mint
 from presence_actors.edge.driver.refusals import Refusals
 from presence_actors.wire.native import SUBPROTOCOL
-from tests.integration.edge.scripted import KEY, Client, expired_token
+from tests.integration.edge.scripted import KEY, Client, Gateway, Play, expired_token
 from tests.integration.small_cluster import SmallCluster
 
 pytestmark = pytest.mark.sockets
@@ -98,6 +99,17 @@ def test_a_refusal_is_logged_once(line, story, caplog: pytest.LogCaptureFixture)
     [logged] = (one for one in caplog.messages if one.startswith("ClientRefused"))
     assert logged.startswith(f"ClientRefused code={line}")
     assert not [text for text in ("alice", TOKEN, FORGED) if text in caplog.text]
+
+
+def test_text_that_is_not_utf_8_is_logged_with_either_library(play: Play, caplog) -> None:
+    async def story() -> None:
+        async with Gateway() as gateway:
+            client, _ = await gateway.greet()
+            await client.socket.send_frame(b"\xff", aiohttp.WSMsgType.TEXT)
+            await gateway.machine.until(ClientDisconnected)
+
+    play(story)
+    assert caplog.messages == ["ClientRefused code=bad_websocket count=1"]
 
 
 def test_the_refusals_of_a_minute_are_summed_up_unless_the_level_is_debug(caplog, monkeypatch):
