@@ -3,7 +3,8 @@
 No other module calls `ray.remote`.
 """
 
-from collections.abc import Callable
+import contextlib
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 import ray
@@ -45,11 +46,29 @@ def create_actor(
     return _create(NodeActor, options, seats, settings, first=first)
 
 
-def create_supervisor(settings: Settings) -> "ActorHandle[Any]":
-    """Return the cluster's supervisor, creating it if necessary."""
-    from presence_actors.actors.supervisor import SupervisorActor  # noqa: PLC0415
+def create_supervisor(kind: type, settings: Settings) -> "ActorHandle[Any]":
+    """Create a supervisor of this class. It ends those of earlier orders once it runs.
 
-    return _create(SupervisorActor, _options(SUPERVISOR, settings), settings, create_actor)
+    Raises:
+        ValueError: A supervisor for this order exists, because another command was first.
+    """
+    options = _options(supervisor_name(settings.order.number), settings)
+    return _create(kind, options | {"get_if_exists": False}, settings)
+
+
+def supervisor_name(number: int) -> str:
+    """Return the name of the supervisor for an order. The start of a cluster is order 0."""
+    return f"{SUPERVISOR}-{number}" if number else SUPERVISOR
+
+
+def supervisors_among(names: Iterable[str]) -> list[str]:
+    """Return the names of supervisors, the newest last.
+
+    >>> supervisors_among(["node-0", "supervisor-10", "supervisor", "supervisor-9"])
+    ['supervisor', 'supervisor-9', 'supervisor-10']
+    """
+    found = [name for name in names if name.startswith(SUPERVISOR)]
+    return sorted(found, key=lambda name: (len(name), name))
 
 
 def machines() -> list[str]:
@@ -66,21 +85,35 @@ def machine_addresses() -> dict[str, str]:
     return dict(sorted((one["NodeManagerAddress"], one["NodeID"]) for one in usable))
 
 
-def run_on(machine: str, function: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401
-    """Call a function on a Ray node, and return the result."""
+def run_on(
+    machine: str,
+    function: Callable[..., Any],
+    *arguments: object,
+    settings: Settings | None = None,
+) -> Any:  # noqa: ANN401
+    """Call a function on a Ray node, in the environment of `settings` if given."""
     task: Any = ray.remote(function)
     there = NodeAffinitySchedulingStrategy(machine, soft=False)
-    call = task.options(num_cpus=0, scheduling_strategy=there).remote(*arguments)
+    options = {} if settings is None else _environment(settings)
+    call = task.options(num_cpus=0, scheduling_strategy=there, **options).remote(*arguments)
     return ray.get(call, timeout=_TASK_SECONDS)
 
 
 def find_actor(name: str, zone: str) -> "ActorHandle[Any]":
-    """Return the actor with this name.
+    """Return the actor with this name; for `SUPERVISOR`, the newest supervisor.
 
     Raises:
         ValueError: The actor does not exist.
     """
+    if name == SUPERVISOR:
+        *_, name = name, *supervisors_among(actor_names(zone))
     return ray.get_actor(name, namespace=namespace_of(zone))
+
+
+def end_actor(name: str, zone: str) -> None:
+    """Kill the actor with exactly this name for good, if it exists."""
+    with contextlib.suppress(ValueError):
+        ray.kill(ray.get_actor(name, namespace=namespace_of(zone)), no_restart=True)
 
 
 def actor_names(zone: str) -> list[str]:
@@ -112,4 +145,10 @@ def _options(name: str, settings: Settings) -> dict[str, Any]:
         # Ray must not retry lost calls: callers have their own timeouts.
         "max_task_retries": 0,
         "num_cpus": _CPUS,
+        **_environment(settings),
     }
+
+
+def _environment(settings: Settings) -> dict[str, Any]:
+    """Return the options for the release's environment. Ray's own has processes in stock."""
+    return {"runtime_env": settings.release.for_ray()} if settings.has_own_environment else {}

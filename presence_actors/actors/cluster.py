@@ -8,6 +8,7 @@ import contextlib
 import secrets
 import time
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, Self
 
@@ -15,14 +16,16 @@ import msgspec
 import ray
 from ray.exceptions import RayError
 
-from presence_actors.actors import actor_factory, connection, local_ray
+from presence_actors.actors import actor_factory, connection, local_ray, release_check
 from presence_actors.actors.cluster_calls import CALL_SECONDS
+from presence_actors.actors.cluster_changes import ClusterChanges, create_supervisor
 from presence_actors.actors.cluster_faults import ClusterFaults
 from presence_actors.actors.directory import (
     SUPERVISOR,
     Description,
     seats_of,
 )
+from presence_actors.actors.generations import generation_of
 from presence_actors.actors.idle_machines import collect_files
 from presence_actors.actors.inspections import has_clients
 from presence_actors.actors.preconditions import (
@@ -39,6 +42,7 @@ from presence_actors.actors.readiness import (
     Progress,
     wait_until_ready,
 )
+from presence_actors.actors.release import this_release
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.actors.state_folder import ClusterState, StateFolder, command_for
 from presence_actors.actors.zone_secret import find_secret
@@ -50,7 +54,7 @@ from presence_actors.runtime.clock import SystemClock
 _LINK_SECRET_BYTES: Final = 32
 
 
-class Cluster(ClusterFaults):
+class Cluster(ClusterChanges, ClusterFaults):
     """Controls the cluster of one zone. Create it with `start` or `attach`."""
 
     def __init__(
@@ -287,16 +291,26 @@ class Cluster(ClusterFaults):
             raise
 
     def _create(self, settings: Settings, progress: Progress) -> None:
-        self._folder.write_link_secret(settings.link_secret.value)
-        key = settings.token_key
-        self._folder.write_client_key(None if key is None else key.value)
+        settings = msgspec.structs.replace(
+            settings,
+            release=this_release(),
+            has_own_environment=self._state.local_ray is None
+            and release_check.is_needed_at_start(),
+        )
+        self._generation = generation_of(settings)
+        settings = msgspec.structs.replace(settings, generation=self._generation)
+        self._state = msgspec.structs.replace(self._state, generation=self._generation)
+        self._record_secrets(settings)
         self._folder.write(self._state)
         if settings.data_folder is not None:
             with connection.translated(f"a machine of cluster {self.config.zone}"):
                 machines, folder = actor_factory.machines(), Path(settings.data_folder)
-                collect_files(folder, self.config, machines, actor_factory.run_on)
+                run_on = partial(actor_factory.run_on, settings=settings)
+                collect_files(folder, self.config, machines, run_on)
         progress("the supervisor")
-        actor_factory.create_supervisor(settings)
+        # Another machine may have started the zone in the meantime.
+        with contextlib.suppress(ValueError):
+            create_supervisor(settings)
 
     def _require_no_supervisor(self) -> None:
         """Refuse to start if the Ray already hosts this zone, started from another machine."""
@@ -310,6 +324,8 @@ class Cluster(ClusterFaults):
             return self._folder.read_end()
         with contextlib.suppress(RayError, PresenceError):
             self._connect()
+            with contextlib.suppress(PresenceError):
+                self._learn_config()  # Another process may have changed the cluster.
             # Ray would print a stack trace for the inspection of an older release's worker.
             gateways = [seat for seat in seats_of(self.config) if seat.role == "gateway"]
             if has_clients(self._inspect_seats(gateways).values()):
@@ -340,13 +356,11 @@ class Cluster(ClusterFaults):
             # Stop the supervisor first. Otherwise it would re-create the killed actors.
             with contextlib.suppress(RayError):
                 ray.get(supervisor.stop.remote(), timeout=2 * CALL_SECONDS)
-            ray.kill(supervisor, no_restart=True)
-        for name in actor_factory.actor_names(
-            self.config.zone
-        ):  # The configuration may be unknown.
-            handle = self._find(name)
-            if handle is not None:
-                ray.kill(handle, no_restart=True)
+        zone = self.config.zone
+        for name in actor_factory.supervisors_among(actor_factory.actor_names(zone)):
+            actor_factory.end_actor(name, zone)
+        for name in actor_factory.actor_names(zone):  # The configuration may be unknown.
+            actor_factory.end_actor(name, zone)
 
     def _connect(self) -> None:
         ours = self._state.local_ray
@@ -355,10 +369,6 @@ class Cluster(ClusterFaults):
             zone=self.config.zone,
             settings={} if ours is None else local_ray.settings_of(self._folder.path),
         )
-
-    def _learn_config(self) -> None:
-        config: ClusterConfig = self._ask_supervisor("config")
-        self._state = msgspec.structs.replace(self._state, config=config)
 
     def _descriptions_or_empty(self) -> list[Description]:
         try:

@@ -75,6 +75,17 @@ def actors_of(config: ClusterConfig) -> dict[str, list[Seat]]:
     return actors
 
 
+def seats_in(actor: str, zone: str) -> list[Seat]:
+    """Return the seats that a Ray actor's name stands for; none for a supervisor.
+
+    >>> [seat.node_name for seat in seats_in("node-2", "a")], seats_in("supervisor-2", "a")
+    (['a/w2', 'a/g2'], [])
+    """
+    kind, _, index = actor.partition("-")
+    roles: tuple[Role, ...] = ("worker", "gateway")
+    return [Seat(zone, role, int(index)) for role in roles if kind in (role, "node")]
+
+
 def is_worker(node: str) -> bool:
     """Return whether a node id or node name belongs to a worker, in any zone.
 
@@ -145,6 +156,38 @@ class Fault(Portable, frozen=True):
     loss: float = 0.0
 
 
+class Change(msgspec.Struct, frozen=True):
+    """The progress of a change of the cluster's size, settings or release."""
+
+    #: What the supervisor does or waits for, such as `a/w0 syncs 3 shards`.
+    step: str
+    #: The latest step that was no wait, such as `starting node-0`.
+    action: str = ""
+    #: The actors that have yet to be replaced or removed.
+    pending: tuple[str, ...] = ()
+    #: The actors that are being taken out of service, and new ones that have not been healthy yet.
+    leaving: tuple[str, ...] = ()
+    starting: tuple[str, ...] = ()
+    #: Whether `step` is a lasting failure. The change continues by itself once that is mended.
+    is_halted: bool = False
+
+    def explain_halt(self) -> str:
+        """Return the cause of a halt, and the remedy."""
+        return (
+            f"the change has halted: {self.step}; mend that and it continues, or take it back by "
+            "running the command with the earlier release and options"
+        )
+
+
+class Overview(Portable, frozen=True):
+    """What a supervisor wants, and how far it has got."""
+
+    config: ClusterConfig
+    generation: str
+    #: None if the cluster is as wanted.
+    change: Change | None
+
+
 class Directory(Portable, frozen=True):
     """All incarnations and faults as of `version`. A greater version is newer."""
 
@@ -158,6 +201,8 @@ class Directory(Portable, frozen=True):
     zones: tuple[ZoneReport, ...] = ()
     #: Where the shards are. Without a layout, they are placed on all of `workers`.
     layout: Layout | None = None
+    #: None unless a change is under way.
+    change: Change | None = None
 
     def with_version(self, version: int) -> Self:
         """Return a copy with a different version."""
@@ -190,6 +235,8 @@ class Description(Portable, frozen=True):
     metrics_url: str | None = None
     #: Workers: how far they have followed the layout; None until they have one.
     progress: Progress | None = None
+    #: `Settings.generation` of its actor.
+    generation: str = ""
 
 
 class Inspection(Portable, frozen=True):

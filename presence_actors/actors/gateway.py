@@ -96,13 +96,11 @@ class HostedGateway(HostedSeat):
         """Listen for peers, and then for clients."""
         await self.process.start(self._open)
 
-    def drain(self, spread_ms: int) -> None:
-        """Refuse new clients, and move the current ones elsewhere evenly over `spread_ms`."""
-        self._driver.drain("this gateway is draining", spread_ms=spread_ms)
-
-    def drain_to_zone(self, spread_ms: int, urls: Sequence[str]) -> None:
-        """Like `drain`, but send the clients to these gateways of another zone."""
-        self._driver.drain("this zone is draining", spread_ms=spread_ms, to=urls)
+    def drain(
+        self, spread_ms: int, to: Sequence[str] = (), reason: str = "this gateway is draining"
+    ) -> None:
+        """Refuse new clients, and move the current ones over `spread_ms`, first to these URLs."""
+        self._driver.drain(reason, spread_ms=spread_ms, to=to)
 
     def end_drain(self) -> None:
         """Accept clients again."""

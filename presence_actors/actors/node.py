@@ -5,6 +5,8 @@ from collections.abc import Iterator, Sequence
 from inspect import isawaitable
 from typing import Final
 
+import msgspec
+
 from presence_actors.actors.directory import Description, Directory, Seat, actor_of
 from presence_actors.actors.gateway import HostedGateway
 from presence_actors.actors.metrics.catalog import Reading
@@ -41,6 +43,9 @@ class NodeActor:
     def __init__(self, seats: Sequence[Seat], settings: Settings, *, first: bool) -> None:
         actor = actor_of(settings.config, seats[0])
         start_logging(settings.config, actor=actor, default_folder=settings.default_log_folder)
+        self._settings = settings
+        #: Set by `stop`. A supervisor that finds a stopped actor replaces it.
+        self._is_stopped = False
         self._hosted = _host(seats, settings, first=first and not is_restarted())
         loop = asyncio.get_running_loop()
         self._starting = [loop.create_task(one.start()) for one in self._hosted.values()]
@@ -60,12 +65,16 @@ class NodeActor:
     async def describe(self) -> list[Description]:
         """Return the identity, addresses and health of each seat. Only the supervisor asks."""
         self._ray.note_supervisor()
-        return [one.describe() for one in self._hosted.values()]
+        return self._descriptions()
+
+    async def settings(self) -> Settings:
+        """Return the settings that this actor runs with."""
+        return self._settings
 
     async def wait_for_change(self, known: list[Description], timeout_s: float) -> None:
         """Return when the descriptions differ from `known`, or after `timeout_s`."""
         for _ in range(round(timeout_s / _COMPARE_SECONDS)):
-            if [one.describe() for one in self._hosted.values()] != known:
+            if self._descriptions() != known:
                 return
             await asyncio.sleep(_COMPARE_SECONDS)
 
@@ -84,6 +93,7 @@ class NodeActor:
 
     async def stop(self) -> None:
         """Ask the clients to reconnect elsewhere, and close their connections."""
+        self._is_stopped = True
         for one in self._hosted.values():
             if isinstance(one, HostedGateway):
                 await one.stop()
@@ -99,6 +109,13 @@ class NodeActor:
             yield from of_seat(one.report(digests=False))
             if isinstance(one, HostedGateway):
                 yield from one.edge_readings()
+
+    def _descriptions(self) -> list[Description]:
+        described = [one.describe() for one in self._hosted.values()]
+        if self._is_stopped:
+            return [msgspec.structs.replace(one, trouble="it has stopped") for one in described]
+        generation = self._settings.generation
+        return [msgspec.structs.replace(one, generation=generation) for one in described]
 
 
 def _host(

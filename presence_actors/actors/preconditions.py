@@ -3,7 +3,7 @@
 import os
 import re
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 
 from presence_actors.actors import local_ray
@@ -51,13 +51,15 @@ def require_none_running(folder: StateFolder) -> None:
     local_ray.stop(state.local_ray)
 
 
-def require_free_ports(config: ClusterConfig) -> None:
-    """Check that the gateway ports and any fixed link ports can be bound.
+def require_free_ports(config: ClusterConfig, *, besides: Collection[int] = ()) -> None:
+    """Check that the gateway ports and any fixed link ports can be bound, except `besides`.
 
     Raises:
         ConfigError: A port cannot be bound.
     """
     for setting, host, port in _ports(config):
+        if port in besides:
+            continue
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         with socket.socket(family) as probe:
             # Bind like the actors do, so that connections in TIME_WAIT do not count.
@@ -66,11 +68,14 @@ def require_free_ports(config: ClusterConfig) -> None:
                 probe.bind((host, port))
             except OSError as error:
                 option = f"--{setting.replace('_', '-')}"
+                # The gateways of a running cluster cannot change their ports.
+                choice = (
+                    "" if besides and setting == "port" else f" or choose another with {option}"
+                )
                 raise ConfigError(
                     setting,
                     port,
-                    f"cannot be listened on at {host} ({error.strerror}); free it or choose "
-                    f"another with {option}",
+                    f"cannot be listened on at {host} ({error.strerror}); free it{choice}",
                 ) from error
 
 

@@ -5,11 +5,14 @@ from typing import Final
 
 import msgspec
 
+from presence_actors.actors.portable import Portable
+from presence_actors.actors.release import Release
 from presence_actors.config import ClusterConfig
 from presence_actors.core.instants import WallMs
 
 #: The service name in the handshake of peer links. It is the same in every zone.
 SERVICE: Final = "presence"
+OVER_MS: Final = 10_000
 
 
 class Secret(msgspec.Struct, frozen=True):
@@ -21,7 +24,19 @@ class Secret(msgspec.Struct, frozen=True):
         return "Secret(...)"
 
 
-class Settings(msgspec.Struct, frozen=True, kw_only=True):
+class Order(msgspec.Struct, frozen=True, kw_only=True):
+    """The command that has asked for a cluster's settings."""
+
+    #: 0 for the start, and one more for each change.
+    number: int = 0
+    #: How often a restart was ordered although nothing else had changed.
+    restarts: int = 0
+    is_restart: bool = False
+    #: The time over which a gateway sends its clients away before it stops.
+    over_ms: int = OVER_MS
+
+
+class Settings(Portable, frozen=True, kw_only=True):
     """The cluster's configuration and secrets.
 
     Ray passes them to the actors as constructor arguments, and passes them again on a restart. This
@@ -50,9 +65,15 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     #: The bearer token that a request for metrics must send.
     metrics_token: Secret | None = None
     #: {option: path} of the files that the secrets were read from.
-    key_files: dict[str, str] = {}
+    key_files: dict[str, str] = msgspec.field(default_factory=dict)
     #: The options, settings and limits that come from a configuration file.
     file_keys: tuple[str, ...] = ()
+    release: Release = Release()
+    #: Whether processes start in the release's environment rather than in Ray's.
+    has_own_environment: bool = False
+    order: Order = Order()
+    #: Actors of another generation are restarted (`generation_of`).
+    generation: str = ""
 
 
 def namespace_of(zone: str) -> str:

@@ -57,6 +57,8 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     address: str
     #: None if the cluster runs on an external Ray.
     local_ray: LocalRay | None
+    #: The generation of the settings that the folder has the secrets of.
+    generation: str = ""
 
     def gateway_urls(self) -> list[str]:
         """Return the gateways' URLs for local programs; empty if the Ray is external."""
@@ -107,15 +109,21 @@ class StateFolder:
                 remedy="stop the processes of that cluster manually and remove the file",
             ) from error
 
-    def write(self, state: ClusterState) -> None:
+    def write(self, state: ClusterState, *, version: int = VERSION) -> None:
         """Record a cluster in a file that only its owner can read."""
         self._make()
-        content = _StateFile(**msgspec.structs.asdict(state))
+        content = _StateFile(**msgspec.structs.asdict(state), version=version)
         write_secret(self.path / STATE_FILE, msgspec.json.format(msgspec.json.encode(content)))
         if state.config.logs:
             write_secret(self.path / _LOG_FOLDER_FILE, os.fsencode(state.config.logs))
         else:
             (self.path / _LOG_FOLDER_FILE).unlink(missing_ok=True)
+
+    def update(self, state: ClusterState) -> None:
+        """Record a change. The version stays, so that the earlier release can take it back."""
+        with self._translated_errors():
+            recorded = msgspec.json.decode((self.path / STATE_FILE).read_bytes(), type=_Version)
+        self.write(state, version=recorded.version)
 
     def write_link_secret(self, secret: bytes) -> None:
         """Store the secret of the peer links."""

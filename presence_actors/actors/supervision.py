@@ -1,12 +1,15 @@
 """The supervisor's logic, without Ray: tracks the actors and maintains the directory.
 
 The supervisor persists nothing. After a restart it collects the actors' descriptions, and recovers
-the injected faults from the newest directory that any actor has.
+the layout, the faults and the progress of a change from the newest directory that any actor has.
 """
+
+from collections.abc import Iterable
 
 import msgspec
 
 from presence_actors.actors.directory import (
+    Change,
     Description,
     Directory,
     Fault,
@@ -15,13 +18,17 @@ from presence_actors.actors.directory import (
     Seat,
     WorkerEntry,
     actor_of,
+    actors_of,
+    seats_in,
     seats_of,
     url_for_clients,
 )
+from presence_actors.actors.spreading import Homes
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.messages import ZoneReport
+from presence_actors.core.messages import Layout, ZoneReport
+from presence_actors.core.shared.moves import Progress, Wish, next_layout, workers_of
 from presence_actors.core.shared.placement import machines_at_start
 
 #: How long the first directory waits for a missing worker. After that, the worker's shards are
@@ -35,7 +42,7 @@ class Supervision:
     """Holds the supervisor's view of the cluster.
 
     Args:
-        config: The cluster's configuration.
+        config: The wanted configuration.
         started: When this incarnation of the supervisor started.
     """
 
@@ -45,14 +52,95 @@ class Supervision:
         self._directory = Directory()
         #: {name: latest description}. Kept while an actor is unresponsive, since it will restart.
         self._described: dict[NodeName, Description] = {}
-        self._seats = {seat.node_name: seat for seat in seats_of(config)}
+        #: {actor that exists or is to be created: its seats}.
+        self._actors = actors_of(config)
+        #: The actors that this supervisor found when it started, and has not stopped.
+        self.adopted: set[str] = set()
         #: {seat: when an actor may be started there again}.
         self._again_at: dict[Seat, Instant] = {}
+        #: {actor: since when it has not answered}.
+        self._silent_since: dict[str, Instant] = {}
+        self._homes = Homes()
+        #: Set by `set_plan`. Until then the layout stays as it is.
+        self._wish: Wish | None = None
+        self._change: Change | None = None
 
     @property
     def directory(self) -> Directory:
         """The newest directory."""
         return self._directory
+
+    @property
+    def actors(self) -> dict[str, list[Seat]]:
+        """The seats of each actor that is to be kept running, in the order of their indexes."""
+        return dict(sorted(self._actors.items(), key=lambda item: (item[1][0].index, item[0])))
+
+    @property
+    def wish(self) -> Wish:
+        """The placement that the layout is moving towards."""
+        config, layout = self._config, self._directory.layout
+        if self._wish is not None:
+            return self._wish
+        if layout is not None:
+            return Wish(list(layout.hosts), layout.replicas, config.shards, layout.resting)
+        workers = [seat.node_name for seat in seats_of(config) if seat.role == "worker"]
+        return Wish(workers, config.replicas, config.shards)
+
+    @property
+    def has_plan(self) -> bool:
+        """Whether this supervisor has planned a step."""
+        return self._wish is not None
+
+    @property
+    def change(self) -> Change | None:
+        """The progress of a change, for the next directory."""
+        return self._directory.change if self._wish is None else self._change
+
+    @property
+    def _seats(self) -> dict[NodeName, Seat]:
+        seats = [seat for seats in self._actors.values() for seat in seats]
+        seats.sort(key=lambda seat: (seat.role != "worker", seat.index))
+        return {seat.node_name: seat for seat in seats}
+
+    def adopt(self, names: Iterable[str]) -> None:
+        """Supervise the actors that exist instead of the wanted ones, if there are any."""
+        found = {name: seats for name in names if (seats := seats_in(name, self._config.zone))}
+        self._actors, self.adopted = found or self._actors, set(found)
+
+    def add(self, name: str) -> None:
+        """Supervise a wanted actor."""
+        self._actors[name] = actors_of(self._config)[name]
+
+    def remove(self, name: str) -> None:
+        """Forget an actor that has ended. The directory keeps its seats if they are wanted."""
+        self.adopted.discard(name)
+        self._silent_since.pop(name, None)
+        for seat in self._actors.pop(name):
+            self._described.pop(seat.node_name, None)
+
+    def set_plan(self, change: Change | None, wish: Wish) -> None:
+        """Set the progress of a change and the placement, for the next directory."""
+        self._change, self._wish = change, wish
+
+    def note_answer(self, name: str, instant: Instant, *, has_answered: bool) -> None:
+        """Record whether an actor has answered the latest poll."""
+        if has_answered:
+            self._silent_since.pop(name, None)
+        else:
+            self._silent_since.setdefault(name, instant)
+
+    def silent_ms(self, name: str, instant: Instant) -> int | None:
+        """Return how long an actor has been silent, or None if it answers."""
+        since = self._silent_since.get(name)
+        return None if since is None else instant - since
+
+    def progress(self) -> dict[NodeName, Progress]:
+        """Return the reports of the workers that answer. A silent one may have lost its state."""
+        return {
+            one.name: one.progress
+            for one in self.describe()
+            if one.progress is not None and one.actor not in self._silent_since
+        }
 
     def describe(self) -> list[Description]:
         """Return the latest description of every actor that has reported, in seat order."""
@@ -76,7 +164,7 @@ class Supervision:
         """Return whether an actor may be started at a seat; False shortly after a failed start."""
         return instant >= self._again_at.get(seat, instant)
 
-    def fail(self, seat: Seat, reason: str, instant: Instant) -> None:
+    def fail(self, seat: Seat, reason: str, instant: Instant, *, generation: str = "") -> None:
         """Record that an actor crashed while starting, and delay the next attempt."""
         self._again_at[seat] = Instant(instant + RETRY_DELAY_MS)
         name = seat.node_name
@@ -91,18 +179,30 @@ class Supervision:
             url=None,
             trouble=reason,
             actor=actor_of(self._config, seat),
+            generation=generation,
         )
 
     def is_recovering(self, instant: Instant) -> bool:
         """Return whether a newer directory awaits fetching; False after `STARTUP_WAIT_MS`."""
         return instant < self._started + STARTUP_WAIT_MS and bool(self.ahead())
 
+    def is_informed(self, instant: Instant) -> bool:
+        """Return whether the supervisor has a directory to plan from, or has given up waiting."""
+        if self.is_recovering(instant):
+            return False
+        return self._directory.version > 0 or instant >= self._started + STARTUP_WAIT_MS
+
     def is_settled(self) -> bool:
         """Return whether every seat listens and has the directory, so that nothing is pending."""
-        described = self.describe()
-        return len(described) == len(self._seats) and all(
-            one.link_address is not None and one.directory_version == self._directory.version > 0
-            for one in described
+        described, layout = self.describe(), self._directory.layout
+        return (
+            not (layout and layout.leaving)
+            and len(described) == len(self._seats)
+            and all(
+                one.link_address is not None
+                and one.directory_version == self._directory.version > 0
+                for one in described
+            )
         )
 
     def inject(self, faults: list[Fault]) -> None:
@@ -145,57 +245,68 @@ class Supervision:
         if self.is_recovering(instant):
             return False
         listening = [actor for actor in self._of_role("worker") if actor.link_address is not None]
-        complete = len(listening) == self._config.workers
-        if not complete and instant < self._started + STARTUP_WAIT_MS:
+        before = self._directory
+        complete = {actor.name for actor in listening}.issuperset(self.wish.workers)
+        is_waiting = not complete and instant < self._started + STARTUP_WAIT_MS
+        if not before.workers and (is_waiting or not listening):
             return False
-        gateways_before = {entry.name: entry for entry in self._directory.gateways}
-        gateways_now = {
-            **gateways_before,
-            **{
-                actor.name: GatewayEntry(
-                    actor.name,
-                    actor.node,
-                    url_for_clients(self._config, self._seats[actor.name], actor.url),
-                    actor.metrics_url,
-                )
-                for actor in self._of_role("gateway")
-                if actor.url is not None
-            },
-        }
+        layout = self._layout(listening, instant)
         renewed = msgspec.structs.replace(
-            self._directory,
-            workers=self._workers(listening),
-            gateways=tuple(gateways_now[name] for name in self._seats if name in gateways_now),
+            before,
+            workers=self._workers(listening, layout),
+            gateways=self._gateways(),
             zones=self._zones(),
+            layout=layout,
+            change=self.change,
         )
-        if renewed == self._directory or not renewed.workers:
+        if renewed == before:
             return False
-        self._directory = renewed.with_version(max(self._directory.version + 1, wall))
+        self._directory = renewed.with_version(max(before.version + 1, wall))
         return True
 
-    def _workers(self, listening: list[Description]) -> tuple[WorkerEntry, ...]:
-        """Return an entry for every configured worker, with the machine used for placement.
+    def _layout(self, listening: list[Description], instant: Instant) -> Layout:
+        wish, hosts = self.wish, {actor.name: actor.host for actor in listening}
+        layout = self._directory.layout or Layout(
+            machines_at_start(wish.workers, {}, hosts), wish.replicas
+        )
+        hosts = self._homes.renew(layout.hosts, hosts, instant)
+        lost = [name for name in workers_of(layout) if name not in self._kept_seats()]
+        return next_layout(layout, wish, hosts=hosts, progress=self.progress(), lost=lost)
+
+    def _kept_seats(self) -> dict[NodeName, Seat]:
+        """Return the wanted seats, and after them the others that still have an actor."""
+        return {seat.node_name: seat for seat in seats_of(self._config)} | self._seats
+
+    def _workers(self, listening: list[Description], layout: Layout) -> tuple[WorkerEntry, ...]:
+        """Return an entry for every worker that the layout needs, and for others that have run.
 
         Unresponsive workers and workers that have not started yet keep their entries.
         """
-        if not listening:
-            return self._directory.workers
-        before = {entry.name: entry for entry in self._directory.workers}
-        machines = machines_at_start(
-            [name for name, seat in self._seats.items() if seat.role == "worker"],
-            {name: entry.host for name, entry in before.items()},
-            {actor.name: actor.host for actor in listening},
-        )
-        present = {
-            actor.name: WorkerEntry(
-                actor.name, actor.node, machines[actor.name], actor.link_address
-            )
+        entries = {name: WorkerEntry(name, NodeId(""), "", None) for name in workers_of(layout)}
+        entries |= {entry.name: entry for entry in self._directory.workers}
+        entries |= {
+            actor.name: WorkerEntry(actor.name, actor.node, actor.host, actor.link_address)
             for actor in listening
         }
         return tuple(
-            present.get(name) or before.get(name) or WorkerEntry(name, NodeId(""), host, None)
-            for name, host in machines.items()
+            msgspec.structs.replace(entries[name], host=layout.hosts.get(name, entries[name].host))
+            for name in dict.fromkeys([*self._kept_seats(), *workers_of(layout)])
+            if name in entries
         )
+
+    def _gateways(self) -> tuple[GatewayEntry, ...]:
+        seats = self._kept_seats()
+        entries = {entry.name: entry for entry in self._directory.gateways} | {
+            actor.name: GatewayEntry(
+                actor.name,
+                actor.node,
+                url_for_clients(self._config, seats[actor.name], actor.url),
+                actor.metrics_url,
+            )
+            for actor in self._of_role("gateway")
+            if actor.url is not None
+        }
+        return tuple(entries[name] for name in seats if name in entries)
 
     def _zones(self) -> tuple[ZoneReport, ...]:
         """Return the newest report of each other zone.
@@ -208,10 +319,10 @@ class Supervision:
         for report in (one for actor in self._described.values() for one in actor.zones):
             if report.zone not in newest or newest[report.zone].version < report.version:
                 newest[report.zone] = report
-        return tuple(
-            current[zone] if zone in current and current[zone].workers == report.workers else report
-            for zone, report in sorted(newest.items())
-        )
+        for zone, report in current.items():
+            if msgspec.structs.replace(newest[zone], version=report.version) == report:
+                newest[zone] = report
+        return tuple(report for _, report in sorted(newest.items()))
 
     def behind(self) -> list[Seat]:
         """Return the seats that last reported an older directory than the supervisor's."""

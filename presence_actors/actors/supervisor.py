@@ -1,7 +1,8 @@
 """The supervisor actor: keeps an actor at every seat and distributes the directory.
 
 It is needed only when the cluster changes: running actors keep serving without it. It restarts from
-its constructor arguments alone.
+its constructor arguments alone. These are the wanted settings, so a command orders a change by
+creating a successor. The successor ends its predecessor, and carries out the steps of `Reconciler`.
 
 A call through Ray is expensive, so the supervisor polls only while the cluster is changing. In a
 settled cluster it keeps one call open at each actor. The call returns when the actor's description
@@ -12,25 +13,30 @@ import asyncio
 import contextlib
 import logging
 import os
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
 
 from ray.exceptions import ActorDiedError, RayActorError, RayError
 
+from presence_actors.actors import actor_factory
 from presence_actors.actors.directory import (
     SUPERVISOR,
+    Change,
     Description,
     Directory,
     Fault,
+    Inspection,
+    Overview,
     Seat,
-    actor_of,
     actors_of,
 )
 from presence_actors.actors.process import exit_on_failure
 from presence_actors.actors.ray_node import is_restarted
+from presence_actors.actors.reconciler import DRAIN_REASON, Reconciler
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.state_folder import command_for
 from presence_actors.actors.supervision import Supervision
-from presence_actors.config import ClusterConfig
+from presence_actors.core.rollout import Drain, Start, Step, Stop, Undrain, Wait
 from presence_actors.errors import UsageError
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.logs.handler import start_logging
@@ -41,62 +47,70 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 _CHECK_SECONDS: Final = 0.5
+_CHANGING_SECONDS: Final = 0.2
 #: The longest pause between two rounds in a settled cluster.
 _SETTLED_SECONDS: Final = 15.0
 #: Timeout of each call to an actor. Ray itself takes a minute to detect a silent partition.
 _CALL_SECONDS: Final = 2.0
-#: Timeout for creating an actor through Ray's control service, which may start a process.
-_CREATE_SECONDS: Final = 30.0
-
-
-class CreateActor(Protocol):
-    """Returns the actor with a name, creating it if necessary."""
-
-    def __call__(self, name: str, settings: Settings, *, first: bool) -> "ActorHandle[Any]":
-        """Block until Ray returns the actor's handle."""
-        ...
+#: Timeout of each call to Ray's control service, which may start a process.
+_RAY_SECONDS: Final = 30.0
+#: Timeout for an actor to close its connections, and again to save its records.
+_CLOSE_SECONDS: Final = 10.0
+#: How often the machines are listed, once a cluster has had more than one.
+_MACHINES_SECONDS: Final = 2.0
 
 
 class SupervisorActor:
     """Runs a `Supervision` over the actors of one zone.
 
     Args:
-        settings: The cluster's configuration and secrets.
-        create_actor: Creates an actor.
+        settings: The wanted configuration, secrets and release.
     """
 
-    def __init__(self, settings: Settings, create_actor: CreateActor) -> None:
+    def __init__(self, settings: Settings) -> None:
         start_logging(settings.config, actor=SUPERVISOR, default_folder=settings.default_log_folder)
         self._settings = settings
-        self._create_actor = create_actor
         self._clock = SystemClock()
         self._supervision = Supervision(settings.config, started=self._clock.now().instant)
-        self._actors = actors_of(settings.config)
+        is_ordered = settings.order.number > 0 and not is_restarted()
+        self._reconciler = Reconciler(settings, self._supervision, is_ordered=is_ordered)
         self._handles: dict[str, ActorHandle[Any]] = {}
+        self._is_first = not (settings.order.number or is_restarted())
         #: Actors that have never run, so the next incarnation is their first.
-        self._never_run: set[str] = set() if is_restarted() else set(self._actors)
+        self._never_run: set[str] = set(self._supervision.actors) if self._is_first else set()
         self._round_done = asyncio.Event()
-        self._watching = asyncio.get_running_loop().create_task(self._watch())
-        exit_on_failure(self._watching)
+        #: Set when the reconciler has work while the rounds are pausing.
+        self._has_work = asyncio.Event()
+        loop = asyncio.get_running_loop()
+        self._tasks = [loop.create_task(self._watch()), loop.create_task(self._watch_machines())]
+        for task in self._tasks:
+            exit_on_failure(task)
 
     async def describe(self) -> list[Description]:
         """Return the latest description of every seat."""
+        await self._wait_for_first_round()
         return self._supervision.describe()
 
     async def process_id(self) -> int:
         """Return the process id of this incarnation."""
         return os.getpid()
 
-    async def config(self) -> ClusterConfig:
-        """Return the cluster's configuration."""
-        return self._settings.config
+    async def overview(self) -> Overview:
+        """Return the wanted configuration, and the progress of a change towards it."""
+        await self._wait_for_first_round()
+        change = self._supervision.change
+        # Until its own first plan, the directory has the predecessor's change, or none.
+        if self._reconciler.is_changing and not self._supervision.has_plan:
+            change = Change("taking over")
+        return Overview(self._settings.config, self._settings.generation, change)
 
     async def settings(self) -> Settings:
-        """Return the settings that the cluster was started with."""
+        """Return the wanted settings."""
         return self._settings
 
     async def directory(self) -> Directory:
         """Return the newest directory."""
+        await self._wait_for_first_round()
         return self._supervision.directory
 
     async def inject(self, faults: list[Fault]) -> list[str]:
@@ -133,26 +147,110 @@ class SupervisorActor:
 
     async def stop(self) -> None:
         """Stop re-creating actors, and have them close their connections and files cleanly."""
-        self._watching.cancel()
+        await self._wait_for_first_round()
+        for task in self._tasks:
+            task.cancel()
         # In this order. Otherwise a worker could acknowledge an intent after closing its file.
         for method in ("stop", "save_and_close"):
             calls = [self._call(handle, method) for handle in self._handles.values()]
             await asyncio.gather(*calls, return_exceptions=True)
 
+    async def _wait_for_first_round(self) -> None:
+        """Give a successor time to find the actors. Otherwise it would report none."""
+        if self._settings.order.number:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._round_done.wait(), _CALL_SECONDS)
+
     async def _watch(self) -> None:
+        if not self._is_first:
+            await self._take_over()
+        supervision, reconciler = self._supervision, self._reconciler
         while True:
-            answered = await asyncio.gather(*map(self._check_actor, self._actors))
+            answered = await asyncio.gather(*map(self._check_actor, supervision.actors))
             await self._recover()
+            step = await self._plan() if reconciler.is_changing else None
             now = self._clock.now()
-            if self._supervision.renew_directory(instant=now.instant, wall=now.wall):
-                _log.info("DirectoryChanged version=%s", self._supervision.directory.version)
+            if supervision.renew_directory(instant=now.instant, wall=now.wall) and step is None:
+                _log.info("DirectoryChanged version=%s", supervision.directory.version)
+            # Publish first, so that a later supervisor knows of a step that was begun.
             await self._publish_directory()
-            if not self._supervision.is_recovering(now.instant):
+            if not supervision.is_recovering(now.instant):
                 self._round_done.set()
-            pause = [asyncio.sleep(_CHECK_SECONDS)]
-            if all(answered) and self._supervision.is_settled():
+            await self._carry_out(step)
+            pause = [asyncio.sleep(_CHANGING_SECONDS if step else _CHECK_SECONDS)]
+            if all(answered) and supervision.is_settled() and not reconciler.is_changing:
                 pause.append(self._wait_for_change())
             await asyncio.gather(*pause)
+
+    async def _take_over(self) -> None:
+        """End all supervisors but the newest, and adopt the actors. Retry until Ray answers."""
+        zone = self._settings.config.zone
+        while True:
+            with contextlib.suppress(TimeoutError, RayError):
+                names = await _in_thread(actor_factory.actor_names, zone)
+                for name in actor_factory.supervisors_among(names)[:-1]:
+                    await _in_thread(actor_factory.end_actor, name, zone)
+                self._supervision.adopt(await _in_thread(actor_factory.actor_names, zone))
+                return
+            await asyncio.sleep(_CHECK_SECONDS)
+
+    async def _watch_machines(self) -> None:
+        """Tell the reconciler which machines are alive. The rounds never wait for this call."""
+        seen: set[str] = set()
+        while True:
+            await asyncio.sleep(_SETTLED_SECONDS if len(seen) == 1 else _MACHINES_SECONDS)
+            with contextlib.suppress(RayError):
+                machines = await asyncio.to_thread(actor_factory.machine_addresses)
+                seen.update(machines)
+                self._reconciler.note_machines(machines)
+                if self._reconciler.is_changing:
+                    self._has_work.set()
+
+    async def _plan(self) -> Step | None:
+        if not self._supervision.is_informed(self._clock.now().instant):
+            return None
+        seats = [seat for seats in self._supervision.actors.values() for seat in seats]
+        calls = [self._ask(seat, "inspect") for seat in seats if seat.role == "gateway"]
+        inspections: list[Inspection | None] = await asyncio.gather(*calls)
+        before = self._supervision.change
+        step = self._reconciler.plan([*filter(None, inspections)], self._clock.now().instant)
+        _log_progress(before, self._supervision.change, step)
+        return step
+
+    async def _carry_out(self, step: Step | None) -> None:
+        """Carry out the steps that the directory does not. The next round repeats a failed one."""
+        match step:
+            case Start(actors):
+                for actor in actors:
+                    self._supervision.add(actor.name)
+            case Drain(actor, to):
+                urls = [one.url for one in self._supervision.directory.gateways if one.name in to]
+                gateway = self._supervision.actors[actor.name][-1]
+                await self._ask(gateway, "drain", self._reconciler.spread_ms, urls, DRAIN_REASON)
+            case Undrain(actor):
+                await self._ask(self._supervision.actors[actor.name][-1], "end_drain")
+            case Stop(actors):
+                await asyncio.gather(*(self._end(actor.name) for actor in actors))
+            case _:
+                pass
+
+    async def _end(self, name: str) -> None:
+        for method in ("stop", "save_and_close"):
+            with contextlib.suppress(TimeoutError, RayError, KeyError):
+                await self._call(self._handles[name], method, timeout_s=_CLOSE_SECONDS)
+        with contextlib.suppress(TimeoutError, RayError):
+            await _in_thread(actor_factory.end_actor, name, self._settings.config.zone)
+            self._handles.pop(name, None)
+            self._supervision.remove(name)
+
+    async def _ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
+        """Call a method of a seat. Return None if its actor does not answer."""
+        now = self._clock.now().instant
+        for name in self._actors_at([seat]):
+            if self._supervision.silent_ms(name, now) is None:
+                with contextlib.suppress(TimeoutError, RayError):
+                    return await self._call(self._handles[name], "ask", seat, method, *arguments)
+        return None
 
     async def _wait_for_change(self) -> None:
         """Wait until any actor changes or dies, for at most `_SETTLED_SECONDS`."""
@@ -164,7 +262,11 @@ class SupervisorActor:
             with contextlib.suppress(RayError):
                 await self._handles[name].wait_for_change.remote(known, _SETTLED_SECONDS)
 
-        waits = [asyncio.create_task(wait_at(name)) for name in self._actors]
+        self._has_work.clear()
+        waits = [
+            asyncio.create_task(self._has_work.wait()),
+            *(asyncio.create_task(wait_at(name)) for name in self._supervision.actors),
+        ]
         try:
             await asyncio.wait(waits, timeout=_SETTLED_SECONDS, return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -173,25 +275,34 @@ class SupervisorActor:
 
     async def _check_actor(self, name: str) -> bool:
         """Create an actor if necessary and record its descriptions. Return whether it answered."""
-        now, seats = self._clock.now().instant, self._actors[name]
+        began = self._clock.now().instant
+        has_answered = await self._poll(name)
+        if name in self._supervision.actors:
+            self._supervision.note_answer(name, began, has_answered=has_answered)
+        return has_answered
+
+    async def _poll(self, name: str) -> bool:
+        now, seats = self._clock.now().instant, self._supervision.actors[name]
         if not self._supervision.may_start(seats[0], now):
             return False
         try:
-            if name not in self._handles:
-                await self._create(name)
+            if name not in self._handles and not await self._find_or_create(name):
+                self._supervision.remove(name)
+                return False
             for description in await self._call(self._handles[name], "describe"):
                 self._supervision.learn(description)
             self._never_run.discard(name)
         except ActorDiedError as error:
             # Ray will not restart this actor: it was killed with `no_restart` or failed to start.
             del self._handles[name]
-            if error.actor_init_failed:
+            if error.actor_init_failed and name not in self._supervision.adopted:
                 reason = str(error).strip().rpartition("\n")[2].strip()
                 _log.error("ActorFailed name=%s reason=%r", name, reason)
                 for seat in seats:
-                    self._supervision.fail(seat, reason, now)
+                    self._supervision.fail(seat, reason, now, generation=self._settings.generation)
             else:
                 _log.warning("ActorGone name=%s", name)
+            self._supervision.adopted.discard(name)
         except (TimeoutError, RayError, ValueError) as error:
             # The actor is restarting, partitioned or still starting. The next round retries.
             _log.info("ActorSilent name=%s reason=%s", name, type(error).__name__)
@@ -199,18 +310,25 @@ class SupervisorActor:
             return True
         return False
 
-    async def _create(self, name: str) -> None:
-        # The call to Ray blocks, and the event loop has other actors to check.
-        create = asyncio.to_thread(
-            self._create_actor, name, self._settings, first=name in self._never_run
-        )
-        async with asyncio.timeout(_CREATE_SECONDS):
-            self._handles[name] = await create
+    async def _find_or_create(self, name: str) -> bool:
+        """Get an actor's handle. Return False if the actor is gone and is not wanted."""
+        settings = self._settings
+        if name in actors_of(settings.config):
+            machine = self._reconciler.machine_for(self._supervision.actors[name][0])
+            first = name in self._never_run
+            self._handles[name] = await _in_thread(
+                lambda: actor_factory.create_actor(name, settings, first=first, machine=machine)
+            )
+            return True
+        with contextlib.suppress(ValueError):
+            zone = settings.config.zone
+            self._handles[name] = await _in_thread(actor_factory.find_actor, name, zone)
+        return name in self._handles
 
     def _actors_at(self, seats: list[Seat]) -> list[str]:
         """Return the existing actors that host these seats, each once."""
-        names = dict.fromkeys(actor_of(self._settings.config, seat) for seat in seats)
-        return [name for name in names if name in self._handles]
+        actors = self._supervision.actors
+        return [name for name in actors if name in self._handles and {*actors[name]} & {*seats}]
 
     async def _recover(self) -> None:
         for name in self._actors_at(self._supervision.ahead()):
@@ -223,7 +341,8 @@ class SupervisorActor:
         names = self._actors_at(self._supervision.behind())
         sent = await asyncio.gather(*map(self._send_directory, names))
         failed = [name for name, done in zip(names, sent, strict=True) if not done]
-        return [seat.actor_name for name in failed for seat in self._actors[name]]
+        actors = self._supervision.actors
+        return [seat.actor_name for name in failed for seat in actors.get(name, ())]
 
     async def _send_directory(self, name: str) -> bool:
         try:
@@ -231,12 +350,18 @@ class SupervisorActor:
             version = await self._call(self._handles[name], "set_directory", directory)
         except (TimeoutError, RayActorError, KeyError):
             return False
-        for seat in self._actors[name]:
+        for seat in self._supervision.actors.get(name, ()):
             self._supervision.note_version(seat.node_name, version)
         return True
 
-    async def _call(self, handle: "ActorHandle[Any]", method: str, *arguments: object) -> Any:  # noqa: ANN401
-        async with asyncio.timeout(_CALL_SECONDS):
+    async def _call(
+        self,
+        handle: "ActorHandle[Any]",
+        method: str,
+        *arguments: object,
+        timeout_s: float = _CALL_SECONDS,
+    ) -> Any:  # noqa: ANN401
+        async with asyncio.timeout(timeout_s):
             return await getattr(handle, method).remote(*arguments)
 
     def _require_faults(self) -> None:
@@ -245,3 +370,18 @@ class SupervisorActor:
                 "this cluster does not allow faults",
                 remedy=f"start it with: {command_for(self._settings.config.zone, 'up --faults')}",
             )
+
+
+async def _in_thread(function: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401
+    """Make a blocking call to Ray's control service. The event loop has other actors to check."""
+    async with asyncio.timeout(_RAY_SECONDS):
+        return await asyncio.to_thread(function, *arguments)
+
+
+def _log_progress(before: Change | None, after: Change | None, step: Step | None) -> None:
+    if after is None:
+        _log.info("ChangeFinished")
+    elif after.is_halted and not (before and before.is_halted):
+        _log.error("ChangeHalted reason=%r", after.step)
+    elif not isinstance(step, Wait) and after != before:
+        _log.info("ChangeStep step=%r", after.step)

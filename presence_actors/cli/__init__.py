@@ -15,6 +15,7 @@ from presence_actors import demo
 from presence_actors.cli import (
     backup,
     cert,
+    changes,
     client_commands,
     cluster,
     configuration,
@@ -44,6 +45,7 @@ app = typer.Typer(
     pretty_exceptions_enable=False,
 )
 up.register(app)
+changes.register(app)
 status.register(app)
 cluster.register(app)
 configuration.register(app)

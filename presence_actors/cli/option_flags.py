@@ -93,6 +93,7 @@ def given_options(
         overlaid({key: value for key, value in lower.items() if key not in cleared}, typed),
         file_keys=None if config is None else tuple(in_file),
         unset=cleared,
+        file=config,
     )
 
 

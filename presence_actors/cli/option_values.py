@@ -134,6 +134,7 @@ class GivenOptions:
     file_keys: tuple[str, ...] | None = None
     #: The keys that go back to their defaults.
     unset: frozenset[str] = frozenset()
+    file: Path | None = None
 
     @property
     def zone(self) -> str:

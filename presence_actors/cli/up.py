@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from presence_actors.cli.cluster_access import attached_to, state_dir_of
+from presence_actors.cli.differences import require_same
 from presence_actors.cli.logs import echoed_log
 from presence_actors.cli.option_flags import with_cluster_options
 from presence_actors.cli.option_values import GivenOptions
@@ -53,7 +54,7 @@ def up(
 ) -> None:
     """Start a cluster. It keeps running until `presence down`.
 
-    If the cluster is already running, succeeds only if the options are the same.
+    If the cluster is already running with other options, says what would change, and fails.
     """
     requested = given.settings()
     timeout_s = parse_span("--timeout", timeout) / 1_000
@@ -62,7 +63,7 @@ def up(
     with echoed_log(requested.config) if foreground else contextlib.nullcontext():
         with given.located_errors():
             cluster = _start(
-                requested, given.address, machines, wait=wait, timeout_s=timeout_s, tied=foreground
+                requested, given, machines, wait=wait, timeout_s=timeout_s, tied=foreground
             )
         announce = partial(
             _print_started, cluster, has_key=requested.token_key is not None, waited=wait
@@ -75,7 +76,7 @@ def up(
 
 def _start(
     requested: "Settings",
-    address: str | None,
+    given: GivenOptions,
     machines: int,
     *,
     wait: bool,
@@ -92,7 +93,7 @@ def _start(
     from presence_actors.actors.preconditions import require_valid
     from presence_actors.actors.state_folder import StateFolder
 
-    zone = requested.config.zone
+    zone, address = requested.config.zone, given.address
     state_dir = state_dir_of(zone)
     with stages("Starting Ray") as report:
 
@@ -110,8 +111,9 @@ def _start(
                 timeout_s=timeout_s,
                 progress=progress,
             )
-        running = find_running(requested, state_dir=state_dir, address=address)
+        running = find_running(zone, state_dir=state_dir, address=address)
         if running is not None:
+            require_same(running.settings(), requested, given)
             if wait:
                 running.wait_ready(progress, timeout_s=timeout_s)
             return running

@@ -86,8 +86,9 @@ def test_a_cluster_comes_up_answers_and_goes_down_without_a_trace(operator, unus
     assert (again.returncode, again.stdout) == (0, up.stdout)
     line = operator.is_refused("up", *options, "--gateways", "1")
     assert line == (
-        "presence: cluster a is already running with different --nodes, --gateways, --knob "
-        "(presence status); stop it with: presence down"
+        "presence: cluster a is already running, and this would change nodes: 2 -> none, "
+        "grace_connection_ms: 5000 -> 15000, workers: none -> 2, gateways: none -> 1; apply that "
+        "with: presence restart --rolling --unset grace-connection-ms --workers 2 --gateways 1"
     )
     # The command finds the port and the key without options.
     who = operator.run("who", "lobby", "--json")

@@ -36,7 +36,7 @@ class FakeNode:
             wait_for_change=SimpleNamespace(remote=self._wait),
         )
 
-    async def describe(self) -> list[Description]:
+    def _descriptions(self) -> list[Description]:
         one = Description("", "", "worker", "host", 1, self._version, ("h", self.port), None, None)
         return [
             msgspec.structs.replace(
@@ -51,7 +51,7 @@ class FakeNode:
 
     async def _count_round(self) -> list[Description]:
         self.rounds += 1
-        return await self.describe()
+        return self._descriptions()
 
     async def _set_directory(self, directory: Directory) -> int:
         self._version = directory.version
@@ -76,6 +76,10 @@ def test_a_settled_cluster_is_polled_only_after_a_change_or_a_death(
 
     async def scenario() -> None:
         node = FakeNode()
+        monkeypatch.setattr(
+            supervisor.actor_factory, "create_actor", lambda *_, **__: node.handle()
+        )
+        monkeypatch.setattr(supervisor.actor_factory, "machine_addresses", dict)
 
         async def rounds_until_settled() -> int:
             await asyncio.wait_for(node.is_awaited.wait(), SOON_S)
@@ -84,7 +88,7 @@ def test_a_settled_cluster_is_polled_only_after_a_change_or_a_death(
             return node.rounds
 
         settings = Settings(config=CONFIG, link_secret=Secret(b"s" * 32))
-        actor = supervisor.SupervisorActor(settings, lambda *_, **__: node.handle())
+        actor = supervisor.SupervisorActor(settings)
         assert await rounds_until_settled() == 1
         node.port = 2
         assert await rounds_until_settled() == 2

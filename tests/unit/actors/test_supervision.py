@@ -11,13 +11,13 @@ from presence_actors.actors.directory import (
     seats_of,
     targets,
 )
+from presence_actors.actors.spreading import AWAY_MS_MAX
 from presence_actors.actors.supervision import RETRY_DELAY_MS, STARTUP_WAIT_MS, Supervision
 from presence_actors.config import ClusterConfig
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeId, NodeName, ShardId, ZoneId
+from presence_actors.core.ids import NodeId, NodeName, ZoneId
 from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.messages import Worker, ZoneReport
-from presence_actors.core.shared.placement import replicas_of
+from presence_actors.core.messages import Layout, Worker, ZoneReport
 
 CONFIG = ClusterConfig(workers=2, gateways=1)
 CUT = Fault("cut", NodeName("a/w0"), NodeName("a/w1"))
@@ -74,18 +74,14 @@ def test_the_first_directory_waits_for_all_workers() -> None:
     assert [entry.name for entry in supervision.directory.workers] == ["a/w0", "a/w1"]
 
 
-def test_a_late_worker_is_not_waited_for_and_no_shard_moves_when_it_comes_or_changes_machines():
-    """If a shard moved, its old replica would stay in place and keep sending."""
-    config = msgspec.structs.replace(CONFIG, workers=3)
-    supervision = Supervision(config, started=Instant(0))
-    placed = []
+def test_a_late_worker_is_not_waited_for_and_no_shard_moves_when_a_worker_changes_machines():
+    """A lost machine is usually back soon, and its worker then returns there."""
+    supervision = Supervision(msgspec.structs.replace(CONFIG, workers=3), started=Instant(0))
+    layouts = []
     rounds = [
         (description_of("a/w0"), description_of("a/w1", port=2, host="other")),
-        (description_of("a/w2", port=3),),
-        (
-            description_of("a/w1", incarnation="02", port=4),
-            description_of("a/w2", incarnation="02", port=5, host="third"),
-        ),
+        (description_of("a/w2", port=3, host="third"),),
+        (description_of("a/w1", incarnation="02", port=4),),
     ]
     for round_, actors in enumerate(rounds):
         for actor in actors:
@@ -93,14 +89,12 @@ def test_a_late_worker_is_not_waited_for_and_no_shard_moves_when_it_comes_or_cha
         instant = Instant(STARTUP_WAIT_MS + round_)
         assert supervision.renew_directory(instant=instant, wall=WallMs(1_001))
         workers = cluster_changed(supervision.directory).workers
-        placed.append([replicas_of(ShardId(shard), workers, replicas=2) for shard in range(16)])
         assert [worker.has_started for worker in workers] == [True, True, round_ > 0]
-        assert [worker.is_late for worker in workers] == [False, False, True]
-    assert placed[0] == placed[1] == placed[2]
-    assert any("a/w2" in names for names in placed[0])
-    assert [entry.link_address for entry in supervision.directory.workers] == [
-        ("127.0.0.1", port) for port in (1, 4, 5)
-    ]
+        layouts.append(supervision.directory.layout)
+    assert layouts == 3 * [Layout({"a/w0": "ray-node", "a/w1": "other", "a/w2": ""}, 2)]
+    assert [entry.link_address[1] for entry in supervision.directory.workers] == [1, 4, 3]
+    supervision.renew_directory(instant=Instant(instant + AWAY_MS_MAX), wall=WallMs(1_002))
+    assert supervision.directory.layout.hosts["a/w1"] == "ray-node"
 
 
 def test_the_version_stays_the_same_without_a_change() -> None:
@@ -250,6 +244,7 @@ def test_machines_receive_names_and_addresses_but_no_incarnations() -> None:
         {NodeName("a/g0"): "ws://a/g0"},
         version=supervision.directory.version,
         retired=[ZoneId("b")],
+        layout=Layout({"a/w0": "ray-node", "a/w1": "ray-node"}, 2),
     )
 
 

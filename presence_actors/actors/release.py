@@ -1,0 +1,90 @@
+"""Identifies a release, and starts Ray's processes in the environment that it is installed in.
+
+Ray starts its processes with its own Python, which keeps the release that Ray was started from. A
+later release gives Ray another command for them, and Ray uses that command for restarts too.
+"""
+
+import hashlib
+import importlib
+import platform
+import shlex
+import sys
+from functools import cache
+from importlib import metadata
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+__all__ = ["Installation", "Release", "print_installation", "this_installation", "this_release"]
+
+_PACKAGES: Final = ("crdt", "presence_actors")
+_SOURCES: Final = (".py", ".js", ".html", ".css")
+_DIGEST_BYTES: Final = 4
+
+
+class Release(msgspec.Struct, frozen=True, kw_only=True):
+    """An installed copy of this package. Its paths are the same on every machine."""
+
+    version: str = ""
+    #: A hash of its source files, since two builds can share a version.
+    digest: str = ""
+    #: The interpreter of its environment, and the folder that contains its packages.
+    python: str = ""
+    folder: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.version} ({self.digest})"
+
+    def command(self, code: str) -> str:
+        """Return a shell command that runs Python code with this release's packages loaded.
+
+        They are loaded first because Ray puts the caller's working folder on `sys.path`, and that
+        may be a checkout of another release.
+        """
+        load = f"sys.path.insert(0, {self.folder!r}); import {', '.join(_PACKAGES)}"
+        return shlex.join([self.python, "-P", "-c", f"import sys; {load}; del sys.path[0]; {code}"])
+
+    def for_ray(self) -> dict[str, str]:
+        """Return Ray's runtime environment. Ray appends its own script and arguments."""
+        run = "import runpy; del sys.argv[0]; runpy.run_path(sys.argv[0], run_name='__main__')"
+        return {"py_executable": self.command(run)}
+
+
+class Installation(msgspec.Struct, frozen=True):
+    """What must be equal in a release's environment on all machines."""
+
+    digest: str
+    ray: str
+    python: str
+
+
+@cache
+def this_release() -> Release:
+    """Return the release that this process runs."""
+    folder = Path(__file__).resolve().parents[2]
+    digest = hashlib.blake2b(digest_size=_DIGEST_BYTES)
+    for path in sorted(path for name in _PACKAGES for path in (folder / name).rglob("*")):
+        if path.suffix in _SOURCES:
+            digest.update(bytes(path.relative_to(folder)) + path.read_bytes())
+    # A link such as `current` may point to another environment later. The interpreter itself is a
+    # link out of the environment, and must stay unresolved.
+    python = Path(sys.executable).parent.resolve() / Path(sys.executable).name
+    return Release(
+        version=metadata.version("presence-actors"),
+        digest=digest.hexdigest(),
+        python=str(python),
+        folder=str(folder),
+    )
+
+
+def this_installation() -> Installation:
+    """Return the versions that this process runs with."""
+    return Installation(this_release().digest, metadata.version("ray"), platform.python_version())
+
+
+def print_installation() -> None:
+    """Load all that the actors need, which fails if a package is missing. Print the versions."""
+    for module in ("node", "supervisor"):
+        importlib.import_module(f"presence_actors.actors.{module}")
+    sys.stdout.write(msgspec.json.encode(this_installation()).decode())
