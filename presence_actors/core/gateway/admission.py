@@ -192,7 +192,8 @@ class Admission:
                 # The other gateways can admit a few clients at once.
                 within_ms = min(within_ms, len(connections) * 1_000 // RECONNECTS_PER_SECOND)
         jitter_ms = min(within_ms, RECONNECT_STEP_MS)
-        for retry_in_ms, group in reconnect_groups(connections, within_ms=within_ms):
+        for delay_ms, group in reconnect_groups(connections, within_ms=within_ms):
+            retry_in_ms = self.drain.pause_ms + delay_ms
             for urls, share in self.drain.take_turns(group, others):
                 goaway = Goaway(
                     reason=reason, retry_in_ms=retry_in_ms, jitter_ms=jitter_ms, gateways=urls

@@ -51,6 +51,7 @@ class Drain:
         #: The reason for the drain, or None if there is no drain.
         self.reason: str | None = None
         self.spread_ms = 0
+        self.pause_ms = 0
         self._waiting: deque[tuple[Instant, ConnectionId]] = deque()
         self._to: Sequence[str] = ()
         #: The number of clients that were sent away.
@@ -64,9 +65,10 @@ class Drain:
         spread_ms: int,
         now: Instant,
         to: Sequence[str] = (),
+        pause_ms: int = 0,
     ) -> None:
         """Start a drain, and schedule the connections evenly over `spread_ms`."""
-        self.reason, self.spread_ms, self._to = reason, spread_ms, to
+        self.reason, self.spread_ms, self._to, self.pause_ms = reason, spread_ms, to, pause_ms
         count = max(1, len(connections))
         self._waiting = deque(
             (Instant(now + index * spread_ms // count), connection)

@@ -295,13 +295,14 @@ class GatewayMachine:
             case ClusterChanged():
                 self._admission.gateways = dict(sorted(event.gateways.items()))
                 self._upstreams.note_cluster(event, self._context.now)
-            case DrainRequested(reason=reason, spread_ms=spread_ms, to=to):
+            case DrainRequested(reason=reason, spread_ms=spread_ms, to=to, pause_ms=pause_ms):
                 self._admission.drain.begin(
                     list(self._connections.by_id),
                     reason,
                     spread_ms=spread_ms,
                     now=self._context.now.instant,
                     to=to,
+                    pause_ms=pause_ms,
                 )
                 self._admission.send_away_due()
             case DrainCancelled():

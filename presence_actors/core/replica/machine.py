@@ -166,8 +166,8 @@ class ReplicaMachine:
         self.drops = 0
         is_ready = first and not has_disk
         self._reach = Reach(ready=is_ready, origins={}, holders={}, zones={})
-        #: The other zones, and those that an operator has retired.
-        self._zones: list[ZoneId] = []
+        #: {other zone: from when it may count as silent}, and the zones that are retired.
+        self._zones: dict[ZoneId, Instant] = {}
         self._retired: list[ZoneId] = []
         self._stall_guard = StallGuard(
             now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms
@@ -348,7 +348,10 @@ class ReplicaMachine:
         self.departure.note_successors(membership.staying if mine in membership.retiring else ())
         self._attached.note_listed(event.gateways, self._now)
         self._set_reach(msgspec.structs.replace(self._reach, members=membership.members))
-        self._zones = sorted(event.zones)
+        # A zone that joins has time for its first gossip. Otherwise rooms would turn partial.
+        was_ready = self._ready_at is not None and self._ready_at < self._now.instant
+        due = Instant(self._now.instant + (self._knobs.unreachable_after_ms if was_ready else 0))
+        self._zones = {zone: self._zones.get(zone, due) for zone in sorted(event.zones)}
         self._retired, self._calm_until = event.retired, 0
         self._reports.keep_only(names)
 
@@ -911,7 +914,7 @@ class ReplicaMachine:
             ready=self.is_ready,
             peers=peers,
             unmet=self._gossip.unmet(),
-            zones=self._zones,
+            zones=[zone for zone, due in self._zones.items() if due <= self._now.instant],
             resting=self._membership.resting,
         )
         has_trouble = reach.origins or self._zones or self._reports.silent()

@@ -410,11 +410,13 @@ class GatewayDriver:
             limits=self.limits,
         )
 
-    def drain(self, reason: str, *, spread_ms: int = 0, to: Sequence[str] = ()) -> None:
+    def drain(
+        self, reason: str, *, spread_ms: int = 0, to: Sequence[str] = (), pause_ms: int = 0
+    ) -> None:
         """Refuse new clients, and send the connected ones elsewhere evenly over `spread_ms`."""
         self._catch_up()
         self._drained = True
-        self.host.post(DrainRequested(reason, spread_ms, list(to)))
+        self.host.post(DrainRequested(reason, spread_ms, list(to), pause_ms))
 
     def end_drain(self) -> None:
         """Accept new clients again."""

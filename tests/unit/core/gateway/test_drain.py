@@ -111,3 +111,11 @@ def test_clients_of_the_only_gateway_reconnect_slowly_but_within_the_grace_perio
     found = slots(stage.happens(DrainRequested("stop")))
     assert found == {0: 1, 2_500: 1, 5_000: 1, 7_500: 1}
     assert KNOBS.reconnect_jitter_ms <= KNOBS.grace_connection_ms * 2 // 3
+
+
+def test_clients_pause_before_they_reconnect_to_another_zone() -> None:
+    """Otherwise they could be shown an older state there than they were shown here."""
+    stage = Stage()
+    stage.connects("alice")
+    drain = DrainRequested("takeover", spread_ms=1_000, to=["ws://b"], pause_ms=500)
+    assert slots(stage.happens(drain)) == {500: 1}

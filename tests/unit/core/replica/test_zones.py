@@ -8,6 +8,8 @@ from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId
 from presence_actors.core.messages import Worker, ZoneReport
 from presence_actors.core.replica.zones import ZoneDirectory
+from tests.unit.core.builders import G0, W0, name
+from tests.unit.core.replica.replica_stage import KNOBS, Stage, attach, bodies
 
 A, B, C = ZoneId("a"), ZoneId("b"), ZoneId("c")
 
@@ -130,3 +132,18 @@ def test_a_retired_zone_is_not_passed_on_to_a_zone_that_joins_later() -> None:
     directory = directory_of("b/w0/01", OF_A, OF_C, retired=(A,))
     assert [report.zone for report in directory.reports()] == [B, C]
     assert directory.reports_of_others() == [OF_A, OF_C]
+
+
+def test_a_zone_that_joins_counts_as_silent_only_after_the_usual_time() -> None:
+    """Otherwise every room would be partial until the first gossip of that zone."""
+    stage = Stage()
+    stage.replies(G0, attach())
+    stage.passes(1_000, beating=[G0])
+    stage.happens(ClusterChanged([Worker(name(W0), "host")], zones={B: OF_B.workers}))
+
+    def silent_zones(until: int) -> set[str]:
+        changes = bodies(stage.passes(until, beating=[G0]))
+        return {zone for one in changes if one.reach is not None for zone in one.reach.zones}
+
+    assert silent_zones(1_000 + KNOBS.unreachable_after_ms - 1) == set()
+    assert silent_zones(2_000 + KNOBS.unreachable_after_ms) == {B}
