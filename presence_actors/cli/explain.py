@@ -56,7 +56,12 @@ def explain(
     bearer = token or mint(
         "operator", key=gateways.key, namespace=namespace, scopes=[Scope.EXPLAIN]
     )
-    body = asyncio.run(get_from_any(gateways.urls, "/v1/explain", query, bearer))
+    try:
+        body = asyncio.run(get_from_any(gateways.urls, "/v1/explain", query, bearer))
+    except UsageError as error:
+        if token is None and gateways.key is None:
+            raise UsageError(str(error), remedy="give --key-file or --token") from error
+        raise
     try:
         explanation = msgspec.json.decode(body, type=Explanation)
     except msgspec.DecodeError as error:

@@ -108,10 +108,8 @@ def _reach(explanation: Explanation) -> Iterator[str]:
         yield f"The history reaches back to {clock(explanation.reaches_back_to)}."
     names: dict[str, list[str]] = {}
     for ring in sorted(explanation.rings, key=lambda ring: ring.since):
-        began = (
-            "ring full, overwritten before" if ring.is_full else "started, with an empty ring, at"
-        )
-        names.setdefault(f"{began} {clock(ring.since)}", []).append(ring.name)
+        reason = "earlier ones are overwritten" if ring.is_full else "when the process started"
+        names.setdefault(f"transitions since {clock(ring.since)}, {reason}", []).append(ring.name)
     for text, seats in names.items():
         yield f"  {', '.join(sorted(seats))}: {text}"
     if explanation.unanswered:

@@ -1,13 +1,18 @@
 """Killed actors restart at the same seat, and all other actors learn the new incarnation."""
 
+import asyncio
 import urllib.request
+from collections.abc import Callable
 
+import msgspec
 import pytest
 import ray
 
+from presence_actors import connect
 from presence_actors.actors import actor_factory
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.directory import Directory
+from presence_actors.core.explanation import Explanation
 from presence_actors.core.ids import NodeId, NodeName, is_newer
 from presence_actors.errors import Unavailable
 from tests.integration.polling import until
@@ -93,6 +98,41 @@ def test_a_killed_gateway_comes_back_on_the_same_port(cluster: Cluster, hard: bo
     address = "http" + urls[1].removeprefix("ws")
     with urllib.request.urlopen(f"{address}/readyz", timeout=5) as answer:  # noqa: S310
         assert answer.status == 200
+
+
+def explanation_at(url: str, user: str) -> Explanation:
+    address = f"http{url.removeprefix('ws')}/v1/explain?user={user}"
+    request = urllib.request.Request(address, headers={"Authorization": "Bearer dev-server:x"})  # noqa: S310
+    with urllib.request.urlopen(request, timeout=10) as answer:  # noqa: S310
+        return msgspec.json.decode(answer.read(), type=Explanation)
+
+
+def test_an_explanation_asks_the_holding_gateway_and_outlives_it(cluster: Cluster) -> None:
+    asked, holding = cluster.gateway_urls
+
+    def until_explained(what: str, condition: Callable[[Explanation], object]) -> Explanation:
+        def attempt() -> Explanation | None:
+            found = explanation_at(asked, "erin")
+            return found if not found.unanswered and condition(found) else None
+
+        return until(attempt, within_s=COMES_BACK_S, what=what)
+
+    async def visit() -> Explanation:
+        async with connect(holding, "dev:erin") as erin:
+            await erin.join("lobby")
+            return await asyncio.to_thread(
+                until_explained, "erin's entry", lambda found: found.rule == "device"
+            )
+
+    (entry,) = asyncio.run(visit()).entries
+    assert (entry.gateway, entry.state, entry.rooms) == ("a/g1", "connected", ["room:lobby"])
+    assert entry.last_heard is not None
+    before = until_explained("erin's goodbye", lambda found: not found.entries)
+    assert before.transitions[-1].reason == "bye"
+
+    cluster.kill_gateway(1, hard=True)
+    after = until_explained("a new ring", lambda found: (found.complete_since or 0) > before.at)
+    assert [one.reason for one in after.transitions] == ["connected", "ended"]
 
 
 def test_a_killed_supervisor_restarts_and_recovers_its_directory(cluster: Cluster) -> None:
