@@ -67,7 +67,7 @@ def _find_error(address: str, machine: str) -> UsageError | None:
         return UsageError(
             f"{release.python} on {address} has Ray {theirs.ray} on Python {theirs.python}, and "
             f"the cluster Ray {ours.ray} on Python {ours.python}",
-            remedy="install the same there; to change either, see docs/zones.md",
+            remedy="install the same there; to change either, see docs/takeover.md",
         )
     if theirs.digest != ours.digest:
         return UsageError(
