@@ -17,12 +17,12 @@ def test_refusals_by_the_driver_by_the_machine_and_over_http_are_counted() -> No
             url = cluster.urls[0].replace("ws", "http", 1)
             async with http.ws_connect(f"{url}/ws", protocols=[SUBPROTOCOL]) as socket:
                 for frame, answer in (
-                    ({"t": "hello", "token": "dev:alice"}, "welcome"),
-                    ({"t": "no such frame"}, "err"),
-                    ({"t": "patch", "id": 1, "topic": "room:lobby", "meta": {}}, "err"),
+                    ({"type": "hello", "token": "dev:alice"}, "welcome"),
+                    ({"type": "no such frame"}, "err"),
+                    ({"type": "patch", "id": 1, "topic": "room:lobby", "meta": {}}, "err"),
                 ):
                     await socket.send_json(frame)
-                    assert (await socket.receive_json(timeout=20))["t"] == answer
+                    assert (await socket.receive_json(timeout=20))["type"] == answer
             for path in ("/nothing", "/nothing", "/healthz"):
                 (await http.get(url + path)).release()
             with pytest.raises(aiohttp.WSServerHandshakeError):
