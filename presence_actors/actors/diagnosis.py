@@ -92,6 +92,14 @@ class _Rules:
         self._gateways = {name: one for name, one in views.items() if isinstance(one, GatewayView)}
         self._wrong_clocks = wrong_clocks(clock_offsets(survey), survey.drift_ms_max)
         self._links = [link for one in answers.values() for link in one.links]
+        #: The workers whose clocks are behind their own stamps.
+        self._blocked = [
+            name
+            for name, view in self._workers.items()
+            if not all(replica.may_stamp for replica in view.replicas)
+        ]
+        #: A wrong clock distorts lags, and causes refusals of deltas.
+        self._has_clock_trouble = bool(self._wrong_clocks or self._blocked)
         #: The seats that cannot reach Ray's control service.
         self._without_ray = {name: one for name, one in self._signals.items() if one.ray_silent_ms}
 
@@ -114,11 +122,12 @@ class _Rules:
         service = f"Ray's control service at {first.ray_address}"
         machines = {self._machine_of(name) for name in self._without_ray}
         if machines == {self._machine_of(name) for name in self._signals}:
+            remedy = "start Ray on the head again (deploy/ray-node head)"
+            if first.ray_address.startswith("127."):
+                remedy = f"run {self._command('down')} and then {self._command('up')}"
             text = (
                 f"{service} has not answered for {seconds(first.ray_silent_ms)}: clients are "
-                "served, but no process can be restarted; start Ray on the head "
-                "(deploy/ray-node head), or run "
-                f"{self._command('down')} and then {self._command('up')} for a local Ray"
+                f"served, but no process can be restarted; {remedy}"
             )
         else:
             text = (
@@ -156,8 +165,12 @@ class _Rules:
         elif fault := self._fault(names):
             cause = fault
         elif reading is None or any(map(_has_ended, links)):
+            state = "is not running" if any(map(_has_ended, links)) else "has ended or hangs"
             restart = "once Ray is back, it" if self._without_ray else "Ray"
-            cause = f"its process is not running; {restart} restarts it, and its log has the cause"
+            cause = (
+                f"its process {state}; {restart} restarts a process that has ended, and the cause "
+                f"is in: {self._command(f'logs --process {process}')}"
+            )
         else:
             cause = f"its process hangs; {_to_restart(reading.machine, reading.process_id)}"
         seats = [seat_of(name).actor_name for name in names]
@@ -183,15 +196,14 @@ class _Rules:
                 f"by {seconds(self._survey.drift_ms_max)}, so replicas refuse each other's writes; "
                 f"synchronise machine {machine}, for example with: chronyc makestep",
             )
-        for name, view in {} if groups else self._workers.items():
-            if not all(replica.may_stamp for replica in view.replicas):
-                described = self._answers[name].description
-                yield Trouble(
-                    TroubleKind.CLOCK_OFF,
-                    self._survey.process_of(name),
-                    f"{_long(name)} takes no writes, because its clock was set back behind its own "
-                    f"stamps; {_to_restart(described.host, described.process_id)}",
-                )
+        for name in [] if groups else self._blocked:
+            described = self._answers[name].description
+            yield Trouble(
+                TroubleKind.CLOCK_OFF,
+                self._survey.process_of(name),
+                f"{_long(name)} takes no writes until its clock, which was set back, has passed "
+                f"its own stamps; wait, or {_to_restart(described.host, described.process_id)}",
+            )
 
     def disks(self) -> Iterator[Trouble]:
         for name, inspection in self._answers.items():
@@ -323,9 +335,9 @@ class _Rules:
             yield Trouble(TroubleKind.NOT_READY, _long(name), text)
 
     def lags(self) -> Iterator[Trouble]:
-        """Report each worker's greatest lag behind a ready peer. A wrong clock distorts lags."""
+        """Report each worker's greatest lag behind a ready peer."""
         ready = {name for name, view in self._workers.items() if view.ready}
-        for name in [] if self._wrong_clocks else sorted(ready):
+        for name in [] if self._has_clock_trouble else sorted(ready):
             peers = (peer for replica in self._workers[name].replicas for peer in replica.peers)
             lags = [(peer.lag_ms or 0, peer.name) for peer in peers if peer.name in ready]
             lag_ms, peer = max(lags, default=(0, name))
@@ -343,13 +355,13 @@ class _Rules:
             )
 
     def refused_deltas(self) -> Iterator[Trouble]:
-        for name, signals in {} if self._wrong_clocks else self._signals.items():
+        for name, signals in {} if self._has_clock_trouble else self._signals.items():
             if count := signals.recent.get("deltas_refused"):
                 yield Trouble(
                     TroubleKind.DELTAS_REFUSED,
                     _long(name),
                     f"{_long(name)} refuses deltas from other workers, {count} {_RECENTLY}: see "
-                    "DeltaRefused and MessageRefused in its log",
+                    f"DeltaRefused and MessageRefused in: {self._command('logs')}",
                 )
 
     def shared_machines(self) -> Iterator[Trouble]:

@@ -9,12 +9,13 @@ import logging
 import os
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import partial
 from typing import Final
 
 import msgspec
 
 from presence_actors.actors.clock_offsets import least_offset_ms
-from presence_actors.actors.directory import Directory, seats_of
+from presence_actors.actors.directory import Directory, is_worker, seats_of
 from presence_actors.actors.environment import measure_environment
 from presence_actors.actors.ray_contact import RayContact
 from presence_actors.actors.signals import RECENT_MS, Environment, PeerClock, Signals
@@ -108,9 +109,14 @@ class HealthMonitor:
         names = _seats_in(directory)
         if not directory.version:
             names = [seat.node_name for seat in seats_of(self._config)]
-        asked = gather(self._inquiries, [self._name, *names], digests=digests, timeout_s=timeout_s)
+        ask = partial(gather, self._inquiries, digests=digests, timeout_s=timeout_s)
+        seats = await ask([self._name, *names])
+        # A gateway that cannot open its port is linked, but not in the directory.
+        links = (link for one in seats.values() if one for link in one.links if link.open)
+        linked = {NodeName(one.name) for one in links if zone_of(one.name) == zone_of(self._name)}
+        others = await ask(linked - {*seats})
         return survey_of(
-            await asked,
+            {**seats, **{name: one for name, one in others.items() if one}},
             source=self._name,
             wall=self._clock.now().wall,
             directory=directory,
@@ -124,13 +130,15 @@ class HealthMonitor:
     async def run_round(self) -> None:
         """Sample the counters, read the peers' clocks, and log what has changed."""
         self._counted.append(dict(self.counters()))
-        links, directory = self._links(), self._directory()
-        linked = [NodeName(link.name) for link in links if link.open]
-        await asyncio.gather(*map(self._read_clock, linked))
+        directory = self._directory()
         for zone in self.zones():
             if zone.zone not in directory.retired:
                 self._log_silence("Zone", zone.zone, is_silent=zone.silent)
-        self._log_machines(directory, linked)
+        # The worker of a node has the same clock and machine as its gateway.
+        if is_worker(self._name) or not self._config.nodes:
+            linked = [NodeName(link.name) for link in self._links() if link.open]
+            await asyncio.gather(*map(self._read_clock, linked))
+            self._log_machines(directory, linked)
 
     async def _run_rounds(self) -> None:
         while True:

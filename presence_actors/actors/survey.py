@@ -50,6 +50,9 @@ class Survey(msgspec.Struct, frozen=True, kw_only=True):
     def process_of(self, name: NodeName) -> str:
         """Return the name of the Ray actor that hosts a seat."""
         seat = seat_of(name)
+        # Nodes and separate seats run side by side while a cluster changes its form.
+        if (inspection := self.seats.get(name)) is not None and inspection.description.actor:
+            return inspection.description.actor
         return f"node-{seat.index}" if self.nodes else seat.actor_name
 
     def processes(self) -> dict[str, list[NodeName]]:

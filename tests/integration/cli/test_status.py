@@ -166,6 +166,13 @@ def test_a_gateway_that_is_full_or_drains_still_answers(zone: Zone) -> None:
     assert "ok       ports     gateway-1 is drained" in doctor.stdout
 
 
+def test_a_gateway_that_the_directory_lacks_is_found_through_its_links(zone: Zone) -> None:
+    first = zone.seats["a/g0"]
+    directory = replace(first.directory(), version=99, gateways=first.directory().gateways[:1])
+    zone.call(lambda: first.set_directory(directory))
+    assert "gateway-1" in json.loads(zone.run("status", "--json", "--url", zone.urls[0]).stdout)
+
+
 def test_many_refused_tokens_are_a_trouble(zone: Zone) -> None:
     assert {zone.get("/v1/users?ids=a", mint("a", key=b"x" * 32)) for _ in range(20)} == {401}
     (line,) = zone.troubles()

@@ -113,9 +113,10 @@ class Zone:
             view = WorkerView(name, True, [ReplicaView(0, True, 0, 0, 1, 0, 0, [], lags, "", 0)])
         else:
             view = GatewayView(name, True, 0, 0, 0, 0, 0, [], [], 0, 0, 0, 0)
+        clocks = peers if role == "worker" or not self.config.nodes else []
         signals = Signals(
             wall=WALL,
-            peers={one: PeerClock(0, f"10.0.0.{one[-1]}", 100 + int(one[-1])) for one in peers},
+            peers={one: PeerClock(0, f"10.0.0.{one[-1]}", 100 + int(one[-1])) for one in clocks},
             ray_address="10.0.0.0:6379",
             ray_has_token=True,
             connections_max=65_336 if role == "gateway" else None,

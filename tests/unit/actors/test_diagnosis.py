@@ -45,13 +45,13 @@ def test_seats_of_an_earlier_release_need_no_signals() -> None:
     for name in zone.names:
         zone.change(name, signals=None)
     zone.silence("a/w1", "a/g1", trouble=LATE)
-    assert found(zone) == ["process_silent node-1"]
+    assert "has ended or hangs" in only(zone, "process_silent node-1")
 
 
 @pytest.mark.parametrize(
     ("trouble", "cause"),
     [
-        (REFUSED, "its process is not running; Ray restarts it"),
+        (REFUSED, "its process is not running; Ray restarts a process that has ended"),
         (LATE, "its process hangs; Ray restarts it after you run on 10.0.0.1: kill -9 101"),
         (None, "it is linked, so it is overloaded"),
     ],
@@ -143,6 +143,7 @@ def test_the_clock_of_another_zone_is_named_in_place_of_its_silence() -> None:
 def test_a_worker_whose_clock_was_corrected_needs_a_restart() -> None:
     zone = Zone()
     zone.change_replica("a/w1", may_stamp=False)
+    lag(zone, "a/w0", "a/w1", 9_000)
     assert only(zone, "clock_off node-1").endswith("on 10.0.0.1: kill -9 101")
 
 
