@@ -21,7 +21,7 @@ from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.links.connection import LinkInfo
 
-__all__ = ["Trouble", "TroubleKind", "diagnose", "listed", "seconds", "utc_text"]
+__all__ = ["Trouble", "TroubleKind", "diagnose", "listed", "notes_of", "seconds", "utc_text"]
 
 #: A supervisor calls each actor at least every 15 s.
 _SUPERVISOR_SILENCE_MS: Final = 35_000
@@ -65,6 +65,7 @@ def diagnose(survey: Survey) -> list[Trouble]:
     rules = _Rules(survey)
     found = [
         *rules.ray(),
+        *rules.change(),
         *rules.silence(),
         *rules.clocks(),
         *rules.disks(),
@@ -80,12 +81,45 @@ def diagnose(survey: Survey) -> list[Trouble]:
     return sorted(found, key=lambda trouble: list(TroubleKind).index(trouble.kind))
 
 
+def notes_of(survey: Survey) -> list[str]:
+    """Describe what operators have asked for, and what could be mistaken for a trouble."""
+    notes: list[str] = []
+    if (change := survey.directory.change) is not None and not change.is_halted:
+        busy = [*change.leaving, *change.starting]
+        purpose = f"; {listed(dict.fromkeys(busy))} may be down on purpose" if busy else ""
+        notes.append(f"a change is under way: {change.step}{purpose}")
+    planned = _planned(survey)
+    for name, inspection in survey.answers().items():
+        view = inspection.view
+        if isinstance(view, GatewayView) and view.draining is not None and name not in planned:
+            undo = command_for(survey.zone, f"drain g{seat_of(name).index} --undo")
+            notes.append(f"{_long(name)} is drained; to accept clients again: {undo}")
+    return notes
+
+
+def _planned(survey: Survey) -> set[NodeName]:
+    """Return the seats that a running change stops or starts. A halt ends their excuse."""
+    change = survey.directory.change
+    if change is None or change.is_halted:
+        return set()
+    busy = {*change.leaving, *change.starting}
+    # A silent seat does not say whether it is part of a node, and the form may be changing.
+    return {
+        name
+        for name, inspection in survey.seats.items()
+        if survey.process_of(name) in busy
+        or (inspection is None and busy & {_long(name), f"node-{seat_of(name).index}"})
+    }
+
+
 class _Rules:
     """One method for each group of troubles, over the facts that the groups share."""
 
     def __init__(self, survey: Survey) -> None:
         self._survey = survey
-        self._answers = answers = survey.answers()
+        self._planned = _planned(survey)
+        answers = {name: one for name, one in survey.answers().items() if name not in self._planned}
+        self._answers = answers
         self._signals = {name: one.signals for name, one in answers.items() if one.signals}
         views = {name: one.view for name, one in answers.items()}
         self._workers = {name: one for name, one in views.items() if isinstance(one, WorkerView)}
@@ -136,12 +170,16 @@ class _Rules:
             )
         return Trouble(TroubleKind.RAY_SILENT, first.ray_address, text)
 
+    def change(self) -> Iterator[Trouble]:
+        if (change := self._survey.directory.change) is not None and change.is_halted:
+            yield Trouble(TroubleKind.CHANGE_HALTED, self._survey.zone, change.explain_halt())
+
     def silence(self) -> Iterator[Trouble]:
         silent: dict[str, dict[str, list[NodeName]]] = {}
         for process, seats in self._survey.processes().items():
-            if names := [name for name in seats if name not in self._answers]:
+            if names := [name for name in seats if name not in {*self._answers, *self._planned}]:
                 silent.setdefault(self._machine_of(names[0]), {})[process] = names
-        answering = {self._machine_of(name) for name in self._answers}
+        answering = {one.description.host for one in self._survey.answers().values()}
         for machine, processes in silent.items():
             links = self._links_to(name for names in processes.values() for name in names)
             if machine and answering and machine not in answering and not _shows_life(links):

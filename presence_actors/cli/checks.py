@@ -8,7 +8,14 @@ from typing import Final
 import msgspec
 
 from presence_actors.actors.clock_offsets import COMMAND, clock_offsets
-from presence_actors.actors.diagnosis import TroubleKind, diagnose, listed, seconds, utc_text
+from presence_actors.actors.diagnosis import (
+    TroubleKind,
+    diagnose,
+    listed,
+    notes_of,
+    seconds,
+    utc_text,
+)
 from presence_actors.actors.signals import Environment, FolderSpace
 from presence_actors.actors.state_folder import command_for
 from presence_actors.actors.survey import Survey, seat_of
@@ -44,7 +51,7 @@ class Level(enum.StrEnum):
 
 
 class Check(msgspec.Struct, frozen=True):
-    """One line of `presence doctor`. Unless the level is `ok`, the text ends with the remedy."""
+    """One line of `presence doctor`. The text of a finding ends with its remedy."""
 
     area: str
     level: Level
@@ -56,7 +63,8 @@ def check_survey(survey: Survey, own: Environment) -> list[Check]:
     troubles = diagnose(survey)
     kinds = {trouble.kind for trouble in troubles}
     checks = [Check(_AREAS.get(one.kind, "cluster"), Level.FAILURE, one.text) for one in troubles]
-    if not kinds - {*_AREAS}:
+    checks += [Check("cluster", Level.WARNING, note) for note in notes_of(survey)]
+    if not kinds - {*_AREAS} and all(survey.seats.values()):
         text = f"all {len(survey.processes())} processes of zone {survey.zone} answer"
         checks.append(Check("cluster", Level.OK, text))
     if TroubleKind.CLOCK_OFF not in kinds:

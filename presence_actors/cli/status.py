@@ -52,7 +52,7 @@ def status(
 
     If there are problems, lists them first and exits with status 1.
     """
-    from presence_actors.actors.diagnosis import diagnose
+    from presence_actors.actors.diagnosis import diagnose, notes_of
     from presence_actors.cli.survey_client import find_survey
     from presence_actors.cli.tables import tables_of
 
@@ -70,6 +70,8 @@ def status(
     if as_json:
         print_json(survey.by_long_name())
     else:
+        for note in notes_of(survey):
+            _out.print(f"note: {clean(note)}", style="yellow")
         for table in tables_of(survey):
             _out.print(table)
     if troubles:

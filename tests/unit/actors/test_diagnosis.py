@@ -5,8 +5,8 @@ import pytest
 from msgspec.structs import replace
 
 from presence_actors.actors.clock_offsets import clock_offsets
-from presence_actors.actors.diagnosis import diagnose
-from presence_actors.actors.directory import Fault, WorkerEntry
+from presence_actors.actors.diagnosis import diagnose, notes_of
+from presence_actors.actors.directory import Change, Fault, WorkerEntry
 from presence_actors.actors.survey import decode_survey
 from presence_actors.cli.survey_client import merge
 from presence_actors.cli.tables import tables_of
@@ -70,6 +70,27 @@ def test_a_silent_node_is_one_trouble_without_its_links_and_lags(trouble, cause)
         ["100", "no answer"],
         ["10.0.0.0", ""],
     ]
+
+
+@pytest.mark.parametrize("role", ["leaving", "starting"])
+def test_a_planned_restart_is_a_note_until_the_change_halts(role) -> None:
+    zone = Zone(nodes=3)
+    change = Change("starting node-1", **{role: ("node-1",)})
+    zone.directory = replace(zone.directory, change=change)
+    zone.change("a/w1", "view", ready=False)
+    zone.change("a/g1", "view", ready=False, draining="for a restart")
+    zone.set_link("a/w0", "a/w1", REFUSED)
+    for _ in ("answers", "is down"):
+        assert found(zone) == []
+        assert notes_of(zone.survey()) == [
+            "a change is under way: starting node-1; node-1 may be down on purpose"
+        ]
+        zone.silence("a/w1", "a/g1", trouble=REFUSED)
+    zone.silence("a/w2", "a/g2", trouble=REFUSED)
+    assert found(zone) == ["process_silent node-2"]
+    zone.directory = replace(zone.directory, change=replace(change, is_halted=True))
+    assert found(zone) == ["change_halted a", "process_silent node-1", "process_silent node-2"]
+    assert notes_of(zone.survey()) == []
 
 
 def test_a_machine_is_silent_only_if_nothing_on_it_answers() -> None:
@@ -187,6 +208,7 @@ def test_a_gateway_that_refuses_is_a_trouble_unless_it_drains(signals, words) ->
     assert words in only(zone, "refusing gateway-1")
     zone.change("a/g1", "view", ready=False, draining="for a while")
     assert found(zone) == []
+    assert notes_of(zone.survey())[0].endswith("presence drain g1 --undo")
 
 
 @pytest.mark.parametrize(("refused", "accepted"), [(19, 0), (100, 100)])
