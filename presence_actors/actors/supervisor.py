@@ -147,6 +147,7 @@ class SupervisorActor:
 
     async def stop(self) -> None:
         """Stop re-creating actors, and have them close their connections and files cleanly."""
+        _log.info("ClusterStopping")
         await self._wait_for_first_round()
         for task in self._tasks:
             task.cancel()
