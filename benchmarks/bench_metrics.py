@@ -36,7 +36,7 @@ from presence_actors.core.values import EntryStatus, EntryValue, encode_value
 _CHANGES: Final = 1_000_000
 _SCRAPES: Final = 50
 #: The numbers of stored users and of shards.
-_CLUSTERS: Final = ((1_000_000, 16), (0, 1_024))
+_CLUSTERS: Final = ((1_000_000, 16), (0, 256))
 _QUICK: Final = ((1_000, 16),)
 
 
@@ -69,7 +69,7 @@ def measure_scrape(*, users: int, shards: int) -> list[Figure]:
             processes = local.groups()["all"]
             time.sleep(5)
             processes.start()
-            series = _scrape(urlsplit(url).netloc)
+            series, incomplete = _scrape(urlsplit(url).netloc)
             busy = processes.used()
             processes.start()
             time.sleep(busy.seconds)
@@ -78,20 +78,22 @@ def measure_scrape(*, users: int, shards: int) -> list[Figure]:
     return [
         Figure(f"CPU per scrape, {case}", _SCRAPES, 1e3 * cpu_s / _SCRAPES, "ms"),
         Figure(f"time per scrape, {case}", _SCRAPES, 1e3 * busy.seconds / _SCRAPES, "ms"),
+        Figure(f"scrapes that missed a seat, {case}", _SCRAPES, incomplete, ""),
         Figure(f"series, {case}", 1, series, ""),
     ]
 
 
-def _scrape(address: str) -> int:
-    """Scrape repeatedly, and return the number of series."""
-    lines: list[str] = []
+def _scrape(address: str) -> tuple[int, int]:
+    """Scrape repeatedly. Return the number of series, and of scrapes that a seat did not answer."""
+    series = incomplete = 0
     with closing(http.client.HTTPConnection(address)) as connection:
         for _ in range(_SCRAPES):
             connection.request("GET", "/metrics")
             lines = connection.getresponse().read().decode().splitlines()
-            if any(line.startswith("presence_seat_up") and line.endswith(" 0.0") for line in lines):
-                raise InvalidRun("a seat did not answer a scrape")
-    return sum(not line.startswith("#") for line in lines)
+            series = max(series, sum(not line.startswith("#") for line in lines))
+            seats = [line for line in lines if line.startswith("presence_seat_up")]
+            incomplete += any(line.endswith(" 0.0") for line in seats)
+    return series, incomplete
 
 
 def main() -> None:

@@ -57,7 +57,7 @@ class NodeActor:
             if log_folder := settings.config.logs or settings.default_log_folder:
                 one.process.health.folders["log"] = log_folder
             self._watching.append(loop.create_task(one.process.health.run()))
-        if ray_exports_metrics():
+        if settings.config.metrics_port is not None and ray_exports_metrics():
             self._watching.append(loop.create_task(RayExport(self._readings).run()))
         for task in (*self._starting, *self._watching):
             exit_on_failure(task)
