@@ -97,10 +97,14 @@ class HostedGateway(HostedSeat):
         await self.process.start(self._open)
 
     def drain(
-        self, spread_ms: int, to: Sequence[str] = (), reason: str = "this gateway is draining"
+        self,
+        spread_ms: int,
+        to: Sequence[str] = (),
+        reason: str = "this gateway is draining",
+        pause_ms: int = 0,
     ) -> None:
         """Refuse new clients, and move the current ones over `spread_ms`, first to these URLs."""
-        self._driver.drain(reason, spread_ms=spread_ms, to=to)
+        self._driver.drain(reason, spread_ms=spread_ms, to=to, pause_ms=pause_ms)
 
     def end_drain(self) -> None:
         """Accept clients again."""

@@ -20,6 +20,7 @@ from presence_actors.errors import Unavailable, UsageError
 __all__ = ["Zones", "drain_zone", "end_zone_drain"]
 
 _POLL_SECONDS: Final = 0.25
+_REASON: Final = "this zone is draining"
 
 
 class Zones(NamedTuple):
@@ -94,10 +95,13 @@ def drain_zone(
         Unavailable: A step has not finished within `timeout_s`. Drained gateways stay drained.
     """
     poller = _Poller(cluster, successor, timeout_s, progress)
+    # A change crosses between zones in an idle round. Without a pause, the new zone could show a
+    # client an older state than this zone did.
+    pause_ms = 2 * cluster.config.knobs.gossip_idle_ms
 
     def drain(zones: Zones) -> list[str]:
         for name in zones.undrained():
-            cluster.ask(_seat_of(name), "drain_to_zone", spread_ms, zones.new.urls)
+            cluster.ask(_seat_of(name), "drain", spread_ms, zones.new.urls, _REASON, pause_ms)
         return zones.occupied()
 
     poller.catch_up()

@@ -65,7 +65,7 @@ class Zones:
         self.seats |= self.steps.pop(0) if self.steps else {}
 
 
-DRAIN = "drain_to_zone a/g0 (7, ('ws://b',))"
+DRAIN = "drain a/g0 (7, ('ws://b',), 'this zone is draining', 500)"
 
 
 @pytest.fixture(autouse=True)
