@@ -19,7 +19,7 @@ from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.state_folder import StateFolder
 from presence_actors.config import ClusterConfig
 
-__all__ = ["LocalCluster", "default_config", "running_cluster"]
+__all__ = ["LocalCluster", "default_config", "free_ports", "running_cluster"]
 
 _ZONE: Final = "bench"
 #: Enough for the gateways of every benchmark.
@@ -76,7 +76,7 @@ def running_cluster(*, gateways: int | None = None, **options: Any) -> Iterator[
     """
     if gateways is not None:
         options |= {"workers": 2, "gateways": gateways}
-    config = ClusterConfig(zone=_ZONE, port=_free_ports(_PORTS), **options)
+    config = ClusterConfig(zone=_ZONE, port=free_ports(_PORTS), **options)
     with tempfile.TemporaryDirectory(prefix="presence-bench-") as folder:
         state_dir = Path(folder) / _ZONE
         cluster = Cluster.start(config, state_dir=state_dir, tied=True, timeout_s=_START_S)
@@ -93,7 +93,7 @@ def _port(url: str) -> int:
     return int(url.rpartition(":")[2])
 
 
-def _free_ports(count: int) -> int:
+def free_ports(count: int) -> int:
     """Return the first of `count` consecutive free ports."""
     candidates = list(range(20_000, 30_000, count))
     # The ports stay free while Ray starts. In a fixed order, two benchmarks would pick the same.

@@ -1,0 +1,178 @@
+"""Scales and restarts a cluster with its commands, and reports what connected clients notice.
+
+    python -m benchmarks.bench_changes [--nodes] [--clients N] [--rate R] [--json FILE]
+
+README.md in this folder explains each figure and how it is measured. No process is left running.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import resource
+import secrets
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import numpy as np
+import uvloop
+from rich.console import Console
+from rich.table import Table
+
+from benchmarks.audience import Audience, Observed
+from benchmarks.errors import InvalidRun
+from benchmarks.figures import Figure, number, write_figures
+from benchmarks.local_cluster import free_ports
+from presence_actors.actors.secret_files import write_secret
+from presence_actors.client.client import connect
+from presence_actors.edge.auth.minting import mint
+from presence_actors.runtime.gc_tuning import tune_collector
+
+_NEW_KEY: Final = "restart --rolling --jwt-key-file new --jwt-old-key-file old"
+#: The options of `presence up`, and the commands that follow. An empty one changes nothing.
+_APART: Final = (
+    "--workers 2 --gateways 2",
+    ("", "scale --workers 4", "scale --workers 2", "scale --gateways 3", _NEW_KEY),
+)
+_NODES: Final = (
+    "--nodes 2",
+    ("", "scale --nodes 4", "scale --nodes 2", "scale --nodes 3", _NEW_KEY),
+)
+#: The clients are observed for this long after each command.
+_AFTER_S: Final = 10.0
+#: After the last one, until every grace period and lease that it may have started is over.
+_LAST_S: Final = 45.0
+_P99_TARGET_MS: Final = 250
+
+
+class Step(NamedTuple):
+    """One command, how long it ran, and what the clients noticed."""
+
+    command: str
+    seconds: float
+    observed: Observed
+
+
+class Operator:
+    """Types commands in a folder of its own, which has the state and two token keys."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self.keys = {name: secrets.token_hex(32).encode() for name in ("old", "new")}
+        for name, key in self.keys.items():
+            write_secret(folder / name, key)
+
+    def run(self, command: str) -> None:
+        """Run `presence` with these arguments."""
+        done = subprocess.run(
+            [sys.executable, "-m", "presence_actors.cli", *command.split()],
+            cwd=self._folder,
+            env={**os.environ, "PRESENCE_STATE_DIR": str(self._folder)},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        if done.returncode:
+            raise InvalidRun(f"presence {command} failed: {done.stdout}{done.stderr}")
+
+
+async def observe(
+    operator: Operator, commands: tuple[str, ...], *, port: int, clients: int, rate: float
+) -> tuple[list[Step], int]:
+    """Run the commands under load. Return the steps, and how many clients end with a wrong view."""
+    urls, steps = [f"ws://127.0.0.1:{port + index}" for index in range(2)], []
+    audience = Audience(lambda user: mint(user, key=operator.keys["old"]), seed=0)
+    try:
+        await audience.gather(urls, clients=clients)
+        tune_collector()
+        load = asyncio.create_task(audience.keep_changing(rate))
+        for command in commands:
+            start = time.monotonic()
+            if command:
+                await asyncio.to_thread(operator.run, command)
+            seconds = time.monotonic() - start
+            await asyncio.sleep(_LAST_S if command == commands[-1] else _AFTER_S)
+            steps.append(Step(command or "(none)", seconds, audience.take_observed()))
+        load.cancel()
+        for url in urls:
+            async with connect(url, mint("newcomer", key=operator.keys["new"])):
+                pass
+        return steps, await audience.count_wrong_views()
+    finally:
+        await audience.close()
+
+
+def figures_of(step: Step) -> list[Figure]:
+    """Return the figures of one step, in the order of the table's columns."""
+    observed, latencies = step.observed, step.observed.latencies_ms
+    p50, p99, longest = map(float, np.percentile(latencies, [50, 99, 100]))
+    return [
+        Figure("duration", 1, step.seconds, "s"),
+        Figure("reconnects", observed.changes, observed.reconnects, ""),
+        Figure("false events", observed.changes, observed.false_events.total(), ""),
+        Figure("p50", len(latencies), p50, "ms"),
+        Figure("p99", len(latencies), p99, "ms"),
+        Figure("longest", len(latencies), longest, "ms"),
+    ]
+
+
+def report(steps: list[Step], wrong_views: int, json: Path | None) -> bool:
+    """Print the table, and return whether all events and final views were true."""
+    console, rows = Console(highlight=False, markup=False), [figures_of(step) for step in steps]
+    table = Table("presence ...", *(f"{one.name} {one.unit}".strip() for one in rows[0]))
+    for step, row in zip(steps, rows, strict=True):
+        counts = (f"{one.value:,.0f}" if not one.unit else number(one.value) for one in row)
+        table.add_row(step.command, *counts)
+    console.print(table)
+    for step in steps:
+        if step.observed.false_events:
+            console.print(f"false events of {step.command}: {dict(step.observed.false_events)}")
+    worst = max(one.value for row in rows for one in row if one.name == "p99")
+    verdict = "met" if worst < _P99_TARGET_MS else "missed"
+    console.print(f"clients that end with a wrong view: {wrong_views}")
+    console.print(f"the target of a p99 below {_P99_TARGET_MS} ms in every step is {verdict}")
+    if json is not None:
+        named = (
+            Figure(f"{step.command}: {one.name}", one.n, one.value, one.unit)
+            for step, row in zip(steps, rows, strict=True)
+            for one in row
+        )
+        write_figures(named, json)
+    return not wrong_views and not any(step.observed.false_events for step in steps)
+
+
+def main() -> None:
+    """Measure, and print the table. Exit with 1 after a false event or a wrong view."""
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("--nodes", action="store_true", help="nodes instead of separate processes")
+    parser.add_argument("--clients", type=int, default=2_000, help="clients, in rooms of 20")
+    parser.add_argument("--rate", type=float, default=100, help="changes per second")
+    parser.add_argument("--json", type=Path, help="write the figures to this file")
+    options = parser.parse_args()
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    (form, commands), port = _NODES if options.nodes else _APART, free_ports(4)
+    with tempfile.TemporaryDirectory(prefix="presence-bench-") as folder:
+        operator = Operator(Path(folder))
+        try:
+            operator.run(f"up {form} --port {port} --jwt-key-file old")
+            steps, wrong_views = uvloop.run(
+                observe(operator, commands, port=port, clients=options.clients, rate=options.rate)
+            )
+        finally:
+            operator.run("down")
+    sys.exit(0 if report(steps, wrong_views, options.json) else 1)
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except InvalidRun as error:
+        sys.exit(str(error))
+    except KeyboardInterrupt:
+        sys.exit(130)
