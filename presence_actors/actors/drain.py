@@ -54,7 +54,7 @@ def require_another(
         option = "--nodes" if config.nodes else "--gateways"
         raise UsageError(
             f"{leaving.node_name} is the only gateway",
-            remedy=f"start more: {command_for(config.zone, f'up {option} 2')}",
+            remedy=f"start more: {command_for(config.zone, f'scale {option} 2')}",
         )
     closed: list[Seat] = []
     for seat in others:

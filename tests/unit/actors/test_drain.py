@@ -50,7 +50,7 @@ def refusal_of(*others: Inspection | None) -> str:
 
 
 def test_the_remedy_for_a_single_node_is_more_nodes() -> None:
-    with pytest.raises(UsageError, match=r"start more: presence up --nodes 2$"):
+    with pytest.raises(UsageError, match=r"start more: presence scale --nodes 2$"):
         require_another(ClusterConfig(nodes=1), Seat("a", "gateway", 0), {})
 
 
@@ -62,7 +62,7 @@ def test_a_gateway_can_be_drained_if_another_accepts_clients() -> None:
 @pytest.mark.parametrize(
     ("others", "says"),
     [
-        ((), "start more: presence up --gateways 2 --zone b"),
+        ((), "start more: presence scale --gateways 2 --zone b"),
         (
             (gateway(draining="deploy"), None),
             "undo a drain first: presence drain g0 --undo --zone b",
