@@ -1,0 +1,148 @@
+"""A zone on three machines, set up by the commands of `cluster.yaml`, and its users."""
+
+import contextlib
+import json
+import re
+import secrets
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Iterable, Iterator
+
+import yaml
+
+from presence_actors.client import Event, blocking
+from presence_actors.edge.auth.minting import mint
+from tests.integration.machines.network import Machine, Network
+from tests.integration.polling import until
+from tests.project_files import ROOT, text_of
+
+LAUNCHER = yaml.safe_load(text_of(ROOT / "cluster.yaml"))
+PAGE = text_of(ROOT / "docs/machines.md")
+
+
+def commands_under(heading: str) -> list[str]:
+    """Return the commands that a section of docs/machines.md tells the operator to type."""
+    section = re.search(rf"^#+ {heading}\n(.*?)(?=^#|\Z)", PAGE, re.MULTILINE | re.DOTALL)[1]
+    return re.findall(r"^\$ (.+)$", section, re.MULTILINE)
+
+
+class Zone:
+    """Acts as Ray's launcher, without SSH, and as the operator."""
+
+    def __init__(self, network: Network) -> None:
+        self.network = network
+        self.head, *self.workers = self.servers = [
+            network.add(name, {"COLUMNS": "300"}) for name in ("head", "second", "third")
+        ]
+        #: The machine of all clients.
+        self.outside = network.add("outside")
+        self.key = secrets.token_hex(32).encode()
+        self._ray_token = secrets.token_hex(32)
+
+    def type_section(self, heading: str) -> None:
+        """Run the commands of a section of the page."""
+        commands = commands_under(heading)
+        assert commands
+        for command in commands:
+            if command.startswith("ray up cluster.yaml"):
+                self.launch()
+            else:
+                remote = re.fullmatch(r"ray exec cluster.yaml '(.+)'", command)
+                self.on_head(remote[1])
+
+    def launch(self) -> None:
+        """Do what `ray up cluster.yaml` and the autoscaler do, on every machine."""
+        for machine in self.servers:
+            self._install(machine)
+            place = "head" if machine is self.head else "worker"
+            for command in LAUNCHER[f"{place}_start_ray_commands"]:
+                # The autoscaler would need SSH.
+                without = re.sub(r"--autoscaling-config=\S+", "", command)
+                self.run(machine, f"RAY_HEAD_IP={self.head.address}\n{without}")
+
+    def _install(self, machine: Machine) -> None:
+        project = machine.disk / "presence-actors"
+        if project.exists():
+            return
+        shutil.copytree(ROOT / "deploy", project / "deploy")
+        (project / ".venv").symlink_to(sys.prefix)
+        (machine.disk / ".ray").mkdir()
+        (machine.disk / ".ray/auth_token").write_text(self._ray_token)
+        for command in LAUNCHER["setup_commands"]:
+            if not command.startswith("make "):
+                machine.run(command)
+        if machine is self.head:
+            shutil.copy(ROOT / "deploy/presence.toml", machine.disk)
+            (machine.disk / "jwt.key").touch(0o600)
+            (machine.disk / "jwt.key").write_bytes(self.key)
+
+    def run(
+        self, machine: Machine, command: str, *, check: bool = True
+    ) -> subprocess.CompletedProcess[str]:
+        """Run a command in a login shell."""
+        return machine.run(f". ~/.profile\n{command}", check=check)
+
+    def on_head(self, command: str, *, check: bool = True) -> subprocess.CompletedProcess[str]:
+        return self.run(self.head, command, check=check)
+
+    def gateways(self) -> dict[int, list[str]]:
+        """Return the machines that listen on each gateway's port."""
+        found: dict[int, list[str]] = {4000: [], 4001: [], 4002: []}
+        for machine in self.servers:
+            listening = machine.run("ss -Hltn").stdout if machine.is_on else ""
+            for port, machines in found.items():
+                if f":{port} " in listening:
+                    machines.append(machine.name)
+        return found
+
+    def wait_until_whole(self, *, within_s: float) -> None:
+        """Wait until each node runs on its own machine only, and the status shows no trouble."""
+
+        def is_whole() -> bool:
+            time.sleep(0.5)
+            if self.gateways() != {4000: ["head"], 4001: ["second"], 4002: ["third"]}:
+                return False
+            return self.on_head("presence status", check=False).returncode == 0
+
+        until(is_whole, within_s=within_s, what="each node at home, and no trouble")
+
+    def incarnations(self) -> dict[str, str]:
+        """Return the id of each seat's incarnation."""
+        seats = json.loads(self.on_head("presence status --json").stdout)
+        return {name: seat["description"]["node"] for name, seat in seats.items()}
+
+    def intents(self) -> int:
+        """Return the number of intents that the cluster stores."""
+        counts = json.loads(self.on_head("presence backup backup.sqlite --json").stdout)
+        return counts["intents"]
+
+    @contextlib.contextmanager
+    def user(self, name: str, machine: Machine, *, port: int = 0) -> Iterator["User"]:
+        """Connect a user to the gateway that belongs on a machine."""
+        url = f"ws://{machine.address}:{port or 4000 + self.servers.index(machine)}"
+        with contextlib.ExitStack() as stack:
+            with self.outside.entered():
+                client = stack.enter_context(blocking.connect(url, mint(name, key=self.key)))
+            yield User(client)
+
+
+class User:
+    """A client, and the events that it has received."""
+
+    def __init__(self, client: blocking.PresenceClient) -> None:
+        self.client = client
+        self._stream = client.events()
+
+    def meet(self, room: str, users: Iterable[str]) -> None:
+        self.room = self.client.join(room)
+        self.watch = self.client.watch(users)
+
+    def take_events(self) -> list[Event]:
+        """Return the events since the last call."""
+        events = []
+        with contextlib.suppress(TimeoutError):
+            while True:
+                events.append(self._stream.get(0.05))
+        return events
