@@ -113,7 +113,9 @@ class AppServers:
         self.world.at(Instant(self.world.instant + span_ms), action)
 
     def _ask(self, command: Command, random: Random) -> tuple[RequestId, Call]:
-        gateway = random.choice([name for name in self.plan.hosts if is_gateway(name)])
+        gateway = random.choice(
+            [*filter(self.world.is_listed, filter(is_gateway, self.plan.hosts))]
+        )
         now_ms = self.world.elapsed_ms
         self.history.log(now_ms, f"app server asks {gateway}: {command}")
         request = self.world.act(gateway, command)

@@ -117,16 +117,15 @@ class Disks:
             self.files[name] = file
             self._users.pop(name, None)
 
-    def start(self, process: Process, *, workers: int) -> None:
-        """Read the files for a new incarnation, in a zone with this many workers."""
+    def start(self, process: Process, *, is_listed: Callable[[NodeName], bool]) -> None:
+        """Read the files for a new incarnation. `is_listed` tells the workers of its zone."""
         zone = zone_of(process.name)
-        seats = [f"{zone}/w{index}" for index in range(workers)]
 
         def read() -> None:
             if not process.alive:
                 return
-            others = [name for name in self.files if zone_of(name) == zone and name not in seats]
-            names = others if process.name == seats[0] else []
+            others = [name for name in self.files if zone_of(name) == zone and not is_listed(name)]
+            names = others if process.name == f"{zone}/w0" else []
             strays = [stored for name in names for stored in self.files[name].read()]
             own = self._open(process)
             if own is None:
@@ -147,9 +146,15 @@ class Disks:
             for key in effect.shards if self.is_saving(process) else ():
                 self.files[process.name].shards.pop(key, None)
             for name in effect.files:
-                self.files.pop(NodeName(name), None)
+                if (user := self._users.get(NodeName(name))) is None or not user.alive:
+                    self.files.pop(NodeName(name), None)
 
         self._after(self._random.randint(1, _WRITE_MS_MAX), finish)
+
+    def close(self, process: Process) -> None:
+        """Delete the file of a worker that stops, if it is empty."""
+        if process.alive and self.is_saving(process) and not self.files[process.name].shards:
+            del self.files[process.name], self._users[process.name]
 
     def _open(self, process: Process) -> list[StoredShard] | None:
         """Lock and read a worker's file. Return None if another incarnation has it."""

@@ -22,6 +22,7 @@ __all__ = [
     "QUIET_MARGIN_MS",
     "AppServer",
     "Behaviour",
+    "Change",
     "Fault",
     "FaultKind",
     "Persona",
@@ -141,6 +142,18 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True):
         return f"{' '.join(word for word in words if word)} for {self.span_ms} ms"
 
 
+class Change(msgspec.Struct, frozen=True):
+    """An operator's wish for a zone. With nodes, `workers` is their number."""
+
+    at_ms: int
+    zone: str
+    workers: int
+    gateways: int
+    replicas: int
+    #: Whether all processes are to restart, too.
+    restarts: bool = False
+
+
 class Behaviour(enum.StrEnum):
     """The pattern of actions of a simulated device."""
 
@@ -227,6 +240,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     #: The processes that stay dead after the heal, and those that stay partitioned from the core.
     dead: list[NodeName] = []
     lost: list[NodeName] = []
+    changes: list[Change] = []
 
     def config(self) -> ClusterConfig:
         """Return the cluster configuration of one zone."""

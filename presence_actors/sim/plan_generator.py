@@ -20,6 +20,7 @@ import msgspec
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.errors import UsageError
+from presence_actors.sim.changes import CHANGE_FAULTS, CHANGES, with_changes, with_room_to_move
 from presence_actors.sim.network import Pair
 from presence_actors.sim.permissions.plans import FAULT_KINDS, KNOBS, PERMISSIONS, draw_watchers
 from presence_actors.sim.plan import (
@@ -90,6 +91,7 @@ SCENARIOS: Final[dict[str, tuple[FaultKind, ...]]] = {
     "storm": (FaultKind.STORM, FaultKind.CLIENT_CUT),
     "garbage": (FaultKind.GARBAGE,),
     PERMISSIONS: FAULT_KINDS,
+    CHANGES: CHANGE_FAULTS,
 }
 
 
@@ -135,7 +137,7 @@ def has_nodes(seed: int, options: Options) -> bool:
 def _has_disks(seed: int, options: Options) -> bool:
     if options.disks is not None:
         return options.disks
-    is_drawn = options.scenario in ("swarm", PERMISSIONS) and seed % 10 in _WITH_DISKS
+    is_drawn = options.scenario in ("swarm", PERMISSIONS, CHANGES) and seed % 10 in _WITH_DISKS
     return is_drawn or SCENARIOS[options.scenario] == _RESTARTS
 
 
@@ -148,6 +150,7 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
     kinds, is_of_permissions = _kinds(options), options.scenario == PERMISSIONS
     random = Random(seed)
     plan = _cluster(seed, options, random)
+    plan = with_room_to_move(plan) if options.scenario == CHANGES else plan
     plan = msgspec.structs.replace(plan, span_ms=max(0, options.span_ms - plan.quiet_ms))
     draw_people = draw_watchers if is_of_permissions else draw_personas
     plan = msgspec.structs.replace(plan, people=draw_people(plan, random))
@@ -161,7 +164,9 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
     if kinds == _MOVES or (set(_MOVES) < set(kinds) and seed % 10 in _WITH_MOVES):
         faults += _moves(plan)
     if plan.disks and FaultKind.RESTART in kinds:
-        faults += _restarts(plan)
+        faults += [fault for fault in _restarts(plan) if fault.kind in kinds]
+    if options.scenario == CHANGES:
+        (plan, faults), dead, lost = with_changes(plan, faults), [], []
     if options.faults is not None:
         faults = [faults[number] for number in options.faults if number < len(faults)]
     has_app = has_app_server(seed) if options.app is None else options.app
@@ -192,6 +197,10 @@ def _kinds(options: Options) -> tuple[FaultKind, ...]:
     if options.disks is False and kinds == _RESTARTS:
         raise UsageError(
             f"--no-disks with scenario {options.scenario!r}", remedy="give one of them"
+        )
+    if options.scenario == CHANGES and (options.hosts or options.gateways):
+        raise UsageError(
+            f"scenario {CHANGES!r} chooses its own sizes", remedy="omit --hosts and --gateways"
         )
     if options.scenario == PERMISSIONS and options.app is not None:
         raise UsageError(f"scenario {PERMISSIONS!r} has its own app server", remedy="omit --app")

@@ -7,6 +7,8 @@ second, a core of processes is healed, the rest stay broken, and users stop acti
 
 from __future__ import annotations
 
+from functools import partial
+
 from presence_actors.sim.app_servers import AppServers
 from presence_actors.sim.checks.availability import Availability
 from presence_actors.sim.checks.checkers import Checkers, Violation
@@ -15,7 +17,7 @@ from presence_actors.sim.nemesis import Nemesis
 from presence_actors.sim.network import Cut
 from presence_actors.sim.permissions.plans import PERMISSIONS
 from presence_actors.sim.permissions.run import PermissionsRun
-from presence_actors.sim.plan import FaultKind, Plan
+from presence_actors.sim.plan import Change, FaultKind, Plan
 from presence_actors.sim.plan_generator import Options, draw_plan
 from presence_actors.sim.scene import STEP_MS, Scene
 from presence_actors.sim.traffic_meter import TrafficMeter
@@ -58,7 +60,11 @@ class Run:
         self.workload.begin()
         self.app.begin()
         self.nemesis.schedule(self.plan.faults)
+        for change in self.plan.changes:
+            self.world.after(change.at_ms, partial(self._change, change))
         violation = self._until(self.plan.span_ms)
+        if violation is None and self.plan.changes:
+            violation = self._finish_changes()
         if violation is None:
             self._end_faults()
             end_ms = self.world.elapsed_ms + self.plan.quiet_ms
@@ -71,6 +77,24 @@ class Run:
             self._heal()
             violation = self._until(self.world.elapsed_ms + self.plan.quiet_ms)
         return violation or self.checkers.end()
+
+    def _change(self, change: Change) -> None:
+        self._log(f"! {change}")
+        rollout = self.world.rollout(change.zone)
+        rollout.scale(workers=change.workers, gateways=change.gateways, replicas=change.replicas)
+        if change.restarts:
+            rollout.restart()
+
+    def _finish_changes(self) -> Violation | None:
+        """End the faults, and give each process the time for a drain and a restart."""
+        self._end_faults()
+        world = self.world
+        end_ms = world.elapsed_ms + len(self.plan.hosts) * self.plan.quiet_ms
+        while any(one.step is not None for one in world.rollouts.values()):
+            violation = self._until(world.elapsed_ms + STEP_MS)
+            if violation is not None or world.elapsed_ms >= end_ms:
+                return violation
+        return None
 
     def _until(self, end_ms: int) -> Violation | None:
         while self.world.elapsed_ms < end_ms:

@@ -89,6 +89,16 @@ class Scene:
 
     # Replicas, gateways and devices.
 
+    @property
+    def hosts(self) -> list[NodeName]:
+        """The plan's hosts, without those that scaling has removed."""
+        return [*filter(self.world.is_listed, self.plan.hosts)]
+
+    @property
+    def core(self) -> list[NodeName]:
+        """The plan's core, without the hosts that scaling has removed."""
+        return [*filter(self.world.is_listed, self.plan.core)]
+
     def replicas(self, *, core: bool = False) -> Iterator[tuple[NodeName, ReplicaMachine]]:
         """Yield (worker name, replica) for all live workers, or only those in the core."""
         names = self.plan.core if core else self.plan.hosts
@@ -294,7 +304,7 @@ class Scene:
         return received_ms - SETTLES_MS
 
     def _all_healthy(self) -> bool:
-        expected = self.plan.hosts if self.healed_ms is None else self.plan.core
+        expected = self.hosts if self.healed_ms is None else self.core
         healthy = True
         #: The shards that have a synced replica.
         ready: set[int] = set()
@@ -341,6 +351,8 @@ class Scene:
             if is_worker(name)
         }
         gone = [name for name, node in before.items() if node and node != self._incarnations[name]]
+        stopped = [one.stopped for one in self.world.rollouts.values()]
+        gone = [name for name in gone if not any(before[name] in nodes for nodes in stopped)]
         self.periods.deaths_ms += [now] * len(gone)
         for workers in self._shard_workers:
             left = workers.difference(gone)
@@ -379,15 +391,20 @@ class Scene:
         for one in self.plan.hosts:
             for worker in filter(is_worker, self.plan.hosts):
                 pair = (one, worker)
-                separated = one != worker and (
-                    stuck[one]
-                    or stuck[worker]
-                    or network.is_impaired(one, worker)
-                    or network.is_impaired(worker, one)
-                    or (
-                        pair in periods.separated_since_ms
-                        and is_gateway(one)
-                        and not self._gets_reports_of(worker, one)
+                separated = (
+                    one != worker
+                    and self.world.is_listed(one)
+                    and self.world.is_listed(worker)
+                    and (
+                        stuck[one]
+                        or stuck[worker]
+                        or network.is_impaired(one, worker)
+                        or network.is_impaired(worker, one)
+                        or (
+                            pair in periods.separated_since_ms
+                            and is_gateway(one)
+                            and not self._gets_reports_of(worker, one)
+                        )
                     )
                 )
                 if separated:

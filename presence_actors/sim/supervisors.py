@@ -7,7 +7,7 @@ from itertools import count
 
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeName, ZoneId, zone_of
-from presence_actors.core.messages import Worker, ZoneReport
+from presence_actors.core.messages import Layout, Worker, ZoneReport
 from presence_actors.core.shared.placement import machines_at_start
 
 __all__ = ["Supervisors"]
@@ -28,7 +28,15 @@ class Supervisors:
         #: {worker: its previous incarnation's reports on other zones}.
         self.reports: dict[NodeName, list[ZoneReport]] = {}
         self.retired: list[ZoneId] = []
+        #: The layouts of the zones that have a `Rollout`.
+        self.layouts: dict[ZoneId, Layout] = {}
+        #: The processes that a rollout has taken out of the directory.
+        self.removed: set[NodeName] = set()
         self._versions = count(1)
+
+    def machine_of(self, name: NodeName) -> str:
+        """Return the machine on which a process last ran."""
+        return self._machines[name]
 
     def has_run(self, name: NodeName) -> bool:
         """Return whether the process has ever run."""
@@ -50,17 +58,26 @@ class Supervisors:
             names: All configured processes of all zones, started or not.
             url_of: Returns the URL of a gateway.
         """
-        in_zone = [name for name in sorted(names) if zone_of(name) == zone]
+        in_zone = [
+            name for name in sorted(names) if zone_of(name) == zone and name not in self.removed
+        ]
         workers = [name for name in in_zone if "/w" in name]
         placed = machines_at_start(workers, self._placed.get(zone, {}), self._machines)
         self._placed[zone] = placed
+        if (layout := self.layouts.get(zone)) is not None:
+            placed = layout.hosts
         return ClusterChanged(
             workers=[
-                Worker(name, placed[name], (name, 1) if self.has_run(name) else None)
+                Worker(
+                    name,
+                    placed.get(name, self._machines.get(name, "")),
+                    (name, 1) if self.has_run(name) else None,
+                )
                 for name in workers
             ],
             gateways={name: url_of(name) for name in in_zone if "/g" in name},
             version=next(self._versions),
             retired=list(self.retired),
             reports=[report for name in in_zone for report in self.reports.get(name, [])],
+            layout=layout,
         )

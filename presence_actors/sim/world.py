@@ -81,6 +81,7 @@ from presence_actors.sim.disks import Disks
 from presence_actors.sim.link_faults import NetworkControls
 from presence_actors.sim.network import Frame, Network
 from presence_actors.sim.process import Process, Ticker, Zombies, new_machine, seats_of
+from presence_actors.sim.rollouts import Rollout
 from presence_actors.sim.supervisors import Supervisors
 from presence_actors.sim.trace import Trace
 from presence_actors.wire.native import decode_client, decode_server, encode_server
@@ -147,11 +148,8 @@ class World(NetworkControls):
         self.events_handled = 0
         self._zombies = Zombies()
         self._has_disks = disks
-        self.disks = Disks(
-            lambda span_ms, action: self.at(Instant(self.instant + span_ms), action),
-            self._post,
-            Random(f"{seed}/disks"),
-        )
+        self.disks = Disks(self.after, self._post, Random(f"{seed}/disks"))
+        self.rollouts: dict[ZoneId, Rollout] = {}
         self._bring_up(late)
 
     def _bring_up(self, late: Collection[NodeName]) -> None:
@@ -163,7 +161,7 @@ class World(NetworkControls):
             for index in range(0 if self.config.nodes else self.config.gateways):
                 self._start(NodeName(f"{zone}/g{index}"), first=True)
         late = [seat for name in late for seat in self.seats(name)]
-        self._supervisors = Supervisors(name for name in self.processes if name not in late)
+        self.supervisors = Supervisors(name for name in self.processes if name not in late)
         for name in late:
             self.processes[name].alive = False
         self._publish_directory()
@@ -173,7 +171,7 @@ class World(NetworkControls):
     def replace_cluster(self, config: ClusterConfig, *, late: Collection[NodeName] = ()) -> None:
         """Kill all processes, and start a new cluster of any shape with the same disks."""
         self._end(list(self.processes.values()))
-        self.config, self.processes = config.check(), {}
+        self.config, self.processes, self.rollouts = config.check(), {}, {}
         self._bring_up(late)
 
     # Time.
@@ -205,6 +203,10 @@ class World(NetworkControls):
     def at(self, instant: Instant, action: Callable[[], None]) -> None:
         """Schedule `action` for `instant`."""
         heapq.heappush(self._heap, (instant, next(self._order), action))
+
+    def after(self, span_ms: int, action: Callable[[], None]) -> None:
+        """Schedule `action` for `span_ms` from now."""
+        self.at(Instant(self.instant + span_ms), action)
 
     def run(self, span_ms: int) -> None:
         """Advance virtual time, running all actions that become due."""
@@ -242,14 +244,15 @@ class World(NetworkControls):
             self.processes[seat] = Process(seat, node, machine, ticker)
             ticker.seats.insert(0, self.processes[seat])
             if self._has_disks and isinstance(machine, WorkerMachine):
-                self.disks.start(self.processes[seat], workers=self.config.workers)
+                self.disks.start(self.processes[seat], is_listed=self.is_listed)
 
     def _publish_directory(self) -> None:
         for process in list(self.processes.values()):
-            self._post(process, self._cluster(zone_of(process.name)))
+            self._post(process, self.directory(zone_of(process.name)))
 
-    def _cluster(self, zone: ZoneId) -> ClusterChanged:
-        return self._supervisors.directory(zone, self.processes, self.url_of)
+    def directory(self, zone: ZoneId) -> ClusterChanged:
+        """Return the current directory of a zone."""
+        return self.supervisors.directory(zone, self.processes, self.url_of)
 
     def _introduce(self, one: NodeName, other: NodeName) -> None:
         """Open a link between two workers."""
@@ -258,13 +261,28 @@ class World(NetworkControls):
 
     def retire(self, zone: str) -> None:
         """Retire a zone, as an operator of the other zones would."""
-        self._supervisors.retired.append(ZoneId(zone))
+        self.supervisors.retired.append(ZoneId(zone))
         self._publish_directory()
 
     def restore(self, zone: str) -> None:
         """Undo `retire`, so that the zone is expected again."""
-        self._supervisors.retired.remove(ZoneId(zone))
+        self.supervisors.retired.remove(ZoneId(zone))
         self._publish_directory()
+
+    def rollout(self, zone: str = "a") -> Rollout:
+        """Return the supervisor that scales and restarts a zone. The first call starts it."""
+        if zone not in self.rollouts:
+            self.rollouts[ZoneId(zone)] = Rollout(self, ZoneId(zone), Random(self.random.random()))
+        return self.rollouts[ZoneId(zone)]
+
+    def is_listed(self, name: NodeName) -> bool:
+        """Return whether the cluster has a seat of this name."""
+        return name in self.processes and name not in self.supervisors.removed
+
+    def tell(self, name: NodeName, event: GatewayEvent | WorkerEvent) -> None:
+        """Pass an event of its supervisor to a process."""
+        self.processes[name].ticker.catch_up()
+        self._post(self.processes[name], event)
 
     def url_of(self, name: NodeName) -> str:
         """Return the simulated URL of a gateway."""
@@ -288,7 +306,7 @@ class World(NetworkControls):
         """Kill a process at once, and optionally restart it later with empty memory."""
         self._end(self.processes[name].ticker.seats)
         if restart_after_ms is not None:
-            self.at(Instant(self.instant + restart_after_ms), lambda: self.start(name))
+            self.after(restart_after_ms, lambda: self.start(name))
 
     def _end(self, processes: list[Process]) -> None:
         for process in processes:
@@ -298,25 +316,26 @@ class World(NetworkControls):
             process.clients.clear()
 
     def start(self, name: NodeName, *, beside: NodeName | None = None) -> None:
-        """Start a new, empty incarnation of a dead process. Do nothing if it is alive.
+        """Start a new, empty incarnation at a seat, unless the seat is taken or removed.
 
         It runs on the previous incarnation's machine, or on the machine of the worker `beside`.
         """
-        if self.processes[name].alive:
+        before = self.processes.get(name)
+        if name in self.supervisors.removed or (before is not None and before.alive):
             return
-        first = not self._supervisors.has_run(name)
-        changed = [self._supervisors.start(seat, beside=beside) for seat in self.seats(name)]
+        first = not self.supervisors.has_run(name)
+        changed = [self.supervisors.start(seat, beside=beside) for seat in self.seats(name)]
         self._restart(name, first=first)
         if any(changed):
             self._publish_directory()
 
     def _restart(self, name: NodeName, *, first: bool = False) -> None:
-        for before in self.processes[name].ticker.seats:
+        for before in self.processes[name].ticker.seats if name in self.processes else ():
             if isinstance(before.machine, WorkerMachine):
-                self._supervisors.reports[before.name] = before.machine.zone_reports
+                self.supervisors.reports[before.name] = before.machine.zone_reports
         self._start(name, first=first)
         for seat in self.seats(name):
-            self._post(self.processes[seat], self._cluster(zone_of(name)))
+            self._post(self.processes[seat], self.directory(zone_of(name)))
         self.relink(*self.seats(name))
 
     def relink(self, *names: NodeName) -> None:
@@ -340,8 +359,7 @@ class World(NetworkControls):
 
     def drain(self, name: NodeName) -> None:
         """Drain a gateway, as an operator would."""
-        self.processes[name].ticker.catch_up()
-        self._post(self.processes[name], DrainRequested("an operator asked for it"))
+        self.tell(name, DrainRequested("an operator asked for it"))
 
     def pause(self, name: NodeName) -> None:
         """Suspend a process: its input is queued and its deadlines do not fire."""
@@ -513,7 +531,7 @@ class World(NetworkControls):
             self._post(process, ClientConnected(connection, identity))
             client.post(ConnectionOpened(url))
 
-        self.at(Instant(self.instant + _LATENCY_MS), arrive)
+        self.after(_LATENCY_MS, arrive)
 
     def drop(self, client: Client) -> None:
         """Break the client's connection on both sides."""
@@ -534,15 +552,16 @@ class World(NetworkControls):
         if connection is not None:
             process = self._serving[connection]
             process.clients.pop(connection, None)
-            noticed = Instant(self.instant + noticed_after_ms)
-            self.at(noticed, lambda: self._post(process, ClientDisconnected(connection)))
+            self.after(
+                noticed_after_ms, lambda: self._post(process, ClientDisconnected(connection))
+            )
 
     def hang_up(self, client: Client, *, fallback: bool = False) -> None:
         """Close the client's side of its newest connection, or of its fallback."""
         connection = client.close(fallback=fallback)
         if connection is not None:
             arrive = partial(self._disconnect, connection)
-            self.at(Instant(self.instant + _LATENCY_MS), partial(client.carry, arrive))
+            self.after(_LATENCY_MS, partial(client.carry, arrive))
 
     def say(self, client: Client, frame: str, *, bye: bool) -> None:
         """Send a frame from the client to its gateway. A busy gateway reads it with a batch."""
@@ -572,7 +591,7 @@ class World(NetworkControls):
                 process.clients.pop(connection, None)
                 self._post(process, ClientDisconnected(connection, orderly=True))
 
-        self.at(Instant(self.instant + _LATENCY_MS), partial(client.carry, arrive))
+        self.after(_LATENCY_MS, partial(client.carry, arrive))
 
     def _deliver(
         self, process: Process, connections: list[ConnectionId], message: ServerMessage
@@ -584,10 +603,7 @@ class World(NetworkControls):
         decoded = decode_server(frame)
         if decoded is not None:
             # One action serves all clients: with equal latency, nothing could run in between.
-            self.at(
-                Instant(self.instant + _LATENCY_MS),
-                lambda: self._arrive(recipients, frame, decoded),
-            )
+            self.after(_LATENCY_MS, lambda: self._arrive(recipients, frame, decoded))
 
     def _arrive(
         self, recipients: list[tuple[Client, ConnectionId]], frame: str, message: ServerMessage
@@ -606,7 +622,7 @@ class World(NetworkControls):
 
     def _lose(self, client: Client, connection: ConnectionId, code: int, reason: str) -> None:
         lose = partial(client.meet, partial(client.lose, connection, code, reason))
-        self.at(Instant(self.instant + _LATENCY_MS), partial(client.carry, lose))
+        self.after(_LATENCY_MS, partial(client.carry, lose))
 
     # HTTP commands and queries.
 
@@ -614,9 +630,7 @@ class World(NetworkControls):
         """Submit an HTTP command to a gateway. The result appears in `acted`."""
         request = RequestId(next(self._requests))
         self._trace.note(self.elapsed_ms, gateway, repr(act))
-        event = ActRequested(request, Namespace("default"), act)
-        self.processes[gateway].ticker.catch_up()
-        self._post(self.processes[gateway], event)
+        self.tell(gateway, ActRequested(request, Namespace("default"), act))
         return request
 
     def query(self, gateway: int, *, topics: list[str], users: list[str]) -> Answer | None:

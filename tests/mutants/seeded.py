@@ -19,6 +19,7 @@ _KNOWN: Final = "tests/simulation/test_known_bugs.py"
 _RESUME: Final = "tests/simulation/test_resume_anywhere.py"
 _PIPELINE: Final = "tests/property/test_pipelined_gossip.py"
 _PERMISSIONS: Final = "tests/simulation/test_permissions.py"
+_CHANGES: Final = "tests/simulation/test_changes.py"
 _MACHINE: Final = "tests/unit/core/replica/test_machine.py"
 
 
@@ -480,5 +481,29 @@ MUTANTS: Final = (
         "self._expiries.take_expired(now.instant)[:0]))",
         _PERMISSIONS,
         "s_authz",
+    ),
+    Mutant(
+        "give a shard that returns its worker's old origin",
+        _WORKER,
+        "self._node if before is None else successor_of(before, start_wall_ms=now.wall)",
+        "self._node",
+        _CHANGES,
+        "own_writes",
+    ),
+    Mutant(
+        "release a replica before the others have saved its records",
+        _ROUNDS,
+        "(durable if self.saved is None else self.saved)[origin]",
+        "durable[origin]",
+        _CHANGES,
+        "has_saved",
+    ),
+    Mutant(
+        "leave the entries of a removed worker to nobody",
+        _REPLICA,
+        "is_leader=is_leader",
+        "is_leader=False",
+        _CHANGES,
+        "lost_for_good",
     ),
 )

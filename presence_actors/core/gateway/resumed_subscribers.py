@@ -12,11 +12,12 @@ from typing import Final
 from crdt import Key, Origin, Row, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX
 from presence_actors.core.client_entries import entry_ref
-from presence_actors.core.ids import ConnectionId
+from presence_actors.core.ids import ConnectionId, NodeName
 from presence_actors.core.instants import WallMs
 from presence_actors.core.shared.cursors import (
     after_changes,
     complete_until,
+    departed_in,
     superseded_since,
     without_dead,
 )
@@ -151,30 +152,35 @@ class ResumedSubscribers:
         given_up: Collection[Origin] = (),
         before: WallMs = _NEVER,
         *,
-        departed: Collection[Origin] = (),
+        members: Collection[NodeName] = (),
     ) -> tuple[list[ConnectionId], Diff] | None:
         """Return the subscribers that are ahead, with the leaves of entries never published here.
 
         A subscriber stops being ahead once `ours` covers all that it can have received. If it
         resumed earlier than `before`, the rows of the replicas in `given_up` do not count. The
-        `departed` origins promise nothing more.
+        origins of workers outside the shard's `members` promise nothing more.
         """
         if not self._ahead:
             return None
         recipients, leaves = list(self._ahead), self._unknown_leaves
         self._unknown_leaves = []
+        departed = departed_in(ours, members)
         running = ours.without(departed)
-        self._settle(ours, (), complete_until(running))
+        self._settle(ours, (), complete_until(running), members)
         if given_up or departed:
             complete_at = min(complete_until(running.without(given_up)), before)
-            self._settle(ours, [*given_up, *departed], complete_at)
+            self._settle(ours, [*given_up, *departed], complete_at, members)
         if not (recipients and leaves):
             return None
         self._ended.update(dict.fromkeys(leave.ref for leave in leaves if self._ahead))
         return recipients, Diff(topic=self._name, leaves=leaves)
 
     def _settle(
-        self, ours: VersionVector, given_up: Collection[Origin], complete_at: WallMs
+        self,
+        ours: VersionVector,
+        given_up: Collection[Origin],
+        complete_at: WallMs,
+        members: Collection[NodeName],
     ) -> None:
         """Stop counting subscribers as ahead once `ours` covers their cursors.
 
@@ -186,7 +192,7 @@ class ResumedSubscribers:
                 continue
             covered = covers.get(theirs)
             if covered is None:
-                covered = ours.dominates(without_dead(theirs, ours).without(given_up))
+                covered = ours.dominates(without_dead(theirs, ours, members).without(given_up))
                 covers[theirs] = covered
             if covered:
                 del self._ahead[connection]

@@ -13,7 +13,7 @@ from crdt.hlc import stamp_wall
 from presence_actors.core.ids import NodeName, Topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed
-from presence_actors.core.shared.cursors import is_departed, without_dead
+from presence_actors.core.shared.cursors import without_dead
 
 __all__ = ["ShardProgress"]
 
@@ -24,11 +24,11 @@ class ShardProgress:
     __slots__ = (
         "_behind",
         "_lapsed",
-        "_members",
         "_more",
         "_number",
         "_partial",
         "before",
+        "members",
         "received_keys",
         "records_of_replica",
         "vectors",
@@ -52,7 +52,7 @@ class ShardProgress:
         #: Dead incarnations that the current replica's vector lacks, each with its last stamp.
         self._lapsed: dict[Origin, Stamp] = {}
         #: The workers with a replica of the shard, according to the latest `Reach`.
-        self._members: tuple[NodeName, ...] = ()
+        self.members: tuple[NodeName, ...] = ()
 
     def begin(self, number: int) -> None:
         """Start a new attachment."""
@@ -68,14 +68,17 @@ class ShardProgress:
         if changed.more or changed.full_resync:
             self.received_keys.update(row.key for row in changed.rows)
         if changed.reach is not None:
-            self._members = changed.reach.members
+            self.members = changed.reach.members
         presence, durable = changed.vectors
         self.records_of_replica = durable
         plain = not (changed.more or self._partial or self._lapsed)
         if plain and presence.dominates(self.before) and durable.dominates(self.vectors[DURABLE]):
             self._behind, self.vectors = False, changed.vectors
             return
-        ours = (self._alive(self.vectors[0], presence), self._alive(self.vectors[1], durable))
+        ours = (
+            without_dead(self.vectors[0], presence, self.members),
+            without_dead(self.vectors[1], durable, self.members),
+        )
         self._behind = not (presence.dominates(ours[0]) and durable.dominates(ours[1]))
         if changed.more:
             return
@@ -85,15 +88,6 @@ class ShardProgress:
         if self._lapsed or len(ours[0]) < len(self.vectors[0]):
             self._note_lapsed(ours[0], presence)
         self.vectors = (ours[0].merge(presence), ours[1].merge(durable))
-
-    def departed(self, vector: VersionVector) -> list[Origin]:
-        """Return the origins in a vector whose workers have given up the shard."""
-        return [origin for origin, _ in vector.pairs() if is_departed(origin, self._members)]
-
-    def _alive(self, vector: VersionVector, theirs: VersionVector) -> VersionVector:
-        """Return `vector` without the ended origins that the replica lacks."""
-        dropped = [origin for origin in self.departed(vector) if origin not in theirs]
-        return without_dead(vector.without(dropped) if dropped else vector, theirs)
 
     def _note_lapsed(self, kept: VersionVector, theirs: VersionVector) -> None:
         lapsed = [*self._lapsed.items(), *self.vectors[PRESENCE].without(kept.origins()).pairs()]
@@ -109,7 +103,7 @@ class ShardProgress:
         for row in entries:
             if row.origin not in self.vectors[PRESENCE]:
                 newest[row.origin] = max(row.stamp, newest.get(row.origin, row.stamp))
-        alive = self._alive(VersionVector(newest), theirs)
+        alive = without_dead(VersionVector(newest), theirs, self.members)
         self._lapsed = {o: stamp for o, stamp in newest.items() if o not in alive} | self._lapsed
 
     @property

@@ -143,9 +143,9 @@ def frames_for_resumed(
     """
     if view.resumed.is_ahead:
         before = WallMs(now.wall - wait_ms)
-        ours = upstream.progress.vectors[PRESENCE]
+        progress = upstream.progress
         ahead = view.resumed.take_unknown_leaves(
-            ours, upstream.given_up(before), before, departed=upstream.progress.departed(ours)
+            progress.vectors[PRESENCE], upstream.given_up(before), before, members=progress.members
         )
         if ahead is not None:
             yield from (Deliver(group, part) for group, part in diffs_by_range(view, *ahead))

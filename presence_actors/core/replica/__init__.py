@@ -7,6 +7,7 @@ Start with `machine`, which connects the other parts. `worker` runs the replicas
 * Peers: `gossip_rounds` decides when to send, and to which peers. `zones` tracks the other zones.
 * Gateways: `merge_result` selects the changed rows that they need; `attached_gateways` sends them.
 * Failures: `gateway_liveness` finds silent gateways, and `orphans` the entries left behind.
+* Moves: `membership` lists a shard's replicas, and `departure` decides when one may go.
 * Webhooks: `notifications`.
 * The disk: `persistence` connects `disk_writer`, `handover`, `adoption` and `session_notes`.
 

@@ -1,7 +1,8 @@
 """Decides when a leaving or resting replica can go without a loss. It passes three states.
 
-* *Serving*, until every staying replica is synced, the gateways have changed over, and no live
-  entry has this worker's origin. Entries of a lost gateway are ended here first, as always.
+* *Serving*, until every staying replica is synced, the gateways have changed over, another replica
+  is the bridge to other zones, and no live entry has this worker's origin. So this replica ends the
+  entries of a gateway that it has lost.
 * *Closed*: the replica takes no more gateways, and promises a *final stamp* in both maps.
 * *Released*: every staying replica covers that stamp, in memory and in its file. A vector advances
   only with the end of the sender's log, so the stamp stands for all rows that this replica had.
@@ -59,7 +60,7 @@ class Departure:
         """Close or reopen the replica. Call this in each idle round."""
         if not self._successors:
             return
-        if self._kept(now) is None or self._is_in_use(now):
+        if self._kept(now) is None or self._is_in_use(now) or self._gossip.bridges(now):
             self._final = None
         elif self._final is None or self._store.last_write > self._final:
             self._final = self._store.promise(now, both_maps=True)

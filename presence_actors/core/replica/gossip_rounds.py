@@ -86,6 +86,9 @@ class Gossip:
 
     Only bridges gossip between two zones. On each side, the bridge is the replica with the smallest
     name among those that receive from the other zone. The other replicas get the changes from it.
+
+    A leaving or resting replica comes last as a bridge and as the zone's leader. Another replica
+    so takes over while it still runs.
     """
 
     def __init__(
@@ -206,15 +209,14 @@ class Gossip:
             self.want_round(now)
 
     def is_zone_leader(self, now: Now) -> bool:
-        """Return whether we act for our zone, as the smallest name among its connected replicas.
-
-        A retiring replica comes last, so that it stops writing.
-        """
-        retiring, ours = self.retiring, name_of(self._node)
+        """Return whether we act for our zone, as the smallest name among its connected replicas."""
         return not any(
-            (name in retiring, name) < (ours in retiring, ours) and self._is_connected(peer, now)
-            for name, peer in self._local
+            self._precedes_us(name) and self._is_connected(peer, now) for name, peer in self._local
         )
+
+    def _precedes_us(self, name: NodeName) -> bool:
+        ours = name_of(self._node)
+        return (name in self.retiring, name) < (ours in self.retiring, ours)
 
     def synced(self, names: Collection[NodeName], now: Now) -> list[Peer]:
         """Return the local peers among `names` that are synced and connected."""
@@ -235,12 +237,11 @@ class Gossip:
         """Return the zones that we receive from and that have no bridge with a smaller name."""
         if not self._remote:
             return ()
-        ours = name_of(self._node)
         return tuple(
             zone
             for zone, peers in self._remote.items()
             if not all(self._is_silent(peer, now) for _, peer in peers)
-            and not any(name < ours for name in self._bridging_peers(zone, now))
+            and not any(map(self._precedes_us, self._bridging_peers(zone, now)))
         )
 
     def relays(self, zones: Iterable[ZoneId], now: Now) -> dict[ZoneId, NodeName]:
@@ -263,12 +264,13 @@ class Gossip:
         """Return all local peers, and the first connected peer of each zone that we bridge to.
 
         Peers that sort before that one are included, so that the preferred bridges reconnect after
-        a partition. While a zone has no bridge, every replica probes it. Every replica also answers
-        remote peers that probe our zone or bridge to it.
+        a partition. While a zone has no lasting bridge, every replica probes it. Every replica also
+        answers remote peers that probe our zone or bridge to it.
         """
         recipients = self._local.copy()
         for zone, peers in self._remote.items():
-            probes = zone in bridges or not self._bridging_peers(zone, now)
+            lasting = [one for one in self._bridging_peers(zone, now) if one not in self.retiring]
+            probes = zone in bridges or not lasting
             for name, peer in peers:
                 is_found = self._is_connected(peer, now)
                 # Acknowledgements do not count. Otherwise two non-bridges would gossip forever.

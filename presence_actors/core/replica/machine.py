@@ -74,7 +74,7 @@ from presence_actors.core.replica.erasure import Erasure
 from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.gossip_rounds import Gossip, Peer
 from presence_actors.core.replica.invisible_intents import InvisibleIntents
-from presence_actors.core.replica.membership import Membership, membership_of
+from presence_actors.core.replica.membership import membership_of
 from presence_actors.core.replica.merge_result import Interest, MergeResult
 from presence_actors.core.replica.notifications import Notifications
 from presence_actors.core.replica.orphans import Orphans
@@ -145,7 +145,6 @@ class ReplicaMachine:
         self._gossip = Gossip(node, shard, self._store, knobs, now)
         self._attached = AttachedGateways(knobs)
         self._gossip.saved = VersionVector() if has_disk else None
-        self._membership = Membership()
         self.departure = Departure(node, self._store, self._gossip, self._attached, knobs)
         self._reports = GatewayReports()
         self._invisible = InvisibleIntents(markers)
@@ -340,12 +339,13 @@ class ReplicaMachine:
 
     def _on_cluster(self, event: ClusterChanged) -> None:
         mine = name_of(self._node)
-        membership = self._membership = membership_of(self._shard, event, replicas=self._replicas)
+        membership = membership_of(self._shard, event, replicas=self._replicas)
         names = list(membership.started)
         self._gossip.note_peers((name for name in names if name != mine), self._now)
         self._gossip.retiring, self._store.members = membership.retiring, membership.members
         self._store.track_only([*self._gossip.known(), *self._gossip.unmet()])
         self.departure.note_successors(membership.staying if mine in membership.retiring else ())
+        self._orphans.note_resting(membership.resting, self._now)
         self._attached.note_listed(event.gateways, self._now)
         self._set_reach(msgspec.structs.replace(self._reach, members=membership.members))
         # A zone that joins has time for its first gossip. Otherwise rooms would turn partial.
@@ -915,7 +915,6 @@ class ReplicaMachine:
             peers=peers,
             unmet=self._gossip.unmet(),
             zones=[zone for zone, due in self._zones.items() if due <= self._now.instant],
-            resting=self._membership.resting,
         )
         has_trouble = reach.origins or self._zones or self._reports.silent()
         is_whole = reach.ready and may_stamp and not has_trouble

@@ -15,14 +15,14 @@ class Membership(NamedTuple):
     """The workers with a replica of one shard."""
 
     #: All of them, in all zones that are not retired.
-    members: tuple[NodeName, ...] = ()
+    members: tuple[NodeName, ...]
     #: Those that have ever run.
-    started: tuple[NodeName, ...] = ()
+    started: tuple[NodeName, ...]
     #: Those that restart on purpose.
-    resting: tuple[NodeName, ...] = ()
+    resting: tuple[NodeName, ...]
     #: Those of our zone that pass their work on, and those that take it.
-    retiring: tuple[NodeName, ...] = ()
-    staying: tuple[NodeName, ...] = ()
+    retiring: tuple[NodeName, ...]
+    staying: tuple[NodeName, ...]
 
 
 def membership_of(shard: ShardId, event: ClusterChanged, *, replicas: int) -> Membership:

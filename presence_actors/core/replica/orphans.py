@@ -11,7 +11,7 @@ from typing import Final
 from crdt import Origin, Row
 from presence_actors.config import Knobs
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, is_newer, name_of, zone_of
-from presence_actors.core.instants import Now, WallMs
+from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import Reach
 from presence_actors.core.replica.attached_gateways import AttachedGateways
 from presence_actors.core.replica.gateway_liveness import GatewayReports
@@ -33,7 +33,16 @@ class Orphans:
         started: When this incarnation started.
     """
 
-    __slots__ = ("_attached", "_knobs", "_node", "_origin", "_reports", "_started", "_store")
+    __slots__ = (
+        "_attached",
+        "_knobs",
+        "_node",
+        "_origin",
+        "_reports",
+        "_resting",
+        "_started",
+        "_store",
+    )
 
     def __init__(
         self,
@@ -52,6 +61,19 @@ class Orphans:
         self._reports: Final = reports
         self._knobs: Final = knobs
         self._started: Final = started
+        #: {worker that rests or has rested: when its rest ended, or None}.
+        self._resting: dict[NodeName, Instant | None] = {}
+
+    def note_resting(self, names: Collection[NodeName], now: Now) -> None:
+        """Set the resting workers. After a rest, a worker gets the usual time to be heard."""
+        ended = {name: at or now.instant for name, at in self._resting.items()}
+        self._resting = {**ended, **dict.fromkeys(names)}
+
+    def _is_resting(self, name: NodeName, now: Now) -> bool:
+        if name not in self._resting:
+            return False
+        ended = self._resting[name]
+        return ended is None or now.instant - ended < self._knobs.unreachable_after_ms
 
     def of_gateway(self, gateway: NodeId) -> list[Row]:
         """Return the gateway's entries that have our origin. Only those are ours to end."""
@@ -127,7 +149,6 @@ class Orphans:
         peers: Collection[NodeId],
         zones: Sequence[ZoneId],
         unmet: Collection[NodeId] = (),
-        resting: Collection[NodeName] = (),
     ) -> Reach:
         """Return the origins, holders and zones that this replica cannot reach.
 
@@ -140,7 +161,7 @@ class Orphans:
             for gateway, since in self._reports.silent().items()
             if now.wall - since >= knobs.gateway_lease_ms + knobs.grace_gateway_ms
         }
-        expected = [peer for peer in (*peers, *unmet) if name_of(peer) not in resting]
+        expected = [peer for peer in (*peers, *unmet) if not self._is_resting(name_of(peer), now)]
         silent = self._store.silent_origins(expected, now, after_ms=after_ms)
         return Reach(
             ready=ready,

@@ -35,6 +35,7 @@ from presence_actors.core.vocabulary import KeyRange
 __all__ = [
     "after_changes",
     "complete_until",
+    "departed_in",
     "has_other_incarnation",
     "is_departed",
     "is_stale",
@@ -179,15 +180,24 @@ def is_departed(origin: str, members: Collection[NodeName]) -> bool:
     return name_of(origin) not in members and zone_of(origin) in map(zone_of, members)
 
 
-def without_dead(vector: VersionVector, ours: VersionVector) -> VersionVector:
+def departed_in(vector: VersionVector, members: Collection[NodeName]) -> list[Origin]:
+    """Return the origins of a vector for which `is_departed` holds."""
+    return [origin for origin, _ in vector.pairs() if is_departed(origin, members)]
+
+
+def without_dead(
+    vector: VersionVector, ours: VersionVector, members: Collection[NodeName] = ()
+) -> VersionVector:
     """Return `vector` without the incarnations that `ours` has dropped for a newer one.
 
-    An incarnation newer than all of ours is kept, because we have yet to see it.
+    An incarnation newer than all of ours is kept, because we have yet to see it, unless its worker
+    is not among the shard's `members`.
     """
     dead = [
         origin
         for origin in vector.origins()
-        if origin not in ours and any(is_newer(other, origin) for other in ours.origins())
+        if origin not in ours
+        and (is_departed(origin, members) or any(is_newer(o, origin) for o in ours.origins()))
     ]
     return vector.without(dead) if dead else vector
 

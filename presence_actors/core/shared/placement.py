@@ -108,7 +108,12 @@ def members_of(shard: ShardId, layout: Layout) -> list[NodeName]:
 
 
 def retiring_from(shard: ShardId, layout: Layout) -> list[NodeName]:
-    """Return the leaving and resting members of a shard, unless no other could take their work."""
-    placed = placed_on(shard, layout)
-    resting = [name for name in placed if name in layout.resting]
-    return [] if resting == placed else [*resting, *layout.leaving.get(shard, ())]
+    """Return the members of a shard that pass their work on: the leaving and the resting ones.
+
+    Some member always stays. While all placed replicas rest, the leaving ones keep working.
+    """
+    members = members_of(shard, layout)
+    working = [name for name in members if name not in layout.resting]
+    placed = [name for name in working if name not in layout.leaving.get(shard, ())]
+    staying = placed or working or placed_on(shard, layout)
+    return [name for name in members if name not in staying]

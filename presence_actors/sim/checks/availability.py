@@ -144,7 +144,7 @@ class Availability:
             return Side.NONE
         workers = [
             name
-            for name in self.scene.plan.hosts
+            for name in self.scene.hosts
             if is_worker(name) and zone_of(name) == zone_of(gateway)
         ]
         reachable = [name for name in workers if self._can_reach(gateway, name)]

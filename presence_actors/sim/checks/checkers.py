@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 
 from presence_actors.sim.checks import (
+    change_checks,
     command_checks,
     cost_checks,
     disk_checks,
@@ -114,6 +115,7 @@ class Checkers:
                 ("I14", partial(cost_checks.i14_tombstones_are_dropped, scene)),
                 *self._app_server_checks(),
                 *self._disk_checks(),
+                *self._change_checks(),
             ]
         )
         event_checks.apply_events(scene, readers)
@@ -152,6 +154,10 @@ class Checkers:
             yield "disks", partial(disk_checks.intents_are_saved_in_time, scene, self.disks)
             yield "disks", partial(disk_checks.synced_replicas_have_all_files, scene, self.disks)
 
+    def _change_checks(self) -> Iterator[tuple[str, Callable[[], Iterator[str]]]]:
+        if self.scene.plan.changes:
+            yield "changes", partial(change_checks.changes_cause_no_doubt, self.scene)
+
     def end(self) -> Violation | None:
         """Run the final checkers, and return the first violation, if any."""
         checks: list[tuple[str, Callable[[Scene], Iterator[str]]]] = [
@@ -175,6 +181,8 @@ class Checkers:
             at_end.append(("webhooks", partial(truth, self.scene)))
         if self.scene.plan.disks:
             at_end.append(("disks", partial(disk_checks.files_match_replicas, self.scene)))
+        if self.scene.plan.changes:
+            at_end.insert(0, ("changes", partial(change_checks.changes_are_complete, self.scene)))
         meter = self.scene.world.network.meter
         if meter is not None:
             at_end.append(("I17", partial(cost_checks.i17_repair_traffic_is_bounded, meter)))

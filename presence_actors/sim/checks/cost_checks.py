@@ -56,7 +56,7 @@ def i14_tombstones_are_dropped(scene: Scene) -> Iterator[str]:
 def i14_unused_state_is_released(scene: Scene) -> Iterator[str]:
     """Check that, after all grace periods, gateways keep only sessions and topics in use."""
     topics = 0
-    for name in filter(is_gateway, scene.plan.core):
+    for name in filter(is_gateway, scene.core):
         machine = scene.world.processes[name].machine
         if isinstance(machine, WorkerMachine):
             continue

@@ -104,7 +104,7 @@ def i2_the_core_agrees_soon(scene: Scene) -> Iterator[str]:
 
 def i23_the_core_serves(scene: Scene) -> Iterator[str]:
     """Check that the core is ready and all devices are up, even with processes lost."""
-    for name in scene.plan.core:
+    for name in scene.core:
         process = scene.world.processes[name]
         if not process.alive:
             yield f"{name} is not alive"
