@@ -216,8 +216,10 @@ def _offence_of_zone(sender: NodeId, message: PeerMessage) -> str | None:
 
 def _is_within(layout: Layout, workers: list[Worker]) -> bool:
     names = {worker.name for worker in workers}
-    groups = (layout.hosts, layout.resting, *layout.leaving.values())
-    return all(len(group) <= len(names) and names.issuperset(group) for group in groups)
+    return len(layout.resting) <= WORKERS_REPORTED_MAX and all(
+        len(group) <= len(names) and names.issuperset(group)
+        for group in (layout.hosts, *layout.leaving.values())
+    )
 
 
 def _rows_of(delta: GossipDelta, source: LWWMap) -> Iterator[Row]:

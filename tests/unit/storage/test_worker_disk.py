@@ -202,3 +202,31 @@ def test_a_file_that_cannot_be_moved_stays_and_stops_the_start(tmp_path: Path) -
     with pytest.raises(UsageError, match="cannot be moved"):
         collect(tmp_path, "x y")
     assert names(tmp_path / "y") == ["a.w1.sqlite"]
+
+
+def test_a_shard_that_has_moved_leaves_no_trace_in_the_file(disk: WorkerDisk) -> None:
+    written(disk.path)
+    disk.read([])
+    user = CHANGES[0].records[0].key[1].encode()
+    assert user in disk.path.read_bytes()
+    disk.save(Save([], is_whole=True, purges=True, cleared=[one.key for one in CHANGES]))
+    assert not any(user in path.read_bytes() for path in disk.path.parent.iterdir())
+    disk.close()
+    assert names(disk.path.parent) == []
+
+
+def test_a_shard_that_returns_is_saved_after_its_deletion(disk: WorkerDisk) -> None:
+    written(disk.path)
+
+    async def scenario() -> None:
+        events: asyncio.Queue[object] = asyncio.Queue()
+        driver = DiskDriver(disk, post=events.put_nowait, on_broken=events.put_nowait)
+        driver.read([])
+        await events.get()
+        driver.carry_out(Discard([one.key for one in CHANGES], []))
+        driver.carry_out(SAVE)
+        assert await events.get() == SaveAnswered(is_saved=True)
+        await driver.close()
+
+    asyncio.run(scenario())
+    assert stored_after_closing(disk) == CHANGES

@@ -20,6 +20,7 @@ from presence_actors.core.messages import (
     Body,
     GatewayReport,
     Handover,
+    Layout,
     Operations,
     PeerMessage,
     Segment,
@@ -267,3 +268,16 @@ def test_s_clk_a_ramp_just_inside_the_bound_leaves_the_worker_writable() -> None
         assert stage.replica.latest_stamp() < stamp(stage.now + KNOBS.drift_ms_max)
     stage.hear(G0, segment(attach(G0, entry())))
     assert stage.replica.inspect().entries == 1
+
+
+@pytest.mark.parametrize(
+    "layout", [Layout({"a/w1": "x"}, 1), Layout({"b/w0": "x"}, 1, {SHARD: ("b/w0", "b/w0")})]
+)
+def test_a_zone_places_shards_only_on_its_own_workers(layout: Layout) -> None:
+    forged = msgspec.structs.replace(report("b", "b/w0"), version=2, layout=layout)
+    assert "reported a layout" in Stage().refuses(FAR, forged)
+
+
+def test_a_zone_gossips_only_for_the_replicas_of_the_sending_worker() -> None:
+    forged = msgspec.structs.replace(gossip(entry(origin=W1)), sender=W1)
+    assert "in the name of another worker" in Stage().refuses(FAR, forged)

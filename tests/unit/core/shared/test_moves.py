@@ -11,7 +11,7 @@ from presence_actors.core.shared.moves import (
     next_layout,
     workers_of,
 )
-from presence_actors.core.shared.placement import members_of, placed_on
+from presence_actors.core.shared.placement import members_of, placed_on, retiring_from
 
 SHARDS = tuple(map(ShardId, range(16)))
 W0, W1, W2, W3 = NAMES = [NodeName(f"a/w{index}") for index in range(4)]
@@ -92,6 +92,12 @@ def test_a_resting_worker_keeps_its_place_and_may_restart_once_it_has_released_i
 def test_the_only_replica_may_restart_at_once():
     layout = begun(layout_on(1, 1), wish_for(1, 1)._replace(resting=(W0,)))
     assert is_free_to_restart(W0, layout, {W0: Progress(1)}, shards=16)
+
+
+def test_a_leaving_replica_keeps_working_while_the_placed_one_rests():
+    layout = Layout({W0: "x"}, 1, {SHARDS[0]: (W1,)})
+    assert retiring_from(SHARDS[0], layout) == [W1]
+    assert retiring_from(SHARDS[0], Layout(layout.hosts, 1, layout.leaving, (W0,))) == [W0]
 
 
 def test_replicas_on_one_host_are_spread_once():
