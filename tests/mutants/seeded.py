@@ -506,4 +506,12 @@ MUTANTS: Final = (
         _CHANGES,
         "lost_for_good",
     ),
+    Mutant(
+        "keep a forgotten user in a gateway's transitions",
+        "presence_actors/core/gateway/forgotten_users.py",
+        "self._registry.history.ring.note_marker()",
+        "pass",
+        "tests/simulation/test_explanations.py",
+        "forgetting",
+    ),
 )
