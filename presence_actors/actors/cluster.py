@@ -22,7 +22,6 @@ from presence_actors.actors.cluster_changes import ClusterChanges, create_superv
 from presence_actors.actors.cluster_faults import ClusterFaults
 from presence_actors.actors.directory import (
     SUPERVISOR,
-    Description,
     seats_of,
 )
 from presence_actors.actors.generations import generation_of
@@ -48,7 +47,7 @@ from presence_actors.actors.state_folder import ClusterState, StateFolder, comma
 from presence_actors.actors.zone_secret import find_secret
 from presence_actors.config import ClusterConfig
 from presence_actors.core.instants import WallMs
-from presence_actors.errors import PresenceError, Unavailable, UsageError
+from presence_actors.errors import PresenceError, UsageError
 from presence_actors.runtime.clock import SystemClock
 
 _LINK_SECRET_BYTES: Final = 32
@@ -369,12 +368,6 @@ class Cluster(ClusterChanges, ClusterFaults):
             zone=self.config.zone,
             settings={} if ours is None else local_ray.settings_of(self._folder.path),
         )
-
-    def _descriptions_or_empty(self) -> list[Description]:
-        try:
-            return self.descriptions()
-        except Unavailable:
-            return []
 
 
 def _release(watchdog: RayWatchdog | None) -> None:

@@ -105,6 +105,12 @@ class ClusterCalls:
         process_id: int = self._ask_supervisor("process_id")
         return process_id
 
+    def _descriptions_or_empty(self) -> list[Description]:
+        try:
+            return self.descriptions()
+        except Unavailable:
+            return []
+
     def _inspect_seats(self, seats: list[Seat]) -> dict[str, Inspection | None]:
         calls: dict[str, Any] = {}
         for seat in seats:

@@ -11,7 +11,7 @@ from ray.exceptions import RayError
 
 from presence_actors.actors import actor_factory, change_rules, connection, release_check
 from presence_actors.actors.cluster_calls import CALL_SECONDS, ClusterCalls
-from presence_actors.actors.directory import SUPERVISOR, Change, Description, Overview, seats_of
+from presence_actors.actors.directory import SUPERVISOR, Change, Directory, Overview, seats_of
 from presence_actors.actors.generations import generation_of
 from presence_actors.actors.preconditions import (
     require_free_ports,
@@ -219,8 +219,10 @@ class ClusterChanges(ClusterCalls):
             self._abandon(order.number, error)
         self._state = msgspec.structs.replace(self._state, config=wanted.config)
         self._generation = wanted.generation
-        if self._is_recorded():
-            self._folder.write_link_secret(wanted.link_secret.value)
+        # Commands keep signing with the earlier key until all gateways accept the new one.
+        old = wanted.old_token_key
+        is_kept = old is not None and old.value == self._folder.read_client_key()
+        self._record_change(wanted, with_key=not is_kept)
 
     def _abandon(self, number: int, error: Unavailable) -> None:
         """End a successor that has not started, unless it has taken over after all."""
@@ -238,10 +240,15 @@ class ClusterChanges(ClusterCalls):
     def _require_possible(
         self, running: Settings, wanted: Settings, *, refuse_old_tokens: bool
     ) -> None:
-        config = wanted.config
+        config, directory = wanted.config, self.directory()
+        if not directory.workers:
+            raise Unavailable(
+                what="the supervisor has not reached the workers yet; try again",
+                where=f"cluster {config.zone}",
+            )
         in_use = self._settings_in_use() or [running]
         change_rules.require_coexistence(in_use, wanted)
-        described, directory = self.descriptions(), self.directory()
+        described = self.descriptions()
         restarts = {running.generation, *(one.generation for one in described)} != {
             wanted.generation
         }
@@ -254,7 +261,7 @@ class ClusterChanges(ClusterCalls):
             change_rules.require_stand_ins(directory, config)
         if self._state.local_ray is not None:
             require_usable_certificate(config)
-            require_free_ports(config, besides=_own_ports(config, described))
+            require_free_ports(config, besides=_own_ports(config, directory))
 
     def _settings_in_use(self) -> list[Settings]:
         """Return the settings of one actor of each generation that answers."""
@@ -286,30 +293,33 @@ class ClusterChanges(ClusterCalls):
         self._state = msgspec.structs.replace(self._state, config=overview.config)
         if overview.change is None:
             self._state = msgspec.structs.replace(self._state, generation=overview.generation)
-            # If the folder is locked, the cluster is stopping, or another command is recording it.
-            with contextlib.suppress(UsageError):
-                if self._is_recorded() and self._folder.read() != self._state:
-                    self._record_change()
+            if self._is_recorded() and self._folder.read() != self._state:
+                self._record_change(self.settings(), with_key=True)
         return overview
 
-    def _record_change(self) -> None:
-        settings, urls = self.settings(), self.gateway_urls
-        with self._folder.locked():
+    def _record_change(self, settings: Settings, *, with_key: bool) -> None:
+        if not self._is_recorded():
+            return
+        urls = [one.url for one in self._descriptions_or_empty() if one.url is not None]
+        # If the folder is locked, the cluster is stopping, or another command is recording it.
+        with contextlib.suppress(UsageError), self._folder.locked():
             if self._is_recorded():
-                self._record_secrets(settings)
+                self._record_secrets(settings, with_key=with_key)
+                if urls:
+                    self._folder.note_gateways(urls)
                 self._folder.update(self._state)
-                self._folder.note_gateways(urls)
 
     def _is_recorded(self) -> bool:
         """Return whether the state folder is that of this cluster, and not of another machine's."""
         recorded = self._folder.read()
         return recorded is not None and recorded.address == self._state.address
 
-    def _record_secrets(self, settings: Settings) -> None:
+    def _record_secrets(self, settings: Settings, *, with_key: bool = True) -> None:
         """Write the secrets with which other commands join the cluster and sign tokens."""
         self._folder.write_link_secret(settings.link_secret.value)
         key = settings.token_key
-        self._folder.write_client_key(None if key is None else key.value)
+        if with_key:
+            self._folder.write_client_key(None if key is None else key.value)
 
 
 def create_supervisor(settings: Settings) -> Any:  # noqa: ANN401  # Ray's handle
@@ -320,14 +330,14 @@ def create_supervisor(settings: Settings) -> Any:  # noqa: ANN401  # Ray's handl
     return actor_factory.create_supervisor(SupervisorActor, settings)
 
 
-def _own_ports(config: ClusterConfig, described: Sequence[Description]) -> set[int]:
+def _own_ports(config: ClusterConfig, directory: Directory) -> set[int]:
     """Return the ports that are to stay with the seats that listen on them."""
-    by_name = {one.name: one for one in described}
+    gateways = {entry.name for entry in directory.gateways}
+    links = {one.name: one.link_address[1] for one in directory.workers if one.link_address}
     ports: set[int] = set()
     for seat in seats_of(config):
-        one = by_name.get(seat.node_name)
-        if one is not None and one.url is not None:
+        if seat.node_name in gateways:
             ports.add(config.port + seat.index)
-        if one is not None and one.link_address is not None:
-            ports |= {one.link_address[1]} & {config.link_port + seat.index}
+        if links.get(seat.node_name) == config.link_port + seat.index:
+            ports.add(config.link_port + seat.index)
     return ports

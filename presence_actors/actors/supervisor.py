@@ -56,6 +56,8 @@ _CALL_SECONDS: Final = 2.0
 _RAY_SECONDS: Final = 30.0
 #: Timeout for an actor to close its connections, and again to save its records.
 _CLOSE_SECONDS: Final = 10.0
+#: How long a question waits for a successor's first round; less than a command waits for it.
+_TAKEOVER_SECONDS: Final = 8.0
 #: How often the machines are listed, once a cluster has had more than one.
 _MACHINES_SECONDS: Final = 2.0
 
@@ -148,7 +150,7 @@ class SupervisorActor:
     async def stop(self) -> None:
         """Stop re-creating actors, and have them close their connections and files cleanly."""
         _log.info("ClusterStopping")
-        await self._wait_for_first_round()
+        await self._wait_for_first_round(_CALL_SECONDS)
         for task in self._tasks:
             task.cancel()
         # In this order. Otherwise a worker could acknowledge an intent after closing its file.
@@ -156,11 +158,11 @@ class SupervisorActor:
             calls = [self._call(handle, method) for handle in self._handles.values()]
             await asyncio.gather(*calls, return_exceptions=True)
 
-    async def _wait_for_first_round(self) -> None:
+    async def _wait_for_first_round(self, timeout_s: float = _TAKEOVER_SECONDS) -> None:
         """Give a successor time to find the actors. Otherwise it would report none."""
         if self._settings.order.number:
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._round_done.wait(), _CALL_SECONDS)
+                await asyncio.wait_for(self._round_done.wait(), timeout_s)
 
     async def _watch(self) -> None:
         if not self._is_first:

@@ -149,7 +149,7 @@ def next_step(
         return Undrain(kept[0].actor)
     target = _placement(wanted, replicas, running)
     up = {one.actor.worker for one in running if one.is_up}
-    if target != placed and up.issuperset(target.workers - placed.workers):
+    if target != placed and up.issuperset(target.workers):
         return MoveShards(target)
     if ailing := [one for one in running if one.ailment is not None]:
         # An actor that is not up is the cause of the others' ailments.

@@ -113,6 +113,7 @@ def test_scaling_restarts_nothing_and_outlives_its_command_and_its_supervisor(
             scale(cluster, nodes=4)
         assert cluster.change() is None
 
+    cluster.scale(nodes=3, wait=False)
     cluster.scale(nodes=4, replicas=3, wait=False)
     cluster.kill_supervisor()
     other = Cluster.find("a", state_dir=states / "a")

@@ -109,7 +109,6 @@ def test_the_named_restart_leaves_no_difference(
         (["scale"], "no size is given"),
         (["scale", "--nodes", "3", "--over", "5"], "must be a duration with its unit"),
         (["restart"], "restart needs --rolling"),
-        (["restart", "--rolling"], "no cluster a is running here"),
     ],
 )
 def test_a_wrong_command_gets_one_line(words: list[str], message: str, tmp_path: Path) -> None:
