@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 #: Actors are mostly idle. With 0, Ray would ignore soft affinity.
 _CPUS: Final = 0.01
 _TASK_SECONDS: Final = 120.0
+#: The label with which `deploy/ray-node` identifies a machine's Ray across restarts.
+_MACHINE_LABEL: Final = "presence-machine"
 
 
 def create_actor(
@@ -37,13 +39,24 @@ def create_actor(
 
     seats = actors_of(settings.config)[name]
     options = _options(name, settings)
-    nodes = machine_addresses()
+    nodes = _usable_nodes()
     if len(nodes) > 1:
-        # Place actors round-robin, so that two replicas rarely share a machine. The affinity is
-        # soft, so an actor moves if its machine is lost.
+        # Place actors round-robin, so that two replicas rarely share a machine.
         node = nodes.get(machine or "") or [*nodes.values()][seats[0].index % len(nodes)]
-        options["scheduling_strategy"] = NodeAffinitySchedulingStrategy(node, soft=True)
+        options |= _preference(node, [*nodes.values()])
     return _create(NodeActor, options, seats, settings, first=first)
+
+
+def _preference(node: dict[str, Any], nodes: list[dict[str, Any]]) -> dict[str, Any]:
+    """Return the options that keep an actor on a node, and let it move if that node is lost.
+
+    A label also brings the actor back after a reboot, which changes the node's id.
+    """
+    label = node["Labels"].get(_MACHINE_LABEL)
+    if label and sum(one["Labels"].get(_MACHINE_LABEL) == label for one in nodes) == 1:
+        anywhere: dict[str, Any] = {"label_selector": {}}
+        return {"label_selector": {_MACHINE_LABEL: label}, "fallback_strategy": [anywhere]}
+    return {"scheduling_strategy": NodeAffinitySchedulingStrategy(node["NodeID"], soft=True)}
 
 
 def create_supervisor(kind: type, settings: Settings) -> "ActorHandle[Any]":
@@ -81,8 +94,7 @@ def machine_addresses() -> dict[str, str]:
 
     The order is by address, which outlives a restart of Ray. A worker thus returns to its file.
     """
-    usable = [one for one in _ray_nodes() if one["Alive"] and one["Resources"].get("CPU")]
-    return dict(sorted((one["NodeManagerAddress"], one["NodeID"]) for one in usable))
+    return {address: node["NodeID"] for address, node in _usable_nodes().items()}
 
 
 def run_on(
@@ -130,9 +142,10 @@ def _create(
     return handle
 
 
-def _ray_nodes() -> list[dict[str, Any]]:
+def _usable_nodes() -> dict[str, dict[str, Any]]:
     nodes: list[dict[str, Any]] = ray.nodes()  # type: ignore[no-untyped-call]  # ships no types
-    return nodes
+    usable = (one for one in nodes if one["Alive"] and one["Resources"].get("CPU"))
+    return dict(sorted({one["NodeManagerAddress"]: one for one in usable}.items()))
 
 
 def _options(name: str, settings: Settings) -> dict[str, Any]:

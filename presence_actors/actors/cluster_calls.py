@@ -21,7 +21,7 @@ from presence_actors.actors.preconditions import (
     older_release_error,
 )
 from presence_actors.actors.settings import Settings
-from presence_actors.actors.state_folder import ClusterState, StateFolder
+from presence_actors.actors.state_folder import ClusterState, StateFolder, command_for
 from presence_actors.actors.zone_join import Contact
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import Unavailable
@@ -134,6 +134,12 @@ class ClusterCalls:
 
     def _require(self, name: str) -> "ActorHandle[Any]":
         handle = self._find(name)
+        if handle is None and not actor_factory.actor_names(self.config.zone):
+            raise Unavailable(
+                what=f"cluster {self.config.zone} has ended: its Ray does not run it, as after the "
+                f"loss of the head; start it with: {command_for(self.config.zone, 'up')}",
+                where="",
+            )
         if handle is None:
             raise Unavailable(what=f"there is no {name}", where=f"cluster {self.config.zone}")
         return handle

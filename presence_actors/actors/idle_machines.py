@@ -1,4 +1,4 @@
-"""Moves record files from machines that will host no worker, before a cluster starts.
+"""Moves record files from machines that will host no worker, and with a worker that moves.
 
 Only workers read files. Otherwise a cluster that starts with fewer workers than before would lack
 the records on the remaining machines, and could reveal invisible users.
@@ -13,7 +13,7 @@ from presence_actors.errors import UsageError
 from presence_actors.storage import moving
 from presence_actors.storage.errors import DiskError
 
-__all__ = ["collect_files"]
+__all__ = ["collect_files", "move_file"]
 
 
 class RunOn(Protocol):
@@ -48,11 +48,20 @@ def collect_files(
             for file in files[source]:
                 if file not in seen:
                     seen.add(file)
-                    content = run_on(source, moving.read_file, folder, file.name)
-                    run_on(used[place % len(used)], moving.add_file, folder, file.name, content)
-                    run_on(source, moving.remove_file, folder, file.name)
+                    move_file(folder / file.name, source, used[place % len(used)], run_on)
     except DiskError as error:
         raise UsageError(
             f"a file in {folder} cannot be moved from a machine without a worker ({error})",
             remedy="fix that, or start a worker on every machine",
         ) from error
+
+
+def move_file(path: Path, source: str, target: str, run_on: RunOn) -> None:
+    """Move a file that no worker has open. The next worker that starts at `target` takes it.
+
+    Raises:
+        DiskError: The file cannot be moved. It stays where it is.
+    """
+    content = run_on(source, moving.read_file, path.parent, path.name)
+    run_on(target, moving.add_file, path.parent, path.name, content)
+    run_on(source, moving.remove_file, path.parent, path.name)

@@ -14,6 +14,8 @@ import contextlib
 import logging
 import os
 from collections.abc import Callable
+from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from ray.exceptions import ActorDiedError, RayActorError, RayError
@@ -30,6 +32,7 @@ from presence_actors.actors.directory import (
     Seat,
     actors_of,
 )
+from presence_actors.actors.idle_machines import move_file
 from presence_actors.actors.process import exit_on_failure
 from presence_actors.actors.ray_node import is_restarted
 from presence_actors.actors.reconciler import DRAIN_REASON, Reconciler
@@ -40,6 +43,8 @@ from presence_actors.core.rollout import Drain, Start, Step, Stop, Undrain, Wait
 from presence_actors.errors import UsageError
 from presence_actors.runtime.clock import SystemClock
 from presence_actors.runtime.logs.handler import start_logging
+from presence_actors.storage.errors import DiskError
+from presence_actors.storage.worker_disk import path_of
 
 if TYPE_CHECKING:
     from ray.actor import ActorHandle
@@ -238,6 +243,8 @@ class SupervisorActor:
                 pass
 
     async def _end(self, name: str) -> None:
+        seat = self._supervision.actors[name][0]
+        hosts = {one.name: one.host for one in self._supervision.describe()}
         for method in ("stop", "save_and_close"):
             with contextlib.suppress(TimeoutError, RayError, KeyError):
                 await self._call(self._handles[name], method, timeout_s=_CLOSE_SECONDS)
@@ -245,6 +252,9 @@ class SupervisorActor:
             await _in_thread(actor_factory.end_actor, name, self._settings.config.zone)
             self._handles.pop(name, None)
             self._supervision.remove(name)
+            source, target = hosts.get(seat.node_name), self._reconciler.machine_for(seat)
+            if seat.role == "worker" and source and target and source != target:
+                await _in_thread(_carry_file, self._settings, seat, source, target)
 
     async def _ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
         """Call a method of a seat. Return None if its actor does not answer."""
@@ -379,6 +389,19 @@ async def _in_thread(function: Callable[..., Any], *arguments: object) -> Any:  
     """Make a blocking call to Ray's control service. The event loop has other actors to check."""
     async with asyncio.timeout(_RAY_SECONDS):
         return await asyncio.to_thread(function, *arguments)
+
+
+def _carry_file(settings: Settings, seat: Seat, source: str, target: str) -> None:
+    """Move a stopped worker's file to its next machine. Otherwise forgotten users stay in it."""
+    if settings.data_folder is None:
+        return
+    path = path_of(Path(settings.data_folder), seat.node_name)
+    try:
+        nodes = actor_factory.machine_addresses()
+        run_on = partial(actor_factory.run_on, settings=settings)
+        move_file(path, nodes[source], nodes[target], run_on)
+    except (DiskError, RayError, KeyError) as error:
+        _log.warning("FileLeftBehind path=%s machine=%s reason=%r", path, source, repr(error))
 
 
 def _log_progress(before: Change | None, after: Change | None, step: Step | None) -> None:

@@ -30,7 +30,7 @@ from presence_actors.storage.record_file import (
     require_readable,
 )
 
-__all__ = ["WorkerDisk", "files_of_zone"]
+__all__ = ["WorkerDisk", "files_of_zone", "path_of"]
 
 _log = logging.getLogger(__name__)
 
@@ -50,7 +50,8 @@ def files_of_zone(folder: Path, zone: str) -> list[Path]:
         return []
 
 
-def _path_of(folder: Path, worker: NodeName) -> Path:
+def path_of(folder: Path, worker: NodeName) -> Path:
+    """Return the path of a worker's own file."""
     return folder / f"{worker.replace('/', '.')}{_SUFFIX}"
 
 
@@ -58,7 +59,7 @@ class WorkerDisk:
     """Reads, writes and repairs the files of one worker."""
 
     def __init__(self, folder: Path, worker: NodeName) -> None:
-        self.path = _path_of(folder, worker)
+        self.path = path_of(folder, worker)
         self._zone = zone_of(worker)
         #: Why the worker's file cannot be written. Cleared by the next save that succeeds.
         self.trouble: str | None = None
@@ -97,7 +98,7 @@ class WorkerDisk:
         """Read the files of all workers except `neighbours`, as far as possible."""
         found = self._found or self._read_own(may_only_read=True) or DiskRead()
         self._found = None
-        others = {self.path, *(_path_of(self.path.parent, name) for name in neighbours)}
+        others = {self.path, *(path_of(self.path.parent, name) for name in neighbours)}
         for path in files_of_zone(self.path.parent, self._zone):
             if path not in others:
                 found.strays.extend(self._take(path))

@@ -135,6 +135,8 @@ def test_a_machine_that_ray_has_given_up_comes_back_by_itself(
     zone.wait_until_whole(within_s=60)
     wait_until_all_see_all(users)
     assert_no_false_event(users, lost="cat")
+    own = [[f"a.w{index}.sqlite"] for index in range(3)]
+    until(lambda: zone.record_files() == own, within_s=10, what="no file is left behind")
 
 
 @pytest.mark.parametrize("loss", ["machine", pytest.param("redis", marks=pytest.mark.soak)])

@@ -113,6 +113,10 @@ class Zone:
         seats = json.loads(self.on_head("presence status --json").stdout)
         return {name: seat["description"]["node"] for name, seat in seats.items()}
 
+    def record_files(self) -> list[list[str]]:
+        """Return the names of the workers' files on each machine."""
+        return [[path.name for path in one.disk.rglob("a.w*.sqlite")] for one in self.servers]
+
     def intents(self) -> int:
         """Return the number of intents that the cluster stores."""
         counts = json.loads(self.on_head("presence backup backup.sqlite --json").stdout)
