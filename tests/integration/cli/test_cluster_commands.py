@@ -229,13 +229,15 @@ def actors_in(address: str, settings: dict[str, str]) -> list[str]:
 
 
 def start_ray_by_hand(home: Path) -> tuple[LocalRay, dict[str, str]]:
-    """Start a Ray on loopback as `docs/operating.md` describes. Also return its environment."""
-    page = (ROOT / "docs/operating.md").read_text()
-    found = re.search(r"```bash\n(.*?)presence up --address auto", page, re.DOTALL)
-    assert found is not None
+    """Start a Ray on loopback with `deploy/ray.env`. Also return the commands' environment."""
     port = first_of_free_ports(1)
     folder = tempfile.mkdtemp(prefix="presence-ray-")
     here = f"--port={port} --node-ip-address=127.0.0.1 --temp-dir={folder}"
+    script = f"""
+        set -ae; . {ROOT}/deploy/ray.env
+        ray get-auth-token --generate && chmod 600 ~/.ray/auth_token
+        ray start --head --disable-usage-stats {here}
+    """
     settings = {
         "HOME": str(home),
         "RAY_AUTH_MODE": "token",
@@ -244,7 +246,7 @@ def start_ray_by_hand(home: Path) -> tuple[LocalRay, dict[str, str]]:
     # Otherwise Ray queries cloud metadata services.
     (home / local_ray.LAUNCHER_FILE).write_text("{}")
     subprocess.run(
-        ["/bin/bash", "-c", found[1].replace("--port=6379", here)],
+        ["/bin/bash", "-c", script],
         env={
             **os.environ,
             **settings,
