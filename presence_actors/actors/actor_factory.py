@@ -40,11 +40,12 @@ def create_actor(
     seats = actors_of(settings.config)[name]
     options = _options(name, settings)
     nodes = _usable_nodes()
+    home = ""
     if len(nodes) > 1:
         # Place actors round-robin, so that two replicas rarely share a machine.
-        node = nodes.get(machine or "") or [*nodes.values()][seats[0].index % len(nodes)]
-        options |= _preference(node, [*nodes.values()])
-    return _create(NodeActor, options, seats, settings, first=first)
+        home = machine if machine in nodes else [*nodes][seats[0].index % len(nodes)]
+        options |= _preference(nodes[home], [*nodes.values()])
+    return _create(NodeActor, options, seats, settings, first=first, home=home)
 
 
 def _preference(node: dict[str, Any], nodes: list[dict[str, Any]]) -> dict[str, Any]:

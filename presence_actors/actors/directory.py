@@ -215,7 +215,7 @@ class Description(Portable, frozen=True):
     name: NodeName
     node: NodeId
     role: Role
-    #: The Ray node that it runs on.
+    #: The address of the machine that it runs on.
     host: str
     process_id: int
     directory_version: int
@@ -237,6 +237,8 @@ class Description(Portable, frozen=True):
     progress: Progress | None = None
     #: `Settings.generation` of its actor.
     generation: str = ""
+    #: The machine that its actor was created for; empty if Ray had only one.
+    home: str = ""
 
 
 class Inspection(Portable, frozen=True):

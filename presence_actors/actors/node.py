@@ -38,12 +38,16 @@ class NodeActor:
         seats: The seats of this process, the worker first.
         settings: The cluster's configuration and secrets.
         first: Whether this is the first incarnation, which has no earlier state to recover.
+        home: The machine that the actor is created for. Ray may restart it on another.
     """
 
-    def __init__(self, seats: Sequence[Seat], settings: Settings, *, first: bool) -> None:
+    def __init__(
+        self, seats: Sequence[Seat], settings: Settings, *, first: bool, home: str = ""
+    ) -> None:
         actor = actor_of(settings.config, seats[0])
         start_logging(settings.config, actor=actor, default_folder=settings.default_log_folder)
         self._settings = settings
+        self._home = home
         #: Set by `stop`. A supervisor that finds a stopped actor replaces it.
         self._is_stopped = False
         self._hosted = _host(seats, settings, first=first and not is_restarted())
@@ -115,7 +119,10 @@ class NodeActor:
         if self._is_stopped:
             return [msgspec.structs.replace(one, trouble="it has stopped") for one in described]
         generation = self._settings.generation
-        return [msgspec.structs.replace(one, generation=generation) for one in described]
+        return [
+            msgspec.structs.replace(one, home=self._home, generation=generation)
+            for one in described
+        ]
 
 
 def _host(

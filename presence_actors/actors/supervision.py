@@ -266,8 +266,10 @@ class Supervision:
 
     def _layout(self, listening: list[Description], instant: Instant) -> Layout:
         wish, hosts = self.wish, {actor.name: actor.host for actor in listening}
+        # After a loss of all processes, Ray may have restarted workers away from their homes.
+        homes = {actor.name: actor.home or actor.host for actor in listening}
         layout = self._directory.layout or Layout(
-            machines_at_start(wish.workers, {}, hosts), wish.replicas
+            machines_at_start(wish.workers, {}, homes), wish.replicas
         )
         hosts = self._homes.renew(layout.hosts, hosts, instant)
         lost = [name for name in workers_of(layout) if name not in self._kept_seats()]

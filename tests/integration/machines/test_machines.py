@@ -139,6 +139,19 @@ def test_a_machine_that_ray_has_given_up_comes_back_by_itself(
     until(lambda: zone.record_files() == own, within_s=10, what="no file is left behind")
 
 
+@pytest.mark.soak
+def test_all_nodes_return_home_after_a_loss_of_power_everywhere(zone: Zone) -> None:
+    for machine in zone.servers:
+        machine.power_off()
+    for machine in zone.servers:
+        machine.power_on()
+    zone.launch()
+    zone.wait_until_whole(within_s=60)
+    # A node that has moved must also stay.
+    time.sleep(20)
+    assert zone.gateways() == {4000: ["head"], 4001: ["second"], 4002: ["third"]}
+
+
 @pytest.mark.parametrize("loss", ["machine", pytest.param("redis", marks=pytest.mark.soak)])
 def test_records_survive_the_loss_of_the_head(zone: Zone, loss: str) -> None:
     for name in ABSENT:

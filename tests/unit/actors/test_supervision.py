@@ -65,6 +65,12 @@ def test_clients_receive_the_public_urls_of_gateways() -> None:
     assert supervision.describe()[-1].url == "ws://a/g0"
 
 
+def test_the_first_directory_expects_each_worker_at_its_home() -> None:
+    away = msgspec.structs.replace(description_of("a/w0", host="y"), home="x")
+    supervision = supervision_of(away, description_of("a/w1", host="y"))
+    assert supervision.directory.layout.hosts == {"a/w0": "x", "a/w1": "y"}
+
+
 def test_the_first_directory_waits_for_all_workers() -> None:
     """Spreading replicas over machines requires the machine of every worker."""
     supervision = supervision_of(description_of("a/w0"))
