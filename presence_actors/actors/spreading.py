@@ -62,7 +62,7 @@ def next_move(
 ) -> Move | None:
     """Return the next move, or None if all actors are where they belong.
 
-    An actor returns to its home, where its file is and where proxies expect its gateway. Apart from
+    An actor returns to its home machine, where its file is and where proxies expect it. Apart from
     that, an actor leaves a machine that has at least two more seats of its role than another.
 
     Args:
