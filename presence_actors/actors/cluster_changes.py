@@ -23,6 +23,7 @@ from presence_actors.actors.release import this_release
 from presence_actors.actors.secret_change import require_no_split
 from presence_actors.actors.settings import OVER_MS, Order, Secret, Settings
 from presence_actors.actors.state_folder import command_for
+from presence_actors.actors.zone_join import require_zones_follow_layouts
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import PresenceError, Unavailable, UsageError
 
@@ -252,9 +253,11 @@ class ClusterChanges(ClusterCalls):
         restarts = {running.generation, *(one.generation for one in described)} != {
             wanted.generation
         }
+        inspections = self.inspect().values()
+        require_zones_follow_layouts(inspections, directory)
         if restarts:
             require_valid(wanted, self._folder)
-            require_no_split(running, wanted, self.inspect().values(), directory)
+            require_no_split(running, wanted, inspections, directory)
         if restarts and not refuse_old_tokens:
             change_rules.require_same_tokens(in_use, wanted)
         if restarts or bool(config.nodes) != bool(running.config.nodes):

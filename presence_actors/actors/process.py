@@ -44,7 +44,7 @@ from presence_actors.links.inquiries import Inquiries, is_inquiry
 from presence_actors.links.limits import LinkLimits
 from presence_actors.runtime.clock import SystemClock, shift_wall
 from presence_actors.runtime.gc_tuning import tune_collector
-from presence_actors.wire.peer import VERSIONS, decode_frame, encode_frame
+from presence_actors.wire.peer import INQUIRIES_SINCE, VERSIONS, decode_frame, encode_frame
 
 _log = logging.getLogger(__name__)
 
@@ -296,7 +296,8 @@ class Process:
         if (paired := self._paired.get(to)) is not None:
             paired.inquiries.receive(self._seat.node_name, payload)
             return True
-        return self._hub.is_linked(to) and self._hub.send(to, payload)
+        can_read = self._hub.is_linked(to) and self._hub.version_of(to) >= INQUIRIES_SINCE
+        return can_read and self._hub.send(to, payload)
 
     def _on_frame(self, sender: NodeId, payload: bytes) -> None:
         if is_inquiry(payload):

@@ -1,12 +1,14 @@
-"""Reports whether a starting zone has joined the other zones."""
+"""Reports whether a starting zone has joined the other zones, and what they can follow."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
-from presence_actors.actors.directory import Description
+from presence_actors.actors.directory import Description, Directory, Inspection
 from presence_actors.config import ClusterConfig, parse_address
+from presence_actors.core.ids import zone_of
 from presence_actors.errors import PresenceError, UsageError
 from presence_actors.links.connection import SeedInfo
+from presence_actors.wire.peer import LAYOUTS_SINCE
 
 #: Permanent refusals. Any other failure, such as a closed port or a timeout, may be temporary.
 _FINAL_CODES: Final = frozenset(
@@ -50,3 +52,20 @@ class Contact:
                 if not seed.open and seed.code in _FINAL_CODES:
                     return UsageError(f"cannot join {host}:{port}: {seed.trouble}")
         return None
+
+
+def require_zones_follow_layouts(
+    inspections: Iterable[Inspection | None], directory: Directory
+) -> None:
+    """Check that every linked zone would find this zone's replicas after they have moved.
+
+    Raises:
+        UsageError: A zone runs a release that does not read layouts.
+    """
+    for link in (link for one in inspections if one is not None for link in one.links):
+        zone = zone_of(link.name)
+        if (link.version or LAYOUTS_SINCE) < LAYOUTS_SINCE and zone not in directory.retired:
+            raise UsageError(
+                f"zone {zone} speaks peer protocol {link.version}, and cannot follow a change",
+                remedy=f"first upgrade zone {zone}, or retire it",
+            )

@@ -25,13 +25,24 @@ from crdt import Origin, PackedRows, Row, Rows, Stamp, VersionVector
 from presence_actors.core.messages import PeerMessage, Segment
 from presence_actors.errors import RemoteProtocolError, VersionRefused
 
-__all__ = ["INTRODUCED", "VERSION", "VERSIONS", "decode_frame", "encode_frame"]
+__all__ = [
+    "INQUIRIES_SINCE",
+    "INTRODUCED",
+    "LAYOUTS_SINCE",
+    "VERSION",
+    "VERSIONS",
+    "decode_frame",
+    "encode_frame",
+]
 
 #: The newest version that this release speaks. Increment it for a new kind of message, or if the
 #: meaning of a field, a row's status byte or a row's value changes.
-VERSION: Final = 11
+VERSION: Final = 12
 #: The versions that this release can speak. The two ends of a link use the highest that both can.
 VERSIONS: Final = range(11, VERSION + 1)
+#: The first version that reads inquiries, and the first that follows other zones' layouts.
+INQUIRIES_SINCE: Final = 12
+LAYOUTS_SINCE: Final = 12
 #: {kind of message: the first version that has it}, for the kinds that some of `VERSIONS` lack.
 INTRODUCED: Final[dict[type, int]] = {}
 

@@ -22,7 +22,7 @@ from presence_actors.links.link import (
     LinkState,
     WriteBytes,
 )
-from presence_actors.wire.peer import VERSION
+from presence_actors.wire.peer import VERSION, VERSIONS
 
 SECRET = b"a secret of the whole cluster"
 LIMITS = LinkLimits(frame_bytes_max=100_000)
@@ -147,7 +147,7 @@ def test_a_version_refusal_names_the_supported_version() -> None:
     assert refused.by_peer
     assert refused.code == "version"
     assert "version 2" in refused.reason
-    assert f"speaks {VERSION}" in refused.reason
+    assert f"speaks {', '.join(map(str, VERSIONS))}" in refused.reason
 
 
 def other_release(lowest: int, highest: int) -> LinkMachine:
@@ -200,7 +200,7 @@ def test_a_release_without_a_common_version_is_refused_by_name(
     refused = closing(machine.receive_bytes(frame(HELLO, msgspec.msgpack.encode(hello)), START))
     assert refused.code == "version"
     assert f"version {named}" in refused.reason
-    assert f"speaks {VERSION}" in refused.reason
+    assert f"speaks {', '.join(map(str, VERSIONS))}" in refused.reason
 
 
 @pytest.mark.parametrize(("lowest", "highest"), [(VERSION, VERSION), (8, VERSION + 1)])

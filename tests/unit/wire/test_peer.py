@@ -127,7 +127,8 @@ def test_one_wrong_byte_is_refused_or_changes_nothing(
 ) -> None:
     """Without the checksum it could decode as other rows, or as a vector that covers unsent rows.
 
-    One change is harmless: the checksum can become a signed integer of the same value.
+    Two changes are harmless: to another version that is read alike, and of the checksum to a signed
+    integer of the same value.
     """
     damaged = bytearray(frame)
     damaged[place % len(damaged)] ^= change
