@@ -4,6 +4,8 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
+import msgspec
+
 from presence_actors.actors.clock_offsets import clock_offsets
 from presence_actors.actors.diagnosis import TroubleKind, diagnose
 from presence_actors.actors.directory import Inspection
@@ -51,7 +53,17 @@ def of_survey(survey: Survey) -> Iterator[Reading]:
         if name in offsets:
             yield _at_seat(name)("clock_offset_seconds", offsets[name] / 1_000)
         if inspection and (name == survey.source or inspection.description.role == "worker"):
-            yield from of_seat(inspection)
+            yield from of_seat(_without_removed_peers(inspection, survey))
+
+
+def _without_removed_peers(inspection: Inspection, survey: Survey) -> Inspection:
+    """Leave out the links to seats that scaling has removed. They would show as down for good."""
+    links = [
+        link
+        for link in inspection.links
+        if link.name in survey.seats or zone_of(link.name) != survey.zone
+    ]
+    return msgspec.structs.replace(inspection, links=links)
 
 
 def of_seat(inspection: Inspection) -> Iterator[Reading]:

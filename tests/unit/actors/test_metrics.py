@@ -38,6 +38,13 @@ def test_a_dead_worker_is_down_and_a_trouble_and_has_no_other_series() -> None:
     assert ("process_silent", "worker-1", 1) in series(zone, "trouble", "kind", "subject")
 
 
+def test_a_seat_that_scaling_has_removed_has_no_link() -> None:
+    zone = Zone(nodes=1, replicas=1)
+    zone.set_link("a/w0", "a/w1", REFUSED)
+    zone.set_link("a/w0", "b/w0", REFUSED)
+    assert series(zone, "link_up", "peer") == [("b/w0", 0)]
+
+
 def test_the_two_seats_of_a_node_are_one_process() -> None:
     zone = Zone(nodes=2)
     for name in zone.names:
