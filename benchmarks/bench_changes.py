@@ -12,6 +12,7 @@ import asyncio
 import os
 import resource
 import secrets
+import signal
 import subprocess
 import sys
 import tempfile
@@ -154,6 +155,7 @@ def main() -> None:
     parser.add_argument("--rate", type=float, default=100, help="changes per second")
     parser.add_argument("--json", type=Path, help="write the figures to this file")
     options = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # So that the cluster is stopped.
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     (form, commands), port = _NODES if options.nodes else _APART, free_ports(4)
