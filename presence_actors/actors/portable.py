@@ -8,12 +8,16 @@ A new field therefore needs a default. The pickle names the class and `restore`,
 and names are part of the format.
 """
 
+import threading
 from collections.abc import Callable
-from typing import Self
+from typing import Final, Self
 
 import msgspec
 
 __all__ = ["Portable"]
+
+#: Ray unpickles in several threads, and msgspec can crash if two first use a type at once.
+_DECODING: Final = threading.Lock()
 
 
 class Portable(msgspec.Struct, frozen=True):
@@ -22,7 +26,8 @@ class Portable(msgspec.Struct, frozen=True):
     @classmethod
     def from_bytes(cls, encoded: bytes) -> Self:
         """Decode a struct that any release has encoded."""
-        return msgspec.msgpack.decode(encoded, type=cls)
+        with _DECODING:
+            return msgspec.msgpack.decode(encoded, type=cls)
 
     def __reduce__(self) -> tuple[Callable[..., "Portable"], tuple[type[Self], bytes]]:
         return restore, (type(self), msgspec.msgpack.encode(self))
