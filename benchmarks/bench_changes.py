@@ -27,7 +27,7 @@ from rich.table import Table
 
 from benchmarks.audience import Audience, Observed
 from benchmarks.errors import InvalidRun
-from benchmarks.figures import Figure, number, write_figures
+from benchmarks.figures import Figure, write_figures
 from benchmarks.local_cluster import free_ports
 from presence_actors.actors.secret_files import write_secret
 from presence_actors.client.client import connect
@@ -127,8 +127,7 @@ def report(steps: list[Step], wrong_views: int, json: Path | None) -> bool:
     console, rows = Console(highlight=False, markup=False), [figures_of(step) for step in steps]
     table = Table("presence ...", *(f"{one.name} {one.unit}".strip() for one in rows[0]))
     for step, row in zip(steps, rows, strict=True):
-        counts = (f"{one.value:,.0f}" if not one.unit else number(one.value) for one in row)
-        table.add_row(step.command, *counts)
+        table.add_row(step.command, *(f"{one.value:,.0f}" for one in row))
     console.print(table)
     for step in steps:
         if step.observed.false_events:
