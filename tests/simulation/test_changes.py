@@ -167,12 +167,12 @@ def test_a_rolling_restart_goes_unnoticed_in_every_zone(size: dict[str, int]) ->
 def test_a_shard_that_returns_to_a_worker_brings_that_workers_own_writes_back() -> None:
     """A3. Under its old origin, the new replica would claim the records that it lacks."""
     office = Office(workers=2, gateways=2, replicas=1, disks=False)
-    for workers in (1, 2, 1):
+    for workers in (4, 2):
         office.scale(workers=workers)
-    office.scale(workers=4)
-    office.scale(workers=1)
-    assert any(one.node != office.world.worker(0).node for one in office.replicas())
     office.check()
+    assert office.events() == []
+    workers = {worker.node for worker in office.workers().values()}
+    assert any(one.node not in workers for one in office.replicas())
 
 
 def test_a_wish_that_changes_midway_leaves_nothing_behind() -> None:
@@ -254,17 +254,20 @@ def test_the_origins_of_removed_workers_are_forgotten_after_the_horizon() -> Non
     assert office.events() == []
 
 
-def test_forgetting_a_user_does_not_wait_for_removed_processes() -> None:
+def test_users_are_forgotten_during_and_after_a_move_without_the_removed_processes() -> None:
     office = Office(workers=3, gateways=3)
     world = office.world
-    office.scale(workers=2, gateways=2)
+    world.rollout().scale(workers=2, gateways=2)
+    assert world.run_until(lambda: bool(world.rollout().layout.leaving), 10_000)
     world.act(G[0], Forget(ABSENT[0]))
+    office.settle()
+    world.act(G[0], Forget(ABSENT[1]))
     world.run(KNOBS.gateway_lease_ms + KNOBS.grace_gateway_ms + 1_000)
-    request = world.act(G[0], Forget(ABSENT[0], only_reports=True))
-    assert world.run_until(lambda: request in world.acted, 1_000)
-    assert not world.acted[request].awaited
+    asked = [world.act(G[0], Forget(user, only_reports=True)) for user in ABSENT[:2]]
+    world.run(1_000)
+    assert not any(world.acted[request].awaited for request in asked)
     stored = (one for file in world.disks.files.values() for one in file.shards.values())
-    assert ABSENT[0] not in {key[1] for shard in stored for key in shard.records}
+    assert {key[1] for shard in stored for key in shard.records} & {*ABSENT} == {*ABSENT[2:]}
 
 
 def test_a_zone_learns_of_a_move_after_a_partition() -> None:
