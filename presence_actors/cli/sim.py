@@ -74,7 +74,7 @@ def sim(  # noqa: PLR0913  # each is an option
         Path | None, typer.Option(help="Run the seeds in this file: the first word of each line.")
     ] = None,
     scenario: Annotated[
-        str, typer.Option(help="One kind of fault, `swarm` for all, or `permissions`.")
+        str, typer.Option(help="One kind of fault, `swarm` for all, `permissions` or `changes`.")
     ] = "swarm",
     swarm: Annotated[bool, typer.Option("--swarm", help="The same as --scenario swarm.")] = False,
     topology: Annotated[str | None, typer.Option(help="Use only this partition shape.")] = None,
