@@ -77,7 +77,7 @@ def stored_shards(world: World) -> set[tuple[str, int, int]]:
 
 
 def placed_shards(world: World) -> set[tuple[str, int, int]]:
-    config, workers = world.config, world._cluster("a").workers
+    config, workers = world.config, world.directory("a").workers
     return {
         (name, config.shards, shard)
         for shard in range(config.shards)

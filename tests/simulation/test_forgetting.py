@@ -347,9 +347,9 @@ def test_s_pii_no_byte_of_a_file_has_the_id_of_a_forgotten_user(
     folder, opened = tmp_path / "data", {}
 
     class RealDisks(Disks):
-        def start(self, process, *, workers: int) -> None:
+        def start(self, process, *, is_listed) -> None:
             disk = opened[process.name] = WorkerDisk(folder, process.name)
-            self._after(1, lambda: self._post(process, disk.read(W[:workers])))
+            self._after(1, lambda: self._post(process, disk.read([*filter(is_listed, W)])))
 
         def carry_out(self, process, effect) -> None:
             assert isinstance(effect, Save)

@@ -268,7 +268,7 @@ def test_a_zone_retired_in_only_one_other_zone_does_not_flap() -> None:
     world.client("bert", gateways=[0], zone="b").ask(Set(topic=ROOM, meta={}))
     world.run(2_000)
     for name in [name for name in world.processes if name.startswith("a/")]:
-        cluster = world._cluster(ZoneId("a"))
+        cluster = world.directory(ZoneId("a"))
         retired = msgspec.structs.replace(cluster, retired=[ZoneId("b")])
         world._post(world.processes[name], retired)
     world.run(20_000)
