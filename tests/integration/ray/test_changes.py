@@ -19,6 +19,8 @@ from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.state_folder import StateFolder
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.errors import ConfigError, PresenceError, Unavailable
+from presence_actors.links.cluster_secret import ClusterSecret
+from tests.command_line import run_here
 from tests.integration.free_ports import first_of_free_ports
 from tests.integration.polling import until
 from tests.integration.ray.conftest import wait_until_healthy
@@ -179,17 +181,21 @@ def test_a_new_release_with_a_new_key_stays_after_a_crash(
 ) -> None:
     mark = f"import os; os.mkdir('{tmp_path}/started-%d' % os.getpid())"
     release = OtherRelease(tmp_path / "new", states, mark)
-    for name, key in (("old", KEY), ("key", NEW_KEY)):
+    folder = StateFolder(states / "a")
+    for name, key in (("old", KEY), ("key", NEW_KEY), ("secret", folder.read_link_secret())):
         (tmp_path / name).write_bytes(key)
         (tmp_path / name).chmod(0o600)
     restart = ("restart", "--rolling", "--jwt-key-file", str(tmp_path / "key"))
     assert "--jwt-old-key-file" in release.run(*restart).stderr
 
+    assert run_here("secret", "add", str(tmp_path / "secret")).returncode == 0
+    restart += ("--secret-file", str(tmp_path / "secret"))
     result = release.run(*restart, "--jwt-old-key-file", str(tmp_path / "old"))
     assert result.returncode == 0, result.stderr
     assert "jwt-key-file: changes\n" in result.stdout
     assert 1 <= crowd.check() <= 2
-    assert StateFolder(states / "a").read_client_key() == NEW_KEY
+    assert folder.read_client_key() == NEW_KEY
+    assert len(ClusterSecret.decode(cluster.settings().link_secret.value).links) == 2
     with pytest.raises(PresenceError, match="scale with that release"):
         scale(cluster, nodes=3)
 
