@@ -201,9 +201,10 @@ class ClusterChanges(ClusterCalls):
         self, running: Settings, wanted: Settings, *, refuse_old_tokens: bool = False
     ) -> None:
         """Check a change, and hand it to a new supervisor."""
-        self._require_possible(running, wanted, refuse_old_tokens=refuse_old_tokens)
+        # This comes first, because Ray cannot call an actor whose class fails to load here.
         if wanted.release == this_release() and wanted.has_own_environment:
             release_check.require_installed()
+        self._require_possible(running, wanted, refuse_old_tokens=refuse_old_tokens)
         zone = wanted.config.zone
         order = msgspec.structs.replace(wanted.order, number=wanted.order.number + 1)
         try:

@@ -78,7 +78,7 @@ class OtherRelease:
         (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
         for name in ("crdt", "presence_actors"):
             shutil.copytree(ROOT / name, packages / name)
-        actors = packages / "presence_actors/actors"
+        self.actors = actors = packages / "presence_actors/actors"
         _insert(actors / "node.py", "        self._settings = settings\n", f"        {on_start}\n")
         # Fields in the middle of the structs that the two releases exchange.
         _insert(actors / "directory.py", "    trouble: str | None\n", "    novelty: int = 1\n")
@@ -162,6 +162,13 @@ def test_a_release_that_cannot_start_halts_the_restart_and_is_taken_back(
 ) -> None:
     before = processes(cluster)
     broken = OtherRelease(tmp_path, states, "raise RuntimeError('a bad build')")
+    module = broken.actors / "gateway.py"
+    source = module.read_text()
+    module.write_text(f"{source}import not_installed\n")
+    assert "fails on 127.0.0.1: ModuleNotFoundError" in broken.run("restart", "--rolling").stderr
+    assert cluster.change() is None
+
+    module.write_text(source)
     result = broken.run("restart", "--rolling")
     assert result.returncode == 1
     assert "halted: a/w0 cannot start: RuntimeError: a bad build" in result.stderr
