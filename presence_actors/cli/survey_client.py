@@ -93,6 +93,12 @@ def find_survey(
         )
     if state is None or address not in (None, state.address):
         return _ask_ray(zone, address)
+    # Gateways outlive the head of a local Ray, but only by seconds.
+    if state.local_ray is not None and not local_ray.is_running(state.local_ray):
+        raise UsageError(
+            f"cluster {zone} was started here, but its Ray is gone",
+            remedy=f"clean up with: {command_for(zone, 'down')}",
+        )
     known = folder.gateway_urls(state)
     surveys, reasons = [], "none is known"
     if known and (secret_file or (folder.path / LINK_SECRET_FILE).exists()):
@@ -218,11 +224,6 @@ def _decode(answer: _Answer) -> Survey | str:
 def _require_ray(state: ClusterState, reasons: str) -> None:
     """Fail at once if Ray cannot answer. Its own library would try for a long time."""
     zone = state.config.zone
-    if state.local_ray is not None and not local_ray.is_running(state.local_ray):
-        raise UsageError(
-            f"cluster {zone} was started here, but its Ray is gone",
-            remedy=f"clean up with: {command_for(zone, 'down')}",
-        )
     if state.address == "auto":
         return
     if not asyncio.run(ray_answers(state.address, timeout_s=_RAY_PROBE_SECONDS)):

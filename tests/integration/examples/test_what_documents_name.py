@@ -18,7 +18,9 @@ from tests.stories.zone_stories import ZONE_STORIES
 NAMED_TEST = re.compile(r"`(tests/[\w/]+\.py)(?:::|`\s*\()[`(]*(test_\w+)`")
 NAMED_STORY = re.compile(r"`story (\w+)`")
 TABLE_ROW = re.compile(r"^\|(.+)\|$", re.MULTILINE)
-COMMAND = re.compile(r"(?:^\$ |`)presence ((?:fault )?[a-z]+(?:-[a-z]+)*)([^`#\n]*)", re.MULTILINE)
+COMMAND = re.compile(
+    r"(?:^\$ |`)presence ((?:(?:fault|config|secret) )?[a-z]+(?:-[a-z]+)*)([^`#\n]*)", re.MULTILINE
+)
 TARGET = re.compile(r"(?:^\$ |`)make ([a-z]+)", re.MULTILINE)
 
 
