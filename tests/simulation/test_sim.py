@@ -89,7 +89,7 @@ def test_every_checker_has_cases_to_evaluate() -> None:
 def gateways_without_grace(monkeypatch: pytest.MonkeyPatch) -> None:
     """Seed a bug: a session ends as soon as its connection is lost."""
 
-    def linger(self: SessionRegistry, session: Session, now: Now) -> None:
+    def linger(self: SessionRegistry, session: Session, now: Now, *_: object) -> None:
         self.end(session, LeaveReason.TIMEOUT, now)
 
     monkeypatch.setattr(SessionRegistry, "start_grace", linger)
