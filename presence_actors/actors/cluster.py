@@ -17,6 +17,7 @@ import ray
 from ray.exceptions import RayError
 
 from presence_actors.actors import actor_factory, connection, local_ray, release_check
+from presence_actors.actors.changes.generations import generation_of
 from presence_actors.actors.cluster_calls import CALL_SECONDS
 from presence_actors.actors.cluster_changes import ClusterChanges, create_supervisor
 from presence_actors.actors.cluster_faults import ClusterFaults
@@ -24,7 +25,6 @@ from presence_actors.actors.directory import (
     SUPERVISOR,
     seats_of,
 )
-from presence_actors.actors.generations import generation_of
 from presence_actors.actors.idle_machines import collect_files
 from presence_actors.actors.inspections import has_clients
 from presence_actors.actors.preconditions import (

@@ -9,10 +9,12 @@ import msgspec
 import ray
 from ray.exceptions import RayError
 
-from presence_actors.actors import actor_factory, change_rules, connection, release_check
+from presence_actors.actors import actor_factory, connection, release_check
+from presence_actors.actors.changes import rules
+from presence_actors.actors.changes.generations import generation_of
+from presence_actors.actors.changes.secret_change import require_no_split
 from presence_actors.actors.cluster_calls import CALL_SECONDS, ClusterCalls
 from presence_actors.actors.directory import SUPERVISOR, Change, Directory, Overview, seats_of
-from presence_actors.actors.generations import generation_of
 from presence_actors.actors.preconditions import (
     require_free_ports,
     require_usable_certificate,
@@ -20,7 +22,6 @@ from presence_actors.actors.preconditions import (
 )
 from presence_actors.actors.readiness import READY_SECONDS, Progress
 from presence_actors.actors.release import this_release
-from presence_actors.actors.secret_change import require_no_split
 from presence_actors.actors.settings import OVER_MS, Order, Secret, Settings
 from presence_actors.actors.state_folder import command_for
 from presence_actors.actors.zone_join import require_zones_follow_layouts
@@ -76,7 +77,7 @@ class ClusterChanges(ClusterCalls):
                 f"{running.release.python}, and this is {this_release()}",
                 remedy=f"scale with that release, or change to this one with: {restart}",
             )
-        config = change_rules.resized(
+        config = rules.resized(
             running.config, nodes=nodes, workers=workers, gateways=gateways, replicas=replicas
         )
         order = msgspec.structs.replace(
@@ -249,7 +250,7 @@ class ClusterChanges(ClusterCalls):
                 where=f"cluster {config.zone}",
             )
         in_use = self._settings_in_use() or [running]
-        change_rules.require_coexistence(in_use, wanted)
+        rules.require_coexistence(in_use, wanted)
         described = self.descriptions()
         restarts = {running.generation, *(one.generation for one in described)} != {
             wanted.generation
@@ -260,9 +261,9 @@ class ClusterChanges(ClusterCalls):
             require_valid(wanted, self._folder)
             require_no_split(running, wanted, inspections, directory)
         if restarts and not refuse_old_tokens:
-            change_rules.require_same_tokens(in_use, wanted)
+            rules.require_same_tokens(in_use, wanted)
         if restarts or bool(config.nodes) != bool(running.config.nodes):
-            change_rules.require_stand_ins(directory, config)
+            rules.require_stand_ins(directory, config)
         if self._state.local_ray is not None:
             require_usable_certificate(config)
             require_free_ports(config, besides=_own_ports(config, directory))

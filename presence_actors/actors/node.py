@@ -9,11 +9,11 @@ import msgspec
 
 from presence_actors.actors.directory import Description, Directory, Seat, actor_of
 from presence_actors.actors.gateway import HostedGateway
+from presence_actors.actors.health.ray_contact import RayContact
 from presence_actors.actors.metrics.catalog import Reading
 from presence_actors.actors.metrics.ray_export import RayExport, ray_exports_metrics
 from presence_actors.actors.metrics.readings import of_seat
 from presence_actors.actors.process import Process, exit_on_failure
-from presence_actors.actors.ray_contact import RayContact
 from presence_actors.actors.ray_node import (
     control_address,
     has_token,

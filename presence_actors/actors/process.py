@@ -27,9 +27,9 @@ from presence_actors.actors.directory import (
     is_worker,
     targets,
 )
-from presence_actors.actors.health_monitor import HealthMonitor
+from presence_actors.actors.health.monitor import HealthMonitor
+from presence_actors.actors.health.survey import serve_inspections
 from presence_actors.actors.settings import SERVICE, Settings
-from presence_actors.actors.survey import serve_inspections
 from presence_actors.actors.usage import UsageMeter
 from presence_actors.config import parse_address
 from presence_actors.core.effects import Dial, Report

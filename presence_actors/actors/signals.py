@@ -1,6 +1,6 @@
 """Defines what each seat reports about its health, beyond the view of its machine.
 
-`health_monitor.py` measures the signals, `survey.py` gathers them, and `diagnosis.py` judges them.
+The package `health` measures, gathers and judges them.
 Two releases run side by side during a rolling restart, so a new field needs a default.
 """
 

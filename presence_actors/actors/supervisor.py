@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ray.exceptions import ActorDiedError, RayActorError, RayError
 
 from presence_actors.actors import actor_factory
+from presence_actors.actors.changes.reconciler import DRAIN_REASON, Reconciler
 from presence_actors.actors.directory import (
     SUPERVISOR,
     Change,
@@ -35,7 +36,6 @@ from presence_actors.actors.directory import (
 from presence_actors.actors.idle_machines import move_file
 from presence_actors.actors.process import exit_on_failure
 from presence_actors.actors.ray_node import is_restarted
-from presence_actors.actors.reconciler import DRAIN_REASON, Reconciler
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.state_folder import command_for
 from presence_actors.actors.supervision import Supervision

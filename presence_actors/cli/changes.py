@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from presence_actors.cli.cluster_access import Address, Zone, attach
-from presence_actors.cli.differences import differences
-from presence_actors.cli.option_flags import with_cluster_options
-from presence_actors.cli.option_values import GivenOptions, Value
+from presence_actors.cli.options.differences import differences
+from presence_actors.cli.options.flags import with_cluster_options
+from presence_actors.cli.options.values import GivenOptions, Value
 from presence_actors.cli.output import say, stages, warn
 from presence_actors.cli.times import parse_span
 from presence_actors.errors import UsageError

@@ -7,8 +7,8 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.actors.clock_offsets import COMMAND, clock_offsets
-from presence_actors.actors.diagnosis import (
+from presence_actors.actors.health.clock_offsets import COMMAND, clock_offsets
+from presence_actors.actors.health.diagnosis import (
     TroubleKind,
     diagnose,
     listed,
@@ -16,9 +16,9 @@ from presence_actors.actors.diagnosis import (
     seconds,
     utc_text,
 )
+from presence_actors.actors.health.survey import Survey, seat_of
 from presence_actors.actors.signals import Environment, FolderSpace
 from presence_actors.actors.state_folder import command_for
-from presence_actors.actors.survey import Survey, seat_of
 from presence_actors.core.ids import zone_of
 from presence_actors.core.views import GatewayView
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from presence_actors.cli.config_file import configured_zone
+from presence_actors.cli.options.config_file import configured_zone
 from presence_actors.config import check_zone
 
 if TYPE_CHECKING:

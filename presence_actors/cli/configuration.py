@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from presence_actors.cli.cluster_access import attach, state_dir_of
-from presence_actors.cli.config_file import config_text
-from presence_actors.cli.option_flags import with_cluster_options
-from presence_actors.cli.option_table import OPTIONS
-from presence_actors.cli.option_values import GivenOptions, Value, values_of
+from presence_actors.cli.options.config_file import config_text
+from presence_actors.cli.options.flags import with_cluster_options
+from presence_actors.cli.options.table import OPTIONS
+from presence_actors.cli.options.values import GivenOptions, Value, values_of
 from presence_actors.cli.output import say
 
 if TYPE_CHECKING:

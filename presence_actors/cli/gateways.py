@@ -19,8 +19,8 @@ from urllib.parse import quote
 import msgspec
 import typer
 
-from presence_actors.cli.config_file import configured_zone
 from presence_actors.cli.key_files import read_secret
+from presence_actors.cli.options.config_file import configured_zone
 from presence_actors.errors import PresenceError, Unavailable, UsageError
 
 if TYPE_CHECKING:

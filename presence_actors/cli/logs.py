@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from presence_actors.cli.cluster_access import Zone, state_dir_of
-from presence_actors.cli.config_file import ConfigFile, read_config_file
+from presence_actors.cli.options.config_file import ConfigFile, read_config_file
 from presence_actors.cli.output import AsJson, warn
 from presence_actors.cli.times import parse_span
 from presence_actors.config import ClusterConfig, LogFormat, LogLevel

@@ -15,8 +15,8 @@ from urllib.parse import urlsplit
 import psutil
 
 from presence_actors.actors.directory import Inspection
-from presence_actors.actors.ray_contact import ray_answers
-from presence_actors.actors.survey import Survey, seat_of
+from presence_actors.actors.health.ray_contact import ray_answers
+from presence_actors.actors.health.survey import Survey, seat_of
 from presence_actors.cli.checks import Check, Level
 from presence_actors.cli.survey_client import connection_to
 from presence_actors.core.views import GatewayView

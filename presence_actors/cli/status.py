@@ -52,7 +52,7 @@ def status(
 
     If there are problems, lists them first and exits with status 1.
     """
-    from presence_actors.actors.diagnosis import diagnose, notes_of
+    from presence_actors.actors.health.diagnosis import diagnose, notes_of
     from presence_actors.cli.survey_client import find_survey
     from presence_actors.cli.tables import tables_of
 
@@ -91,7 +91,7 @@ def doctor(
 
     Prints one line for each check, and exits with status 1 if one fails.
     """
-    from presence_actors.actors.environment import measure_environment
+    from presence_actors.actors.health.environment import measure_environment
     from presence_actors.cli.checks import Check, Level, check_survey
     from presence_actors.cli.port_checks import check_ports
     from presence_actors.cli.survey_client import find_survey
@@ -123,7 +123,7 @@ def doctor(
 
 def _state_checks(folder: Path) -> list["Check"]:
     """Check the state folder, and name each of its secrets that is not private."""
-    from presence_actors.actors.environment import modes_of
+    from presence_actors.actors.health.environment import modes_of
     from presence_actors.cli.checks import Level, privacy_check
 
     secrets = modes_of(str(folder / name) for name in _SECRET_FILES).items()

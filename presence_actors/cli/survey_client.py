@@ -17,16 +17,16 @@ from urllib.parse import urlsplit
 import msgspec
 
 from presence_actors.actors import local_ray
-from presence_actors.actors.clock_offsets import least_offset_ms
 from presence_actors.actors.directory import seats_of
-from presence_actors.actors.ray_contact import ray_answers
+from presence_actors.actors.health.clock_offsets import least_offset_ms
+from presence_actors.actors.health.ray_contact import ray_answers
+from presence_actors.actors.health.survey import Survey, decode_survey, in_order, survey_of
 from presence_actors.actors.state_folder import (
     LINK_SECRET_FILE,
     ClusterState,
     StateFolder,
     command_for,
 )
-from presence_actors.actors.survey import Survey, decode_survey, in_order, survey_of
 from presence_actors.actors.zone_secret import parse_secret
 from presence_actors.cli.cluster_access import attach, state_dir_of
 from presence_actors.cli.gateways import read_secret

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from presence_actors.cli.cluster_access import attached_to, state_dir_of
-from presence_actors.cli.differences import require_same
 from presence_actors.cli.logs import echoed_log
-from presence_actors.cli.option_flags import with_cluster_options
-from presence_actors.cli.option_values import GivenOptions
+from presence_actors.cli.options.differences import require_same
+from presence_actors.cli.options.flags import with_cluster_options
+from presence_actors.cli.options.values import GivenOptions
 from presence_actors.cli.output import ENDING_SIGNALS, say, stages, warn
 from presence_actors.cli.times import parse_span
 from presence_actors.errors import PresenceError, UsageError

@@ -6,11 +6,11 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.actors.clock_offsets import clock_offsets
-from presence_actors.actors.diagnosis import TroubleKind, diagnose
 from presence_actors.actors.directory import Inspection
+from presence_actors.actors.health.clock_offsets import clock_offsets
+from presence_actors.actors.health.diagnosis import TroubleKind, diagnose
+from presence_actors.actors.health.survey import Survey
 from presence_actors.actors.metrics.catalog import Reading
-from presence_actors.actors.survey import Survey
 from presence_actors.config import AbuseLimits
 from presence_actors.core.gateway.measures import GatewayMeasures
 from presence_actors.core.gateway.slow_reader_policy import LagStep

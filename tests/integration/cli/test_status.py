@@ -17,8 +17,8 @@ from msgspec.structs import replace
 
 from presence_actors.actors.directory import seats_of
 from presence_actors.actors.gateway import HostedGateway
+from presence_actors.actors.health.ray_contact import ray_answers
 from presence_actors.actors.process import Process
-from presence_actors.actors.ray_contact import ray_answers
 from presence_actors.actors.secret_files import write_secret
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.actors.state_folder import ClusterState, StateFolder

@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager, nullcontext
 
 import pytest
 
+from presence_actors.actors.changes.secret_change import require_no_split
 from presence_actors.actors.directory import Directory, Seat
 from presence_actors.actors.process import HostEvent, Process
-from presence_actors.actors.secret_change import require_no_split
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.actors.zone_join import require_zones_follow_layouts
 from presence_actors.config import ClusterConfig

@@ -3,14 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
-from presence_actors.actors.change_rules import (
+from presence_actors.actors.changes.generations import generation_of
+from presence_actors.actors.changes.rules import (
     require_coexistence,
     require_same_tokens,
     require_stand_ins,
     resized,
 )
 from presence_actors.actors.directory import Directory, GatewayEntry, WorkerEntry
-from presence_actors.actors.generations import generation_of
 from presence_actors.actors.release import Release
 from presence_actors.actors.settings import Order, Secret, Settings
 from presence_actors.config import ClusterConfig, Knobs

@@ -4,10 +4,10 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from presence_actors.actors.clock_offsets import clock_offsets
-from presence_actors.actors.diagnosis import diagnose, notes_of
 from presence_actors.actors.directory import Change, Fault, WorkerEntry
-from presence_actors.actors.survey import decode_survey
+from presence_actors.actors.health.clock_offsets import clock_offsets
+from presence_actors.actors.health.diagnosis import diagnose, notes_of
+from presence_actors.actors.health.survey import decode_survey
 from presence_actors.cli.survey_client import merge
 from presence_actors.cli.tables import tables_of
 from presence_actors.core.views import PeerLag, ZoneView

@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from presence_actors.actors.directory import Directory, WorkerEntry
-from presence_actors.actors.health_monitor import HealthMonitor
-from presence_actors.actors.ray_contact import RayContact
+from presence_actors.actors.health.monitor import HealthMonitor
+from presence_actors.actors.health.ray_contact import RayContact
 from presence_actors.config import ClusterConfig
 from presence_actors.core.instants import Now
 from presence_actors.core.views import ZoneView

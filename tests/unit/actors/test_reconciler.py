@@ -2,14 +2,14 @@
 
 from msgspec.structs import replace
 
-from presence_actors.actors.directory import Description, Inspection, actors_of
-from presence_actors.actors.reconciler import (
+from presence_actors.actors.changes.reconciler import (
     BROKEN_AFTER_MS,
     DRAIN_REASON,
     STALL_MS,
     START_ERROR_MS,
     Reconciler,
 )
+from presence_actors.actors.directory import Description, Inspection, actors_of
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.actors.supervision import Supervision
 from presence_actors.config import ClusterConfig

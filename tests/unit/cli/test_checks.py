@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from presence_actors.actors.environment import measure_environment, memory
+from presence_actors.actors.health.environment import measure_environment, memory
 from presence_actors.actors.signals import FolderSpace
 from presence_actors.cli.checks import check_survey
 from presence_actors.links.certificates import CertificateInfo

@@ -8,8 +8,8 @@ import pytest
 
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.cli.configuration import settings_text
-from presence_actors.cli.option_flags import given_options
-from presence_actors.cli.option_table import OPTIONS
+from presence_actors.cli.options.flags import given_options
+from presence_actors.cli.options.table import OPTIONS
 from presence_actors.config import AbuseLimits, ClusterConfig, IdentityProvider, Knobs
 from presence_actors.errors import ConfigError
 from tests.command_line import run_here

@@ -3,8 +3,8 @@
 import re
 from pathlib import Path
 
-from presence_actors.cli.option_flags import given_options
-from presence_actors.cli.option_table import BY_NAME
+from presence_actors.cli.options.flags import given_options
+from presence_actors.cli.options.table import BY_NAME
 from presence_actors.config import Knobs
 from tests.test_documents import blocks
 

@@ -10,8 +10,8 @@ import pytest
 from presence_actors.actors.release import Release, this_release
 from presence_actors.actors.settings import Secret, Settings
 from presence_actors.cli import changes
-from presence_actors.cli.differences import differences, require_same
-from presence_actors.cli.option_flags import given_options
+from presence_actors.cli.options.differences import differences, require_same
+from presence_actors.cli.options.flags import given_options
 from presence_actors.errors import UsageError
 from tests.command_line import run_here
 

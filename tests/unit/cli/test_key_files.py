@@ -8,7 +8,7 @@ import time
 import jwt
 import pytest
 
-from presence_actors.cli.option_flags import given_options
+from presence_actors.cli.options.flags import given_options
 from presence_actors.edge.auth.keys import public_keys
 from presence_actors.edge.auth.tokens import AUDIENCE, TokenRefused, TokenVerifier
 from presence_actors.links.certificates import load_credentials

@@ -8,7 +8,7 @@ import pytest
 
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.settings import Settings
-from presence_actors.cli.option_flags import given_options
+from presence_actors.cli.options.flags import given_options
 from presence_actors.cli.up import run_in_foreground, up
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import PresenceError

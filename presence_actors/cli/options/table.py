@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from presence_actors.cli.key_files import read_secret
-from presence_actors.cli.option_kinds import (
+from presence_actors.cli.options.kinds import (
     DATA,
     FILE,
     FOLDER,

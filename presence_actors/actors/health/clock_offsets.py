@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 from presence_actors.core.ids import NodeName, zone_of
 
 if TYPE_CHECKING:
-    from presence_actors.actors.survey import Survey
+    from presence_actors.actors.health.survey import Survey
 
 #: The name of the clock of the command that asked for the survey.
 COMMAND: Final = NodeName("")

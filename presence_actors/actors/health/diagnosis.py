@@ -12,11 +12,11 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.actors.clock_offsets import clock_offsets, wrong_clocks
 from presence_actors.actors.directory import is_worker
+from presence_actors.actors.health.clock_offsets import clock_offsets, wrong_clocks
+from presence_actors.actors.health.survey import Survey, seat_of
 from presence_actors.actors.signals import RECENT_MS, PeerClock, Signals
 from presence_actors.actors.state_folder import command_for
-from presence_actors.actors.survey import Survey, seat_of
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.links.connection import LinkInfo

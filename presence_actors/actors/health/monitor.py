@@ -14,12 +14,12 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.actors.clock_offsets import least_offset_ms
 from presence_actors.actors.directory import Directory, is_worker, seats_of
-from presence_actors.actors.environment import measure_environment
-from presence_actors.actors.ray_contact import RayContact
+from presence_actors.actors.health.clock_offsets import least_offset_ms
+from presence_actors.actors.health.environment import measure_environment
+from presence_actors.actors.health.ray_contact import RayContact
+from presence_actors.actors.health.survey import TIMEOUT_SECONDS, Survey, gather, survey_of
 from presence_actors.actors.signals import RECENT_MS, Environment, PeerClock, Signals
-from presence_actors.actors.survey import TIMEOUT_SECONDS, Survey, gather, survey_of
 from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeName, zone_of
 from presence_actors.core.instants import WallMs

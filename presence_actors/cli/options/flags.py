@@ -9,9 +9,9 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from presence_actors.cli.config_file import ConfigFile, find_keys, read_config_file
-from presence_actors.cli.option_table import BY_NAME, OPTIONS, Option
-from presence_actors.cli.option_values import (
+from presence_actors.cli.options.config_file import ConfigFile, find_keys, read_config_file
+from presence_actors.cli.options.table import BY_NAME, OPTIONS, Option
+from presence_actors.cli.options.values import (
     GivenOptions,
     Value,
     environment_values,

@@ -4,8 +4,8 @@ import shlex
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from presence_actors.cli.option_table import BY_NAME, OPTIONS
-from presence_actors.cli.option_values import KNOB, LIMIT, GivenOptions, field_of, values_of
+from presence_actors.cli.options.table import BY_NAME, OPTIONS
+from presence_actors.cli.options.values import KNOB, LIMIT, GivenOptions, field_of, values_of
 from presence_actors.errors import UsageError
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ def require_same(running: "Settings", requested: "Settings", given: GivenOptions
     Raises:
         UsageError: It differs. The message says how, and which command applies the options.
     """
-    from presence_actors.actors.change_rules import fixed_difference, resized
+    from presence_actors.actors.changes.rules import fixed_difference, resized
     from presence_actors.actors.state_folder import command_for
 
     found = differences(running, requested)

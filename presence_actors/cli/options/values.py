@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
-from presence_actors.cli.option_table import ADDRESS, OPTIONS, Option
+from presence_actors.cli.options.table import ADDRESS, OPTIONS, Option
 from presence_actors.config import (
     AbuseLimits,
     ClusterConfig,

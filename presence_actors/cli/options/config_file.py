@@ -10,9 +10,9 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from presence_actors.cli.option_kinds import OFF
-from presence_actors.cli.option_table import BY_NAME, OPTIONS
-from presence_actors.cli.option_values import KNOB, LIMIT, Value, Values, located, read_option
+from presence_actors.cli.options.kinds import OFF
+from presence_actors.cli.options.table import BY_NAME, OPTIONS
+from presence_actors.cli.options.values import KNOB, LIMIT, Value, Values, located, read_option
 from presence_actors.config import AbuseLimits, ClusterConfig, Knobs, knob_spellings, parse_duration
 from presence_actors.errors import ConfigError, UsageError
 from presence_actors.runtime.saved_text import decode_text
