@@ -212,8 +212,8 @@ class Rollout:
                 world.tell(actor.seats[-1], DrainRequested(_DRAIN, knobs.reconnect_jitter_ms, urls))
             case rollout.Undrain(actor=actor):
                 world.tell(actor.seats[-1], DrainCancelled())
-            case rollout.Rest(actor=actor) if actor.worker not in self._wish.resting:
-                self._wish = self._wish._replace(resting=(*self._wish.resting, actor.seats[0]))
+            case rollout.Rest(actor=actor):
+                self._wish = self._wish._replace(resting=(actor.seats[0],))
             case rollout.Stop(actors=actors):
                 for actor in actors:
                     self._stop(actor)

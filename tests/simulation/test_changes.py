@@ -313,8 +313,8 @@ def test_webhooks_report_what_happens_during_a_move_and_nothing_else() -> None:
     assert sorted(set(notices)) == [(user, "offline") for user in PRESENT[:3]]
 
 
-@pytest.mark.parametrize("seed", [26])
+@pytest.mark.parametrize("seed", [26, 91])
 def test_random_changes_with_faults_keep_the_invariants(seed: int) -> None:
-    verdict = run_seed(seed, Options(scenario="changes", span_ms=150_000))
+    verdict = run_seed(seed, Options(scenario="changes"))
     assert verdict.outcome is Outcome.VALID, verdict.violation
     assert verdict.looked["changes"]

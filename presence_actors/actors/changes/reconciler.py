@@ -222,7 +222,8 @@ class Reconciler:
             for one in running
             if one not in leaving and (one.ailment is None or one.actor.name not in self._starting)
         }
-        resting = {*self._supervision.wish.resting} - settled
+        # A new rest ends one of an earlier wish. Otherwise no replica might be left to take over.
+        resting = set() if isinstance(step, Rest) else {*self._supervision.wish.resting} - settled
         if isinstance(step, Rest | Stop):
             actors = [step.actor] if isinstance(step, Rest) else step.actors
             resting |= {actor.worker for actor in actors if actor.worker is not None}
