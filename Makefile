@@ -139,6 +139,7 @@ soak: compiled  ## run what CI omits: 20 times the examples, long scenarios, 4,0
 	HYPOTHESIS_PROFILE=soak $(PYTEST) $(PARALLEL) --timeout=3600 tests/property $(ARGS)
 	$(PYTEST) $(PARALLEL) -m soak --timeout=3600 tests/simulation tests/model $(ARGS)
 	PYTHONPATH=build/compiled $(BIN)/presence sim --jobs 2 --seeds 4000 --journal soaked-seeds.jsonl
+	PYTHONPATH=build/compiled $(BIN)/presence sim --jobs 2 --scenario changes --seeds 200
 	$(PYTEST) -m soak tests/integration $(ARGS)
 
 bench: $(STAMP)  ## measure latency and cost on this machine, against Node with Redis (ARGS="--quick --json FILE")
