@@ -388,12 +388,12 @@ MUTANTS: Final = (
         "tests/simulation/test_key_ranges.py",
     ),
     Mutant(
-        "recompute the placement whenever a worker joins or moves",
-        "presence_actors/core/shared/placement.py",
-        "return dict(before) or {",
-        "return {",
-        "tests/simulation/test_sim.py",
-        "come_late_and_change_machines",
+        "move shards whenever a worker changes its machine",
+        "presence_actors/core/shared/moves.py",
+        " and spread(wanted) > spread(layout)",
+        "",
+        "tests/unit/core/shared/test_moves.py",
+        "spread_without_a_gain",
     ),
     Mutant(
         "treat clients as gone while they reconnect after a restart",

@@ -53,7 +53,6 @@ def test_no_invariant_is_violated_in_a_run(seed: int) -> None:
 
 
 def test_replicas_agree_though_workers_come_late_and_change_machines() -> None:
-    """No shard moves away from a worker, which would be left with a replica without peers."""
     verdict = run_seed(8, Options(scenario="moves"))
     assert verdict.violation is None, f"presence sim --scenario moves --seed 8: {verdict.violation}"
     assert set(verdict.faults) == {"late-start", "move"}
