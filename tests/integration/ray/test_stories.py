@@ -14,6 +14,7 @@ from presence_actors.actors.cluster import Cluster
 from presence_actors.client.events import Interrupted
 from presence_actors.config import ClusterConfig
 from tests.integration.free_ports import first_of_free_ports
+from tests.integration.polling import until
 from tests.integration.ray.conftest import wait_until_healthy
 from tests.integration.ray.exposure import Exposure
 from tests.integration.ray.ray_stage import RayStage
@@ -171,4 +172,5 @@ def test_s_admin_an_injected_fault_is_logged(scenario_cluster: Cluster) -> None:
     scenario_cluster.inject("delay", "w0", "w1", delay_ms=3)
     scenario_cluster.heal()
     line = b"FaultsInjected faults=[Fault(kind='delay', source='a/w0', target='a/w1', delay_ms=3,"
-    assert Exposure(scenario_cluster).places_with(line)
+    exposure = Exposure(scenario_cluster)
+    until(lambda: exposure.places_with(line) or None, within_s=5, what="a thread writes the line")
