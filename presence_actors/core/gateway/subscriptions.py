@@ -291,7 +291,8 @@ class Subscriptions:
         """Record a replica's reach. If it has just synced, return the user topics in use."""
         before = upstream.reach
         upstream.note_reach(reach)
-        if reach != before:
+        # Subscribers see nothing of the members, and a move changes them in all shards at once.
+        if reach != msgspec.structs.replace(before, members=reach.members):
             self.note_reach_changed(upstream.shard, now)
         if before.ready or not reach.ready:
             return {}
