@@ -17,6 +17,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import Counter
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -108,6 +109,18 @@ async def observe(
         await audience.close()
 
 
+def total_of(steps: list[Step]) -> Step:
+    """Return all steps as one."""
+    parts = [step.observed for step in steps]
+    observed = Observed(
+        changes=sum(one.changes for one in parts),
+        latencies_ms=[latency for one in parts for latency in one.latencies_ms],
+        reconnects=sum(one.reconnects for one in parts),
+        false_events=sum((one.false_events for one in parts), Counter()),
+    )
+    return Step("(whole run)", sum(step.seconds for step in steps), observed)
+
+
 def figures_of(step: Step) -> list[Figure]:
     """Return the figures of one step, in the order of the table's columns."""
     observed, latencies = step.observed, step.observed.latencies_ms
@@ -124,18 +137,18 @@ def figures_of(step: Step) -> list[Figure]:
 
 def report(steps: list[Step], wrong_views: int, json: Path | None) -> bool:
     """Print the table, and return whether all events and final views were true."""
+    steps = [*steps, total_of(steps)]
     console, rows = Console(highlight=False, markup=False), [figures_of(step) for step in steps]
     table = Table("presence ...", *(f"{one.name} {one.unit}".strip() for one in rows[0]))
     for step, row in zip(steps, rows, strict=True):
         table.add_row(step.command, *(f"{one.value:,.0f}" for one in row))
     console.print(table)
-    for step in steps:
-        if step.observed.false_events:
-            console.print(f"false events of {step.command}: {dict(step.observed.false_events)}")
-    worst = max(one.value for row in rows for one in row if one.name == "p99")
-    verdict = "met" if worst < _P99_TARGET_MS else "missed"
+    if false_events := steps[-1].observed.false_events:
+        console.print(f"false events: {dict(false_events)}")
     console.print(f"clients that end with a wrong view: {wrong_views}")
-    console.print(f"the target of a p99 below {_P99_TARGET_MS} ms in every step is {verdict}")
+    for step, row in zip(steps, rows, strict=True):
+        if any(one.name == "p99" and one.value >= _P99_TARGET_MS for one in row):
+            console.print(f"missed the target of a p99 below {_P99_TARGET_MS} ms: {step.command}")
     if json is not None:
         named = (
             Figure(f"{step.command}: {one.name}", one.n, one.value, one.unit)
@@ -143,7 +156,7 @@ def report(steps: list[Step], wrong_views: int, json: Path | None) -> bool:
             for one in row
         )
         write_figures(named, json)
-    return not wrong_views and not any(step.observed.false_events for step in steps)
+    return not wrong_views and not false_events
 
 
 def main() -> None:
