@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +11,7 @@ import pytest
 
 from tests.command_line import run_here
 from tests.integration.machines.conftest import require_programs
+from tests.integration.polling import until
 from tests.project_files import ROOT, text_of
 
 DEPLOY = ROOT / "deploy"
@@ -68,6 +70,32 @@ def test_ray_node_starts_nothing_without_a_role_a_head_and_a_token(
         check=False,
     )
     assert (done.returncode, message in done.stderr) == (status, True), done.stderr
+
+
+#: At its first start, its raylet ends and it ignores SIGTERM. At the second, it waits.
+HANGING_RAY = """#!/bin/bash
+if [ -e ~/first ]; then touch ~/second; else touch ~/first; trap "" TERM; ~/raylet 3; fi
+exec sleep 100
+"""
+
+
+def test_ray_node_replaces_a_ray_that_hangs_after_its_raylet_has_ended(tmp_path: Path) -> None:
+    require_programs("pgrep", "flock")
+    shutil.copytree(DEPLOY, tmp_path / "deploy")
+    (tmp_path / "raylet").symlink_to(shutil.which("sleep"))
+    ray = tmp_path / ".venv/bin/ray"
+    ray.parent.mkdir(parents=True)
+    ray.touch(0o700)
+    ray.write_text(HANGING_RAY)
+    with subprocess.Popen(
+        [tmp_path / "deploy/ray-node", "worker", "127.0.0.1"],
+        env={"HOME": str(tmp_path), "PATH": os.environ["PATH"], "RAY_AUTH_TOKEN": "any"},
+    ) as node:
+        try:
+            until((tmp_path / "second").exists, within_s=15, what="Ray is started again")
+        finally:
+            node.terminate()
+    assert node.returncode == 0
 
 
 def test_machines_need_an_address() -> None:
