@@ -51,7 +51,7 @@ class Actor(msgspec.Struct, frozen=True):
 
 
 class Running(msgspec.Struct, frozen=True):
-    """What is known of an actor that exists."""
+    """The reported state of an existing actor."""
 
     actor: Actor
     #: Whether it has another release or other settings than wanted, or runs on the wrong machine.
