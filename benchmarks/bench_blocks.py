@@ -20,9 +20,9 @@ from typing import Final
 import msgspec
 from rich.console import Console
 
-from benchmarks.errors import InvalidRun
-from benchmarks.figures import Figure, print_figures, write_figures
 from benchmarks.lone_gateway import Gateway, LoneGateway
+from presence_actors.bench.errors import InvalidRun
+from presence_actors.bench.figures import Figure, print_figures, write_figures
 from presence_actors.core.commands import Hide
 from presence_actors.core.ids import ConnectionId, UserId
 from presence_actors.core.vocabulary import ClientMessage, Hello, Patch, Ping, Set, Sub

@@ -23,20 +23,21 @@ import msgspec
 from rich.console import Console
 from rich.progress import Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 
-from benchmarks import node_redis
-from benchmarks.c_load import running_c_load
 from benchmarks.cluster_changes import measure_runs
 from benchmarks.cluster_figures import OURS, Measured, comparison_figures, detail_figures
 from benchmarks.cluster_heartbeats import measure_heartbeats
 from benchmarks.cluster_plan import CLIENTS, PARTS, RATES, ROOM_SIZE, Plan
 from benchmarks.cluster_tables import print_results
-from benchmarks.errors import InvalidRun, Skipped
-from benchmarks.figures import write_figures
-from benchmarks.load import Command, Connect, Load, Result
-from benchmarks.local_cluster import running_cluster
-from benchmarks.processes import Processes
-from benchmarks.raw_build import build_c
-from benchmarks.service import Service
+from benchmarks.load import Load
+from presence_actors.bench import node_redis
+from presence_actors.bench.c_load import running_c_load
+from presence_actors.bench.commands import Command, Connect, Result
+from presence_actors.bench.errors import InvalidRun, Skipped
+from presence_actors.bench.figures import write_figures
+from presence_actors.bench.local_cluster import running_cluster
+from presence_actors.bench.processes import Processes
+from presence_actors.bench.raw_build import build_c
+from presence_actors.bench.service import Service
 from presence_actors.errors import PresenceError
 
 #: The limit per client and second. Beyond it, a service that keeps up would merge changes too.

@@ -21,9 +21,9 @@ from typing import Any, Final
 
 from rich.console import Console
 
-from benchmarks.errors import InvalidRun
-from benchmarks.figures import Figure, print_figures, write_figures
 from crdt import KeyHasher
+from presence_actors.bench.errors import InvalidRun
+from presence_actors.bench.figures import Figure, print_figures, write_figures
 from presence_actors.config import ClusterConfig
 from presence_actors.core.effects import Send
 from presence_actors.core.events import (

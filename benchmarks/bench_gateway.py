@@ -18,13 +18,15 @@ from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
-from benchmarks.errors import Skipped
 from benchmarks.gateway_in_cluster import cluster_rows
 from benchmarks.gateway_plans import FULL, QUICK
 from benchmarks.gateway_rows import Row
 from benchmarks.gateway_sections import SECTIONS, Bench
-from benchmarks.raw_build import build_c, build_node
+from presence_actors.bench.errors import Skipped
+from presence_actors.bench.raw_build import build_c, build_node
 from presence_actors.errors import PresenceError
+
+_SOURCES = Path(__file__).parent / "raw"
 
 
 def print_rows(rows: list[Row], console: Console) -> None:
@@ -70,7 +72,7 @@ def main() -> None:
             ("Node ws", build_node, "node_ws"),
         ):
             try:
-                contestants[name] = build(source, Path(build_dir))
+                contestants[name] = build(source, Path(build_dir), sources=_SOURCES)
             except Skipped as reason:
                 console.print(f"skipping the baseline server {name}: {reason}", markup=False)
         bench = Bench(plan, lambda what: progress.update(task, description=what), contestants)

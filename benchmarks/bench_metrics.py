@@ -20,12 +20,12 @@ from urllib.parse import urlsplit
 import msgspec
 from rich.console import Console
 
-from benchmarks.errors import InvalidRun
-from benchmarks.figures import Figure, print_figures, write_figures
-from benchmarks.local_cluster import default_config, running_cluster
 from benchmarks.stored_users import write_files
 from crdt import Origin, Row
 from crdt.hlc import pack_stamp
+from presence_actors.bench.errors import InvalidRun
+from presence_actors.bench.figures import Figure, print_figures, write_figures
+from presence_actors.bench.local_cluster import default_config, running_cluster
 from presence_actors.core.client_entries import entry_of
 from presence_actors.core.gateway.change_delays import ChangeDelays
 from presence_actors.core.gateway.topic_view import TopicView

@@ -25,7 +25,7 @@ import msgspec
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.figures import Figure, print_figures, write_figures
+from presence_actors.bench.figures import Figure, print_figures, write_figures
 from presence_actors.config import ClusterConfig, Knobs
 from presence_actors.core.instants import Instant
 from presence_actors.core.vocabulary import Patch, Set, Sub, Unset

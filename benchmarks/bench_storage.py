@@ -22,18 +22,18 @@ from typing import Any, Final
 import msgspec
 from rich.console import Console
 
-from benchmarks.c_load import running_c_load
-from benchmarks.changes import random_senders
 from benchmarks.cluster_plan import CLIENTS, MAIN_RATE, ROOM_SIZE
-from benchmarks.errors import InvalidRun, Skipped
-from benchmarks.figures import Figure, print_figures, write_figures
-from benchmarks.load import ChangeLoad, Connect
-from benchmarks.local_cluster import LocalCluster, default_config, running_cluster
-from benchmarks.processes import Processes
-from benchmarks.raw_build import build_c
-from benchmarks.service import Service
 from benchmarks.stored_users import RECORDS_PER_USER, user_name, write_files
 from presence_actors.actors.backup import read_backup, restore
+from presence_actors.bench.c_load import running_c_load
+from presence_actors.bench.changes import random_senders
+from presence_actors.bench.commands import ChangeLoad, Connect
+from presence_actors.bench.errors import InvalidRun, Skipped
+from presence_actors.bench.figures import Figure, print_figures, write_figures
+from presence_actors.bench.local_cluster import LocalCluster, default_config, running_cluster
+from presence_actors.bench.processes import Processes
+from presence_actors.bench.raw_build import build_c
+from presence_actors.bench.service import Service
 from presence_actors.client import connect
 from presence_actors.config import NO_DATA
 from presence_actors.core.views import WorkerView

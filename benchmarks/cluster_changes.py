@@ -10,11 +10,11 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from benchmarks.changes import account, random_senders
 from benchmarks.cluster_plan import Plan
-from benchmarks.load import ChangeLoad, Idle
-from benchmarks.processes import Usage
-from benchmarks.service import Group, Service
+from presence_actors.bench.changes import account, random_senders
+from presence_actors.bench.commands import ChangeLoad, Idle
+from presence_actors.bench.processes import Usage
+from presence_actors.bench.service import Group, Service
 
 __all__ = ["Changes", "Run", "measure_runs"]
 

@@ -10,11 +10,12 @@ from typing import Final
 import msgspec
 
 from benchmarks.cluster_plan import ROOM_SIZE, Plan
-from benchmarks.load import Connect, HeartbeatLoad, Idle, Load, Saturate
-from benchmarks.local_cluster import LocalCluster
-from benchmarks.processes import Processes
-from benchmarks.service import Service
+from benchmarks.load import Load
 from benchmarks.yardsticks import Kind, Yardstick
+from presence_actors.bench.commands import Connect, HeartbeatLoad, Idle, Saturate
+from presence_actors.bench.local_cluster import LocalCluster
+from presence_actors.bench.processes import Processes
+from presence_actors.bench.service import Service
 
 __all__ = ["Beats", "Heartbeats", "measure_heartbeats"]
 

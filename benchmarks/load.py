@@ -19,21 +19,21 @@ from typing import Any, Final, assert_never
 import msgspec
 import uvloop
 
-from benchmarks.errors import InvalidRun
 from benchmarks.websocket_client import Socket, client_frame, open_plain, open_websocket
+from presence_actors.bench.commands import (
+    ChangeLoad,
+    Command,
+    Connect,
+    HeartbeatLoad,
+    Idle,
+    Result,
+    Saturate,
+)
+from presence_actors.bench.errors import InvalidRun
 from presence_actors.core.vocabulary import Hello, Patch, Set, Sub
 from presence_actors.wire.native import SUBPROTOCOL, encode_client
 
-__all__ = [
-    "ChangeLoad",
-    "Command",
-    "Connect",
-    "HeartbeatLoad",
-    "Idle",
-    "Load",
-    "Result",
-    "Saturate",
-]
+__all__ = ["Load"]
 
 #: The most concurrent connects. A gateway allows 100 unauthenticated clients per address.
 _CONNECTING_MAX: Final = 40
@@ -46,65 +46,6 @@ _SILENCE_S_MAX: Final = 40.0
 #: How long the replies in flight may take after saturation.
 _DRAIN_S: Final = 0.25
 _ANSWER_S: Final = 300.0
-
-
-class Connect(msgspec.Struct, frozen=True, tag=True):
-    """Connect clients round-robin to `ports`. They join rooms of `room_size`, unless that is 0."""
-
-    ports: list[int]
-    clients: int
-    room_size: int = 0
-    #: Use plain TCP without a WebSocket upgrade, for the echo server.
-    plain: bool = False
-    #: The number of the first client, which determines its user and its room.
-    first: int = 0
-
-
-class Idle(msgspec.Struct, frozen=True, tag=True):
-    """Do nothing for a while."""
-
-    seconds: float
-
-
-class ChangeLoad(msgspec.Struct, frozen=True, tag=True):
-    """Send `rate` meta changes per second, one from each of `senders` in turn."""
-
-    rate: float
-    senders: list[int]
-
-
-class HeartbeatLoad(msgspec.Struct, frozen=True, tag=True):
-    """Send `rate` heartbeats per second, round-robin over the clients of one port."""
-
-    port: int
-    rate: float
-    seconds: float
-
-
-class Saturate(msgspec.Struct, frozen=True, tag=True):
-    """Keep one heartbeat in flight for each client of one port."""
-
-    port: int
-    seconds: float
-
-
-Command = Connect | Idle | ChangeLoad | HeartbeatLoad | Saturate
-
-
-class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a command."""
-
-    seconds: float
-    cpu_s: float
-    sent: int = 0
-    #: The number of replies, or the deliveries of each client's last change.
-    received: int = 0
-    expected: int = 0
-    #: For each change and each member of its room, the nanoseconds from the scheduled send time
-    #: until receipt; 0 if the change never arrived.
-    latencies: bytes = b""
-    #: For each message, the nanoseconds by which it was sent late.
-    lags: bytes = b""
 
 
 class _Meta(msgspec.Struct):

@@ -9,13 +9,14 @@ import psutil
 import pytest
 
 from benchmarks.bench_cluster import c_generator, feasible, parse_options
-from benchmarks.c_load import running_c_load
-from benchmarks.changes import account, random_senders
-from benchmarks.errors import InvalidRun, Skipped
-from benchmarks.load import ChangeLoad, Connect, Load
-from benchmarks.node_redis import running_node_redis
-from benchmarks.processes import Processes
-from benchmarks.raw_build import build_c, build_node
+from benchmarks.load import Load
+from presence_actors.bench.c_load import running_c_load
+from presence_actors.bench.changes import account, random_senders
+from presence_actors.bench.commands import ChangeLoad, Connect
+from presence_actors.bench.errors import InvalidRun, Skipped
+from presence_actors.bench.node_redis import running_node_redis
+from presence_actors.bench.processes import Processes
+from presence_actors.bench.raw_build import build_c, build_node
 
 pytestmark = [pytest.mark.sockets]
 
@@ -58,7 +59,7 @@ def test_a_hanging_npm_is_a_reason_to_skip(install, tmp_path):
     install("node")
     install("npm", "exec /bin/sleep 30")
     with pytest.raises(Skipped, match=r"npm did not finish in 0\.1 s"):
-        build_node("node_ws", tmp_path, timeout_s=0.1)
+        build_node("node_redis", tmp_path, timeout_s=0.1)
 
 
 def test_without_a_compiler_only_the_highest_rate_is_skipped(install, tmp_path):

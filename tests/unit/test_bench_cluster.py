@@ -6,14 +6,14 @@ from itertools import pairwise
 
 import pytest
 
-from benchmarks.changes import account, random_senders
 from benchmarks.cluster_changes import Changes, Run
 from benchmarks.cluster_figures import OURS, Measured
 from benchmarks.cluster_plan import Plan
 from benchmarks.cluster_targets import judge
-from benchmarks.errors import InvalidRun
-from benchmarks.node_redis import NAME as BASELINE
-from benchmarks.processes import Usage
+from presence_actors.bench.changes import account, random_senders
+from presence_actors.bench.errors import InvalidRun
+from presence_actors.bench.node_redis import NAME as BASELINE
+from presence_actors.bench.processes import Usage
 
 
 def test_senders_are_seeded_and_rarely_follow_a_member_of_their_room():

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 import psutil
 
-from benchmarks.errors import InvalidRun
+from presence_actors.bench.errors import InvalidRun
 
 __all__ = ["Processes", "Usage"]
 

@@ -10,7 +10,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from benchmarks.errors import InvalidRun
+from presence_actors.bench.errors import InvalidRun
 
 __all__ = ["Deliveries", "account", "random_senders"]
 

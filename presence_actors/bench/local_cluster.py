@@ -12,11 +12,11 @@ from typing import Any, Final
 
 import msgspec
 
-from benchmarks.processes import Processes
-from benchmarks.service import Group
 from presence_actors.actors import local_ray
 from presence_actors.actors.cluster import Cluster
 from presence_actors.actors.state_folder import StateFolder
+from presence_actors.bench.processes import Processes
+from presence_actors.bench.service import Group
 from presence_actors.config import ClusterConfig
 
 __all__ = ["LocalCluster", "default_config", "free_ports", "running_cluster"]

@@ -7,9 +7,9 @@ from typing import Literal
 
 import msgspec
 
-from benchmarks.errors import InvalidRun
-from benchmarks.load import Command, Result
-from benchmarks.processes import Processes, Usage
+from presence_actors.bench.commands import Command, Result
+from presence_actors.bench.errors import InvalidRun
+from presence_actors.bench.processes import Processes, Usage
 
 __all__ = ["Group", "Section", "Service"]
 

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from pathlib import Path
+from typing import Final
 
 import msgspec
 from rich.console import Console
 from rich.table import Table
 
 __all__ = ["Figure", "number", "print_figures", "write_figures"]
+
+_INTEGER_MIN: Final = 100
 
 
 class Figure(msgspec.Struct, frozen=True):
@@ -64,4 +67,4 @@ def print_figures(title: str, figures: Iterable[Figure], console: Console) -> No
 
 def number(value: float) -> str:
     """Format a value with three significant digits, or as an integer from 100 upwards."""
-    return f"{value:,.0f}" if abs(value) >= 100 or value == 0 else f"{value:.3g}"
+    return f"{value:,.0f}" if abs(value) >= _INTEGER_MIN or value == 0 else f"{value:.3g}"

@@ -12,9 +12,9 @@ from typing import Final
 
 import msgspec
 
-from benchmarks.child_process import child_process
-from benchmarks.errors import Skipped
-from benchmarks.raw_build import build_node, require_program
+from presence_actors.bench.child_process import child_process
+from presence_actors.bench.errors import Skipped
+from presence_actors.bench.raw_build import build_node, require_program
 
 __all__ = ["NAME", "NodeRedis", "running_node_redis"]
 

@@ -8,10 +8,10 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
-from benchmarks.child_process import child_process
-from benchmarks.errors import InvalidRun
-from benchmarks.load import ChangeLoad, Command, Connect, Idle, Result
-from benchmarks.processes import Processes
+from presence_actors.bench.child_process import child_process
+from presence_actors.bench.commands import ChangeLoad, Command, Connect, Idle, Result
+from presence_actors.bench.errors import InvalidRun
+from presence_actors.bench.processes import Processes
 
 __all__ = ["CLoad", "running_c_load"]
 

@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
-from benchmarks.errors import Skipped
+from presence_actors.bench.errors import Skipped
 
 __all__ = ["build_c", "build_node", "require_program"]
 
@@ -24,21 +24,27 @@ def require_program(name: str) -> str:
     return path
 
 
-def build_c(name: str, build_dir: Path) -> list[str]:
-    """Compile `raw/NAME.c`. Return its command line, or raise `Skipped`."""
+def build_c(name: str, build_dir: Path, *, sources: Path = _SOURCES) -> list[str]:
+    """Compile `NAME.c`. Return its command line, or raise `Skipped`."""
     compiler = shutil.which("gcc") or shutil.which("cc")
     if compiler is None:
         raise Skipped("no C compiler is installed")
     program = str(build_dir / name)
-    _run([compiler, "-O2", "-o", program, str(_SOURCES / f"{name}.c")], build_dir, _BUILD_S)
+    _run([compiler, "-O2", "-o", program, str(sources / f"{name}.c")], build_dir, _BUILD_S)
     return [program]
 
 
-def build_node(name: str, build_dir: Path, *, timeout_s: float = _BUILD_S) -> list[str]:
-    """Install `raw/NAME.cjs` and the locked packages. Return its command, or raise `Skipped`."""
+def build_node(
+    name: str, build_dir: Path, *, sources: Path = _SOURCES, timeout_s: float = _BUILD_S
+) -> list[str]:
+    """Install `NAME.cjs` and the locked packages. Return its command, or raise `Skipped`."""
     node, npm = require_program("node"), require_program("npm")
-    for file in ("package.json", "package-lock.json", f"{name}.cjs"):
-        shutil.copy(_SOURCES / file, build_dir)
+    for file in (
+        _SOURCES / "package.json",
+        _SOURCES / "package-lock.json",
+        sources / f"{name}.cjs",
+    ):
+        shutil.copyfile(file, build_dir / file.name)
     _run([npm, *_NPM_CI, "--loglevel=error"], build_dir, timeout_s)
     return [node, str(build_dir / f"{name}.cjs")]
 
