@@ -1,0 +1,140 @@
+"""Defines the parameters of an experiment, with their defaults and constraints."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final
+
+import msgspec
+
+from presence_actors.config import Knobs
+from presence_actors.errors import ConfigError
+
+__all__ = ["LIVE_USERS_MAX", "Experiment", "Strategy", "Target"]
+
+#: Users beyond this number are loaded in bulk, stay online and are not watched.
+LIVE_USERS_MAX: Final = 1_000
+
+_USERS_MAX: Final = 1_000_000
+_ACTIONS_MAX: Final = 30
+_REPEAT_MAX: Final = 1_000
+_SPAN_MS_MAX: Final = 86_400_000
+_SPAN_MS_MIN: Final = 1_000
+
+#: A device keeps its status until the workload changes it, and reconnects without delay.
+#: Otherwise the schedule would not determine the truth.
+_KNOBS: Final = Knobs(auto_away_ms=4 * _SPAN_MS_MAX, reconnect_jitter_ms=50, reconnect_ms_max=500)
+
+
+class Target(StrEnum):
+    """Where an experiment runs."""
+
+    SIM = "sim"
+    RAY = "ray"
+    HOSTS = "hosts"
+
+
+class Strategy(StrEnum):
+    """A way to keep presence at several sites. All but ours are models, and run in virtual time."""
+
+    OURS = "ours"
+    GOSSIP = "gossip"
+    TTL = "ttl"
+    LWW = "lww"
+
+
+class Experiment(msgspec.Struct, frozen=True, kw_only=True):
+    """One question: a fault, a workload, and the strategies to compare under them."""
+
+    topology: str
+    on: Target = Target.SIM
+    #: The seed of the first run. Each further run takes the next seed.
+    seed: int = 0
+    repeat: int = 1
+
+    #: The number of sites; 0 for the topology's default.
+    sites: int = 0
+    #: Whether the sites are nodes of one zone. By default, each site is a zone.
+    one_zone: bool = False
+    #: The time before the fault, of the fault, and after the heal.
+    warm_up_ms: int = 10_000
+    duration_ms: int = 60_000
+    cool_down_ms: int = 30_000
+    #: The difference between the wall clocks of the first site, which is ahead, and the last.
+    skew_ms: int = 0
+    #: The share of frames that `lossy` drops, the delay of `slow`, and one cycle of `flapping`.
+    loss: float = 0.2
+    delay_ms: int = 200
+    period_ms: int = 10_000
+
+    users: int = 200
+    #: Actions per minute of each live user.
+    actions: float = 1.0
+    #: The shares of a present user's actions that are moves to another site, and crashes.
+    moves: float = 0.2
+    crashes: float = 0.1
+
+    strategies: tuple[Strategy, ...] = tuple(Strategy)
+    #: The strategy `ttl` runs once with each of these.
+    ttl_ms: tuple[int, ...] = (10_000, 30_000, 90_000)
+    #: The strategy `gossip` drops the users of a site that is silent for this long.
+    down_after_ms: int = 30_000
+
+    #: The judge accepts what was true within this time.
+    fresh_ms: int = 5_000
+    #: The judge accepts a ghost for this long during a fault.
+    ghost_limit_ms: int = 40_000
+
+    #: Settings of our service, as {field of `Knobs`: milliseconds}. The other strategies take the
+    #: clients' heartbeat, lease and grace period from them too.
+    settings: dict[str, int] = {}
+
+    @property
+    def knobs(self) -> Knobs:
+        """The settings of servers and clients."""
+        return msgspec.structs.replace(_KNOBS, **self.settings)
+
+    @property
+    def live_users(self) -> int:
+        """The number of users that connect, act and are watched."""
+        return min(self.users, LIVE_USERS_MAX)
+
+    def check(self) -> Experiment:
+        """Validate the parameters that no topology constrains, and return the experiment.
+
+        Raises:
+            ConfigError: Names the parameter, its value and the violated constraint.
+        """
+        drift_ms = self.knobs.check().drift_ms_max
+        _within("users", self.users, 1, _USERS_MAX)
+        _within("repeat", self.repeat, 1, _REPEAT_MAX)
+        _within("actions", self.actions, 0, _ACTIONS_MAX)
+        for name in ("loss", "moves", "crashes"):
+            _within(name, getattr(self, name), 0, 1)
+        if self.moves + self.crashes > 1:
+            raise ConfigError("moves", self.moves, "together with crashes, must be at most 1")
+        if not 0 <= self.skew_ms <= drift_ms:
+            raise ConfigError(
+                "skew", f"{self.skew_ms}ms", f"must be from 0 to drift_ms_max = {drift_ms}ms"
+            )
+        for name in ("warm_up", "duration", "period", "down_after", "fresh", "ghost_limit"):
+            _span(name, getattr(self, f"{name}_ms"), _SPAN_MS_MIN)
+        _span("delay", self.delay_ms, 1)
+        _span("cool_down", self.cool_down_ms, 2 * self.fresh_ms)
+        for ttl_ms in self.ttl_ms:
+            _span("ttl", ttl_ms, _SPAN_MS_MIN)
+        if not self.strategies:
+            raise ConfigError("strategies", "[]", "must name at least one strategy")
+        if Strategy.TTL in self.strategies and not self.ttl_ms:
+            raise ConfigError("ttl", "[]", "must name at least one duration")
+        return self
+
+
+def _within(name: str, value: float, least: float, most: float) -> None:
+    if not least <= value <= most:
+        raise ConfigError(name, value, f"must be from {least:,} to {most:,}")
+
+
+def _span(name: str, span_ms: int, least_ms: int) -> None:
+    if not least_ms <= span_ms <= _SPAN_MS_MAX:
+        raise ConfigError(name, f"{span_ms}ms", f"must be from {least_ms}ms to 24h")

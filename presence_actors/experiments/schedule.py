@@ -1,0 +1,153 @@
+"""Describes everything that happens in one run: sites, clocks, faults and the users' actions.
+
+Every strategy and every target plays the same schedule. Times are milliseconds from the moment at
+which the initial users are connected and every watcher shows them. Sites and users are numbers.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum, StrEnum
+from string import ascii_lowercase
+
+import msgspec
+
+__all__ = [
+    "Action",
+    "Fault",
+    "FaultKind",
+    "Form",
+    "Layout",
+    "Link",
+    "Schedule",
+    "Status",
+    "Verb",
+    "site_name",
+    "user_name",
+]
+
+#: (sending site, receiving site).
+Link = tuple[int, int]
+
+
+class Status(IntEnum):
+    """The status of a user, in truth or as a site shows it."""
+
+    OFFLINE = 0
+    ONLINE = 1
+    AWAY = 2
+    DND = 3
+    #: Shown only: the site says that it cannot tell. Our service says so with `unreachable`,
+    #: `unknown` or `as_of`.
+    DOUBT = 4
+
+
+class Form(StrEnum):
+    """What a site is in our service. In each form, every site or worker has every shard."""
+
+    #: Site 0 is zone `a`, site 1 is zone `b`, and so on.
+    ZONES = "zones"
+    #: Site N is node N of one zone.
+    NODES = "nodes"
+    #: Site N is gateway N of one zone, which has as many separate workers.
+    GATEWAYS = "gateways"
+
+
+class Layout(msgspec.Struct, frozen=True, kw_only=True):
+    """The servers of a run."""
+
+    sites: int
+    form: Form
+    #: The nodes of each zone, if sites are zones. User U connects to node U modulo this number.
+    nodes: int = 1
+
+
+class FaultKind(StrEnum):
+    """What a fault does to its links."""
+
+    #: Drops everything silently.
+    CUT = "cut"
+    #: Drops the share `amount`.
+    LOSS = "loss"
+    #: Delays everything by `amount` milliseconds.
+    DELAY = "delay"
+    #: Cuts the gateway of `site` from all workers. Its links are those of an isolated site.
+    GATEWAY_CUT = "gateway-cut"
+    #: Cuts the devices at `site` from all servers, silently. Watchers are spared. It has no links.
+    CLIENT_CUT = "client-cut"
+
+
+class Fault(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One impairment, for one span of time. No two faults affect a link at once."""
+
+    kind: FaultKind
+    start_ms: int
+    #: None if the fault never ends.
+    end_ms: int | None
+    links: tuple[Link, ...] = ()
+    site: int | None = None
+    amount: float = 0
+
+
+class Verb(StrEnum):
+    """What a user does. A user has one device at a time."""
+
+    #: Starts a new session at `site`, as `online`.
+    SIGN_IN = "sign-in"
+    #: Ends the session with a goodbye.
+    SIGN_OFF = "sign-off"
+    #: Closes the connection without a goodbye. The session never returns.
+    CRASH = "crash"
+    #: Sets the device's status.
+    SET = "set"
+    #: Closes the connection without a goodbye, and resumes the same session at `site` at once.
+    MOVE = "move"
+
+
+class Action(msgspec.Struct, frozen=True, array_like=True):
+    """One step of the workload."""
+
+    at_ms: int
+    user: int
+    verb: Verb
+    #: The user's site and status after the action. A user who leaves keeps the site.
+    site: int
+    status: Status
+
+
+class Schedule(msgspec.Struct, frozen=True, kw_only=True):
+    """The input of one run. Each site has one watcher, which watches every live user."""
+
+    seed: int
+    layout: Layout
+    #: How far each site's wall clock is ahead of the true time.
+    clocks_ms: tuple[int, ...]
+    faults: tuple[Fault, ...]
+    end_ms: int
+    #: The site at which each live user is `online` at time 0, or None if the user is offline.
+    initial: tuple[int | None, ...]
+    #: The number of further users. They take the next numbers, and user U is `online` at site U
+    #: modulo the number of sites throughout.
+    bulk_users: int
+    #: In order of time.
+    actions: tuple[Action, ...]
+
+    @property
+    def fault_ms(self) -> int:
+        """The start of the first fault."""
+        return min(fault.start_ms for fault in self.faults)
+
+    @property
+    def heal_ms(self) -> int | None:
+        """The end of the last fault, or None if a fault never ends."""
+        ends = [fault.end_ms for fault in self.faults if fault.end_ms is not None]
+        return max(ends) if len(ends) == len(self.faults) else None
+
+
+def site_name(site: int) -> str:
+    """Return the letter of a site, which is also the name of its zone."""
+    return ascii_lowercase[site]
+
+
+def user_name(user: int) -> str:
+    """Return the id of a user."""
+    return f"u{user}"
