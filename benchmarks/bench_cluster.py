@@ -72,7 +72,7 @@ def measure(plan: Plan, *, step: Report, skip: Report) -> Measured:
         baseline = None
         try:
             if compares:
-                baseline = stack.enter_context(node_redis.running_node_redis(build_dir))
+                baseline = stack.enter_context(node_redis.SYSTEM.start(build_dir))
         except Skipped as reason:
             skip(f"the baseline {node_redis.NAME}: {reason}")
 

@@ -1,4 +1,4 @@
-"""Controls the load generator in C, `raw/change_load.c`, whose head describes the commands."""
+"""Controls the load generator in C, whose commands `raw/change_load/main.c` describes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _NUMBER_BYTES: Final = 8
 
 
 class CLoad:
-    """Replaces `load.Load` for clients in rooms. It cannot measure heartbeats."""
+    """A running load generator, whose clients are all in rooms."""
 
     def __init__(self, process: subprocess.Popen[bytes]) -> None:
         assert process.stdin is not None
@@ -39,9 +39,12 @@ class CLoad:
         sent = received = expected = 0
         lags = latencies = b""
         match command:
-            case Connect(ports=ports, clients=clients, first=0, plain=False):
+            case Connect(ports=ports, clients=clients, plain=False):
                 self._room_size = command.room_size
-                self._ask("connect", clients, self._room_size, len(ports), *ports)
+                crowd = (command.first, clients, self._room_size)
+                self._ask(
+                    "connect", command.dialect, command.heartbeat_s, *crowd, len(ports), *ports
+                )
                 sent = received = expected = clients
             case Idle(seconds=seconds):
                 time.sleep(seconds)
@@ -49,7 +52,8 @@ class CLoad:
                     self._read_reply()
             case ChangeLoad(rate=rate, senders=senders):
                 sent = len(senders)
-                received, expected = map(int, self._ask("change", rate, sent, *senders).split())
+                reply = self._ask("change", rate, command.patience_s, sent, *senders)
+                received, expected = map(int, reply.split())
                 lags = self._replies.read(sent * _NUMBER_BYTES)
                 latencies = self._replies.read(sent * self._room_size * _NUMBER_BYTES)
             case _:
@@ -64,6 +68,20 @@ class CLoad:
             latencies=latencies,
             lags=lags,
         )
+
+    def beat(self, interval_s: float, seconds: float) -> Result:
+        """Send only heartbeats, each client one per interval. Count the completed ones.
+
+        With an interval of 0, the clients only answer the server's heartbeats.
+        """
+        self._cpu.start()
+        count = int(self._ask("beat", interval_s, seconds))
+        used = self._cpu.used()
+        return Result(seconds=used.seconds, cpu_s=used.cpu_s, sent=count)
+
+    def checksums(self) -> list[int]:
+        """Return the checksum of the state that each client has."""
+        return [int(word) for word in self._ask("checksums").split()]
 
     def _ask(self, *words: str | float) -> str:
         # If the generator has exited, its last line gives the reason.

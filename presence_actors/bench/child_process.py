@@ -5,10 +5,15 @@ from __future__ import annotations
 import contextlib
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from typing import Final
 
-__all__ = ["child_process"]
+from presence_actors.bench.errors import Skipped
+
+__all__ = ["child_process", "wait_for_line"]
+
+_START_S: Final = 20.0
 
 #: Has the kernel kill this process when its parent dies, then becomes the program.
 _LAUNCHER: Final = """
@@ -43,3 +48,18 @@ def child_process(
     finally:
         process.kill()
         process.communicate()
+
+
+def wait_for_line(process: subprocess.Popen[bytes], name: str, *, containing: bytes = b"") -> bytes:
+    """Return the first matching line of the output. Kill the process if that takes too long."""
+    assert process.stdout is not None
+    timer = threading.Timer(_START_S, process.kill)
+    timer.start()
+    last = b"no output"
+    try:
+        for last in process.stdout:
+            if containing in last:
+                return last
+    finally:
+        timer.cancel()
+    raise Skipped(f"{name} did not start: {last.decode(errors='replace').strip()}")

@@ -17,6 +17,9 @@ class Connect(msgspec.Struct, frozen=True, tag=True):
     plain: bool = False
     #: The number of the first client, which determines its user and its room.
     first: int = 0
+    #: For the generator in C: the wire protocol, and the clients' heartbeat interval (0 for none).
+    dialect: str = "native"
+    heartbeat_s: float = 25.0
 
 
 class Idle(msgspec.Struct, frozen=True, tag=True):
@@ -30,6 +33,8 @@ class ChangeLoad(msgspec.Struct, frozen=True, tag=True):
 
     rate: float
     senders: list[int]
+    #: For the generator in C: how long a silence ends the wait for missing deliveries.
+    patience_s: float = 30.0
 
 
 class HeartbeatLoad(msgspec.Struct, frozen=True, tag=True):

@@ -4,69 +4,65 @@ from __future__ import annotations
 
 import contextlib
 import socket
-import subprocess
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-import msgspec
+from presence_actors.bench.child_process import child_process, wait_for_line
+from presence_actors.bench.raw_build import (
+    build_node,
+    node_versions,
+    program_version,
+    require_program,
+)
+from presence_actors.bench.system import Heartbeat, Running, Setup, System
 
-from presence_actors.bench.child_process import child_process
-from presence_actors.bench.errors import Skipped
-from presence_actors.bench.raw_build import build_node, require_program
-
-__all__ = ["NAME", "NodeRedis", "running_node_redis"]
+__all__ = ["NAME", "SYSTEM", "running_redis"]
 
 NAME: Final = "Node + Redis"
 _SERVERS: Final = 2
-_START_S: Final = 20.0
-
-
-class NodeRedis(msgspec.Struct, frozen=True, kw_only=True):
-    """The running service."""
-
-    ports: list[int]
-    #: Both servers and Redis.
-    process_ids: list[int]
 
 
 @contextlib.contextmanager
-def running_node_redis(build_dir: Path) -> Iterator[NodeRedis]:
-    """Run the service on loopback, and stop it on exit.
-
-    Raises:
-        Skipped: A program is missing, npm fails, or a server does not start.
-    """
-    redis_server = require_program("redis-server")
-    node_server = build_node("node_redis", build_dir)
+def running_redis(build_dir: Path) -> Iterator[tuple[int, int]]:
+    """Run a Redis without persistence on loopback. Yield its port and its process id."""
     with socket.create_server(("127.0.0.1", 0)) as probe:
-        redis_port = str(probe.getsockname()[1])
-    options = ["--bind", "127.0.0.1", "--port", redis_port, "--save", "", "--dir", str(build_dir)]
+        port = probe.getsockname()[1]
+    options = ["--bind", "127.0.0.1", "--port", str(port), "--save", "", "--dir", str(build_dir)]
+    with child_process([require_program("redis-server"), *options]) as redis:
+        wait_for_line(redis, "redis-server", containing=b"Ready to accept connections")
+        yield port, redis.pid
+
+
+@contextlib.contextmanager
+def _running(setup: Setup) -> Iterator[Running]:
+    require_program("redis-server")
+    node_server = build_node("node_redis", setup.build_dir)
     with contextlib.ExitStack() as stack:
-        redis = stack.enter_context(child_process([redis_server, *options]))
-        _wait_for_line(redis, "redis-server", containing=b"Ready to accept connections")
-        servers = [
-            stack.enter_context(child_process([*node_server, redis_port])) for _ in range(_SERVERS)
-        ]
-        yield NodeRedis(
-            ports=[int(_wait_for_line(server, "node")) for server in servers],
-            process_ids=[process.pid for process in (*servers, redis)],
+        redis_port, redis_id = stack.enter_context(running_redis(setup.build_dir))
+        command = [*node_server, str(redis_port), str(round(setup.heartbeat_s * 1_000))]
+        servers = [stack.enter_context(child_process(command)) for _ in range(_SERVERS)]
+        yield Running(
+            ports=[int(wait_for_line(server, "node")) for server in servers],
+            process_ids=[*(server.pid for server in servers), redis_id],
+            versions=node_versions(setup.build_dir, "ws", "ioredis")
+            | {"Redis": program_version("redis-server", setup.build_dir)},
         )
 
 
-def _wait_for_line(
-    process: subprocess.Popen[bytes], name: str, *, containing: bytes = b""
-) -> bytes:
-    """Return the first matching line of the output. Kill the process if that takes too long."""
-    assert process.stdout is not None
-    timer = threading.Timer(_START_S, process.kill)
-    timer.start()
-    last = b"no output"
-    try:
-        for last in process.stdout:
-            if containing in last:
-                return last
-    finally:
-        timer.cancel()
-    raise Skipped(f"{name} did not start: {last.decode(errors='replace').strip()}")
+SYSTEM: Final = System(
+    name="node-redis",
+    title=NAME,
+    setup="Two Node.js servers on ws and ioredis, and Redis with a hash and a channel per room.",
+    lacks=(
+        "No replica, grace period, resumed session, user status, permissions or storage. "
+        "The entries of a crashed server stay in Redis."
+    ),
+    dialect="native",
+    heartbeat=Heartbeat(
+        description="a WebSocket ping from the server, to all clients at once, and its pong",
+        interval_s=30.0,
+        from_server=True,
+    ),
+    run=_running,
+)

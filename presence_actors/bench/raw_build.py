@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -9,7 +11,7 @@ from typing import Final
 
 from presence_actors.bench.errors import Skipped
 
-__all__ = ["build_c", "build_node", "require_program"]
+__all__ = ["build_c", "build_node", "node_versions", "program_version", "require_program"]
 
 _SOURCES: Final = Path(__file__).parent / "raw"
 _BUILD_S: Final = 60.0
@@ -25,12 +27,13 @@ def require_program(name: str) -> str:
 
 
 def build_c(name: str, build_dir: Path, *, sources: Path = _SOURCES) -> list[str]:
-    """Compile `NAME.c`. Return its command line, or raise `Skipped`."""
+    """Compile `NAME.c`, or all of the folder `NAME`. Return its command, or raise `Skipped`."""
     compiler = shutil.which("gcc") or shutil.which("cc")
     if compiler is None:
         raise Skipped("no C compiler is installed")
     program = str(build_dir / name)
-    _run([compiler, "-O2", "-o", program, str(sources / f"{name}.c")], build_dir, _BUILD_S)
+    files = sorted((sources / name).glob("*.c")) or [sources / f"{name}.c"]
+    _run([compiler, "-O2", "-o", program, *map(str, files)], build_dir, _BUILD_S)
     return [program]
 
 
@@ -49,7 +52,22 @@ def build_node(
     return [node, str(build_dir / f"{name}.cjs")]
 
 
-def _run(command: list[str], folder: Path, timeout_s: float) -> None:
+def node_versions(build_dir: Path, *packages: str) -> dict[str, str]:
+    """Return the versions of Node.js, and of packages that `build_node` has installed."""
+    versions = {"Node.js": program_version("node", build_dir)}
+    for name in packages:
+        manifest = build_dir / "node_modules" / name / "package.json"
+        versions[name] = json.loads(manifest.read_bytes())["version"]
+    return versions
+
+
+def program_version(name: str, folder: Path) -> str:
+    """Return the first version number that `NAME --version` prints."""
+    found = re.search(r"\d+(\.\d+)+", _run([require_program(name), "--version"], folder, _BUILD_S))
+    return found[0] if found else "unknown"
+
+
+def _run(command: list[str], folder: Path, timeout_s: float) -> str:
     name = Path(command[0]).name
     try:
         done = subprocess.run(
@@ -68,3 +86,4 @@ def _run(command: list[str], folder: Path, timeout_s: float) -> None:
         raise Skipped(f"{name} cannot run: {error.strerror}") from None
     if done.returncode != 0:
         raise Skipped(f"{name} failed: {' '.join(done.stderr.split())[:200]}")
+    return done.stdout

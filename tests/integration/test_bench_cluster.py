@@ -14,7 +14,7 @@ from presence_actors.bench.c_load import running_c_load
 from presence_actors.bench.changes import account, random_senders
 from presence_actors.bench.commands import ChangeLoad, Connect
 from presence_actors.bench.errors import InvalidRun, Skipped
-from presence_actors.bench.node_redis import running_node_redis
+from presence_actors.bench.node_redis import SYSTEM as NODE_REDIS
 from presence_actors.bench.processes import Processes
 from presence_actors.bench.raw_build import build_c, build_node
 
@@ -51,7 +51,7 @@ def install(tmp_path, monkeypatch):
 def test_the_baseline_is_skipped_with_the_reason(install, tmp_path, programs, reason):
     for name, script in programs.items():
         install(name, script)
-    with pytest.raises(Skipped, match=reason), running_node_redis(tmp_path):
+    with pytest.raises(Skipped, match=reason), NODE_REDIS.start(tmp_path):
         pass
 
 
@@ -83,7 +83,7 @@ def test_a_process_that_is_named_twice_counts_once():
 def test_a_generator_counts_each_delivery_and_reports_a_lost_server(tmp_path, language):
     with contextlib.ExitStack() as stack:
         try:
-            baseline = stack.enter_context(running_node_redis(tmp_path))
+            baseline = stack.enter_context(NODE_REDIS.start(tmp_path))
             load = stack.enter_context(
                 running_c_load(build_c("change_load", tmp_path))
                 if language == "C"

@@ -1,6 +1,6 @@
 // The baseline presence service: `ws` servers that share their rooms through one Redis.
 //
-//   node node_redis.cjs REDIS_PORT
+//   node node_redis.cjs REDIS_PORT PING_INTERVAL_MS
 //
 // Prints its port, and exits at the end of its input. A room is a Redis hash of entries and a
 // channel of the same name. The server speaks the part of the native protocol that the load
@@ -10,16 +10,22 @@ const { once } = require("node:events");
 const Redis = require("ioredis");
 const { WebSocketServer } = require("ws");
 
-const PING_INTERVAL_MS = 30_000;
+const PING_INTERVAL_MS = Number(process.argv[3]);
 
 const redis = new Redis({ host: "127.0.0.1", port: Number(process.argv[2]) });
 // A subscribed connection cannot send other commands.
 const subscriber = redis.duplicate();
-/** By topic: the local sockets, and the promise of the Redis subscription. */
+/**
+ * By topic: the local sockets, the frames that arrived while each pending snapshot was read, and
+ * the promise of the Redis subscription.
+ */
 const rooms = new Map();
 
 subscriber.on("message", (topic, frame) => {
-  for (const socket of rooms.get(topic)?.sockets ?? []) socket.send(frame);
+  const room = rooms.get(topic);
+  if (!room) return;
+  for (const socket of room.sockets) socket.send(frame);
+  for (const frames of room.joining) frames.push(frame);
 });
 
 /** Stores an entry and publishes it, in one round trip. `kind` is "joins" or "updates". */
@@ -34,17 +40,23 @@ function remove(topic, { ref, key }) {
   return redis.pipeline().hdel(topic, ref).publish(topic, frame).exec();
 }
 
-/** Subscribes first and reads second. Otherwise a change in between would be missed. */
+/**
+ * Subscribes first and reads second. Otherwise a change in between would be missed. A change can
+ * overtake an older snapshot on the other connection, so it is repeated after the snapshot.
+ */
 async function subscribe(socket, topic) {
   let room = rooms.get(topic);
   if (!room) {
-    room = { sockets: new Set(), subscribed: subscriber.subscribe(topic) };
+    room = { sockets: new Set(), joining: new Set(), subscribed: subscriber.subscribe(topic) };
     rooms.set(topic, room);
   }
   room.sockets.add(socket);
   await room.subscribed;
-  const state = await redis.hvals(topic);
+  const frames = [];
+  room.joining.add(frames);
+  const state = await redis.hvals(topic).finally(() => room.joining.delete(frames));
   socket.send(`{"type":"snap","topic":${JSON.stringify(topic)},"state":[${state.join(",")}]}`);
+  for (const frame of frames) socket.send(frame);
 }
 
 function unsubscribe(socket, topic) {

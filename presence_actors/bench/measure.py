@@ -1,0 +1,216 @@
+"""Takes one system through all sections of a plan."""
+
+from __future__ import annotations
+
+import contextlib
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from presence_actors.bench.c_load import running_c_load
+from presence_actors.bench.checksums import digest
+from presence_actors.bench.commands import Connect
+from presence_actors.bench.crowd import Crowd, Meter, WrongState
+from presence_actors.bench.errors import InvalidRun, Skipped
+from presence_actors.bench.machine import cores
+from presence_actors.bench.plan import Plan
+from presence_actors.bench.processes import Usage
+from presence_actors.bench.rate_search import search_highest_rate
+from presence_actors.bench.results import Changes, Figures, Outcome
+from presence_actors.bench.system import Running, System
+from presence_actors.errors import PresenceError
+
+__all__ = ["measure_system"]
+
+#: Enough for a compiler at run time to optimise the path of a change.
+_WARM_UP_RATE: Final = 1_000.0
+
+
+def measure_system(
+    system: System,
+    plan: Plan,
+    generator: list[str],
+    step: Callable[[str], None] = lambda _what: None,
+) -> Outcome:
+    """Start a system, measure it, and stop it. A failure of the system is part of the outcome.
+
+    Args:
+        system: The system.
+        plan: The work.
+        generator: The command of the load generator.
+        step: Called with the name of each section.
+    """
+    heartbeat = system.heartbeat
+    outcome = partial(
+        Outcome,
+        name=system.name,
+        title=system.title,
+        setup=system.setup,
+        lacks=system.lacks,
+        heartbeat=f"{heartbeat.description}, every {heartbeat.interval_s:g} s",
+    )
+    with tempfile.TemporaryDirectory(prefix="presence-bench-") as folder:
+        run = _Run(system, plan, generator, Path(folder), step)
+        try:
+            figures = run.measure()
+        except Skipped as reason:
+            return outcome(status="left out", reason=str(reason))
+        except WrongState as error:
+            return outcome(
+                status="wrong state",
+                reason=f"{error} ({run.section})",
+                versions=run.versions,
+                checksum=error.checksum,
+                expected_checksum=error.expected_checksum,
+            )
+        except (InvalidRun, PresenceError) as error:
+            return outcome(
+                status="failed", reason=f"{error} ({run.section})", versions=run.versions
+            )
+    return outcome(
+        status="measured",
+        versions=run.versions,
+        checksum=run.checksum,
+        expected_checksum=run.expected_checksum,
+        figures=figures,
+    )
+
+
+class _Run:
+    """The sections of one system, and what they have found so far."""
+
+    def __init__(
+        self,
+        system: System,
+        plan: Plan,
+        generator: list[str],
+        build_dir: Path,
+        step: Callable[[str], None],
+    ) -> None:
+        self._system = system
+        self._plan = plan
+        self._generator = generator
+        self._build_dir = build_dir
+        self._step = step
+        self.section = ""
+        self.versions: dict[str, str] = {}
+        self.checksum = self.expected_checksum = ""
+
+    def measure(self) -> Figures:
+        plan = self._plan
+        self._begin("starting")
+        with self._system.start(self._build_dir) as running, contextlib.ExitStack() as stack:
+            self.versions = running.versions
+            meter = Meter(running)
+            idle, ray_idle = self._idle(meter)
+
+            self._begin(f"{plan.clients:,} clients join")
+            empty_bytes = meter.resident_bytes()
+            crowd = stack.enter_context(self._crowd(running, plan.clients, plan.room_size))
+            connection_bytes = (meter.resident_bytes() - empty_bytes) / plan.clients
+            memory_bytes, ray_memory_bytes = meter.proportional_bytes()
+
+            self._begin("warming up")
+            crowd.change(min(_WARM_UP_RATE, plan.clients), plan.short_s)
+            changes = [self._changes(crowd, rate, plan.seconds) for rate in plan.rates]
+            heartbeat_us = None
+            if not self._system.heartbeat.from_server:
+                heartbeat_us = self._heartbeat_us(crowd, idle)
+            silent_client_us = self._silent_client_us(crowd, idle) if plan.silent else None
+            large_rooms = self._large_rooms(running, crowd, stack)
+
+            # The search comes last, because its work differs between systems and overloads them.
+            highest_rate = search_highest_rate(
+                lambda rate: self._changes(crowd, rate, plan.short_s, "searching at "),
+                changes,
+                plan,
+                cores=cores(),
+            )
+        if heartbeat_us is None:
+            heartbeat_us = self._server_heartbeat_us(idle)
+        return Figures(
+            idle_share=idle.share,
+            ray_idle_share=ray_idle.share,
+            silent_client_us=silent_client_us,
+            heartbeat_us=heartbeat_us,
+            connection_bytes=connection_bytes,
+            memory_bytes=memory_bytes,
+            ray_memory_bytes=ray_memory_bytes,
+            changes=changes,
+            large_rooms=large_rooms,
+            highest_rate=highest_rate,
+        )
+
+    def _begin(self, section: str) -> None:
+        self.section = section
+        self._step(section)
+
+    @contextlib.contextmanager
+    def _crowd(
+        self, running: Running, clients: int, room_size: int, *, first: int = 0
+    ) -> Iterator[Crowd]:
+        heartbeat = self._system.heartbeat
+        connect = Connect(
+            running.ports,
+            clients,
+            room_size,
+            first=first,
+            dialect=self._system.dialect,
+            heartbeat_s=0 if heartbeat.from_server else heartbeat.interval_s,
+        )
+        with running_c_load(self._generator) as load:
+            yield Crowd(load, connect, Meter(running), self._plan)
+
+    def _idle(self, meter: Meter) -> tuple[Usage, Usage]:
+        self._begin("no clients")
+        # The work of the start is over after this pause.
+        time.sleep(self._plan.short_s / 2)
+        meter.start()
+        time.sleep(self._plan.short_s)
+        return meter.used()
+
+    def _changes(self, crowd: Crowd, rate: float, seconds: float, prefix: str = "") -> Changes:
+        self._begin(f"{prefix}{rate:,g} changes/s")
+        return crowd.change(rate, seconds)
+
+    def _large_rooms(self, running: Running, crowd: Crowd, stack: contextlib.ExitStack) -> Changes:
+        """Measure deliveries, which is the last work that is the same for all systems."""
+        plan, size = self._plan, self._plan.large_room_size
+        self._begin(f"rooms of {size}")
+        # A room's number is a user's number over the room size, so these rooms are new ones too.
+        first = plan.clients * size
+        # The clients stay connected. Otherwise their leaves would fall into the search.
+        large = stack.enter_context(self._crowd(running, plan.large_clients, size, first=first))
+        found = large.change(plan.large_rate, plan.short_s)
+        self.checksum = digest([*crowd.verify(), *large.verify()])
+        self.expected_checksum = digest([*crowd.expected.checksums(), *large.expected.checksums()])
+        return found
+
+    def _silent_client_us(self, crowd: Crowd, idle: Usage) -> float:
+        """Measure a whole interval, because some systems send all heartbeats at once."""
+        self._begin("silent clients")
+        interval_s = self._system.heartbeat.interval_s
+        used, _ = crowd.beat(interval_s, interval_s)
+        return (used.share - idle.share) * 1e6 / self._plan.clients
+
+    def _heartbeat_us(self, crowd: Crowd, idle: Usage) -> float:
+        self._begin("heartbeats")
+        interval_s = self._plan.short_heartbeat_s
+        crowd.beat(interval_s, interval_s)  # warms up
+        used, count = crowd.beat(interval_s, max(1, self._plan.short_s // interval_s) * interval_s)
+        if count == 0:
+            raise InvalidRun("no heartbeat was completed")
+        return (used.cpu_s - idle.share * used.seconds) * 1e6 / count
+
+    def _server_heartbeat_us(self, idle: Usage) -> float:
+        """Start the system again, because the interval is a setting of its servers."""
+        plan = self._plan
+        self._begin("starting with frequent heartbeats")
+        with (
+            self._system.start(self._build_dir, heartbeat_s=plan.short_heartbeat_s) as running,
+            self._crowd(running, plan.clients, plan.room_size) as crowd,
+        ):
+            return self._heartbeat_us(crowd, idle)

@@ -1,0 +1,116 @@
+"""The results of `presence bench`. Their fields are the keys of its JSON output."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from presence_actors.bench.plan import P99_MS_MAX, Plan
+
+__all__ = ["Changes", "Comparison", "Figures", "HighestRate", "Limit", "Machine", "Outcome"]
+
+#: What ended the search. With any limit but "system", the system may be able to do more.
+Limit = Literal["system", "load generator", "cores", "clients", "steps"]
+
+
+class Changes(msgspec.Struct, frozen=True, kw_only=True):
+    """One section of changes."""
+
+    rate: float
+    changes: int
+    deliveries: int
+    #: The deliveries that arrived only as part of a later change of the same client.
+    merged: int
+    #: From the first change until the last delivery.
+    seconds: float
+    #: The CPU time of all the system's processes, and the part of it that Ray's own used.
+    cpu_s: float
+    ray_cpu_s: float
+    p50_ms: float
+    p99_ms: float
+    #: The load generator's CPU time, and how late it sent.
+    load_cpu_s: float
+    load_lag_p99_ms: float
+    #: The CPU time that the machine gave to other programs, or lost to its host.
+    other_cpu_s: float
+
+    @property
+    def is_timely(self) -> bool:
+        """Whether the system kept up."""
+        return self.p99_ms < P99_MS_MAX
+
+
+class HighestRate(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of the search for the highest rate with a timely p99."""
+
+    #: None if the system was too slow at every rate.
+    rate: float | None
+    #: The next higher rate that was tried, if any.
+    failed_rate: float | None
+    limit: Limit
+    #: The cause, if a step lost a connection or left a wrong state.
+    failure: str = ""
+    steps: list[Changes] = []
+
+
+class Figures(msgspec.Struct, frozen=True, kw_only=True):
+    """The measurements of one system. CPU and memory include Ray's own processes."""
+
+    #: The share of a core without clients.
+    idle_share: float
+    ray_idle_share: float
+    #: CPU microseconds per second and client, above the idle share. None if it was left out.
+    silent_client_us: float | None
+    heartbeat_us: float
+    connection_bytes: float
+    #: The proportional set size with all clients connected.
+    memory_bytes: int
+    ray_memory_bytes: int
+    changes: list[Changes]
+    large_rooms: Changes
+    highest_rate: HighestRate
+
+
+class Outcome(msgspec.Struct, frozen=True, kw_only=True):
+    """The result for one system. Only a system that is "measured" has figures."""
+
+    name: str
+    title: str
+    setup: str
+    lacks: str
+    heartbeat: str
+    status: Literal["measured", "wrong state", "failed", "left out"]
+    reason: str = ""
+    versions: dict[str, str] = {}
+    #: The digests of the state that the subscribers had, and of the state in the schedule.
+    checksum: str | None = None
+    expected_checksum: str | None = None
+    figures: Figures | None = None
+
+
+class Machine(msgspec.Struct, frozen=True, kw_only=True):
+    """The machine that ran the systems and the load."""
+
+    cpu: str
+    cores: int
+    memory_bytes: int
+    kernel: str
+
+
+class Comparison(msgspec.Struct, frozen=True, kw_only=True):
+    """One run of `presence bench`."""
+
+    #: The line that repeats the run.
+    command: str
+    #: The version of this package with a hash of its sources, and the commit of a checkout.
+    release: str
+    commit: str | None
+    machine: Machine
+    plan: Plan
+    seconds: float
+    #: The name of the system to which ratios refer.
+    baseline: str
+    systems: list[Outcome]
+    #: Each figure or system that is missing, with the reason.
+    left_out: list[str]

@@ -1,0 +1,19 @@
+"""The systems that `presence bench` compares, in the order of its columns."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from presence_actors.bench import node_redis, ours
+from presence_actors.bench.system import System
+
+__all__ = ["BASELINE", "SYSTEMS"]
+
+#: The system to which ratios refer.
+BASELINE: Final = node_redis.SYSTEM
+
+SYSTEMS: Final[tuple[System, ...]] = (
+    ours.DEFAULT,
+    ours.SMALLEST,
+    node_redis.SYSTEM,
+)
