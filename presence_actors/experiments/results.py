@@ -105,9 +105,9 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Latency(msgspec.Struct, frozen=True, kw_only=True):
-    """The time from a change until a site shows it, for the changes of one phase."""
+    """The time from a change until another site shows it, for the changes of one phase."""
 
-    #: Pairs of a change and a site that showed it, and pairs in which the site never did because
+    #: Pairs of a change and another site that showed it, and pairs in which it never did because
     #: the user changed again or the run ended.
     shown: int
     missed: int
