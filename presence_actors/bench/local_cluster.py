@@ -23,7 +23,7 @@ __all__ = ["LocalCluster", "default_config", "free_ports", "running_cluster"]
 
 _ZONE: Final = "bench"
 #: Enough for the gateways of every benchmark.
-_PORTS: Final = 4
+_PORTS: Final = 8
 #: Enough to move a million users to other shards.
 _START_S: Final = 600.0
 
