@@ -23,9 +23,9 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     #: Changes per second, in ascending order.
     rates: tuple[float, ...] = (200.0, 500.0, 2_000.0)
     #: The duration of a section at one rate.
-    seconds: float = 10.0
+    seconds: float = 8.0
     #: The duration of every other section, and of a step of the search.
-    short_s: float = 5.0
+    short_s: float = 4.0
     #: Whether to measure silent clients, which takes a whole heartbeat interval.
     silent: bool = True
     #: Additional clients in large rooms, where deliveries outweigh the rest of a change's cost.
@@ -33,7 +33,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     large_room_size: int = 200
     large_rate: float = 100.0
     #: The most steps of the search for the highest rate.
-    search_steps: int = 6
+    search_steps: int = 5
     #: How long a wrong state may last without a delivery.
     patience_s: float = 10.0
 
@@ -50,5 +50,5 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 FULL: Final = Plan()
 QUICK: Final = Plan(
-    clients=2_000, rates=(200.0, 2_000.0), seconds=3.0, short_s=2.0, silent=False, search_steps=3
+    clients=2_000, rates=(200.0, 2_000.0), seconds=2.0, short_s=2.0, silent=False, search_steps=3
 )

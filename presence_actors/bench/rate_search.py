@@ -16,8 +16,9 @@ __all__ = ["search_highest_rate"]
 _RATE_MIN: Final = 50.0
 #: The search ends when the lowest failed rate is within this factor of the highest timely one.
 _PRECISION: Final = 1.1
-#: A core, or all cores, count as saturated from this share.
-_SATURATED: Final = 0.85
+#: Cores count as saturated from this share. A step includes the time in which the system catches
+#: up, and some processes are then idle.
+_SATURATED: Final = 0.75
 
 
 def search_highest_rate(

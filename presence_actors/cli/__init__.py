@@ -14,6 +14,7 @@ import typer
 from presence_actors import demo
 from presence_actors.cli import (
     backup,
+    bench,
     cert,
     changes,
     client_commands,
@@ -60,6 +61,7 @@ pseudonyms.register(app)
 cert.register(app)
 secret.register(app)
 sim.register(app)
+bench.register(app)
 demo.register(app)
 
 

@@ -1,0 +1,111 @@
+"""Measures several systems, one after another, with one plan and one load generator."""
+
+from __future__ import annotations
+
+import resource
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from presence_actors.actors.release import this_release
+from presence_actors.bench.errors import Skipped
+from presence_actors.bench.machine import commit_of, this_machine
+from presence_actors.bench.measure import measure_system
+from presence_actors.bench.plan import FULL, Plan
+from presence_actors.bench.raw_build import build_c
+from presence_actors.bench.results import Comparison, Outcome
+from presence_actors.bench.system import System
+from presence_actors.bench.systems import BASELINE, SYSTEMS
+from presence_actors.errors import UsageError
+
+__all__ = ["compare"]
+
+#: The files that a server needs beside its clients' sockets.
+_OTHER_FILES: Final = 500
+
+
+def compare(
+    systems: Sequence[System], plan: Plan, *, command: str, step: Callable[[str], None]
+) -> Comparison:
+    """Measure the systems.
+
+    Args:
+        systems: The systems to measure. All others are reported as left out.
+        plan: The work. Rates that its clients cannot send are left out.
+        command: The line that repeats the run.
+        step: Called with the name of each section.
+
+    Raises:
+        UsageError: This machine cannot generate the load.
+    """
+    began = time.monotonic()
+    _allow_open_files(plan.clients + plan.large_clients + _OTHER_FILES)
+    too_high = [rate for rate in plan.rates if rate > plan.rate_max]
+    rates = tuple(rate for rate in plan.rates if rate not in too_high)
+    plan = msgspec.structs.replace(plan, rates=rates or (plan.rate_max,))
+    release = this_release()
+    commit = commit_of(Path(release.folder))
+
+    def report(number: int, system: System, section: str) -> None:
+        step(f"{system.title} ({number} of {len(systems)}): {section}")
+
+    with tempfile.TemporaryDirectory(prefix="presence-bench-") as folder:
+        try:
+            generator = build_c("change_load", Path(folder))
+        except Skipped as reason:
+            raise UsageError(
+                f"the load generator cannot be built: {reason}",
+                remedy="install gcc and the headers of the C library",
+            ) from None
+        outcomes = [
+            measure_system(system, plan, generator, partial(report, number, system))
+            for number, system in enumerate(systems, 1)
+        ]
+    return Comparison(
+        command=command,
+        release=str(release),
+        commit=commit,
+        machine=this_machine(),
+        plan=plan,
+        seconds=time.monotonic() - began,
+        baseline=BASELINE.name,
+        systems=outcomes,
+        left_out=_left_out(outcomes, plan, too_high),
+    )
+
+
+def _allow_open_files(count: int) -> None:
+    """Raise the limit that the servers inherit. One of them may get all the clients."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard != resource.RLIM_INFINITY and hard < count:
+        raise UsageError(
+            f"the clients need {count:,} open files, but the limit is {hard:,}",
+            remedy="use fewer --clients, or raise `ulimit -Hn`",
+        )
+    if soft != resource.RLIM_INFINITY and soft < count:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (count, hard))
+
+
+def _left_out(outcomes: Sequence[Outcome], plan: Plan, too_high: Sequence[float]) -> list[str]:
+    lines = [f"{one.title}: {one.reason}" for one in outcomes if one.status == "left out"]
+    chosen = {one.name for one in outcomes}
+    if others := [system.title for system in SYSTEMS if system.name not in chosen]:
+        lines.append(f"{'; '.join(others)}: not named by --only")
+    lines += [f"{rate:,g} changes/s: {plan.clients:,} clients are too few" for rate in too_high]
+    if not plan.silent:
+        lines.append(
+            "CPU per silent client: it takes a whole heartbeat interval for each system, "
+            "which is too long for --quick"
+        )
+    if plan.seconds < FULL.seconds:
+        lines.append(
+            f"Steady figures: --quick has sections of {plan.seconds:g} s instead of "
+            f"{FULL.seconds:g} s, and {plan.search_steps} steps of the search instead of "
+            f"{FULL.search_steps}. By default it also has fewer clients and rates"
+        )
+    return lines

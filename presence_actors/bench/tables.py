@@ -1,0 +1,227 @@
+"""Turns a comparison into tables and lists of text."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from presence_actors.bench.figures import number
+from presence_actors.bench.plan import P99_MS_MAX
+from presence_actors.bench.results import Changes, Comparison, Figures, HighestRate, Limit, Outcome
+
+__all__ = ["Bullets", "Grid", "parts_of"]
+
+#: Merging skips work, so a larger share of merged deliveries gets a warning.
+_MERGED_SHARE_MAX: Final = 0.01
+#: Other programs that use a larger share of a core get a warning.
+_OTHER_SHARE_MAX: Final = 0.1
+_LIMITS: Final[dict[Limit, str]] = {
+    "system": "too slow at {failed}",
+    "cores": "the cores, shared with the load, were busy at {failed}",
+    "load generator": "the load generator fell behind at {failed}",
+    "clients": "the clients cannot send more; raise --clients",
+    "steps": "the search had no more steps",
+}
+
+
+class Grid(msgspec.Struct, frozen=True):
+    """A table whose rows start with a system."""
+
+    title: str
+    head: list[str]
+    rows: list[list[str]]
+
+
+class Bullets(msgspec.Struct, frozen=True):
+    """A list of sentences."""
+
+    title: str
+    items: list[str]
+
+
+class _Column(msgspec.Struct, frozen=True):
+    head: str
+    #: A system's value, and the part of it that is Ray's own.
+    value: Callable[[Figures], float]
+    of_ray: Callable[[Figures], float] | None = None
+
+
+def parts_of(found: Comparison) -> list[Grid | Bullets]:
+    """Return the parts of the report that have content, in order."""
+    plan = found.plan
+    rooms = f"{plan.clients:,} clients in rooms of {plan.room_size}"
+    grids = [
+        _numbers(found, f"CPU per change, in µs; {rooms}", _change_columns(found)),
+        _latencies(found),
+        _highest_rates(found),
+        _numbers(found, "CPU per delivery, heartbeat and client", _cpu_columns(found)),
+        _numbers(found, "Memory", _MEMORY_COLUMNS),
+        _checksums(found),
+    ]
+    started = [one for one in found.systems if one.status != "left out"]
+    lists = [
+        Bullets("Warnings", [line for one in found.systems for line in _warnings(one)]),
+        Bullets(
+            "Systems", [f"{one.title}: {one.setup} Heartbeat: {one.heartbeat}." for one in started]
+        ),
+        Bullets("Not provided", [f"{one.title}: {one.lacks}" for one in started]),
+        Bullets("Left out", found.left_out),
+        Bullets("This run", list(_circumstances(found))),
+    ]
+    return [*(grid for grid in grids if grid.rows), *(one for one in lists if one.items)]
+
+
+def _measured(found: Comparison) -> list[tuple[Outcome, Figures]]:
+    return [(one, one.figures) for one in found.systems if one.figures is not None]
+
+
+def _ratio(found: Comparison, figures: Figures, value: Callable[[Figures], float | None]) -> str:
+    """Return the ratio to the baseline, to be appended to a value; empty if there is none."""
+    for one, baseline in _measured(found):
+        if one.name == found.baseline and baseline is not figures:
+            own, other = value(figures) or 0, value(baseline) or 0
+            if own > 0 and other > 0:
+                ratio = own / other
+                return f" ({ratio:.2f}×)" if ratio < 1 else f" ({number(ratio)}×)"
+    return ""
+
+
+def _numbers(found: Comparison, title: str, columns: Sequence[_Column]) -> Grid:
+    rows = []
+    for one, figures in _measured(found):
+        cells = (
+            number(each.value(figures)) + _ratio(found, figures, each.value) for each in columns
+        )
+        rows.append([one.title, *cells])
+        if figures.ray_memory_bytes:
+            cells = (number(each.of_ray(figures)) if each.of_ray else "" for each in columns)
+            rows.append(["- of which Ray", *cells])
+    return Grid(title, ["System", *(column.head for column in columns)], rows)
+
+
+def _change_columns(found: Comparison) -> list[_Column]:
+    def column(at: int, rate: float) -> _Column:
+        return _Column(
+            f"{rate:,g} changes/s",
+            lambda one: one.changes[at].cpu_s * 1e6 / one.changes[at].changes,
+            lambda one: one.changes[at].ray_cpu_s * 1e6 / one.changes[at].changes,
+        )
+
+    return [column(at, rate) for at, rate in enumerate(found.plan.rates)]
+
+
+def _cpu_columns(found: Comparison) -> list[_Column]:
+    silent = _Column("Silent client, µs/s", lambda one: one.silent_client_us or 0)
+    return [
+        _Column(
+            f"Delivery in a room of {found.plan.large_room_size}, µs",
+            lambda one: one.large_rooms.cpu_s * 1e6 / one.large_rooms.deliveries,
+            lambda one: one.large_rooms.ray_cpu_s * 1e6 / one.large_rooms.deliveries,
+        ),
+        _Column("Heartbeat, µs", lambda one: one.heartbeat_us),
+        *([silent] if found.plan.silent else []),
+        _Column(
+            "No clients, % of a core",
+            lambda one: one.idle_share * 100,
+            lambda one: one.ray_idle_share * 100,
+        ),
+    ]
+
+
+_MEMORY_COLUMNS: Final = (
+    _Column("Per connection, kB", lambda one: one.connection_bytes / 1e3),
+    _Column(
+        "In all, MB", lambda one: one.memory_bytes / 1e6, lambda one: one.ray_memory_bytes / 1e6
+    ),
+)
+
+
+def _latencies(found: Comparison) -> Grid:
+    def p99(at: int, figures: Figures) -> float:
+        return figures.changes[at].p99_ms
+
+    def cells(figures: Figures) -> Iterator[str]:
+        for at, section in enumerate(figures.changes):
+            ratio = _ratio(found, figures, partial(p99, at))
+            yield f"{number(section.p50_ms)} / {number(section.p99_ms)}{ratio}"
+
+    return Grid(
+        "From a due change to a subscriber, in ms: p50 / p99",
+        ["System", *(f"{rate:,g} changes/s" for rate in found.plan.rates)],
+        [[one.title, *cells(figures)] for one, figures in _measured(found)],
+    )
+
+
+def _highest_rates(found: Comparison) -> Grid:
+    def exact_rate(figures: Figures) -> float | None:
+        """Two lower bounds have no ratio."""
+        return figures.highest_rate.rate if figures.highest_rate.limit == "system" else None
+
+    rows = []
+    for one, figures in _measured(found):
+        rate, limit = _describe(figures.highest_rate)
+        rows.append([one.title, rate + _ratio(found, figures, exact_rate), limit])
+    title = f"Highest rate with a p99 below {P99_MS_MAX:g} ms"
+    return Grid(title, ["System", "Changes/s", "Limit"], rows)
+
+
+def _describe(highest: HighestRate) -> tuple[str, str]:
+    wording = "failed at {failed}" if highest.failure else _LIMITS[highest.limit]
+    limit = wording.format(failed=f"{highest.failed_rate or 0:,g}")
+    if highest.rate is None:
+        return "none", limit
+    return f"{'' if highest.limit == 'system' else 'at least '}{highest.rate:,g}", limit
+
+
+def _checksums(found: Comparison) -> Grid:
+    rows = [
+        [
+            one.title,
+            one.checksum,
+            one.expected_checksum,
+            "equal" if one.checksum == one.expected_checksum else "WRONG",
+        ]
+        for one in found.systems
+        if one.checksum and one.expected_checksum
+    ]
+    title = "Checksum of all subscribers' state after the load has paused"
+    return Grid(title, ["System", "Subscribers", "Schedule", "Result"], rows)
+
+
+def _warnings(one: Outcome) -> Iterator[str]:
+    if one.status in ("wrong state", "failed"):
+        yield f"{one.title} has no figures: {one.reason}"
+    if one.figures is None:
+        return
+    sections: list[Changes] = [*one.figures.changes, one.figures.large_rooms]
+    for section in sections:
+        if (merged := section.merged / section.deliveries) > _MERGED_SHARE_MAX:
+            yield (
+                f"{one.title}: at {section.rate:,g} changes/s, {merged * 100:.0f} % of the "
+                "deliveries came only with a later change, which saves work"
+            )
+    if failure := one.figures.highest_rate.failure:
+        yield f"{one.title}: in the search {failure}"
+    other = sum(each.other_cpu_s for each in sections) / sum(each.seconds for each in sections)
+    if other > _OTHER_SHARE_MAX:
+        yield f"{one.title}: the machine was not idle; others took {other * 100:.0f} % of a core"
+
+
+def _circumstances(found: Comparison) -> Iterator[str]:
+    machine = found.machine
+    yield (
+        f"Machine: {machine.cpu}, {machine.cores} cores, {machine.memory_bytes / 2**30:.0f} GiB, "
+        f"{machine.kernel}. It also ran the load."
+    )
+    versions = {"presence-actors": found.release}
+    for one in found.systems:
+        versions |= one.versions
+    yield f"Versions: {', '.join(f'{name} {version}' for name, version in versions.items())}"
+    yield f"Commit: {found.commit or 'none, because the package is not a checkout'}"
+    for one, _ in _measured(found):
+        if one.name == found.baseline:
+            yield f"A ratio in brackets is the value over that of {one.title}; for latency, the p99."
+    yield f"It took {found.seconds:.0f} s. Repeat it with: {found.command}"
