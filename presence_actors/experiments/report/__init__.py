@@ -1,0 +1,23 @@
+"""Presents the results of experiments as pages, plots and JSON.
+
+`experiment_page`, `comparison_page` and `overview_page` each write one kind of page. A page is one
+file without scripts. Its `plots` are made of small `panels`, which `figures` renders twice: one by
+one for the page, where they stack on a phone, and together as a PNG for a paper.
+"""
+
+from presence_actors.experiments.report.comparison_page import write_comparison
+from presence_actors.experiments.report.experiment_page import write_report
+from presence_actors.experiments.report.files import read_report
+from presence_actors.experiments.report.overview_page import write_overview
+from presence_actors.experiments.report.parameters import differing_parameters
+from presence_actors.experiments.report.wording import format_estimate, format_measure
+
+__all__ = [
+    "differing_parameters",
+    "format_estimate",
+    "format_measure",
+    "read_report",
+    "write_comparison",
+    "write_overview",
+    "write_report",
+]

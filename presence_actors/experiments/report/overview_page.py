@@ -1,0 +1,91 @@
+"""Writes the overview of one experiment for each topology."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from urllib.parse import quote
+
+from presence_actors.experiments.report import blocks
+from presence_actors.experiments.report.files import write_file
+from presence_actors.experiments.report.markup import (
+    Html,
+    definitions,
+    document,
+    note,
+    section,
+    table,
+    tag,
+)
+from presence_actors.experiments.report.styles import styles_of
+from presence_actors.experiments.report.wording import PLACES, counted, seeds_of
+from presence_actors.experiments.results import Report, Verdict
+
+__all__ = ["write_overview"]
+
+
+def write_overview(reports: Sequence[Report], left_out: Mapping[str, str], folder: Path) -> Path:
+    """Write `index.html` and `overview.png`, and return the page's path.
+
+    The page links to `TOPOLOGY/report.html`. `left_out` is {topology: reason}.
+
+    Raises:
+        UsageError: The folder cannot be written.
+    """
+    sections = {}
+    facts = []
+    if reports:
+        first = reports[0]
+        users, place = counted(first.experiment.users, "user"), PLACES[first.experiment.on]
+        facts = [users, f"ours {place}", seeds_of(reports)]
+        sections["verdicts"] = ("Verdicts", _matrix(reports))
+    if left_out:
+        sections["left-out"] = ("Left out", [definitions(left_out)])
+    if reports:
+        sections["strategies"] = ("Strategies", [_strategies(reports)])
+        sections["rules"] = ("Rules of the judge", [blocks.judge_rules(reports[0])])
+    lead = "Each topology has one schedule, and every strategy plays that schedule."
+    title = "1 topology" if len(reports) == 1 else f"{len(reports)} topologies"
+    links = {anchor: heading for anchor, (heading, _) in sections.items()}
+    page = document(
+        f"Partition experiments: {title}",
+        blocks.header("Partition experiments", title, lead, facts, links),
+        *(section(anchor, heading, *body) for anchor, (heading, body) in sections.items()),
+    )
+    write_file(folder / "index.html", page)
+    return folder / "index.html"
+
+
+def _matrix(reports: Sequence[Report]) -> list[Html]:
+    styles = styles_of(outcome for report in reports for outcome in report.outcomes)
+    columns = {
+        label: [
+            next((one for one in report.outcomes if one.label == label), None) for report in reports
+        ]
+        for label in styles
+    }
+    totals = [
+        f"{sum(one.verdict is Verdict.VALID for one in column if one)} of {len(reports)}"
+        for column in columns.values()
+    ]
+    rows: list[list[str]] = [["Valid in", *(tag("strong", total) for total in totals)]]
+    for report, *outcomes in zip(reports, *columns.values(), strict=True):
+        topology = report.experiment.topology
+        link = tag("a", topology, href=f"{quote(topology)}/report.html")
+        cells = (blocks.verdict_cell(one) if one else "not run" for one in outcomes)
+        rows.append([tag("div", link, note(report.description)), *cells])
+    names = [blocks.strategy_name(label, style) for label, style in styles.items()]
+    return [
+        tag("p", "Open a topology for the causes, the plots and the line that repeats it."),
+        table(["Topology", *names], rows, "words"),
+    ]
+
+
+def _strategies(reports: Sequence[Report]) -> Html:
+    return definitions(
+        {
+            outcome.label: f"{outcome.description} Ran {PLACES[outcome.on]}."
+            for report in reports
+            for outcome in report.outcomes
+        }
+    )

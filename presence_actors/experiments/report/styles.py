@@ -1,0 +1,57 @@
+"""Gives each strategy its colour, marker and dashes.
+
+The colours are those of Okabe and Ito, which readers with colour blindness can tell apart. The
+variants of a strategy take shades of its colour. No plot relies on colour alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from presence_actors.experiments.definition import Strategy
+from presence_actors.experiments.results import Outcome
+
+__all__ = ["FAULT", "GRID", "INK", "MUTED", "TRUTH", "Style", "styles_of"]
+
+INK: Final = "#1c2430"
+MUTED: Final = "#5a6575"
+GRID: Final = "#e2e6eb"
+TRUTH: Final = "#a9b0ba"
+#: Shades the time of a fault. It is grey, because every hue stands for a strategy.
+FAULT: Final = "#eef0f3"
+
+
+@dataclass(frozen=True, slots=True)
+class Style:
+    """The look of one line or bar."""
+
+    colour: str
+    marker: str
+    #: The lengths of dashes and gaps; empty for a solid line.
+    dashes: tuple[float, ...] = ()
+
+
+_STYLES: Final = {
+    Strategy.OURS: (Style("#0072b2", "o"),),
+    Strategy.GOSSIP: (Style("#009e73", "s", (5, 1.5)),),
+    Strategy.TTL: (
+        Style("#e69f00", "v", (1.2, 1.2)),
+        Style("#d55e00", "^", (3, 1.2)),
+        Style("#7a3b00", ">", (6, 1.2, 1.2, 1.2)),
+        Style("#b8860b", "<", (2, 2.5)),
+        Style("#a33b20", "p", (8, 2)),
+    ),
+    Strategy.LWW: (Style("#cc79a7", "D", (3, 1.2, 1.2, 1.2)),),
+}
+
+
+def styles_of(outcomes: Iterable[Outcome]) -> dict[str, Style]:
+    """Return {label: style}, ordered by strategy. Outcomes with one label share a style."""
+    strategies = {outcome.label: outcome.strategy for outcome in outcomes}
+    return {
+        label: choices[index % len(choices)]
+        for strategy, choices in _STYLES.items()
+        for index, label in enumerate(one for one in strategies if strategies[one] is strategy)
+    }

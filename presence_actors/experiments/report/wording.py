@@ -1,0 +1,153 @@
+"""Puts numbers, findings and faults into words."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from presence_actors.experiments.definition import Target
+from presence_actors.experiments.results import MEASURES, Estimate, Outcome, Report, Rule
+from presence_actors.experiments.schedule import Fault, FaultKind
+
+__all__ = [
+    "NO_VALUE",
+    "PLACES",
+    "RULE_TITLES",
+    "broken_rules",
+    "counted",
+    "fault_name",
+    "format_amount",
+    "format_estimate",
+    "format_interval",
+    "format_measure",
+    "format_span",
+    "listed",
+    "seeds_of",
+    "setting_of",
+]
+
+NO_VALUE: Final = "–"
+
+PLACES: Final = {
+    Target.SIM: "in virtual time",
+    Target.RAY: "on Ray",
+    Target.HOSTS: "on separate hosts",
+}
+RULE_TITLES: Final = {
+    Rule.FALSE_OFFLINE: "false offlines",
+    Rule.GHOST: "ghosts over the limit",
+    Rule.LOST_UPDATE: "lost updates",
+    Rule.NO_AGREEMENT: "doubt at the end",
+}
+
+_DIGITS: Final = 3
+_BYTES: Final = ((1e9, "GB"), (1e6, "MB"), (1e3, "kB"))
+_SPANS: Final = ((3_600_000, "h"), (60_000, "min"))
+
+
+def format_amount(value: float, unit: str = "") -> str:
+    """Format a value with three significant digits, or with all its whole digits.
+
+    Seconds below one become milliseconds, and bytes get a decimal prefix.
+    """
+    rounded = float(f"{value:.{_DIGITS}g}")
+    if unit == "s" and 0 < abs(rounded) < 1:
+        value, unit = value * 1000, "ms"
+    elif unit.startswith("B"):
+        size, name = next((pair for pair in _BYTES if rounded >= pair[0]), (1, "B"))
+        value, unit = value / size, name + unit[1:]
+    places = max(0, _DIGITS - 1 - math.floor(math.log10(abs(value)))) if value else 0
+    digits = f"{value:,.{places}f}"
+    return f"{digits.rstrip('0').rstrip('.') if places else digits} {unit}".rstrip()
+
+
+def format_measure(key: str, value: float | None) -> str:
+    """Format the value of one of `MEASURES`, with its unit."""
+    if value is None:
+        return NO_VALUE
+    return format_amount(value, MEASURES[key].unit + ("/s" if key.endswith("_per_s") else ""))
+
+
+def format_interval(key: str, estimate: Estimate | None) -> str:
+    """Format the interval of an estimate. Return "" if the interval is a single value."""
+    if estimate is None:
+        return ""
+    low, high = format_measure(key, estimate.low), format_measure(key, estimate.high)
+    if low == high:
+        return ""
+    number, _, unit = low.partition(" ")
+    return f"{number if unit == high.partition(' ')[2] else low} to {high}"
+
+
+def format_estimate(key: str, estimate: Estimate | None) -> str:
+    """Format a median and its interval, as in "1.2 s (1.1 to 1.4 s)"."""
+    median = format_measure(key, estimate.median if estimate else None)
+    interval = format_interval(key, estimate)
+    return f"{median} ({interval})" if interval else median
+
+
+def format_span(span_ms: int) -> str:
+    """Format a duration without rounding it."""
+    for size, unit in _SPANS:
+        if span_ms > 2 * size and span_ms % size == 0:
+            return f"{span_ms // size:,} {unit}"
+    if 0 < abs(span_ms) < 1000:  # noqa: PLR2004 - one second
+        return f"{span_ms} ms"
+    return f"{span_ms / 1000:,.3f}".rstrip("0").rstrip(".") + " s"
+
+
+def counted(count: int, noun: str) -> str:
+    """Return a number with its noun, as in "1 site" and "2 sites"."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+def listed(items: Iterable[str]) -> str:
+    """Join words as in "a, b and c"."""
+    *most, last = items
+    return f"{', '.join(most)} and {last}" if most else last
+
+
+def broken_rules(outcome: Outcome) -> dict[Rule, int]:
+    """Return the violations of each broken rule, summed over all runs."""
+    counts: Counter[Rule] = Counter()
+    for run in outcome.runs:
+        for finding in run.findings:
+            counts[finding.rule] += finding.count
+    return {rule: counts[rule] for rule in Rule if rule in counts}
+
+
+def fault_name(fault: Fault) -> str:
+    """Name a fault in a few words."""
+    match fault.kind:
+        case FaultKind.LOSS:
+            return f"{format_amount(100 * fault.amount, '%')} loss"
+        case FaultKind.DELAY:
+            return f"{format_span(round(fault.amount))} delay"
+        case _:
+            return fault.kind.replace("-", " ")
+
+
+def seeds_of(reports: Sequence[Report]) -> str:
+    """Name the seeds of some reports, as in "seed 7" or "seeds 7 to 11"."""
+    spans = sorted({(one.experiment.seed, one.experiment.repeat) for one in reports})
+    names = [f"{seed} to {seed + runs - 1}" if runs > 1 else str(seed) for seed, runs in spans]
+    return f"{'seeds' if len(spans) > 1 or spans[0][1] > 1 else 'seed'} {listed(names)}"
+
+
+def setting_of(report: Report) -> list[str]:
+    """Return the facts that a reader needs beside any result of a report."""
+    experiment = report.experiment
+    fault = fault_name(report.faults[0])
+    span = "good" if report.heal_ms is None else format_span(experiment.duration_ms)
+    places = {outcome.on for outcome in report.outcomes}
+    mixed = f"ours {PLACES[experiment.on]}, the others {PLACES[Target.SIM]}"
+    return [
+        counted(report.layout.sites, "site"),
+        counted(experiment.users, "user"),
+        f"{'cuts' if len(report.faults) > 1 else fault} for {span}",
+        *([f"clock skew of {format_span(experiment.skew_ms)}"] if experiment.skew_ms else []),
+        mixed if len(places) > 1 else PLACES[report.outcomes[0].on],
+        seeds_of([report]),
+    ]
