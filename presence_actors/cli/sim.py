@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import gc
 import json
-import signal
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -433,35 +432,9 @@ def _verdicts(work: list[tuple[int, Options]], jobs: int) -> Iterator[Iterator[V
     if jobs == 1 or not work:
         yield map(_run_one, work)
         return
-    import multiprocessing
-    from concurrent.futures import ProcessPoolExecutor, as_completed
+    from concurrent.futures import as_completed
 
-    # `multiprocessing.Pool` would wait forever for the result of a process that died.
-    pool = ProcessPoolExecutor(
-        min(jobs, len(work)), multiprocessing.get_context("spawn"), initializer=_prepare
-    )
-    try:
-        with _sigint_blocked():
-            runs = [pool.submit(_run_one, one) for one in work]
+    from presence_actors.cli.process_pool import in_processes
+
+    with in_processes(_run_one, work, jobs, _prepare) as runs:
         yield (run.result() for run in as_completed(runs))
-    except BaseException:
-        # The results are not needed, and a run may take another minute.
-        for process in multiprocessing.active_children():
-            process.terminate()
-        raise
-    finally:
-        pool.shutdown(cancel_futures=True)
-
-
-@contextmanager
-def _sigint_blocked() -> Iterator[None]:
-    """Defer SIGINT in this process, and block it permanently in children started meanwhile.
-
-    A terminal sends Ctrl-C to the whole process group, and each child that is still starting would
-    print a stack trace.
-    """
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
-    try:
-        yield
-    finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)

@@ -13,10 +13,11 @@ from typing import Final
 from presence_actors.config import parse_duration
 from presence_actors.errors import ConfigError
 
-__all__ = ["parse_end", "parse_span"]
+__all__ = ["parse_end", "parse_span", "span_text"]
 
 _BARE: Final = re.compile(r"-?\d+(\.\d+)?")
 _SPAN: Final = "a duration with its unit, such as 90s, 30m, 1h30m or 2d"
+_UNITS: Final = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1))
 _TIME_OF_DAY: Final = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)")
 
 
@@ -32,6 +33,11 @@ def parse_span(option: str, text: str) -> int:
             if span_ms > 0:
                 return span_ms
     raise ConfigError(option, text, f"must be {_SPAN}")
+
+
+def span_text(span_ms: int) -> str:
+    """Return a duration in the largest unit that keeps it exact, such as `90s`."""
+    return next(f"{span_ms // size}{unit}" for unit, size in _UNITS if span_ms % size == 0)
 
 
 def parse_end(option: str, text: str, now_ms: int) -> int:

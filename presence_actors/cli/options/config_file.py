@@ -3,8 +3,7 @@
 import difflib
 import os
 import re
-import tomllib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -13,9 +12,10 @@ import typer
 from presence_actors.cli.options.kinds import OFF
 from presence_actors.cli.options.table import BY_NAME, OPTIONS
 from presence_actors.cli.options.values import KNOB, LIMIT, Value, Values, located, read_option
+from presence_actors.cli.times import span_text
+from presence_actors.cli.toml_file import Entry, KeyPath, plain_name, read_entries
 from presence_actors.config import AbuseLimits, ClusterConfig, Knobs, knob_spellings, parse_duration
 from presence_actors.errors import ConfigError, UsageError
-from presence_actors.runtime.saved_text import decode_text
 
 CONFIG_VARIABLE: Final = "PRESENCE_CONFIG"
 ConfigFile = Annotated[
@@ -30,8 +30,6 @@ ConfigFile = Annotated[
     ),
 ]
 
-_BYTES_MAX: Final = 1_000_000
-_NAME_CHARACTERS_MAX: Final = 30
 _ALL_LIMITS: Final = LIMIT + "all"
 #: {prefix of keys: the names of its table, the usual one first}
 _TABLES: Final = {KNOB: ("settings", "setting", "knobs", "knob"), LIMIT: ("limits", "limit")}
@@ -42,18 +40,6 @@ _NAMES: Final[Mapping[str, Mapping[str, str]]] = {
     KNOB: {name: KNOB + field for name, field in knob_spellings().items()},
     LIMIT: {name: LIMIT + name for name in (*AbuseLimits.__struct_fields__, "all")},
 }
-_UNITS: Final = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1))
-
-_KEY: Final = r"""[\w\-."' ]+?"""
-_HEADER: Final = re.compile(rf"\s*\[+({_KEY})\]+\s*(#.*)?")
-_ASSIGNMENT: Final = re.compile(rf"\s*({_KEY})\s*=")
-_SWITCH: Final = re.compile(
-    r"^([ \t]*[\w.-]+[ \t]*=[ \t]*)(true|false)\b", re.IGNORECASE | re.MULTILINE
-)
-_AROUND_KEY: Final = re.compile(r"^[ \t\xa0]*[\w.-]+[ \t\xa0]*=[ \t\xa0]*", re.MULTILINE)
-_POSITION: Final = re.compile(r"(.*) \(at (?:line (\d+), column \d+|end of document)\)", re.DOTALL)
-
-KeyPath = tuple[str, ...]
 
 
 def read_config_file(path: Path) -> Values:
@@ -62,13 +48,9 @@ def read_config_file(path: Path) -> Values:
     Raises:
         PresenceError: The file cannot be read, or has an unknown key or an invalid value.
     """
-    text = _read_text(path)
-    lines = dict(_key_lines(text))
     values: Values = {}
     spellings: dict[str, str] = {}
-    for key_path, given in _leaves(_parse(path, text), ()):
-        line = next((lines[part] for part in _shortened(key_path) if part in lines), None)
-        where = str(path) if line is None else f"{path}, line {line}"
+    for key_path, given, line, where in _entries(path):
         spelling = ".".join(key_path)
         try:
             key = _key_of(key_path)
@@ -97,9 +79,9 @@ def configured_zone(path: Path | None = None) -> str:
     Other keys are not checked, so that a mistake in one cannot keep `presence down` from working.
     """
     if given := path or os.environ.get(CONFIG_VARIABLE):
-        for key, value in _parse(Path(given), _read_text(Path(given))).items():
-            if _plain(key) == "zone" and value != "":
-                return str(value).strip().lower()
+        for entry in _entries(Path(given)):
+            if [plain_name(part) for part in entry.key_path] == ["zone"] and entry.value != "":
+                return str(entry.value).strip().lower()
     return ClusterConfig().zone
 
 
@@ -109,7 +91,7 @@ def find_keys(flag: str, name: str) -> list[str]:
     Raises:
         ConfigError: The name, which was given to `flag`, is unknown.
     """
-    plain = _plain(name.lstrip("-"))
+    plain = plain_name(name.lstrip("-"))
     groups = {"idp": [key for key in BY_NAME if key.startswith("idp_")]}
     for prefix, struct in ((KNOB, Knobs), (LIMIT, AbuseLimits)):
         groups |= {
@@ -146,91 +128,16 @@ def _shown(prefix: str, value: int | None) -> int | str:
         return OFF
     if prefix == LIMIT:
         return value
-    return next(f"{value // size}{unit}" for unit, size in _UNITS if value % size == 0)
+    return span_text(value)
 
 
-def _read_text(path: Path) -> str:
-    try:
-        with path.open("rb") as file:
-            content = file.read(_BYTES_MAX + 1)
-    except OSError as error:
-        raise UsageError(
-            f"the configuration file {path} cannot be read ({error.strerror})",
-            remedy=f"check --config and ${CONFIG_VARIABLE}",
-        ) from error
-    if not content and path.is_file():
-        # A rolling restart would set all that the file has given back to the defaults.
-        raise UsageError(f"the configuration file {path} is empty", remedy="write it again")
-    if len(content) > _BYTES_MAX:
-        raise UsageError(f"{path} is too long for a configuration file")
-    try:
-        return decode_text(content)
-    except UnicodeDecodeError as error:
-        line = content.count(b"\n", 0, error.start) + 1
-        raise UsageError(
-            f"{path}, line {line}: the text is not Unicode", remedy="save the file as UTF-8"
-        ) from error
-
-
-def _parse(path: Path, text: str) -> dict[str, Any]:
-    """Parse TOML, in which `True` and `FALSE` count too. An error never quotes a value."""
-    # Text that is pasted from a web page has no-break spaces.
-    text = _AROUND_KEY.sub(lambda found: found[0].replace("\xa0", " "), text)
-    try:
-        return tomllib.loads(_SWITCH.sub(lambda found: found[1] + found[2].lower(), text))
-    except (ValueError, RecursionError) as error:
-        found = _POSITION.fullmatch(str(error))
-        if found is None:
-            raise UsageError(f"{path} is not TOML ({error})") from error
-        line = int(found[2] or text.rstrip().count("\n") + 1)
-        key = _ASSIGNMENT.match(text.split("\n")[line - 1])
-        # A key file that was given by mistake may look like a long name and `=`.
-        subject = key[1] if key and len(key[1]) <= _NAME_CHARACTERS_MAX else "this line"
-        if re.match("Cannot (overwrite|declare)", found[1]):
-            raise UsageError(
-                f"{path}, line {line}: {subject} repeats an earlier one", remedy="remove one"
-            ) from error
-        raise UsageError(
-            f"{path}, line {line}: {subject} is not TOML ({found[1].lower()})",
-            remedy='write key = value, with text and durations in straight quotes, such as "10s"',
-        ) from error
-
-
-def _key_lines(text: str) -> Iterator[tuple[KeyPath, int]]:
-    """Yield the line of each table and key, which the parser does not report."""
-    table: KeyPath = ()
-    for number, line in enumerate(text.split("\n"), start=1):
-        if header := _HEADER.fullmatch(line):
-            table = _parts(header[1])
-            yield table, number
-        elif assignment := _ASSIGNMENT.match(line):
-            yield table + _parts(assignment[1]), number
-
-
-def _parts(dotted: str) -> KeyPath:
-    return tuple(part.strip(" \"'") for part in dotted.split("."))
-
-
-def _shortened(key_path: KeyPath) -> Iterator[KeyPath]:
-    return (key_path[:length] for length in range(len(key_path), 0, -1))
-
-
-def _leaves(table: Mapping[str, Any], parent: KeyPath) -> Iterator[tuple[KeyPath, object]]:
-    for name, value in table.items():
-        if isinstance(value, dict):
-            yield from _leaves(value, (*parent, name))
-        else:
-            yield (*parent, name), value
-
-
-def _plain(name: str) -> str:
-    """Return a name in lower case with `_` between its words."""
-    return re.sub(r"[-\s]+", "_", name.strip()).lower()
+def _entries(path: Path) -> list[Entry]:
+    return read_entries(path, "configuration file", f"check --config and ${CONFIG_VARIABLE}")
 
 
 def _key_of(key_path: KeyPath) -> str:
     """Return the key for a name in the file. `port` in a table `[metrics]` is `metrics_port`."""
-    first, *rest = parts = [_plain(part) for part in key_path]
+    first, *rest = parts = [plain_name(part) for part in key_path]
     prefix = next((prefix for prefix, names in _TABLES.items() if first in names), "")
     name = "_".join(rest if prefix else parts)
     # Without the separators, `linkHost` and `LinkHost` match too.
