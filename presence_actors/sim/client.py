@@ -77,6 +77,10 @@ class Client:
         self.frozen = False
         #: Whether the client's network lets it connect to gateways.
         self.reachable = True
+        #: If set, a load balancer leads each new connection to this gateway, whatever its URL.
+        self.route: NodeName | None = None
+        #: Called with each event that the machine has handled.
+        self.observer: Callable[[SessionEvent], None] | None = None
         #: Input that arrived while the client was frozen, in order.
         self._frozen_input: list[Callable[[], None]] = []
         self.closed = False
@@ -109,6 +113,8 @@ class Client:
         self._world.events_handled += 1
         for effect in self.machine.handle(event, self._world.now):
             self._carry_out(effect)
+        if self.observer is not None:
+            self.observer(event)
         self._unchecked += 1
         if self._unchecked >= self._world.check_every:
             self._unchecked = 0

@@ -92,6 +92,20 @@ class Process:
     #: Events handled since the machine was last checked.
     unchecked: int = 0
 
+    @property
+    def worker(self) -> WorkerMachine:
+        """The machine of a worker."""
+        if not isinstance(self.machine, WorkerMachine):
+            raise TypeError(self.name)
+        return self.machine
+
+    @property
+    def gateway(self) -> GatewayMachine:
+        """The machine of a gateway."""
+        if not isinstance(self.machine, GatewayMachine):
+            raise TypeError(self.name)
+        return self.machine
+
     def is_due(self, now: Instant) -> bool:
         """Return whether the machine needs a tick."""
         deadline = self.machine.deadline()

@@ -280,7 +280,7 @@ class World(NetworkControls):
         return name in self.processes and name not in self.supervisors.removed
 
     def tell(self, name: NodeName, event: GatewayEvent | WorkerEvent) -> None:
-        """Pass an event of its supervisor to a process."""
+        """Pass an event to a process, such as one of its supervisor."""
         self.processes[name].ticker.catch_up()
         self._post(self.processes[name], event)
 
@@ -290,17 +290,11 @@ class World(NetworkControls):
 
     def worker(self, index: int, zone: str = "a") -> WorkerMachine:
         """Return the machine of a worker."""
-        machine = self.processes[NodeName(f"{zone}/w{index}")].machine
-        if not isinstance(machine, WorkerMachine):
-            raise TypeError(index)
-        return machine
+        return self.processes[NodeName(f"{zone}/w{index}")].worker
 
     def gateway(self, index: int, zone: str = "a") -> GatewayMachine:
         """Return the machine of a gateway."""
-        machine = self.processes[NodeName(f"{zone}/g{index}")].machine
-        if not isinstance(machine, GatewayMachine):
-            raise TypeError(index)
-        return machine
+        return self.processes[NodeName(f"{zone}/g{index}")].gateway
 
     def kill(self, name: NodeName, *, restart_after_ms: int | None) -> None:
         """Kill a process at once, and optionally restart it later with empty memory."""
@@ -459,6 +453,9 @@ class World(NetworkControls):
                 self._post(seat, MessagesReceived(sender.node, messages))
                 return
         self.frames_carried += 1
+        if self.network.carrier is not None:
+            self.network.carrier(sender.name, to, messages)
+            return
         sample = self.frames_carried % self.encode_every == 0
         frame, network = Frame(messages, sample=sample, prove=self.encode_every > 1), self.network
 
@@ -519,7 +516,8 @@ class World(NetworkControls):
             if client.dial != attempt or client.closed:
                 return
             client.is_dialling = False
-            process = next((p for p in self.processes.values() if self.url_of(p.name) == url), None)
+            named = (name for name in self.processes if self.url_of(name) == url)
+            process = self.processes.get(client.route or next(named, NodeName("")))
             if process is None or not process.alive or not client.reachable:
                 client.post(ConnectFailed(url, "connection refused"))
                 return
