@@ -223,5 +223,5 @@ def _circumstances(found: Comparison) -> Iterator[str]:
     yield f"Commit: {found.commit or 'none, because the package is not a checkout'}"
     for one, _ in _measured(found):
         if one.name == found.baseline:
-            yield f"A ratio in brackets is the value over that of {one.title}; for latency, the p99."
+            yield f"Ratios in brackets are relative to {one.title}; for latency, of the p99."
     yield f"It took {found.seconds:.0f} s. Repeat it with: {found.command}"
