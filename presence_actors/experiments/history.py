@@ -9,13 +9,15 @@ import msgspec
 
 from presence_actors.experiments.schedule import Status
 
-__all__ = ["TRAFFIC_STEP_MS", "Belief", "History", "Progress"]
+__all__ = ["PLAYING", "TRAFFIC_STEP_MS", "Belief", "History", "Progress"]
 
 #: The longest interval between two samples of the traffic.
 TRAFFIC_STEP_MS: Final = 100
 
 #: Receives the name of a driver's current step, and the share of that step that is done.
 Progress = Callable[[str, float], None]
+#: The step in which a driver plays the schedule. All other steps are setup.
+PLAYING: Final = "playing"
 
 
 class Belief(msgspec.Struct, frozen=True, gc=False):
