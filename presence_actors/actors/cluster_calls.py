@@ -13,6 +13,7 @@ from presence_actors.actors.directory import (
     Description,
     Directory,
     Inspection,
+    LinkSample,
     Seat,
     actor_of,
     seats_of,
@@ -85,6 +86,10 @@ class ClusterCalls:
     def inspect(self) -> dict[str, Inspection | None]:
         """Return each seat's inspection by name (`worker-0`), or None if it does not respond."""
         return self._inspect_seats(seats_of(self.config))
+
+    def sample_links(self) -> list[LinkSample]:
+        """Return the counters of each seat's links. Raises the same errors as `ask`."""
+        return [self.ask(seat, "sample_links") for seat in seats_of(self.config)]
 
     def ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
         """Call a method of a worker or a gateway, and return the result.

@@ -116,6 +116,15 @@ class ClusterFaults(ClusterCalls):
         unreached: list[str] = self._ask_supervisor("heal")
         return unreached
 
+    def set_faults(self, faults: list[Fault]) -> list[str]:
+        """Replace all faults in one step. A fault that stays is not interrupted.
+
+        Returns:
+            The same as `inject`.
+        """
+        unreached: list[str] = self._ask_supervisor("set_faults", faults)
+        return unreached
+
     def retire_zone(self, zone: str) -> list[str]:
         """Retire another zone: this zone reports its users as gone and stops waiting for it.
 

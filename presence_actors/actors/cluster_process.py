@@ -1,20 +1,22 @@
 """Controls a cluster from a child process.
 
 A process can be connected to only one Ray at a time. To run several zones at once, the demo and the
-tests use a `Cluster` for one zone and a `ClusterProcess` for each of the others.
+tests use a `Cluster` for one zone and a `ClusterProcess` for each of the others. The child, and so
+its Ray, is in the network namespace of the thread that starts it.
 """
 
 import contextlib
 import multiprocessing
+import os
 import signal
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, Final, Self
 
 from presence_actors.actors.cluster import Cluster
-from presence_actors.actors.directory import Description, Inspection
+from presence_actors.actors.directory import Description, Fault, Inspection, LinkSample
 from presence_actors.config import ClusterConfig
 from presence_actors.errors import PresenceError, Unavailable
 
@@ -29,13 +31,16 @@ _Request = tuple[str, tuple[Any, ...], dict[str, Any]]
 class ClusterProcess:
     """Proxies a `Cluster` that stops when this process exits. Create it with `start`."""
 
-    def __init__(self, config: ClusterConfig) -> None:
+    def __init__(self, config: ClusterConfig, environment: Mapping[str, str] | None = None) -> None:
         self.config = config
         # Spawn a fresh interpreter: a fork would share this process's connection to Ray.
         context = multiprocessing.get_context("spawn")
         self._pipe, child_end = context.Pipe()
         self._process = context.Process(
-            target=_serve, args=(child_end,), name=f"zone {config.zone}", daemon=False
+            target=_serve,
+            args=(child_end, dict(environment or {})),
+            name=f"zone {config.zone}",
+            daemon=False,
         )
         self._lock = threading.Lock()
         self._process.start()
@@ -47,8 +52,10 @@ class ClusterProcess:
         config: ClusterConfig,
         *,
         state_dir: Path,
+        link_secret: bytes | None = None,
         token_key: bytes | None = None,
         allowed_origins: Sequence[str] = (),
+        environment: Mapping[str, str] | None = None,
         progress: Callable[[], object] = lambda: None,
     ) -> Self:
         """Start a cluster. Raises the same errors as `Cluster.start`.
@@ -56,17 +63,20 @@ class ClusterProcess:
         Args:
             config: The cluster's configuration.
             state_dir: The state folder of this zone.
+            link_secret: Authenticates peer links. The default is that of `Cluster.start`.
             token_key: The key that client tokens are signed with.
             allowed_origins: Web origins that may connect.
+            environment: Further environment variables for the cluster's processes.
             progress: Called periodically during the start. An exception from it aborts the start.
         """
-        cluster = cls(config)
+        cluster = cls(config, environment)
         try:
             cluster._call(
                 "start",
                 config,
                 on_wait=progress,
                 state_dir=state_dir,
+                link_secret=link_secret,
                 token_key=token_key,
                 allowed_origins=allowed_origins,
             )
@@ -96,6 +106,16 @@ class ClusterProcess:
         """Return each actor's inspection by name."""
         inspections: dict[str, Inspection | None] = self._call("inspect")
         return inspections
+
+    def sample_links(self) -> list[LinkSample]:
+        """Return the counters of each seat's links."""
+        samples: list[LinkSample] = self._call("sample_links")
+        return samples
+
+    def set_faults(self, faults: list[Fault]) -> list[str]:
+        """Replace all faults. Return the actors that could not be reached."""
+        unreached: list[str] = self._call("set_faults", faults)
+        return unreached
 
     def supervisor_process_id(self) -> int:
         """Return the process id of the supervisor's current incarnation."""
@@ -156,10 +176,11 @@ class ClusterProcess:
             self._process.join()
 
 
-def _serve(pipe: Connection) -> None:
+def _serve(pipe: Connection, environment: dict[str, str]) -> None:
     """Run a cluster for the parent process, and stop it when the pipe closes."""
     # Ctrl-C in the terminal also reaches this process, but the parent decides when to stop.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    os.environ.update(environment)
     cluster: Cluster | None = None
     stopped = False
     with contextlib.suppress(EOFError, OSError):

@@ -19,6 +19,7 @@ from presence_actors.actors.usage import Usage
 from presence_actors.config import ClusterConfig
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, zone_of
+from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Layout, Worker, ZoneReport
 from presence_actors.core.shared.moves import Progress
 from presence_actors.core.views import GatewayView, WorkerView
@@ -262,6 +263,17 @@ class Inspection(Portable, frozen=True):
         plain = msgspec.msgpack.decode(encoded, type=cls)
         kind = WorkerView if plain.description.role == "worker" else GatewayView
         return msgspec.structs.replace(plain, view=msgspec.convert(plain.view, kind))
+
+
+class LinkSample(Portable, frozen=True):
+    """The counters of one incarnation's links at one moment."""
+
+    node: NodeId
+    #: The time by the clock of its process.
+    wall: WallMs
+    links: list[LinkInfo]
+    #: The frames and connection attempts that injected faults have hit.
+    fault_hits: int
 
 
 def url_for_clients(config: ClusterConfig, seat: Seat, url: str) -> str:

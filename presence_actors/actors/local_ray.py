@@ -125,7 +125,7 @@ def start(
     folder = Path(tempfile.mkdtemp(prefix=_FOLDER_PREFIX)) / "ray"
     folder.mkdir()
     (folder / LAUNCHER_FILE).write_text("provider: {type: local}\n")
-    _raise_descriptor_limit()
+    raise_descriptor_limit()
     with log_path.open("wb") as log:
         process = subprocess.Popen(  # noqa: S603  # this interpreter, with trusted arguments
             [sys.executable, "-m", "ray.scripts.scripts", *_start_arguments(folder)],
@@ -208,7 +208,7 @@ def _keep_errors(ray: LocalRay) -> None:
                 log.write(f"\n== {path.name}\n".encode() + errors)
 
 
-def _raise_descriptor_limit() -> None:
+def raise_descriptor_limit() -> None:
     """Raise the limit on open files, which children inherit. A gateway needs one per client."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _DESCRIPTORS if hard == resource.RLIM_INFINITY else min(hard, _DESCRIPTORS)

@@ -20,6 +20,7 @@ from presence_actors.actors.directory import (
     Directory,
     Fault,
     Inspection,
+    LinkSample,
     Seat,
     actor_of,
     cluster_changed,
@@ -258,6 +259,11 @@ class Process:
             usage=self._usage.measure(view),
         )
 
+    def sample_links(self) -> LinkSample:
+        """Return the counters of the links. Unlike `inspect`, this does not involve the machine."""
+        hits = 0 if self._faults is None else self._faults.hits
+        return LinkSample(self.node, SystemClock().now().wall, self._hub.links(), hits)
+
     def send(self, to: NodeName, messages: list[PeerMessage]) -> None:
         """Send messages in one frame. Without a link they are dropped, which machines tolerate."""
         paired = self._paired.get(to)
@@ -266,8 +272,10 @@ class Process:
             return
         event, faults = MessagesReceived(self.node, messages), self._faults
         if faults is not None and (faults.is_cut(to, "out") or faults.loses(to, "out")):
+            faults.hits += 1
             return
         if faults is not None and (delay_ms := faults.delay_ms(to, "out")):
+            faults.hits += 1
             asyncio.get_running_loop().call_later(delay_ms / 1_000, paired.post, event)
         else:
             paired.post(event)
@@ -384,6 +392,10 @@ class HostedSeat:
     def inspect(self) -> Inspection:
         """Return this seat's state, for operators and tests."""
         return self.process.inspect()
+
+    def sample_links(self) -> LinkSample:
+        """Return the counters of this seat's links."""
+        return self.process.sample_links()
 
     def report(self, *, digests: bool) -> Inspection:  # noqa: ARG002  # only workers have digests
         """Return this seat's state for a survey, at a cost that does not grow with its users."""

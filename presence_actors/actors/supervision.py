@@ -213,14 +213,16 @@ class Supervision:
             for fault in self._directory.faults
             if (fault.kind, fault.source, fault.target) not in replaced
         ]
-        self._directory = msgspec.structs.replace(
-            self._directory, version=self._directory.version + 1, faults=(*kept, *faults)
-        )
+        self.set_faults([*kept, *faults])
 
     def heal(self) -> None:
         """Remove all faults."""
+        self.set_faults([])
+
+    def set_faults(self, faults: list[Fault]) -> None:
+        """Replace all faults."""
         self._directory = msgspec.structs.replace(
-            self._directory, version=self._directory.version + 1, faults=()
+            self._directory, version=self._directory.version + 1, faults=tuple(faults)
         )
 
     def retire(self, zone: str) -> None:

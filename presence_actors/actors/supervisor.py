@@ -140,6 +140,14 @@ class SupervisorActor:
         self._supervision.heal()
         return await self._publish_directory()
 
+    async def set_faults(self, faults: list[Fault]) -> list[str]:
+        """Replace all faults. Return the names of the seats that could not be reached yet."""
+        self._require_faults()
+        await self._round_done.wait()
+        _log.warning("FaultsInjected faults=%r", faults)
+        self._supervision.set_faults(faults)
+        return await self._publish_directory()
+
     async def retire_zone(self, zone: str) -> list[str]:
         """Retire another zone. Return the names of the seats that could not be reached yet."""
         await self._round_done.wait()

@@ -106,6 +106,7 @@ class Dialer:
     async def _attempt(self) -> None:
         self._closed = None
         if self._faults is not None and self._faults.blocks_connecting(self.name):
+            self._faults.hits += 1
             await asyncio.sleep(self._limits.connect_ms / 1000)
             self._fail("unreachable", self._timed_out())
             return

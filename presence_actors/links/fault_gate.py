@@ -88,7 +88,7 @@ class FaultGate:
                 self._release_buffered()
             whole = frame(kind, payload)
             if self._passes("in"):
-                self._in.put(whole, len(whole), self._faults.delay_ms(self._peer, "in"))
+                self._in.put(whole, len(whole), self._delay_ms("in"))
 
     def outgoing(self, chunks: Sequence[bytes]) -> None:
         """Process whole frames that the machine sends."""
@@ -96,7 +96,7 @@ class FaultGate:
             self._buffered.append(chunks)
         elif self._passes("out"):
             size = sum(map(len, chunks))
-            self._out.put(chunks, size, self._faults.delay_ms(self._peer, "out"))
+            self._out.put(chunks, size, self._delay_ms("out"))
 
     def close(self) -> None:
         """Discard all delayed and buffered frames."""
@@ -115,7 +115,14 @@ class FaultGate:
                 self.outgoing(chunks)
 
     def _passes(self, direction: OneWay) -> bool:
-        return not self._is_cut(direction) and not self._faults.loses(self._peer, direction)
+        is_dropped = self._is_cut(direction) or self._faults.loses(self._peer, direction)
+        self._faults.hits += is_dropped
+        return not is_dropped
+
+    def _delay_ms(self, direction: OneWay) -> int:
+        delay_ms = self._faults.delay_ms(self._peer, direction)
+        self._faults.hits += delay_ms > 0
+        return delay_ms
 
     def _is_cut(self, direction: OneWay) -> bool:
         if self._is_open():

@@ -41,6 +41,8 @@ class LinkFaults:
         self._faults: dict[tuple[str, OneWay], LinkFault] = {}
         #: Callbacks waiting for a partition to heal, by peer.
         self._waiting: dict[str, list[Callable[[], None]]] = {}
+        #: The frames that were dropped or delayed, and the connection attempts that were blocked.
+        self.hits = 0
 
     def cut(self, peer: str, direction: Direction = "both") -> None:
         """Drop everything that comes from ("in") or goes to ("out") the peer with this name."""

@@ -95,6 +95,7 @@ def test_a_delay_keeps_the_order_and_the_link(play: Play) -> None:
             assert all(one.hub.send("a/w1", b"%d" % number) for number in range(10, 20))
             assert [(await other.frame())[1] for _ in range(20)] == [b"%d" % n for n in range(20)]
             assert asyncio.get_running_loop().time() - begun >= 0.14
+            assert faults.hits == 10
             assert one.changes.empty()
 
     play(scenario)
@@ -132,5 +133,7 @@ def test_loss_loses_the_asked_for_fraction_and_nothing_else(play: Play) -> None:
                 arrived.append(payload)
             assert 60 < len(arrived) < 140
             assert arrived == sorted(set(arrived), key=int)
+            # Keep-alives can be lost too.
+            assert 0 <= faults.hits - (len(sent) - len(arrived)) < 5
 
     play(scenario)
