@@ -9,6 +9,7 @@ from presence_actors.experiments.report.styles import Style
 from presence_actors.experiments.report.wording import (
     RULE_TITLES,
     broken_rules,
+    code_of,
     format_interval,
     format_measure,
     format_span,
@@ -103,10 +104,9 @@ def judge_rules(report: Report) -> Html:
 
 def provenance(report: Report) -> Html:
     """Return the line that repeats an experiment, and the code that ran it."""
-    source = report.provenance
-    commit = f"commit {source.commit}" if source.commit else "no commit known"
+    words = report.provenance.command.split(" ")
     return tag(
         "div",
-        tag("pre", *(tag("span", f"{word} ") for word in source.command.split(" "))),
-        note(f"presence-actors {source.release}, {commit}"),
+        tag("pre", *(tag("span", f"{word} ") for word in words)),
+        note(code_of(report)),
     )

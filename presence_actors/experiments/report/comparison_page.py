@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Final
 
 from presence_actors.experiments.report import blocks
+from presence_actors.experiments.report.comparison_plots import comparison_plots
+from presence_actors.experiments.report.figures import publish
 from presence_actors.experiments.report.files import write_file
 from presence_actors.experiments.report.markup import (
     Html,
@@ -17,10 +20,13 @@ from presence_actors.experiments.report.markup import (
 )
 from presence_actors.experiments.report.parameters import differing_parameters
 from presence_actors.experiments.report.styles import Style, styles_of
-from presence_actors.experiments.report.wording import counted, listed
+from presence_actors.experiments.report.wording import counted, listed, source_of
 from presence_actors.experiments.results import MEASURES, Outcome, Report
 
 __all__ = ["write_comparison"]
+
+#: A legend names the parameter that differs, if there is only one and it is this short.
+_LEGEND_LENGTH_MAX: Final = 30
 
 
 def write_comparison(reports: Mapping[str, Report], folder: Path) -> Path:
@@ -49,6 +55,7 @@ def write_comparison(reports: Mapping[str, Report], folder: Path) -> Path:
     sections = {
         "parameters": ("What differs", [_differences(names, differences)]),
         "verdicts": ("Verdicts", [table(["Strategy", *names], verdicts, "words")]),
+        "plots": ("Plots", _plots(numbers, list(reports.values()), differences, styles, folder)),
         "measures": ("Measures", _measures(numbers, outcomes, styles)),
         "repeat": ("Repeat them", list(commands)),
     }
@@ -69,6 +76,26 @@ def _differences(names: Sequence[str], differences: Mapping[str, list[str]]) -> 
         return tag("p", "Nothing: the parameters and the code are the same.")
     rows = ([title, *values] for title, values in differences.items())
     return table(["Parameter", *names], rows, "words")
+
+
+def _plots(
+    numbers: Sequence[str],
+    reports: Sequence[Report],
+    differences: Mapping[str, list[str]],
+    styles: Mapping[str, Style],
+    folder: Path,
+) -> list[Html]:
+    named, sources = {}, []
+    for index, (number, report) in enumerate(zip(numbers, reports, strict=True)):
+        own = [f"{title.lower()} {values[index]}" for title, values in differences.items()]
+        fits = len(own) == 1 and all(
+            len(title) + len(value) <= _LEGEND_LENGTH_MAX
+            for title, values in differences.items()
+            for value in values
+        )
+        named[f"{number} {own[0]}" if fits else number] = report
+        sources.append(f"{number}{f' ({listed(own)})' if own else ''}: {source_of(report)}")
+    return [publish(plot, folder, sources) for plot in comparison_plots(named, styles)]
 
 
 def _measures(

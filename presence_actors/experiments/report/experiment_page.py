@@ -8,6 +8,7 @@ from typing import Final
 
 from presence_actors.experiments.definition import Target
 from presence_actors.experiments.report import blocks
+from presence_actors.experiments.report.figures import publish
 from presence_actors.experiments.report.files import JSON_NAME, encode_report, write_file
 from presence_actors.experiments.report.markup import (
     Html,
@@ -19,6 +20,8 @@ from presence_actors.experiments.report.markup import (
     tag,
 )
 from presence_actors.experiments.report.parameters import parameters_of
+from presence_actors.experiments.report.plots import plots_of
+from presence_actors.experiments.report.schedule_plot import schedule_plot
 from presence_actors.experiments.report.styles import Style, styles_of
 from presence_actors.experiments.report.wording import (
     NO_VALUE,
@@ -32,6 +35,7 @@ from presence_actors.experiments.report.wording import (
     listed,
     seeds_of,
     setting_of,
+    source_of,
 )
 from presence_actors.experiments.results import MEASURES, Finding, Outcome, Report, Rule, Verdict
 from presence_actors.experiments.schedule import Form, site_name
@@ -53,11 +57,15 @@ def write_report(report: Report, folder: Path, timings: Mapping[str, float]) -> 
     # First, so that a failure in drawing cannot lose the results.
     write_file(folder / JSON_NAME, encode_report(report))
     styles = styles_of(report.outcomes)
+    sources = [source_of(report)]
+    plots = [publish(plot, folder, sources) for plot in plots_of(report)]
+    schedule = publish(schedule_plot(report), folder, sources)
     sections = {
         "verdicts": ("Verdicts", _verdicts(report, styles)),
         "causes": ("What went wrong", _causes(report, styles)),
+        "plots": ("Plots", plots),
         "measures": ("Measures", _measures(report, styles)),
-        "schedule": ("Schedule", [_schedule(report)]),
+        "schedule": ("Schedule", [schedule, _schedule(report)]),
         "rules": ("Rules of the judge", [blocks.judge_rules(report)]),
         "repeat": ("Repeat it", _repetition(report, timings)),
     }

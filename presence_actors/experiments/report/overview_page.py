@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Final
 from urllib.parse import quote
 
 from presence_actors.experiments.report import blocks
+from presence_actors.experiments.report.figures import publish
 from presence_actors.experiments.report.files import write_file
 from presence_actors.experiments.report.markup import (
     Html,
@@ -17,11 +19,14 @@ from presence_actors.experiments.report.markup import (
     table,
     tag,
 )
+from presence_actors.experiments.report.overview_plot import overview_plot
 from presence_actors.experiments.report.styles import styles_of
-from presence_actors.experiments.report.wording import PLACES, counted, seeds_of
+from presence_actors.experiments.report.wording import PLACES, code_of, counted, listed, seeds_of
 from presence_actors.experiments.results import Report, Verdict
 
 __all__ = ["write_overview"]
+
+_LEAD: Final = "In each topology, all strategies play the same schedule."
 
 
 def write_overview(reports: Sequence[Report], left_out: Mapping[str, str], folder: Path) -> Path:
@@ -38,25 +43,26 @@ def write_overview(reports: Sequence[Report], left_out: Mapping[str, str], folde
         first = reports[0]
         users, place = counted(first.experiment.users, "user"), PLACES[first.experiment.on]
         facts = [users, f"ours {place}", seeds_of(reports)]
-        sections["verdicts"] = ("Verdicts", _matrix(reports))
+        sections["verdicts"] = ("Verdicts", _matrix(reports, left_out, folder, facts))
     if left_out:
         sections["left-out"] = ("Left out", [definitions(left_out)])
     if reports:
         sections["strategies"] = ("Strategies", [_strategies(reports)])
         sections["rules"] = ("Rules of the judge", [blocks.judge_rules(reports[0])])
-    lead = "Each topology has one schedule, and every strategy plays that schedule."
     title = "1 topology" if len(reports) == 1 else f"{len(reports)} topologies"
     links = {anchor: heading for anchor, (heading, _) in sections.items()}
     page = document(
         f"Partition experiments: {title}",
-        blocks.header("Partition experiments", title, lead, facts, links),
+        blocks.header("Partition experiments", title, _LEAD, facts, links),
         *(section(anchor, heading, *body) for anchor, (heading, body) in sections.items()),
     )
     write_file(folder / "index.html", page)
     return folder / "index.html"
 
 
-def _matrix(reports: Sequence[Report]) -> list[Html]:
+def _matrix(
+    reports: Sequence[Report], left_out: Mapping[str, str], folder: Path, facts: Sequence[str]
+) -> list[Html]:
     styles = styles_of(outcome for report in reports for outcome in report.outcomes)
     columns = {
         label: [
@@ -75,8 +81,12 @@ def _matrix(reports: Sequence[Report]) -> list[Html]:
         cells = (blocks.verdict_cell(one) if one else "not run" for one in outcomes)
         rows.append([tag("div", link, note(report.description)), *cells])
     names = [blocks.strategy_name(label, style) for label, style in styles.items()]
+    caption = _LEAD + (f" Left out: {listed(left_out)}." if left_out else "")
+    plot = overview_plot([report.experiment.topology for report in reports], columns, caption)
+    publish(plot, folder, [" · ".join([*facts, code_of(reports[0])])])
+    advice = "Open a topology for the causes, the plots and the line that repeats it. "
     return [
-        tag("p", "Open a topology for the causes, the plots and the line that repeats it."),
+        tag("p", advice, tag("a", "This table as PNG", href=f"{plot.name}.png")),
         table(["Topology", *names], rows, "words"),
     ]
 

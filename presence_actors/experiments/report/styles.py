@@ -10,10 +10,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
+from matplotlib.colors import to_hex, to_rgb
+
 from presence_actors.experiments.definition import Strategy
 from presence_actors.experiments.results import Outcome
 
-__all__ = ["FAULT", "GRID", "INK", "MUTED", "TRUTH", "Style", "styles_of"]
+__all__ = ["FAULT", "GRID", "INK", "MUTED", "TRUTH", "Style", "styles_of", "variant_of"]
 
 INK: Final = "#1c2430"
 MUTED: Final = "#5a6575"
@@ -45,6 +47,15 @@ _STYLES: Final = {
     ),
     Strategy.LWW: (Style("#cc79a7", "D", (3, 1.2, 1.2, 1.2)),),
 }
+#: (marker, dashes, share of white) by report.
+_VARIANTS: Final = (
+    ("o", (), 0),
+    ("s", (4, 1.5), 0.35),
+    ("^", (1.2, 1.2), 0),
+    ("D", (5, 1.2, 1.2, 1.2), 0.35),
+    ("v", (8, 2), 0),
+    ("P", (2, 2.5), 0.35),
+)
 
 
 def styles_of(outcomes: Iterable[Outcome]) -> dict[str, Style]:
@@ -55,3 +66,10 @@ def styles_of(outcomes: Iterable[Outcome]) -> dict[str, Style]:
         for strategy, choices in _STYLES.items()
         for index, label in enumerate(one for one in strategies if strategies[one] is strategy)
     }
+
+
+def variant_of(style: Style, index: int) -> Style:
+    """Return the style of a strategy in one of several reports. The first keeps its colour."""
+    marker, dashes, white = _VARIANTS[index % len(_VARIANTS)]
+    red, green, blue = (part + (1 - part) * white for part in to_rgb(style.colour))
+    return Style(to_hex((red, green, blue)), marker, dashes)

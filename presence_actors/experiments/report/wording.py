@@ -16,6 +16,7 @@ __all__ = [
     "PLACES",
     "RULE_TITLES",
     "broken_rules",
+    "code_of",
     "counted",
     "fault_name",
     "format_amount",
@@ -26,6 +27,7 @@ __all__ = [
     "listed",
     "seeds_of",
     "setting_of",
+    "source_of",
 ]
 
 NO_VALUE: Final = "–"
@@ -151,3 +153,14 @@ def setting_of(report: Report) -> list[str]:
         mixed if len(places) > 1 else PLACES[report.outcomes[0].on],
         seeds_of([report]),
     ]
+
+
+def code_of(report: Report) -> str:
+    """Name the release and the commit that made a report."""
+    release, commit = report.provenance.release, report.provenance.commit
+    return f"presence-actors {release}" + (f", commit {commit}" if commit else "")
+
+
+def source_of(report: Report) -> str:
+    """Return a line that identifies the experiment and the code behind a plot."""
+    return " · ".join([report.experiment.topology, *setting_of(report), code_of(report)])

@@ -1,0 +1,76 @@
+"""Defines the plots that overlay several reports.
+
+Each strategy has a panel and keeps its colour. Markers, dashes and shades tell the reports apart.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from presence_actors.experiments.report.entries import Entry, agreement, latencies, measure, series
+from presence_actors.experiments.report.figures import Panel, Plot
+from presence_actors.experiments.report.plots import LATENCY_CAPTION, PAIRS
+from presence_actors.experiments.report.styles import Style, variant_of
+from presence_actors.experiments.results import Report, Series
+
+__all__ = ["comparison_plots"]
+
+#: {measure: subtitle}
+_MEASURES: Final = {
+    "agree_s": "From the heal until the last user",
+    "false_offlines": "Leaves reported in the whole run",
+    "ghosts": "Of any length, in the whole run",
+    "lost_updates": "Outdated while the network was whole",
+    "events_per_change": "Events at a watcher for each true change",
+    "repair_bytes": "Bytes from the heal until agreement",
+}
+
+
+def comparison_plots(reports: Mapping[str, Report], styles: Mapping[str, Style]) -> list[Plot]:
+    """Return the plots for {short name: report}. Each name starts with a number, as in "#1"."""
+    groups = {
+        label: [
+            Entry(name, variant_of(style, index), outcome, report)
+            for index, (name, report) in enumerate(reports.items())
+            for outcome in report.outcomes
+            if outcome.label == label
+        ]
+        for label, style in styles.items()
+    }
+    rows = [
+        Entry(f"{label} {one.label.split()[0]}", one.style, one.outcome, one.report)
+        for label, group in groups.items()
+        for one in group
+    ]
+
+    def curves(pick: Callable[[Series], Sequence[float]]) -> list[Panel]:
+        return [series(label, PAIRS, group, pick) for label, group in groups.items()]
+
+    return [
+        Plot(
+            "compare-measures",
+            "Measures side by side",
+            "Each strategy has one bar for each report. Less is better.",
+            [measure(key, subtitle, rows) for key, subtitle in _MEASURES.items()],
+        ),
+        Plot(
+            "compare-agreement",
+            "Time to agree after the heal",
+            "The sites agree on a user once all of them show the true status.",
+            [agreement(label, group) for label, group in groups.items()],
+        ),
+        Plot(
+            "compare-false-offlines",
+            "False offlines",
+            "A site shows a user as offline who has not left.",
+            curves(lambda one: one.false_offline),
+        ),
+        Plot(
+            "compare-ghosts",
+            "Ghosts",
+            "A site keeps showing a user who has left.",
+            curves(lambda one: one.ghosts),
+        ),
+        Plot("compare-latency", "Latency by phase", LATENCY_CAPTION, latencies(rows)),
+    ]

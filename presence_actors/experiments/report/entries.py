@@ -1,0 +1,149 @@
+"""Turns the outcomes that a plot sets side by side into panels."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+from matplotlib.axes import Axes
+
+from presence_actors.experiments.estimates import estimate
+from presence_actors.experiments.report.figures import Panel
+from presence_actors.experiments.report.panels import (
+    Curve,
+    Row,
+    bars,
+    draw_curves,
+    key_of,
+    log_axis,
+    over_time,
+    ranges,
+    say,
+)
+from presence_actors.experiments.report.styles import Style
+from presence_actors.experiments.report.wording import format_amount, format_measure
+from presence_actors.experiments.results import MEASURES, PHASES, Outcome, Report, Series
+
+__all__ = ["NO_HEAL", "Entry", "agreement", "latencies", "measure", "series"]
+
+NO_HEAL: Final = "The fault never ends."
+
+_PHASE_TITLES: Final = {
+    "before": "Before the fault",
+    "during": "During the fault",
+    "after": "After the heal",
+}
+#: A logarithmic axis draws shorter times at this one.
+_LEAST_S: Final = 0.001
+_AGREEMENT_POINTS: Final = 300
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """An outcome, with its report and its look in a plot."""
+
+    label: str
+    style: Style
+    outcome: Outcome
+    report: Report
+
+
+def measure(key: str, subtitle: str, entries: Sequence[Entry]) -> Panel:
+    """Return a bar for each entry's median of a measure."""
+    needs_heal = key in {"agree_s", "repair_bytes"}
+    rows = []
+    for entry in entries:
+        if one := entry.outcome.estimates.get(key):
+            text = format_measure(key, one.median)
+            rows.append(Row(entry.label, entry.style, text, one.median, one.low, one.high))
+        else:
+            why = "no heal" if entry.report.heal_ms is None else "never agreed"
+            rows.append(Row(entry.label, entry.style, why if needs_heal else "no value"))
+    is_repeated = any(len(entry.outcome.runs) > 1 for entry in entries)
+    title = MEASURES[key].title + (" (median, interval)" if is_repeated else "")
+    never_heals = needs_heal and all(entry.report.heal_ms is None for entry in entries)
+    return bars(title, subtitle, rows, empty=NO_HEAL if never_heals else "")
+
+
+def series(
+    title: str,
+    subtitle: str,
+    entries: Sequence[Entry],
+    pick: Callable[[Series], Sequence[float]],
+    *,
+    empty: str = "None at any time.",
+    truth: Curve | None = None,
+    log_unit: str = "",
+) -> Panel:
+    """Return a curve for each entry, from the series of its first run."""
+    curves = [
+        Curve(
+            entry.label, entry.style, range(0, len(one.truth) * one.step_ms, one.step_ms), pick(one)
+        )
+        for entry in entries
+        if (one := entry.outcome.runs[0].series)
+    ]
+    if any(len(entry.outcome.runs) > 1 for entry in entries):
+        title += " (first run)"
+    reports = [entry.report for entry in entries]
+    return over_time(title, subtitle, curves, reports, empty=empty, truth=truth, log_unit=log_unit)
+
+
+def agreement(title: str, entries: Sequence[Entry]) -> Panel:
+    """Return the share of users that the sites agree on after the heal, as the mean of all runs."""
+    waits = [
+        [max(_LEAST_S, ms / 1000) for run in entry.outcome.runs for ms in run.agreement_ms[1:]]
+        for entry in entries
+    ]
+
+    def draw(axes: Axes) -> None:
+        axes.set(ylim=(-4, 106), yticks=range(0, 101, 25), xlabel="Time since the heal (log)")
+        if not any(waits):
+            axes.set_xticks([])
+            is_healed = any(entry.report.heal_ms is not None for entry in entries)
+            say(axes, "The sites never agreed." if is_healed else NO_HEAL)
+            return
+        axes.yaxis.grid(visible=True)
+        later = [wait for some in waits for wait in some if wait > _LEAST_S]
+        log_axis(axes, "x", later or [0.5], "s")
+        times = np.geomspace(*axes.get_xlim(), _AGREEMENT_POINTS).tolist()
+        curves = []
+        for entry, some in zip(entries, waits, strict=True):
+            if entry.report.heal_ms is not None:
+                shares = np.searchsorted(sorted(some), times, "right") / len(entry.outcome.runs)
+                curves.append(Curve(entry.label, entry.style, times, shares.tolist()))
+        draw_curves(axes, curves)
+
+    legend = [key_of(one.label, one.style) for one in entries if one.report.heal_ms is not None]
+    return Panel(title, "Users that all sites have shown rightly (%)", draw, legend, label_length=4)
+
+
+def latencies(entries: Sequence[Entry]) -> list[Panel]:
+    """Return a panel for each phase, all on one scale."""
+    phases = {phase: [_latency_row(entry, phase) for entry in entries] for phase in PHASES}
+    scale = [
+        at for rows in phases.values() for one in rows if one.value for at in (one.value, one.high)
+    ]
+    never_heals = all(entry.report.heal_ms is None for entry in entries)
+    panels = []
+    for phase, rows in phases.items():
+        empty = NO_HEAL if phase == "after" and never_heals else "No change reached\nanother site."
+        subtitle = "From the median to the 99th percentile (log)"
+        panels.append(ranges(_PHASE_TITLES[phase], subtitle, rows, scale, empty=empty))
+    return panels
+
+
+def _latency_row(entry: Entry, phase: str) -> Row:
+    runs = [run.latency[phase] for run in entry.outcome.runs if phase in run.latency]
+    p50, p99 = estimate(one.p50_ms for one in runs), estimate(one.p99_ms for one in runs)
+    missed = sum(one.missed for one in runs)
+    if p50 is None or p99 is None:
+        return Row(entry.label, entry.style, "all missed" if missed else "no changes")
+    low, high = p50.median / 1000, p99.median / 1000
+    text = f"{format_amount(low, 's')} to {format_amount(high, 's')}"
+    if missed:
+        share = 100 * missed / (missed + sum(one.shown for one in runs))
+        text += f", {share:.0f} % missed" if share >= 1 else ", <1 % missed"
+    return Row(entry.label, entry.style, text, max(low, _LEAST_S), high=max(high, _LEAST_S))

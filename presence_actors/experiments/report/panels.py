@@ -1,0 +1,269 @@
+"""Draws the kinds of panel that plots are made of: curves, bars and ranges."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from matplotlib.artist import Artist
+from matplotlib.axes import Axes
+from matplotlib.axis import Axis
+from matplotlib.lines import Line2D
+from matplotlib.patches import Patch
+from matplotlib.ticker import FixedLocator, FuncFormatter, MaxNLocator, NullLocator
+
+from presence_actors.experiments.report.figures import Panel
+from presence_actors.experiments.report.styles import FAULT, INK, MUTED, TRUTH, Style
+from presence_actors.experiments.report.wording import fault_name, format_amount
+from presence_actors.experiments.results import Report
+
+__all__ = [
+    "Curve",
+    "Row",
+    "bars",
+    "count_axis",
+    "draw_curves",
+    "fault_key",
+    "key_of",
+    "log_axis",
+    "over_time",
+    "ranges",
+    "say",
+    "shade_faults",
+    "time_axis",
+    "truth_key",
+]
+
+_MARKERS_PER_CURVE: Final = 4
+_ROW_HEIGHT: Final = 0.22
+_LOG_TICKS_MAX: Final = 5
+_TIME_UNITS: Final = ((3_600_000, "h"), (60_000, "min"), (1_000, "s"))
+
+
+@dataclass(frozen=True, slots=True)
+class Curve:
+    """One line."""
+
+    label: str
+    style: Style
+    x: Sequence[float]
+    y: Sequence[float]
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """One bar or range. A row without a value shows only its text."""
+
+    label: str
+    style: Style
+    text: str
+    value: float | None = None
+    low: float = 0
+    high: float = 0
+
+
+def say(axes: Axes, text: str) -> None:
+    """State in the middle of the axes why they are empty."""
+    box = {"facecolor": "white", "edgecolor": "none", "pad": 4}
+    axes.text(
+        0.5, 0.5, text, color=MUTED, ha="center", va="center", bbox=box, transform=axes.transAxes
+    )
+
+
+def key_of(label: str, style: Style) -> Line2D:
+    """Return an empty line in a style, as for a legend."""
+    return Line2D(
+        [],
+        [],
+        label=label,
+        color=style.colour,
+        linestyle=(0, style.dashes) if style.dashes else "-",
+        linewidth=1.4,
+        marker=style.marker,
+        markersize=5.5,
+        markeredgecolor="white",
+        markeredgewidth=0.5,
+    )
+
+
+def truth_key(label: str) -> Line2D:
+    """Return an empty line in the style of the truth. It is broad, to show under other lines."""
+    return Line2D([], [], label=label, color=TRUTH, linewidth=4, solid_capstyle="butt", zorder=1.8)
+
+
+def fault_key(report: Report) -> Patch:
+    """Return the legend's key for the shaded time."""
+    return Patch(
+        facecolor=FAULT, edgecolor=TRUTH, linewidth=0.4, label=fault_name(report.faults[0])
+    )
+
+
+def count_axis(axis: Axis) -> None:
+    """Put a few whole numbers on an axis."""
+    axis.set_major_locator(MaxNLocator(4, steps=[1, 2, 5, 10], integer=True))
+    axis.set_major_formatter(FuncFormatter(lambda value, _: format_amount(value)))
+    axis.grid(visible=True)
+
+
+def log_axis(axes: Axes, name: str, values: Sequence[float], unit: str) -> None:
+    """Make the axis "x" or "y" logarithmic, over the powers of ten around some positive values."""
+    first = math.floor(math.log10(min(values) / 1.2))
+    last = math.ceil(math.log10(max(values) * 1.2))
+    axes.set(**{f"{name}scale": "log", f"{name}lim": (10.0**first, 10.0**last)})
+    stride = math.ceil((last - first + 1) / _LOG_TICKS_MAX)
+    axis = axes.xaxis if name == "x" else axes.yaxis
+    axis.set_major_locator(FixedLocator([10.0**power for power in range(first, last + 1, stride)]))
+    axis.set_minor_locator(NullLocator())
+    axis.set_major_formatter(FuncFormatter(lambda value, _: format_amount(value, unit)))
+    axis.grid(visible=True)
+
+
+def time_axis(axes: Axes, end_ms: int) -> None:
+    """Label an x axis of milliseconds in a unit that suits its length."""
+    size, unit = next((pair for pair in _TIME_UNITS if end_ms >= 10 * pair[0]), _TIME_UNITS[-1])
+    ticks = MaxNLocator(6, steps=[1, 2, 3, 5, 10], integer=True).tick_values(0, end_ms / size)
+    axes.set_xticks([tick * size for tick in ticks], [format_amount(tick) for tick in ticks])
+    axes.set(xlim=(0, end_ms), xlabel=f"Time ({unit})")
+
+
+def shade_faults(axes: Axes, report: Report) -> None:
+    """Shade the time of the faults. A white line marks each link that heals early."""
+    ends: dict[int, set[int]] = {}
+    for fault in report.faults:
+        ends.setdefault(fault.start_ms, set()).add(fault.end_ms or report.end_ms)
+    spans = [(start_ms, max(ends_ms) - start_ms) for start_ms, ends_ms in ends.items()]
+    whole_height = axes.get_xaxis_transform()
+    axes.broken_barh(spans, (0, 1), transform=whole_height, facecolor=FAULT, zorder=0)
+    if early := [end_ms for ends_ms in ends.values() for end_ms in sorted(ends_ms)[:-1]]:
+        axes.vlines(early, 0, 1, "white", transform=whole_height, linewidth=1.2, zorder=0.1)
+
+
+def draw_curves(axes: Axes, curves: Sequence[Curve]) -> None:
+    """Draw lines whose markers take turns, so that lines which coincide stay distinguishable."""
+    for index, curve in enumerate(curves):
+        line = key_of(curve.label, curve.style)
+        line.set_data(curve.x, curve.y)
+        gap = len(curve.x) / _MARKERS_PER_CURVE
+        turn = (index + 0.5) / len(curves)
+        line.set_markevery([int((mark + turn) * gap) for mark in range(_MARKERS_PER_CURVE)])
+        # The first curve is on top.
+        line.set_zorder(3 - index / len(curves))
+        axes.add_line(line)
+
+
+def over_time(
+    title: str,
+    subtitle: str,
+    curves: Sequence[Curve],
+    reports: Sequence[Report],
+    *,
+    empty: str,
+    truth: Curve | None = None,
+    log_unit: str = "",
+) -> Panel:
+    """Return a panel of curves over milliseconds. It says `empty` if all of them are zero.
+
+    With `log_unit`, the axis is logarithmic. The fault is shaded if the reports have the same one.
+    """
+    spans = {tuple((one.kind, one.start_ms, one.end_ms) for one in each.faults) for each in reports}
+    longest = max(reports, key=lambda report: report.end_ms)
+    values = [
+        value for curve in (*curves, *filter(None, [truth])) for value in curve.y if value > 0
+    ]
+
+    def draw(axes: Axes) -> None:
+        time_axis(axes, longest.end_ms)
+        if len(spans) == 1:
+            shade_faults(axes, longest)
+        if log_unit and values:
+            log_axis(axes, "y", values, log_unit)
+        else:
+            top = max([1, *values])
+            axes.set_ylim(-0.04 * top, 1.06 * top)
+            count_axis(axes.yaxis)
+        draw_curves(axes, curves)
+        if truth:
+            axes.add_line(truth_key(truth.label)).set_data(truth.x, truth.y)
+        if not values:
+            say(axes, empty)
+
+    legend: list[Artist] = [key_of(curve.label, curve.style) for curve in curves]
+    if truth:
+        legend.append(truth_key(truth.label))
+    if len(spans) == 1:
+        legend.append(fault_key(longest))
+        if len({one.faults[0].amount for one in reports}) > 1:
+            legend[-1].set_label("fault")
+    digits = len(format_amount(max([100, *values])))
+    return Panel(title, subtitle, draw, legend, label_length=8 if log_unit else digits + 1)
+
+
+def bars(title: str, subtitle: str, rows: Sequence[Row], *, empty: str = "") -> Panel:
+    """Return a panel of bars, each with its value as text and its interval as a whisker.
+
+    It says `empty` if no row has a value.
+    """
+
+    def draw(axes: Axes) -> None:
+        top = max((max(row.value or 0, row.high) for row in rows), default=0) or 1
+        axes.set(xlim=(0, 1.42 * top), xticks=[])
+        axes.spines["bottom"].set_visible(False)
+        if empty and all(row.value is None for row in rows):
+            say(axes, empty)
+            return
+        for place, row in enumerate(rows):
+            if row.value:
+                axes.barh(place, row.value, 0.62, color=row.style.colour)
+            if row.low < row.high:
+                axes.plot([row.low, row.high], [place, place], "|-", color=INK, linewidth=0.9)
+            x = max(row.value or 0, row.high) + 0.035 * top
+            axes.text(x, place, row.text, va="center_baseline", color=INK if row.value else MUTED)
+
+    return _with_rows(title, subtitle, rows, draw, has_x_axis=False)
+
+
+def ranges(
+    title: str, subtitle: str, rows: Sequence[Row], scale: Sequence[float], *, empty: str
+) -> Panel:
+    """Return a panel with a line from each row's value to its high, in seconds.
+
+    The logarithmic axis covers the values in `scale`. The text of a row stands above its line.
+    """
+
+    def draw(axes: Axes) -> None:
+        if all(row.value is None for row in rows):
+            axes.set_xticks([])
+            say(axes, empty)
+            return
+        log_axis(axes, "x", scale, "s")
+        for place, row in enumerate(rows):
+            colour, across = row.style.colour, axes.get_yaxis_transform()
+            axes.text(0.02, place - 0.1, row.text, size=8.5, color=MUTED, transform=across)
+            if row.value is not None:
+                y = place + 0.16
+                axes.plot([row.value, row.high], [y, y], "|-", color=colour, markevery=[1], mew=1.5)
+                axes.plot(row.value, y, row.style.marker, color=colour, markersize=5.5)
+
+    return _with_rows(title, subtitle, rows, draw, has_x_axis=True)
+
+
+def _with_rows(
+    title: str,
+    subtitle: str,
+    rows: Sequence[Row],
+    draw_rows: Callable[[Axes], None],
+    *,
+    has_x_axis: bool,
+) -> Panel:
+    def draw(axes: Axes) -> None:
+        # A single row would otherwise fill the panel.
+        axes.set_ylim(max(len(rows), 4) - 0.5, -0.6)
+        axes.set_yticks(range(len(rows)), [row.label for row in rows], color=INK)
+        draw_rows(axes)
+
+    length = max((len(row.label) for row in rows), default=0)
+    # A range has its text above it.
+    height = _ROW_HEIGHT * (1.6 if has_x_axis else 1) * max(len(rows), 4)
+    return Panel(title, subtitle, draw, (), length, height, has_x_axis)
