@@ -324,6 +324,8 @@ class LinkInfo(msgspec.Struct, frozen=True, kw_only=True):
     version: int | None = None
     #: The fingerprints of the cluster's keys that both ends of the open link have.
     keys: tuple[str, ...] = ()
+    #: The payloads of the frames in `dropped`.
+    bytes_dropped: int = 0
 
 
 def _tune(sock: socket.socket | None, limits: LinkLimits) -> None:

@@ -42,7 +42,16 @@ _PORT_LAST = 65_535
 class _Traffic:
     """Counters for one node name, across all its links and incarnations."""
 
-    __slots__ = ("bytes_in", "bytes_out", "dropped", "failure", "frames_in", "frames_out", "since")
+    __slots__ = (
+        "bytes_dropped",
+        "bytes_in",
+        "bytes_out",
+        "dropped",
+        "failure",
+        "frames_in",
+        "frames_out",
+        "since",
+    )
 
     def __init__(self) -> None:
         self.bytes_in = 0
@@ -50,6 +59,7 @@ class _Traffic:
         self.frames_in = 0
         self.frames_out = 0
         self.dropped = 0
+        self.bytes_dropped = 0
         self.since: WallMs | None = None
         #: (code, reason) of the latest failure since the link last opened. Logged once per code.
         self.failure: tuple[str, str] | None = None
@@ -226,6 +236,7 @@ class LinkHub:
         link = self._links.get(to)
         if link is None or not link.send(payload):
             traffic.dropped += 1
+            traffic.bytes_dropped += len(payload)
             return False
         traffic.frames_out += 1
         traffic.bytes_out += len(payload)
@@ -491,6 +502,7 @@ class LinkHub:
             frames_in=traffic.frames_in,
             frames_out=traffic.frames_out,
             dropped=traffic.dropped,
+            bytes_dropped=traffic.bytes_dropped,
             since=traffic.since,
             trouble=": ".join(traffic.failure) if traffic.failure is not None else None,
             encrypted=link is not None and link.tls is not None,

@@ -106,6 +106,7 @@ def test_a_full_queue_drops_and_counts_and_the_rest_arrives(play: Play) -> None:
             # Each frame has five bytes of header, so the tenth finds no room.
             assert accepted == [True] * 9 + [False] * 6
             assert one.info("a/w1").dropped == 6
+            assert one.info("a/w1").bytes_dropped == 6_000
             assert [(await other.frame())[1][:4] for _ in range(kept)] == [
                 b"%4d" % number for number in range(kept)
             ]

@@ -1,7 +1,10 @@
-"""Machines for tests and benchmarks, made of Linux namespaces. Needs root.
+"""Makes machines of Linux namespaces, for experiments and tests. Needs root.
 
 A machine has its own processes, network, `/tmp` and home folder, and shares the other files with
 this host. The machines hang on one bridge, which has a namespace of its own and no route out.
+
+A cut addresses one machine's packets for another to the bridge itself. The bridge has no IP address
+and no route, so the kernel drops them, and the sender gets no error.
 
 No namespace has a name. Each belongs to a process that reads a pipe from this one, so all of them
 vanish when this process ends, even by SIGKILL.
@@ -21,17 +24,19 @@ from typing import Final, Self
 
 import psutil
 
-__all__ = ["HOME", "Machine", "Network", "why_unavailable"]
+__all__ = ["BRIDGE", "HOME", "Machine", "Network", "why_unavailable"]
 
+#: The name of the bridge's interface.
+BRIDGE: Final = "switch"
 #: The home folder inside every machine. Its content outlives a loss of power.
 HOME: Final = Path("/tmp/machine")  # noqa: S108  # private to the machine
 
+#: The folder from which this package is imported: a checkout, or `site-packages`.
 _PROJECT: Final = Path(__file__).parents[3]
 _TMP: Final = HOME.parent
 _NAMESPACES: Final = ("--net", "--pid", "--mount", "--uts", "--ipc")
 _CLONE_NEWNET: Final = 0x40000000
-#: No interface has this address, so frames that are sent to it vanish.
-_NOWHERE: Final = "02:00:00:00:ff:ff"
+_BRIDGE_MAC: Final = "02:00:00:00:ff:ff"
 _COMMAND_SECONDS: Final = 240.0
 
 #: Process 1 of a machine: mounts its folders, then reaps orphans until its input ends.
@@ -78,11 +83,16 @@ class Network:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.machines: list[Machine] = []
-        self._cuts: list[tuple[Machine, Machine]] = []
+        #: (sender, receiver).
+        self._cuts: set[tuple[Machine, Machine]] = set()
         self._switch = _hold("unshare", "--net", "bash", "-c", "echo ready; read -r _")
 
     def __enter__(self) -> Self:
-        self.ip("link add switch up type bridge")
+        try:
+            self.ip(f"link add {BRIDGE} up address {_BRIDGE_MAC} type bridge")
+        except BaseException:
+            _release(self._switch)
+            raise
         return self
 
     def __exit__(self, *_error: object) -> None:
@@ -100,17 +110,30 @@ class Network:
 
     def cut(self, side: Iterable["Machine"], other: Iterable["Machine"]) -> None:
         """Silently drop all packets between two groups of running machines, until `heal`."""
-        for one, two in product(side, other):
-            for source, target in ((one, two), (two, one)):
-                source.run(f"ip neighbour replace {target.address} dev eth0 lladdr {_NOWHERE}")
-                self._cuts.append((source, target))
+        pairs = list(product(side, other))
+        self.set_cuts([*self._cuts, *pairs, *((two, one) for one, two in pairs)])
 
     def heal(self) -> None:
         """End all cuts."""
-        while self._cuts:
-            source, target = self._cuts.pop()
-            if source.is_on:
-                source.run(f"ip neighbour del {target.address} dev eth0", check=False)
+        self.set_cuts([])
+
+    def set_cuts(self, pairs: Iterable[tuple["Machine", "Machine"]]) -> None:
+        """Silently drop the packets of exactly these pairs of a sender and a receiver."""
+        before, self._cuts = self._cuts, set(pairs)
+        for sender in self.machines:
+            commands = [
+                f"neighbour replace {receiver.address} dev eth0 lladdr {_BRIDGE_MAC}"
+                if (sender, receiver) in self._cuts
+                else f"neighbour flush to {receiver.address} dev eth0 nud permanent"
+                for receiver in self.machines
+                if (sender, receiver) in before ^ self._cuts
+            ]
+            if commands and sender.is_on:
+                sender.run("\n".join(f"ip {command}" for command in commands))
+
+    def entered(self) -> contextlib.AbstractContextManager[None]:
+        """Put this thread into the namespace of the bridge, like `Machine.entered`."""
+        return _entered(self._switch.pid)
 
     def ip(self, command: str) -> None:
         """Run `ip` in the namespace of the bridge."""
@@ -125,6 +148,7 @@ class Machine:
     ) -> None:
         self.name = name
         self.address = f"10.0.0.{number}"
+        self.mac = f"02:00:00:00:00:{number:02x}"
         #: The machine's `HOME` as this host sees it, also while the machine is off.
         self.disk = network.folder / name / "disk"
         #: The machine's `/tmp` as this host sees it. Each boot empties it.
@@ -164,8 +188,8 @@ class Machine:
         )
         self._init = psutil.Process(self._holder.pid).children()[0].pid
         self._network.ip(
-            f"link add port{self._number} up master switch type veth "
-            f"peer eth0 address 02:00:00:00:00:{self._number:02x} netns {self._init}"
+            f"link add port{self._number} up master {BRIDGE} type veth "
+            f"peer eth0 address {self.mac} netns {self._init}"
         )
         self.run(f"ip link set lo up; ip address add {self.address}/24 dev eth0")
         self.run("ip link set eth0 up")
@@ -196,16 +220,23 @@ class Machine:
         """Run a shell script on this machine, and wait for it."""
         return _run(*self.command(script), check=check)
 
-    @contextlib.contextmanager
-    def entered(self) -> Iterator[None]:
-        """Put this thread on the machine's network. Its new sockets and threads stay there."""
-        with Path("/proc/thread-self/ns/net").open("rb") as before:
-            with Path(f"/proc/{self._init}/ns/net").open("rb") as inside:
+    def entered(self) -> contextlib.AbstractContextManager[None]:
+        """Put this thread on the machine's network.
+
+        The sockets, threads and processes that it creates meanwhile stay there.
+        """
+        return _entered(self._init)
+
+
+@contextlib.contextmanager
+def _entered(process_id: int) -> Iterator[None]:
+    with Path("/proc/thread-self/ns/net").open("rb") as before:
+        try:
+            with Path(f"/proc/{process_id}/ns/net").open("rb") as inside:
                 _enter(inside.fileno())
-            try:
-                yield
-            finally:
-                _enter(before.fileno())
+            yield
+        finally:
+            _enter(before.fileno())
 
 
 def _enter(namespace: int) -> None:
@@ -214,13 +245,15 @@ def _enter(namespace: int) -> None:
 
 
 def _run(*words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-    done = subprocess.run(
+    done = subprocess.run(  # noqa: S603  # the commands of this process
         words,
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
         timeout=_COMMAND_SECONDS,
         check=False,
+        # Otherwise Ctrl-C would also end the commands that clean up.
+        start_new_session=True,
     )
     if check and done.returncode != 0:
         raise RuntimeError(f"{words[-1]!r} failed: {done.stdout}{done.stderr}".strip())
@@ -229,10 +262,10 @@ def _run(*words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
 
 def _hold(*words: str) -> subprocess.Popen[str]:
     """Start a process that owns namespaces, and wait until they exist."""
-    holder = subprocess.Popen(
+    holder = subprocess.Popen(  # noqa: S603  # the commands of this process
         words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True
     )
-    if holder.stdout.readline() != "ready\n":
+    if holder.stdout is None or holder.stdout.readline() != "ready\n":
         _release(holder)
         raise RuntimeError("cannot make namespaces; the cause is on standard error")
     return holder
