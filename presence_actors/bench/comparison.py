@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import resource
 import tempfile
 import time
@@ -15,7 +16,7 @@ import msgspec
 from presence_actors.actors.release import this_release
 from presence_actors.bench.errors import Skipped
 from presence_actors.bench.machine import commit_of, this_machine
-from presence_actors.bench.measure import measure_system
+from presence_actors.bench.measure import Deadlines, measure_system
 from presence_actors.bench.plan import FULL, Plan
 from presence_actors.bench.raw_build import build_c
 from presence_actors.bench.results import Comparison, Outcome
@@ -44,7 +45,9 @@ def compare(
         UsageError: This machine cannot generate the load.
     """
     began = time.monotonic()
-    _allow_open_files(plan.clients + plan.large_clients + _OTHER_FILES)
+    _allow_open_files(
+        plan.clients + max(plan.large_clients, plan.clients * plan.silent) + _OTHER_FILES
+    )
     too_high = [rate for rate in plan.rates if rate > plan.rate_max]
     rates = tuple(rate for rate in plan.rates if rate not in too_high)
     plan = msgspec.structs.replace(plan, rates=rates or (plan.rate_max,))
@@ -62,10 +65,13 @@ def compare(
                 f"the load generator cannot be built: {reason}",
                 remedy="install gcc and the headers of the C library",
             ) from None
-        outcomes = [
-            measure_system(system, plan, generator, partial(report, number, system))
-            for number, system in enumerate(systems, 1)
-        ]
+        end = began + (plan.run_s_max or math.inf)
+        outcomes: list[Outcome] = []
+        for system in systems:
+            now, remaining = time.monotonic(), len(systems) - len(outcomes)
+            deadlines = Deadlines(search=now + (end - now) / remaining, run=end)
+            progress = partial(report, len(outcomes) + 1, system)
+            outcomes.append(measure_system(system, plan, generator, progress, deadlines))
     return Comparison(
         command=command,
         release=str(release),
@@ -99,13 +105,13 @@ def _left_out(outcomes: Sequence[Outcome], plan: Plan, too_high: Sequence[float]
     lines += [f"{rate:,g} changes/s: {plan.clients:,} clients are too few" for rate in too_high]
     if not plan.silent:
         lines.append(
-            "CPU per silent client: it takes a whole heartbeat interval for each system, "
-            "which is too long for --quick"
+            "CPU per silent client and memory per connection: they need another start of each "
+            "system and a whole heartbeat interval, which is too long for --quick"
         )
     if plan.seconds < FULL.seconds:
         lines.append(
-            f"Steady figures: --quick has sections of {plan.seconds:g} s instead of "
-            f"{FULL.seconds:g} s, and {plan.search_steps} steps of the search instead of "
-            f"{FULL.search_steps}. By default it also has fewer clients and rates"
+            f"Longer sections and a finer search: to save time, --quick measures a rate for "
+            f"{plan.seconds:g} s instead of {FULL.seconds:g} s, and searches in "
+            f"{plan.search_steps} steps instead of {FULL.search_steps}"
         )
     return lines

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import tempfile
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final
+
+import msgspec
 
 from presence_actors.bench.c_load import running_c_load
 from presence_actors.bench.checksums import digest
@@ -23,10 +26,22 @@ from presence_actors.bench.results import Changes, Figures, Outcome
 from presence_actors.bench.system import Running, System
 from presence_actors.errors import PresenceError
 
-__all__ = ["measure_system"]
+__all__ = ["Deadlines", "measure_system"]
 
 #: Enough for a compiler at run time to optimise the path of a change.
 _WARM_UP_RATE: Final = 1_000.0
+
+
+class Deadlines(msgspec.Struct, frozen=True, kw_only=True):
+    """Times on the monotonic clock."""
+
+    #: Ends the search, so that later systems get their share of the time.
+    search: float = math.inf
+    #: Leaves the system out, with the reason.
+    run: float = math.inf
+
+
+_NO_DEADLINES: Final = Deadlines()
 
 
 def measure_system(
@@ -34,6 +49,7 @@ def measure_system(
     plan: Plan,
     generator: list[str],
     step: Callable[[str], None] = lambda _what: None,
+    deadlines: Deadlines = _NO_DEADLINES,
 ) -> Outcome:
     """Start a system, measure it, and stop it. A failure of the system is part of the outcome.
 
@@ -42,6 +58,7 @@ def measure_system(
         plan: The work.
         generator: The command of the load generator.
         step: Called with the name of each section.
+        deadlines: When to stop starting sections.
     """
     heartbeat = system.heartbeat
     outcome = partial(
@@ -53,7 +70,7 @@ def measure_system(
         heartbeat=f"{heartbeat.description}, every {heartbeat.interval_s:g} s",
     )
     with tempfile.TemporaryDirectory(prefix="presence-bench-") as folder:
-        run = _Run(system, plan, generator, Path(folder), step)
+        run = _Run(system, plan, generator, build_dir=Path(folder), step=step, deadlines=deadlines)
         try:
             figures = run.measure()
         except Skipped as reason:
@@ -87,14 +104,17 @@ class _Run:
         system: System,
         plan: Plan,
         generator: list[str],
+        *,
         build_dir: Path,
         step: Callable[[str], None],
+        deadlines: Deadlines,
     ) -> None:
         self._system = system
         self._plan = plan
         self._generator = generator
         self._build_dir = build_dir
         self._step = step
+        self._deadlines = deadlines
         self.section = ""
         self.versions: dict[str, str] = {}
         self.checksum = self.expected_checksum = ""
@@ -108,29 +128,28 @@ class _Run:
             idle, ray_idle = self._idle(meter)
 
             self._begin(f"{plan.clients:,} clients join")
-            empty_bytes = meter.resident_bytes()
             crowd = stack.enter_context(self._crowd(running, plan.clients, plan.room_size))
-            connection_bytes = (meter.resident_bytes() - empty_bytes) / plan.clients
             memory_bytes, ray_memory_bytes = meter.proportional_bytes()
 
             self._begin("warming up")
             crowd.change(min(_WARM_UP_RATE, plan.clients), plan.short_s)
-            changes = [self._changes(crowd, rate, plan.seconds) for rate in plan.rates]
+            changes = [self._changes(crowd, rate) for rate in plan.rates]
             heartbeat_us = None
             if not self._system.heartbeat.from_server:
                 heartbeat_us = self._heartbeat_us(crowd, idle)
-            silent_client_us = self._silent_client_us(crowd, idle) if plan.silent else None
             large_rooms = self._large_rooms(running, crowd, stack)
 
             # The search comes last, because its work differs between systems and overloads them.
             highest_rate = search_highest_rate(
-                lambda rate: self._changes(crowd, rate, plan.short_s, "searching at "),
+                partial(self._search_step, crowd),
                 changes,
                 plan,
                 cores=cores(),
+                has_time=lambda: time.monotonic() < self._deadlines.search,
             )
         if heartbeat_us is None:
             heartbeat_us = self._server_heartbeat_us(idle)
+        silent_client_us, connection_bytes = self._silent(idle) if plan.silent else (None, None)
         return Figures(
             idle_share=idle.share,
             ray_idle_share=ray_idle.share,
@@ -145,6 +164,8 @@ class _Run:
         )
 
     def _begin(self, section: str) -> None:
+        if time.monotonic() > self._deadlines.run:
+            raise Skipped("the time of --quick ran out; measure it with --only")
         self.section = section
         self._step(section)
 
@@ -172,9 +193,13 @@ class _Run:
         time.sleep(self._plan.short_s)
         return meter.used()
 
-    def _changes(self, crowd: Crowd, rate: float, seconds: float, prefix: str = "") -> Changes:
-        self._begin(f"{prefix}{rate:,g} changes/s")
-        return crowd.change(rate, seconds)
+    def _changes(self, crowd: Crowd, rate: float) -> Changes:
+        self._begin(f"{rate:,g} changes/s")
+        return crowd.change(rate, self._plan.seconds)
+
+    def _search_step(self, crowd: Crowd, rate: float) -> Changes:
+        self._step(f"searching at {rate:,g} changes/s")
+        return crowd.change(rate, self._plan.short_s)
 
     def _large_rooms(self, running: Running, crowd: Crowd, stack: contextlib.ExitStack) -> Changes:
         """Measure deliveries, which is the last work that is the same for all systems."""
@@ -189,12 +214,25 @@ class _Run:
         self.expected_checksum = digest([*crowd.expected.checksums(), *large.expected.checksums()])
         return found
 
-    def _silent_client_us(self, crowd: Crowd, idle: Usage) -> float:
-        """Measure a whole interval, because some systems send all heartbeats at once."""
-        self._begin("silent clients")
-        interval_s = self._system.heartbeat.interval_s
-        used, _ = crowd.beat(interval_s, interval_s)
-        return (used.share - idle.share) * 1e6 / self._plan.clients
+    def _silent(self, idle: Usage) -> tuple[float, float]:
+        """Return the CPU and the memory of a silent client, from a fresh start with two crowds.
+
+        Only the second crowd's memory counts. During the first, a runtime such as Node.js grows
+        its heap by a fixed amount. After load, new connections would reuse freed memory.
+        """
+        clients, size = self._plan.clients, self._plan.room_size
+        self._begin(f"starting for {2 * clients:,} silent clients")
+        with self._system.start(self._build_dir) as running, self._crowd(running, clients, size):
+            meter = Meter(running)
+            before = meter.resident_bytes()
+            with self._crowd(running, clients, size, first=clients) as second:
+                growth = meter.resident_bytes() - before
+                self._begin("silent clients")
+                time.sleep(self._plan.short_s / 2)
+                # A whole interval, because some systems send all heartbeats at once.
+                interval_s = self._system.heartbeat.interval_s
+                used, _ = second.beat(interval_s, interval_s)
+        return (used.share - idle.share) * 1e6 / (2 * clients), growth / clients
 
     def _heartbeat_us(self, crowd: Crowd, idle: Usage) -> float:
         self._begin("heartbeats")

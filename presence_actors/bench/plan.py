@@ -23,10 +23,10 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     #: Changes per second, in ascending order.
     rates: tuple[float, ...] = (200.0, 500.0, 2_000.0)
     #: The duration of a section at one rate.
-    seconds: float = 8.0
+    seconds: float = 6.0
     #: The duration of every other section, and of a step of the search.
-    short_s: float = 4.0
-    #: Whether to measure silent clients, which takes a whole heartbeat interval.
+    short_s: float = 3.0
+    #: Whether to measure silent clients, which takes another start and a heartbeat interval.
     silent: bool = True
     #: Additional clients in large rooms, where deliveries outweigh the rest of a change's cost.
     large_clients: int = 1_000
@@ -36,6 +36,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     search_steps: int = 5
     #: How long a wrong state may last without a delivery.
     patience_s: float = 10.0
+    #: No section starts later than this after the start of the run. None for no limit.
+    run_s_max: float | None = None
 
     @property
     def rate_max(self) -> float:
@@ -50,5 +52,11 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 FULL: Final = Plan()
 QUICK: Final = Plan(
-    clients=2_000, rates=(200.0, 2_000.0), seconds=2.0, short_s=2.0, silent=False, search_steps=3
+    clients=2_000,
+    rates=(200.0, 2_000.0),
+    seconds=2.0,
+    short_s=2.0,
+    silent=False,
+    search_steps=3,
+    run_s_max=255.0,
 )

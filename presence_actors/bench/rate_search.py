@@ -22,7 +22,12 @@ _SATURATED: Final = 0.75
 
 
 def search_highest_rate(
-    measure: Callable[[float], Changes], known: Sequence[Changes], plan: Plan, *, cores: int
+    measure: Callable[[float], Changes],
+    known: Sequence[Changes],
+    plan: Plan,
+    *,
+    cores: int,
+    has_time: Callable[[], bool] = lambda: True,
 ) -> HighestRate:
     """Double the rate until the system is too slow, then bisect.
 
@@ -31,10 +36,13 @@ def search_highest_rate(
         known: The sections that the system has already run; at least one.
         plan: Bounds the rate and the number of steps.
         cores: The cores that the system shares with the load generator.
+        has_time: Whether another step may start.
     """
     steps: list[Changes] = []
-    failure, broken_rate = "", math.inf
+    failure, broken_rate, is_late = "", math.inf, False
     while len(steps) < plan.search_steps and (rate := _next_rate([*known, *steps], plan)):
+        if is_late := not has_time():
+            break
         try:
             steps.append(measure(rate))
         except InvalidRun as error:
@@ -42,8 +50,11 @@ def search_highest_rate(
             break
     best, failed = _bounds([*known, *steps])
     limit: Limit
+    failed_rate: float | None
     if failure:
         failed_rate, limit = broken_rate, "system"
+    elif is_late:
+        failed_rate, limit = None if failed is None else failed.rate, "time"
     elif failed is not None:
         failed_rate, limit = failed.rate, _limit_of(failed, cores)
     else:

@@ -11,7 +11,7 @@ from presence_actors.bench.plan import P99_MS_MAX, Plan
 __all__ = ["Changes", "Comparison", "Figures", "HighestRate", "Limit", "Machine", "Outcome"]
 
 #: What ended the search. With any limit but "system", the system may be able to do more.
-Limit = Literal["system", "load generator", "cores", "clients", "steps"]
+Limit = Literal["system", "load generator", "cores", "clients", "steps", "time"]
 
 
 class Changes(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,11 +60,11 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
     #: The share of a core without clients.
     idle_share: float
     ray_idle_share: float
-    #: CPU microseconds per second and client, above the idle share. None if it was left out.
-    silent_client_us: float | None
     heartbeat_us: float
-    connection_bytes: float
-    #: The proportional set size with all clients connected.
+    #: CPU microseconds per second above the idle share, and resident memory. None if left out.
+    silent_client_us: float | None
+    connection_bytes: float | None
+    #: The proportional set size once the plan's clients have joined.
     memory_bytes: int
     ray_memory_bytes: int
     changes: list[Changes]

@@ -18,12 +18,14 @@ __all__ = ["Bullets", "Grid", "parts_of"]
 _MERGED_SHARE_MAX: Final = 0.01
 #: Other programs that use a larger share of a core get a warning.
 _OTHER_SHARE_MAX: Final = 0.1
+_DECIMALS_BELOW: Final = 10
 _LIMITS: Final[dict[Limit, str]] = {
     "system": "too slow at {failed}",
-    "cores": "the cores, shared with the load, were busy at {failed}",
+    "cores": "the shared cores were busy at {failed}",
     "load generator": "the load generator fell behind at {failed}",
     "clients": "the clients cannot send more; raise --clients",
     "steps": "the search had no more steps",
+    "time": "the search had no more time",
 }
 
 
@@ -58,7 +60,7 @@ def parts_of(found: Comparison) -> list[Grid | Bullets]:
         _latencies(found),
         _highest_rates(found),
         _numbers(found, "CPU per delivery, heartbeat and client", _cpu_columns(found)),
-        _numbers(found, "Memory", _MEMORY_COLUMNS),
+        _numbers(found, "Memory", _memory_columns(found)),
         _checksums(found),
     ]
     started = [one for one in found.systems if one.status != "left out"]
@@ -85,7 +87,7 @@ def _ratio(found: Comparison, figures: Figures, value: Callable[[Figures], float
             own, other = value(figures) or 0, value(baseline) or 0
             if own > 0 and other > 0:
                 ratio = own / other
-                return f" ({ratio:.2f}×)" if ratio < 1 else f" ({number(ratio)}×)"
+                return f" ({ratio:.2f}×)" if ratio < _DECIMALS_BELOW else f" ({ratio:,.0f}×)"
     return ""
 
 
@@ -131,12 +133,14 @@ def _cpu_columns(found: Comparison) -> list[_Column]:
     ]
 
 
-_MEMORY_COLUMNS: Final = (
-    _Column("Per connection, kB", lambda one: one.connection_bytes / 1e3),
-    _Column(
-        "In all, MB", lambda one: one.memory_bytes / 1e6, lambda one: one.ray_memory_bytes / 1e6
-    ),
-)
+def _memory_columns(found: Comparison) -> list[_Column]:
+    each = _Column("Per further connection, kB", lambda one: (one.connection_bytes or 0) / 1e3)
+    total = _Column(
+        f"With {found.plan.clients:,} clients, MB",
+        lambda one: one.memory_bytes / 1e6,
+        lambda one: one.ray_memory_bytes / 1e6,
+    )
+    return [total, each] if found.plan.silent else [total]
 
 
 def _latencies(found: Comparison) -> Grid:
@@ -157,7 +161,7 @@ def _latencies(found: Comparison) -> Grid:
 
 def _highest_rates(found: Comparison) -> Grid:
     def exact_rate(figures: Figures) -> float | None:
-        """Two lower bounds have no ratio."""
+        """Return None for a lower bound, which has no ratio."""
         return figures.highest_rate.rate if figures.highest_rate.limit == "system" else None
 
     rows = []

@@ -1,0 +1,96 @@
+"""A system gets figures only if every subscriber ends with the state of the schedule."""
+
+import contextlib
+import os
+import sys
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from presence_actors.bench.child_process import child_process, wait_for_line
+from presence_actors.bench.errors import Skipped
+from presence_actors.bench.measure import Deadlines, measure_system
+from presence_actors.bench.plan import Plan
+from presence_actors.bench.raw_build import build_c
+from presence_actors.bench.system import Heartbeat, Running, System
+
+pytestmark = [pytest.mark.sockets]
+
+#: The warm-up is a single change, so no later change repairs a fault.
+PLAN = Plan(
+    clients=8,
+    room_size=4,
+    rates=(30.0,),
+    seconds=0.2,
+    short_s=0.1,
+    silent=False,
+    large_clients=6,
+    large_room_size=6,
+    search_steps=0,
+    patience_s=30,
+)
+
+
+@pytest.fixture(scope="module")
+def generator(tmp_path_factory):
+    try:
+        return build_c("change_load", tmp_path_factory.mktemp("generator"))
+    except Skipped as reason:
+        (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)(str(reason))
+
+
+def system_with(fault, servers):
+    @contextlib.contextmanager
+    def run(_setup):
+        script = str(Path(__file__).with_name("one_server.py"))
+        with child_process([sys.executable, script, fault]) as server:
+            servers.append(server)
+            yield Running(ports=[int(wait_for_line(server, "python"))], process_ids=[server.pid])
+
+    heartbeat = Heartbeat(description="a ping", interval_s=0.3, from_server=False)
+    return System(
+        name=fault, title=fault, setup="", lacks="", dialect="native", heartbeat=heartbeat, run=run
+    )
+
+
+def test_a_correct_server_has_the_checksum_of_the_schedule_and_every_delivery(generator):
+    # Half a second, so that a heartbeat completes on a busy machine too.
+    plan = msgspec.structs.replace(PLAN, short_s=0.5, silent=True)
+    outcome = measure_system(system_with("none", []), plan, generator)
+    assert (outcome.status, outcome.reason) == ("measured", "")
+    assert outcome.checksum == outcome.expected_checksum != ""
+    (section,) = outcome.figures.changes
+    assert (section.changes, section.deliveries, section.merged) == (6, 24, 0)
+    assert outcome.figures.large_rooms.deliveries == 50 * 6
+    assert None not in (outcome.figures.silent_client_us, outcome.figures.connection_bytes)
+
+
+@pytest.mark.parametrize("fault", ["drop", "corrupt", "ghost"])
+def test_one_wrong_delivery_to_one_subscriber_costs_the_system_its_figures(generator, fault):
+    plan = msgspec.structs.replace(PLAN, patience_s=0.1)
+    outcome = measure_system(system_with(fault, []), plan, generator)
+    assert (outcome.status, outcome.figures) == ("wrong state", None)
+    assert "of 8 subscribers have a wrong state" in outcome.reason
+    assert outcome.checksum != outcome.expected_checksum
+
+
+def test_a_server_that_dies_fails_with_the_section(generator):
+    servers = []
+
+    def step(section):
+        if section == "warming up":
+            servers[0].kill()
+            servers[0].wait()
+
+    outcome = measure_system(system_with("none", servers), PLAN, generator, step)
+    assert (outcome.status, outcome.figures) == ("failed", None)
+    assert outcome.reason.endswith("has exited (warming up)")
+
+
+def test_a_system_is_left_out_after_the_deadline(generator):
+    servers = []
+    late = Deadlines(run=0)
+    outcome = measure_system(system_with("none", servers), PLAN, generator, deadlines=late)
+    assert (outcome.status, servers) == ("left out", [])
+    assert "time" in outcome.reason

@@ -1,0 +1,34 @@
+"""`presence bench` refuses bad input before it starts anything."""
+
+import pytest
+
+from tests.command_line import run_here
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("--only redis", "--only redis: no such system"),
+        ("--clients 30", "--clients 30 does not fill whole rooms"),
+        ("--clients 0", "--clients 0 does not fill whole rooms"),
+        ("--clients 20 --rate 81", "20 clients send at most 80 changes per second"),
+        ("--clients 20000000000", "open files, but the limit is"),
+        ("--json {folder}", "cannot be written"),
+        ("--markdown {folder}/missing/out.md", "cannot be written"),
+    ],
+)
+def test_bad_input_gets_one_line(tmp_path, words, message):
+    done = run_here("bench", *words.format(folder=tmp_path).split())
+    assert (done.returncode, done.stdout) == (2, "")
+    assert message in done.stderr
+    assert done.stderr.count("\n") == 1
+
+
+def test_without_a_compiler_the_remedy_is_named_and_an_earlier_result_stays(tmp_path):
+    earlier = tmp_path / "out.json"
+    earlier.write_text("earlier")
+    done = run_here("bench", "--json", str(earlier), PATH=str(tmp_path))
+    assert done.returncode == 2
+    assert "no C compiler is installed" in done.stderr
+    assert "install gcc" in done.stderr
+    assert earlier.read_text() == "earlier"
