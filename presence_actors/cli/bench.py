@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from presence_actors.bench.plan import Plan
     from presence_actors.bench.system import System
 
-_QUICK: Final = typer.Option("--quick", help="Fewer clients and short sections; about 3 minutes.")
+_QUICK: Final = typer.Option("--quick", help="Fewer clients and short sections; at most 5 minutes.")
 _ONLY: Final = typer.Option(
     metavar="SYSTEM",
     help="Measure only this system, such as ours or node-redis. Can be repeated.",

@@ -131,7 +131,11 @@ def test_doubt_at_the_end_is_invalid_only_if_the_network_was_healed():
 
 def test_a_device_without_a_network_may_be_shown_offline_until_it_is_back():
     def leave(back_s):
-        return [show(at, site, shown) for site in (A, B) for at, shown in ((60, OFFLINE), (back_s, ONLINE))]
+        return [
+            show(at, site, shown)
+            for site in (A, B)
+            for at, shown in ((60, OFFLINE), (back_s, ONLINE))
+        ]
 
     assert judged([], leave(77), topology="client-cut").verdict is Verdict.VALID
     assert broken(judged([], leave(90), topology="client-cut")) == [Rule.LOST_UPDATE]
