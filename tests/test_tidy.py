@@ -27,7 +27,13 @@ LONG_MODULES = {
 #: {module::function: why it is longer than FUNCTION_LINES_MAX}
 LONG_FUNCTIONS: dict[str, str] = {}
 #: Where an order that depends on hashing would make two equal runs differ.
-DETERMINISTIC = ("crdt", "presence_actors/core", "presence_actors/wire", "presence_actors/sim")
+DETERMINISTIC = (
+    "crdt",
+    "presence_actors/core",
+    "presence_actors/wire",
+    "presence_actors/sim",
+    "presence_actors/experiments/strategies",
+)
 
 
 def lines_of(node: ast.AST) -> int:
