@@ -20,6 +20,7 @@ from presence_actors.cli import (
     client_commands,
     cluster,
     configuration,
+    experiment,
     explain,
     faults,
     logs,
@@ -61,6 +62,7 @@ pseudonyms.register(app)
 cert.register(app)
 secret.register(app)
 sim.register(app)
+experiment.register(app)
 bench.register(app)
 demo.register(app)
 
