@@ -11,9 +11,16 @@ from typing import Final
 
 from presence_actors.bench.errors import Skipped
 
-__all__ = ["build_c", "build_node", "node_versions", "program_version", "require_program"]
+__all__ = [
+    "SOURCES",
+    "build_c",
+    "build_node",
+    "node_versions",
+    "program_version",
+    "require_program",
+]
 
-_SOURCES: Final = Path(__file__).parent / "raw"
+SOURCES: Final = Path(__file__).parent / "raw"
 _BUILD_S: Final = 60.0
 _NPM_CI: Final = ("ci", "--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund")
 
@@ -26,7 +33,7 @@ def require_program(name: str) -> str:
     return path
 
 
-def build_c(name: str, build_dir: Path, *, sources: Path = _SOURCES) -> list[str]:
+def build_c(name: str, build_dir: Path, *, sources: Path = SOURCES) -> list[str]:
     """Compile `NAME.c`, or all of the folder `NAME`. Return its command, or raise `Skipped`."""
     compiler = shutil.which("gcc") or shutil.which("cc")
     if compiler is None:
@@ -38,13 +45,18 @@ def build_c(name: str, build_dir: Path, *, sources: Path = _SOURCES) -> list[str
 
 
 def build_node(
-    name: str, build_dir: Path, *, sources: Path = _SOURCES, timeout_s: float = _BUILD_S
+    name: str,
+    build_dir: Path,
+    *,
+    sources: Path = SOURCES,
+    packages: Path = SOURCES,
+    timeout_s: float = _BUILD_S,
 ) -> list[str]:
-    """Install `NAME.cjs` and the locked packages. Return its command, or raise `Skipped`."""
+    """Install `NAME.cjs` and the locked `packages`. Return its command, or raise `Skipped`."""
     node, npm = require_program("node"), require_program("npm")
     for file in (
-        _SOURCES / "package.json",
-        _SOURCES / "package-lock.json",
+        packages / "package.json",
+        packages / "package-lock.json",
         sources / f"{name}.cjs",
     ):
         shutil.copyfile(file, build_dir / file.name)

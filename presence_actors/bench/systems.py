@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from presence_actors.bench import node_redis, ours
+from presence_actors.bench import node_redis, ours, phoenix, socket_io
 from presence_actors.bench.system import System
 
 __all__ = ["BASELINE", "SYSTEMS"]
@@ -16,4 +16,7 @@ SYSTEMS: Final[tuple[System, ...]] = (
     ours.DEFAULT,
     ours.SMALLEST,
     node_redis.SYSTEM,
+    socket_io.SYSTEM,
+    phoenix.DEFAULT,
+    phoenix.TUNED,
 )

@@ -3,10 +3,12 @@
 
 #include "dialect.h"
 
-extern const struct dialect native_dialect;
+extern const struct dialect native_dialect, phoenix_dialect, socket_io_dialect;
 
 static const struct dialect *const dialects[] = {
     &native_dialect,
+    &phoenix_dialect,
+    &socket_io_dialect,
 };
 
 const struct dialect *find_dialect(const char *name) {
