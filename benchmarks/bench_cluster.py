@@ -35,13 +35,12 @@ from presence_actors.bench.commands import Command, Connect, Result
 from presence_actors.bench.errors import InvalidRun, Skipped
 from presence_actors.bench.figures import write_figures
 from presence_actors.bench.local_cluster import running_cluster
+from presence_actors.bench.plan import CHANGES_PER_CLIENT_MAX
 from presence_actors.bench.processes import Processes
 from presence_actors.bench.raw_build import build_c
 from presence_actors.bench.service import Service
 from presence_actors.errors import PresenceError
 
-#: The limit per client and second. Beyond it, a service that keeps up would merge changes too.
-CHANGES_PER_CLIENT_MAX: Final = 4
 #: At higher rates the load generator in Python would measure itself.
 PYTHON_RATE_MAX: Final = 500.0
 SECONDS_QUICK_MAX: Final = 0.5

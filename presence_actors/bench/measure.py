@@ -222,7 +222,10 @@ class _Run:
         """
         clients, size = self._plan.clients, self._plan.room_size
         self._begin(f"starting for {2 * clients:,} silent clients")
-        with self._system.start(self._build_dir) as running, self._crowd(running, clients, size):
+        with (
+            self._system.start(self._build_dir) as running,
+            self._crowd(running, clients, size) as first,
+        ):
             meter = Meter(running)
             before = meter.resident_bytes()
             with self._crowd(running, clients, size, first=clients) as second:
@@ -232,6 +235,8 @@ class _Run:
                 # A whole interval, because some systems send all heartbeats at once.
                 interval_s = self._system.heartbeat.interval_s
                 used, _ = second.beat(interval_s, interval_s)
+                first.verify()
+                second.verify()
         return (used.share - idle.share) * 1e6 / (2 * clients), growth / clients
 
     def _heartbeat_us(self, crowd: Crowd, idle: Usage) -> float:

@@ -6,11 +6,11 @@ from typing import Final
 
 import msgspec
 
-__all__ = ["FULL", "P99_MS_MAX", "QUICK", "Plan"]
+__all__ = ["CHANGES_PER_CLIENT_MAX", "FULL", "P99_MS_MAX", "QUICK", "Plan"]
 
 P99_MS_MAX: Final = 250.0
 #: The limit per client and second. Beyond it, a service that keeps up would merge changes too.
-_CHANGES_PER_CLIENT_MAX: Final = 4
+CHANGES_PER_CLIENT_MAX: Final = 4
 _HEARTBEATS_PER_SECOND_MAX: Final = 5_000
 
 
@@ -42,7 +42,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def rate_max(self) -> float:
         """The highest rate that the clients can send."""
-        return float(self.clients * _CHANGES_PER_CLIENT_MAX)
+        return float(self.clients * CHANGES_PER_CLIENT_MAX)
 
     @property
     def short_heartbeat_s(self) -> float:
