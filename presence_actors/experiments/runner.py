@@ -14,13 +14,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from presence_actors.experiments import simulated, strategies
+from presence_actors.experiments import simulated
 from presence_actors.experiments.definition import Experiment, Strategy, Target
 from presence_actors.experiments.estimates import estimate
 from presence_actors.experiments.history import History, Progress
 from presence_actors.experiments.judge import judge
 from presence_actors.experiments.results import MEASURES, Outcome, Provenance, Report, Run, Verdict
 from presence_actors.experiments.schedule import Schedule, Verb
+from presence_actors.experiments.strategies import variants
 from presence_actors.experiments.topologies import topology_named
 from presence_actors.experiments.workload import draw_schedule
 
@@ -69,7 +70,7 @@ def trials_of(experiment: Experiment) -> list[Trial]:
     contenders = [_ours(experiment.on)] if Strategy.OURS in experiment.strategies else []
     contenders += [
         _Contender(one.label, one.strategy, one.description, Target.SIM, one.play)
-        for one in strategies.variants(experiment)
+        for one in variants(experiment)
     ]
     seeds = range(experiment.seed, experiment.seed + experiment.repeat)
     return [Trial(experiment, contender, seed) for contender in contenders for seed in seeds]
