@@ -23,9 +23,9 @@ from presence_actors.experiments.definition import Experiment
 _What = Annotated[
     list[str],
     typer.Argument(
-        metavar="TOPOLOGY | FILE | all | list | compare A B",
+        metavar="WHAT",
         help="A topology, a TOML file, `all` for every topology, `list` to explain them, or "
-        "`compare` with the folders of two or more reports.",
+        "`compare A B` with the folders of reports.",
         show_default=False,
     ),
 ]
@@ -52,22 +52,23 @@ _Knob = Annotated[
 
 def register(app: typer.Typer) -> None:
     """Add this package's command, with a flag for each parameter."""
-    *own, _flags = inspect.signature(experiment).parameters.values()
+    *own, knob, _flags = inspect.signature(experiment).parameters.values()
 
     def command(**arguments: Any) -> None:  # noqa: ANN401  # by parameter
         experiment(**arguments)
 
-    command.__signature__ = inspect.Signature([*own, *map(_flag, PARAMETERS)])  # type: ignore[attr-defined]
+    command.__signature__ = inspect.Signature([*own, *map(_flag, PARAMETERS), knob])  # type: ignore[attr-defined]
     app.command("experiment", help=experiment.__doc__, no_args_is_help=True)(command)
 
 
 def _flag(parameter: Parameter) -> inspect.Parameter:
+    # The flag's own default is None, so that a file's value counts unless the flag is given.
+    default = "" if parameter.is_switch else f" Default: {parameter.text(DEFAULTS)}."
     option = typer.Option(
         *parameter.flags,
-        help=parameter.help,
+        help=parameter.help + default,
         metavar=parameter.kind.metavar or None,
         rich_help_panel=parameter.panel,
-        show_default=not parameter.is_switch and parameter.text(DEFAULTS),
     )
     kind = bool if parameter.is_switch else list[str] if parameter.is_list else str
     return inspect.Parameter(

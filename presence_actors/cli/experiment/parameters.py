@@ -155,7 +155,7 @@ PARAMETERS: Final = (
     Parameter("on", _choice(Target), _RUN, "Virtual time, real actors, or network namespaces."),
     Parameter("seed", _Kind("N", _seed), _RUN, "Determines the users' actions."),
     Parameter("repeat", _COUNT, _RUN, "Runs, with consecutive seeds; gives medians."),
-    Parameter("sites", _COUNT, _FAULT, "Number of sites; 0 for the topology's default."),
+    Parameter("sites", _COUNT, _FAULT, "Number of sites; 0 for the topology's least."),
     Parameter("one_zone", _SWITCH, _FAULT, "Make the sites nodes of one zone, and not zones."),
     Parameter("duration_ms", _SPAN, _FAULT, "Length of the fault.", alias="for"),
     Parameter("warm_up_ms", _SPAN, _FAULT, "Time before the fault."),

@@ -158,7 +158,6 @@ def _finished(
 ) -> Iterator[Iterator[Finished]]:
     """Yield the trials' results in order."""
     if jobs == 1:
-        tune_collector()
         yield (_run_collected(trial, progress) for trial in trials)
         return
     with in_processes(_run_collected, trials, jobs, tune_collector) as futures:
@@ -175,7 +174,7 @@ def _run_collected(trial: Trial, progress: TrialProgress | None = None) -> Finis
         progress.finish(trial)
         return finished
     finally:
-        # A simulated world is one large cycle, which the tuned collector never reaches.
+        # A simulated world is one large cycle, which a tuned collector never reaches.
         gc.collect()
 
 

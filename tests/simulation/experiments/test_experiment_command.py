@@ -1,0 +1,96 @@
+"""`presence experiment` from outside: what it prints, writes, and refuses."""
+
+import json
+import os
+import shlex
+import subprocess
+import sys
+
+import pytest
+
+from presence_actors.experiments.topologies import TOPOLOGIES
+from tests.command_line import run_here
+from tests.project_files import ROOT
+
+pytestmark = pytest.mark.simulation
+
+SHORT = ["--users", "20", "--warm-up", "2s", "--for", "15s", "--cool-down", "10s"]
+
+
+def experiment(*words, cwd, hash_seed=0):
+    return subprocess.run(
+        [sys.executable, "-m", "presence_actors.cli", "experiment", *words],
+        cwd=cwd,
+        env={**os.environ, "PYTHONHASHSEED": str(hash_seed), "PYTHONPATH": str(ROOT)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+
+def row(output, first):
+    rows = ([cell.strip() for cell in line.split("│")[1:-1]] for line in output.splitlines())
+    return next(cells for cells in rows if cells and cells[0] == first)
+
+
+@pytest.mark.slow
+def test_the_line_of_a_report_repeats_it_in_other_processes_and_two_reports_compare(tmp_path):
+    (tmp_path / "mine.toml").write_text(
+        'topology = "halves"\nrepeat = 2\nstrategies = ["ours", "ttl"]\nttl = "5s"\nusers = 999\n'
+    )
+    first = experiment("mine.toml", *SHORT, "--jobs", "2", cwd=tmp_path, hash_seed=1)
+    assert first.returncode == 0, first.stderr
+    assert (row(first.stdout, "ours")[1], row(first.stdout, "ttl 5s")[1]) == ("valid", "invalid")
+    assert "ttl 5s, false offline: the key expired" in first.stdout
+    written = (tmp_path / "report-mine/report.json").read_text()
+    report = json.loads(written)
+    assert report["experiment"]["users"] == 20
+    assert [run["seed"] for run in report["outcomes"][0]["runs"]] == [0, 1]
+
+    (tmp_path / "report-halves").mkdir()
+    words = shlex.split(report["provenance"]["command"])[2:]
+    second = experiment(*words, "--jobs", "1", cwd=tmp_path, hash_seed=2)
+    assert second.returncode == 0, second.stderr
+    assert (tmp_path / "report-halves-2/report.json").read_text() == written
+
+    both = experiment("compare", "report-mine", "report-halves-2/report.json", cwd=tmp_path)
+    assert "The reports have the same parameters." in both.stdout, both.stderr
+    assert row(both.stdout, "ttl 5s")[1:3] == ["report-mine", "invalid"]
+    assert (tmp_path / "report-compare/compare.html").exists()
+
+
+@pytest.mark.slow
+def test_all_names_what_it_leaves_out_and_fails_unless_ours_is_valid(tmp_path, monkeypatch):
+    two = {name: TOPOLOGIES[name] for name in ("bridge", "lossy")}
+    monkeypatch.setattr("presence_actors.experiments.topologies.TOPOLOGIES", two)
+    options = ["--sites", "2", "--loss", "0", "--strategy", "ours", "--jobs", "1"]
+    done = run_here("experiment", "all", *SHORT, *options, "--out", str(tmp_path))
+    assert row(done.stdout, "lossy") == ["lossy", "unknown"]
+    assert "Left out: bridge: sites = 2: must be from 3 to 9" in done.stdout
+    assert (done.returncode, "nothing was proved" in done.stderr) == (1, True)
+    assert (tmp_path / "index.html").exists()
+    assert (tmp_path / "lossy/report.html").exists()
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("halfs", "did you mean halves?"),
+        ("missing.toml", "the experiment file missing.toml cannot be read"),
+        ("halves --skew 3s", "drift_ms_max"),
+        ("all --skew 3s", "drift_ms_max"),
+        ("halves --knob grace", "must be name=duration"),
+        ("halves --out taken", "cannot write to taken"),
+        ("compare taken", "two or more reports"),
+        ("compare taken ./taken", "given twice"),
+        ("compare taken missing", "taken"),
+        ("list --users 5", "takes no arguments"),
+    ],
+)
+def test_bad_input_gets_one_line_and_writes_nothing(tmp_path, monkeypatch, line, message):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "taken").write_text("mine")
+    done = run_here("experiment", *line.split())
+    assert (done.returncode, done.stderr.count("\n")) == (2, 1), done.stderr
+    assert message in done.stderr
+    assert [path.read_text() for path in tmp_path.iterdir()] == ["mine"]
