@@ -103,7 +103,8 @@ class Zones:
         Raises:
             Unavailable: A process does not answer, or has been restarted.
         """
-        samples = [one for zone in self.each(ClusterProcess.sample_links) for one in zone]
+        zones = self.each(lambda cluster: cluster.sample_links())
+        samples = [one for zone in zones for one in zone]
         for sample in samples:
             if sample.node not in self._incarnations:
                 raise Unavailable(what=f"the process of {name_of(sample.node)} died", where="")

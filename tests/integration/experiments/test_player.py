@@ -1,0 +1,153 @@
+"""The real-time player, on a small cluster without Ray."""
+
+import asyncio
+import secrets
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import pytest
+
+from presence_actors.actors.directory import LinkSample
+from presence_actors.errors import Unavailable
+from presence_actors.experiments.history import History, Progress
+from presence_actors.experiments.real.player import Player
+from presence_actors.experiments.real.zones import Zones
+from presence_actors.experiments.schedule import (
+    Action,
+    Fault,
+    FaultKind,
+    Form,
+    Layout,
+    Schedule,
+    Status,
+    Verb,
+)
+from presence_actors.runtime.clock import SystemClock
+from tests.integration.small_cluster import QUICK, SmallCluster
+
+pytestmark = pytest.mark.sockets
+
+KEY = secrets.token_hex(32).encode()
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[SmallCluster]:
+    """Yield a cluster that runs in a thread, because the player has an event loop of its own."""
+
+    async def start() -> SmallCluster:
+        return await SmallCluster(token_key=KEY).__aenter__()
+
+    async def serve() -> None:
+        await ended.wait()
+        await cluster.__aexit__()
+
+    ended = asyncio.Event()
+    with asyncio.Runner() as runner, ThreadPoolExecutor(1) as thread:
+        cluster = runner.run(start())
+        serving = thread.submit(runner.run, serve())
+        yield cluster
+        runner.get_loop().call_soon_threadsafe(ended.set)
+        serving.result()
+
+
+class Bed:
+    """Stands for a testbed, and for the process that controls its zone."""
+
+    def __init__(self, cluster: SmallCluster, schedule: Schedule) -> None:
+        self.urls = cluster.urls
+        self.incarnation = "01"
+        self.schedule = schedule
+        self.zones = Zones(schedule, [self], KEY)
+
+    def descriptions(self) -> list[SimpleNamespace]:
+        return [
+            SimpleNamespace(name=f"a/g{index}", node=f"a/g{index}/01", url=url)
+            for index, url in enumerate(self.urls)
+        ]
+
+    def sample_links(self) -> list[LinkSample]:
+        return [LinkSample(f"a/g1/{self.incarnation}", SystemClock().now().wall, [], 0)]
+
+    def set_faults(self, _faults: list[Fault]) -> None:
+        pass
+
+    def fault_hits(self) -> int:
+        return 0
+
+    def play(self, progress: Progress = lambda _step, _share: None) -> History:
+        return Player(self.schedule, QUICK, self, progress).play()
+
+
+def schedule_of(*actions: Action, initial=(), end_ms=60_000, clocks_ms=(0, 0)) -> Schedule:
+    return Schedule(
+        seed=0,
+        layout=Layout(sites=2, form=Form.NODES),
+        clocks_ms=clocks_ms,
+        faults=(Fault(kind=FaultKind.CLIENT_CUT, start_ms=100, end_ms=900, site=1),),
+        end_ms=end_ms,
+        initial=initial,
+        bulk_users=0,
+        actions=actions,
+    )
+
+
+def test_each_verb_has_its_effect_and_a_client_cut_holds_back_a_change(
+    cluster: SmallCluster,
+) -> None:
+    schedule = schedule_of(
+        Action(0, 0, Verb.CRASH, 0, Status.OFFLINE),
+        Action(0, 1, Verb.SIGN_IN, 0, Status.ONLINE),
+        Action(200, 2, Verb.SET, 1, Status.AWAY),
+        Action(1_000, 3, Verb.MOVE, 1, Status.ONLINE),
+        Action(1_500, 3, Verb.SET, 1, Status.DND),
+        Action(2_000, 1, Verb.SIGN_OFF, 0, Status.OFFLINE),
+        initial=(0, None, 1, 0),
+        end_ms=4_500,
+    )
+    sessions = []
+
+    def count_sessions(step: str, share: float) -> None:
+        if step == "playing" and share == 1:
+            sessions.extend(len(driver._clients) for driver in cluster.drivers)
+
+    history = Bed(cluster, schedule).play(count_sessions)
+    for site in (0, 1):
+        crash, visit, cut_off, moved = (
+            [one for one in history.beliefs if (one.site, one.user) == (site, user)]
+            for user in range(4)
+        )
+        assert [one.shown for one in crash] == [Status.OFFLINE]
+        assert crash[0].at_ms >= QUICK.grace_connection_ms - 10
+        assert [one.shown for one in visit] == [Status.ONLINE, Status.OFFLINE]
+        assert [one.shown for one in cut_off] == [Status.AWAY]
+        assert cut_off[0].at_ms >= 900
+        assert [one.shown for one in moved] == [Status.DND]
+    # Each site has its watcher. Site 1 has users 2 and 3.
+    assert sessions == [1, 3]
+    assert history.fault_hits > 0
+    assert (history.traffic[0], history.traffic[-1]) == ((0, 0), (4_500, 0))
+
+
+def test_a_stalled_player_fails_the_run(cluster: SmallCluster) -> None:
+    with pytest.raises(Unavailable, match=r"no result: it fell .* s behind its schedule"):
+        Bed(cluster, schedule_of()).play(lambda _step, _share: time.sleep(1.2))
+
+
+def test_a_late_fault_fails_the_run(cluster: SmallCluster) -> None:
+    bed = Bed(cluster, schedule_of())
+    bed.set_faults = lambda _faults: time.sleep(1.1)
+    with pytest.raises(Unavailable, match=r"behind its schedule at 0\.1 s"):
+        bed.play()
+
+
+def test_a_restarted_process_fails_the_run(cluster: SmallCluster) -> None:
+    bed = Bed(cluster, schedule_of())
+    with pytest.raises(Unavailable, match="no result: the process of a/g1 died"):
+        bed.play(lambda _step, _share: setattr(bed, "incarnation", "02"))
+
+
+def test_a_clock_without_its_skew_fails_the_run(cluster: SmallCluster) -> None:
+    with pytest.raises(Unavailable, match="the clock of a/g1 could not be shifted by -1000 ms"):
+        Bed(cluster, schedule_of(clocks_ms=(1_000, -1_000))).play()
