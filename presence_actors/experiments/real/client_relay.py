@@ -27,7 +27,7 @@ class ClientRelay:
     def __init__(self, gateway_url: str) -> None:
         #: The URL for devices. Set on entry.
         self.url = ""
-        #: The connection attempts, chunks of data and closes that had to wait for a heal.
+        #: The connections that were open when a cut began, or were attempted during one.
         self.hits = 0
         self._gateway = urlsplit(gateway_url)
         self._whole = asyncio.Event()
@@ -47,12 +47,14 @@ class ClientRelay:
 
     def set_cut(self, *, is_cut: bool) -> None:
         """Begin or end the cut."""
-        if is_cut:
-            self._whole.clear()
-        else:
+        if not is_cut:
             self._whole.set()
+        elif self._whole.is_set():
+            self._whole.clear()
+            self.hits += len(self._connections)
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.hits += not self._whole.is_set()
         connection = asyncio.create_task(self._carry(reader, writer))
         self._connections.add(connection)
         connection.add_done_callback(self._connections.discard)
@@ -61,7 +63,7 @@ class ClientRelay:
     async def _carry(
         self, from_device: asyncio.StreamReader, to_device: asyncio.StreamWriter
     ) -> None:
-        await self._pass()
+        await self._whole.wait()
         with contextlib.suppress(OSError):
             address = self._gateway.hostname, self._gateway.port
             from_gateway, to_gateway = await asyncio.open_connection(*address)
@@ -73,12 +75,8 @@ class ClientRelay:
     async def _copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError):
             while chunk := await reader.read(_CHUNK_BYTES):
-                await self._pass()
+                await self._whole.wait()
                 writer.write(chunk)
                 await writer.drain()
-        await self._pass()
-        writer.close()
-
-    async def _pass(self) -> None:
-        self.hits += not self._whole.is_set()
         await self._whole.wait()
+        writer.close()

@@ -175,9 +175,9 @@ class Player:
         sent_before = await asyncio.to_thread(self._zones.bytes_between_sites)
         at_ms, end_ms = 0, self._schedule.end_ms
         while at_ms < end_ms:
-            at_ms = min((self._now_ms() // TRAFFIC_STEP_MS + 1) * TRAFFIC_STEP_MS, end_ms)
-            await self._sleep_until(at_ms)
+            await self._sleep_until((at_ms // TRAFFIC_STEP_MS + 1) * TRAFFIC_STEP_MS)
             sent = await asyncio.to_thread(self._zones.bytes_between_sites)
+            at_ms = min(self._now_ms(), end_ms)
             self._traffic.append((at_ms, sent - sent_before))
 
     # --- devices --------------------------------------------------------------------------------

@@ -126,7 +126,7 @@ def test_each_verb_has_its_effect_and_a_client_cut_holds_back_a_change(
         assert [one.shown for one in moved] == [Status.DND]
     # Each site has its watcher. Site 1 has users 2 and 3.
     assert sessions == [1, 3]
-    assert history.fault_hits > 0
+    assert history.fault_hits == 1
     assert (history.traffic[0], history.traffic[-1]) == ((0, 0), (4_500, 0))
 
 
