@@ -27,10 +27,10 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks.audience import Audience, Observed
+from presence_actors.actors.free_ports import free_ports
 from presence_actors.actors.secret_files import write_secret
 from presence_actors.bench.errors import InvalidRun
 from presence_actors.bench.figures import Figure, write_figures
-from presence_actors.bench.local_cluster import free_ports
 from presence_actors.client.client import connect
 from presence_actors.edge.auth.minting import mint
 from presence_actors.runtime.gc_tuning import tune_collector

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import random
-import socket
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,12 +12,13 @@ import msgspec
 
 from presence_actors.actors import local_ray
 from presence_actors.actors.cluster import Cluster
+from presence_actors.actors.free_ports import free_ports
 from presence_actors.actors.state_folder import StateFolder
 from presence_actors.bench.processes import Processes
 from presence_actors.bench.service import Group
 from presence_actors.config import ClusterConfig
 
-__all__ = ["LocalCluster", "default_config", "free_ports", "running_cluster"]
+__all__ = ["LocalCluster", "default_config", "running_cluster"]
 
 _ZONE: Final = "bench"
 #: Enough for the gateways of every benchmark.
@@ -91,16 +90,3 @@ def running_cluster(*, gateways: int | None = None, **options: Any) -> Iterator[
 
 def _port(url: str) -> int:
     return int(url.rpartition(":")[2])
-
-
-def free_ports(count: int) -> int:
-    """Return the first of `count` consecutive free ports."""
-    candidates = list(range(20_000, 30_000, count))
-    # The ports stay free while Ray starts. In a fixed order, two benchmarks would pick the same.
-    random.shuffle(candidates)
-    for first in candidates:
-        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
-            for port in range(first, first + count):
-                stack.enter_context(socket.create_server(("127.0.0.1", port)))
-            return first
-    raise AssertionError("no free ports between 20000 and 30000")
