@@ -256,6 +256,8 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     relayed: dict[ShardId, tuple[_Number, _Number, list[Row]]] = {}
     #: The version of the layout that the worker follows.
     layout: _Number = 0
+    #: The oldest last contact with a gateway that is silent and has no successor.
+    silent_gateway_since: _Wall | None = None
 
 
 class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):

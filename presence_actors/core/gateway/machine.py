@@ -405,6 +405,10 @@ class GatewayMachine:
         match message:
             case BeatAck():
                 self._upstreams.note_beat_ack(message, now)
+                if self._upstreams.silent_gateways.note(message.silent_gateway_since, now.instant):
+                    views = self._subscriptions.views()
+                    marked = [view.topic for view in views if view.may_show_as_of]
+                    self._subscriptions.note_doubt_changed(marked, now)
             case Segment():
                 changes, done = self._upstreams.receive(sender, message, now)
                 self._on_acknowledged(done)
@@ -521,6 +525,7 @@ class GatewayMachine:
         now = self._context.now
         for upstream in self._upstreams.take_reach_changes(now):
             self._subscriptions.note_reach_changed(upstream.shard, now)
+        self._subscriptions.note_doubt_changed(self._upstreams.take_outdated(), now)
 
     def _attach(self, upstreams: list[Upstream]) -> None:
         """Announce all of this gateway's entries in these shards to their new replicas."""

@@ -234,8 +234,7 @@ class Queries:
     def _with_silence(self, status: StatusFrame, view: TopicView) -> StatusFrame:
         """Set `as_of` on an offline status, since the user may be online behind a silent worker.
 
-        Subscribers get this only for silent zones. Otherwise every restart of a worker would resend
-        the status of every offline user.
+        Subscribers get this only for silent zones, and for timeouts (`TopicReporter`).
         """
         since = self._upstreams.of(view.topic).silent_since
         if status.status != UserStatus.OFFLINE or since is None:

@@ -383,6 +383,12 @@ class Subscriptions:
                 view.reach_changed = True
                 self._touch(view, now)
 
+    def note_doubt_changed(self, topics: Iterable[Topic], now: Now) -> None:
+        """Schedule those of these topics that are in use, after a change to their doubts alone."""
+        for view in filter(None, map(self._views.get, topics)):
+            view.reach_changed = True
+            self._touch(view, now)
+
     def _touch(self, view: TopicView, now: Now, vector: VersionVector | None = None) -> None:
         if not self._awaits_tick(view):
             view.published.vector = self.published_vector(view) if vector is None else vector

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from crdt import Row, VersionVector
 from presence_actors.core.gateway.blocks import NO_BLOCKS, Hidden
 from presence_actors.core.gateway.intent_expiry import IntentExpiry
@@ -13,6 +15,7 @@ from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.cursors import mark_of_range, write_cursor
 from presence_actors.core.shared.user_status import OnRule, fold_user
+from presence_actors.core.values import LeaveReason
 from presence_actors.core.vocabulary import KeyRange, StatusFrame, ViewFrame
 
 __all__ = ["TopicReporter"]
@@ -41,7 +44,7 @@ class TopicReporter:
         self._intent_expiry.note(view, now)
         entries, durable = view.user_rows()
         upstream = self._upstream(view)
-        return fold_user(
+        status = fold_user(
             user,
             entries,
             durable,
@@ -52,6 +55,21 @@ class TopicReporter:
             instead=hidden.get(user),
             on_rule=on_rule,
         )
+        if status.reason == LeaveReason.TIMEOUT and status.as_of is None:
+            return self._doubt_timeout(status, upstream)
+        return status
+
+    def _doubt_timeout(self, status: StatusFrame, upstream: Upstream) -> StatusFrame:
+        """Set `as_of` on a timeout during a silence, since the client may have resumed behind it.
+
+        Other offline statuses stay unmarked. Otherwise every restart of a worker would resend the
+        status of every offline user.
+        """
+        silences = (upstream.silent_since, self._upstreams.silent_gateways.since)
+        since = min(filter(None, silences), default=None)
+        if since is None or status.last_seen is None or status.last_seen < since:
+            return status
+        return msgspec.structs.replace(status, as_of=since)
 
     def view_frame(self, view: TopicView, hidden: Hidden = NO_BLOCKS.hidden) -> ViewFrame:
         """Return the frame that reports how complete this gateway's view of a room is."""
@@ -70,7 +88,9 @@ class TopicReporter:
         return self._unreachable_since(self._upstream(view), row)
 
     def _unreachable_since(self, upstream: Upstream, row: Row) -> WallMs | None:
-        return None if row.holder == self._node else upstream.unreachable_since(row)
+        if row.holder == self._node:
+            return upstream.outdated_since(row)
+        return upstream.unreachable_since(row)
 
     def _upstream(self, view: TopicView) -> Upstream:
         return self._upstreams.by_shard[view.shard]

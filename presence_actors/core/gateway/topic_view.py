@@ -149,6 +149,12 @@ class TopicView:
         """Whether this gateway needs the topic."""
         return bool(self.pins or self.subscribers.total or self.subscribers.listeners)
 
+    @property
+    def may_show_as_of(self) -> bool:
+        """Whether a subscriber of a user may have a status with `as_of`."""
+        status = self.published.status
+        return status is not None and (status.as_of is not None or bool(self.subscribers.masks))
+
     def hides(self, hidden: Hidden) -> bool:
         """Return whether these blocks can affect the topic."""
         return bool(hidden) if self.user is None else self.user in hidden

@@ -78,6 +78,8 @@ class Upstream:
         self.last_contact_wall: WallMs = now.wall
         #: Whether the upstream has been lost for so long that its rows count as unreachable.
         self.cut_off = False
+        #: The topics of the entries that were written while cut off, until `take_outdated`.
+        self._outdated: dict[Topic, None] = {}
         #: How far back the shard's state reaches, and whether older clients may still reconnect.
         self.began = WallMs(0)
         self.in_restart_grace = False
@@ -154,6 +156,16 @@ class Upstream:
         reach = self.reach
         return reach.origins.get(NodeId(row.origin)) or reach.holders.get(NodeId(row.holder))
 
+    def outdated_since(self, row: Row) -> WallMs | None:
+        """Return the last contact, if a change of our own row's status cannot reach a replica."""
+        queued = self._rows.get(row.key) if self.cut_off else None
+        return None if queued is None or queued.status == row.status else self.last_contact_wall
+
+    def take_outdated(self) -> list[Topic]:
+        """Return the topics for which `outdated_since` may have changed since the last call."""
+        topics, self._outdated = self._outdated, {}
+        return list(topics)
+
     @property
     def unacknowledged_rows(self) -> int:
         """The number of entries that are queued, or sent and not yet acknowledged."""
@@ -166,6 +178,8 @@ class Upstream:
         self._rows.put(row)
         self._superseded.pop(row.key, None)
         self._queued[self.shard] = self
+        if self.cut_off:
+            self._outdated[Topic(row.key[0])] = None
 
     def write_durable(self, row: Row) -> None:
         """Queue an intent or a rule, in place of an unsent one with the same key."""

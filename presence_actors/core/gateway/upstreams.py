@@ -23,6 +23,7 @@ from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.gateway.cluster_clock import ClusterClock
 from presence_actors.core.gateway.restart_grace import RestartGrace
+from presence_actors.core.gateway.silent_gateways import SilentGateways
 from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.ids import (
     NodeId,
@@ -97,6 +98,7 @@ class Upstreams:
         self._replicas = replicas
         self._knobs = knobs
         self.clock = ClusterClock()
+        self.silent_gateways = SilentGateways(linger_ms=knobs.peer_silence_ms)
         #: The upstreams with operations to send, in the order in which they take turns.
         self._queued: dict[ShardId, Upstream] = {}
         self.by_shard = [Upstream(ShardId(index), now, self._queued) for index in range(shards)]
@@ -342,6 +344,11 @@ class Upstreams:
                 upstream.cut_off, upstream.in_restart_grace = lost, in_grace
                 changed.append(upstream)
         return changed
+
+    def take_outdated(self) -> Iterator[Topic]:
+        """Yield the topics whose entries have changed while their upstream is cut off."""
+        for upstream in self.by_shard if self._is_unsettled else ():
+            yield from upstream.take_outdated()
 
     def announce(self, upstream: Upstream, attach: Attach) -> None:
         """Put an announcement into the stream to the chosen worker, which may start that stream."""

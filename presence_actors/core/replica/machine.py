@@ -165,6 +165,7 @@ class ReplicaMachine:
         self.drops = 0
         is_ready = first and not has_disk
         self._reach = Reach(ready=is_ready, origins={}, holders={}, zones={})
+        self.silent_gateway_since: WallMs | None = None
         #: {other zone: from when it may count as silent}, and the zones that are retired.
         self._zones: dict[ZoneId, Instant] = {}
         self._retired: list[ZoneId] = []
@@ -916,7 +917,9 @@ class ReplicaMachine:
             unmet=self._gossip.unmet(),
             zones=[zone for zone, due in self._zones.items() if due <= self._now.instant],
         )
-        has_trouble = reach.origins or self._zones or self._reports.silent()
+        silent = self._reports.silent()
+        self.silent_gateway_since = self._orphans.oldest_contact(silent, self._now)
+        has_trouble = reach.origins or self._zones or silent
         is_whole = reach.ready and may_stamp and not has_trouble
         self._calm_until = self._now.instant + (self._knobs.peer_silence_ms if is_whole else 0)
         self._set_reach(reach)

@@ -175,6 +175,11 @@ class Orphans:
             members=tuple(self._store.members),
         )
 
+    def oldest_contact(self, gateways: dict[NodeId, WallMs], now: Now) -> WallMs | None:
+        """Return the oldest last contact among the silent gateways that may still be running."""
+        contacts = [at for one, at in gateways.items() if not self._attached.is_dead(one, now)]
+        return min(contacts, default=None)
+
     def _is_departed(self, origin: str) -> bool:
         return is_departed(origin, self._store.members)
 

@@ -469,6 +469,7 @@ class WorkerMachine:
         if self._zones.has_others:
             peers = (replica.peers(now) for replica in self._replicas.values())
             lags = zone_lags(zone_of(self._node), peers)
+        silences = (replica.silent_gateway_since for replica in self._replicas.values())
         return BeatAck(
             worker=self._node,
             ready=[shard for shard, replica in self._replicas.items() if replica.may_serve(now)],
@@ -482,6 +483,7 @@ class WorkerMachine:
                 if shard in self._replicas
             },
             layout=0 if self._cluster.layout is None else self._cluster.layout.version,
+            silent_gateway_since=min(filter(None, silences), default=None),
         )
 
 
