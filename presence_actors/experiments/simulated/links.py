@@ -88,10 +88,6 @@ class Links:
         for pair in pairs:
             del self._faults[pair]
 
-    def is_open(self, name: NodeName, peer: NodeName) -> bool:
-        """Return whether a process has an open link to a peer."""
-        return (name, peer) in self._open
-
     def _send(self, sender: NodeName, to: NodeName, messages: list[PeerMessage]) -> None:
         payload = encode_frame(messages)
         if self._sites[sender] != self._sites[to]:

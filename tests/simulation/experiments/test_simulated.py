@@ -1,0 +1,186 @@
+"""Schedules played on our machines in the simulator."""
+
+from __future__ import annotations
+
+import os
+import pickle
+import subprocess
+import sys
+from itertools import pairwise
+
+import msgspec
+import pytest
+
+from presence_actors.experiments.definition import Experiment
+from presence_actors.experiments.history import TRAFFIC_STEP_MS, History
+from presence_actors.experiments.judge import judge
+from presence_actors.experiments.results import Verdict
+from presence_actors.experiments.schedule import Action, Schedule, Status, Verb
+from presence_actors.experiments.simulated import play
+from presence_actors.experiments.topologies import TOPOLOGIES
+from presence_actors.experiments.workload import draw_schedule
+
+pytestmark = pytest.mark.simulation
+
+FAULT_MS, HEAL_MS = 1_000, 11_000
+
+
+def _short(topology: str, **changes: object) -> Experiment:
+    """Return an experiment with a fault that outlasts the grace period and the ghost limit."""
+    experiment = Experiment(
+        topology=topology,
+        users=24,
+        actions=12,
+        moves=0.4,
+        warm_up_ms=FAULT_MS,
+        duration_ms=HEAL_MS - FAULT_MS,
+        cool_down_ms=10_000,
+        period_ms=8_000,
+        ghost_limit_ms=8_000,
+        settings={"grace_connection_ms": 5_000, "grace_gateway_ms": 1_000},
+    )
+    return msgspec.structs.replace(experiment, **changes)
+
+
+def _play(experiment: Experiment, schedule: Schedule) -> History:
+    return play(experiment, schedule, lambda _step, _share: None)
+
+
+def _scripted(experiment: Experiment, *actions: Action, **changes: object) -> Schedule:
+    """Return a schedule with user 0 at site 0, user 1 at site 1, and these actions."""
+    drawn = draw_schedule(experiment, 0)
+    return msgspec.structs.replace(drawn, initial=(0, 1), actions=actions, **changes)
+
+
+def _shown(history: History, *, site: int, user: int) -> list[tuple[int, Status]]:
+    beliefs = history.beliefs
+    return [(one.at_ms, one.shown) for one in beliefs if (one.site, one.user) == (site, user)]
+
+
+@pytest.mark.parametrize(
+    ("topology", "one_zone"),
+    [*((name, False) for name in TOPOLOGIES), ("halves", True), ("bridge", True)],
+)
+def test_ours_is_valid_with_the_greatest_skew(topology: str, one_zone: bool) -> None:
+    """A valid run also has a fault that took effect."""
+    experiment = _short(topology, one_zone=one_zone, skew_ms=2_000)
+    schedule = draw_schedule(experiment, 1)
+    run = judge(experiment, schedule, _play(experiment, schedule))
+    assert (run.verdict, run.findings) == (Verdict.VALID, [])
+
+
+def test_each_action_shows_at_the_other_site_when_the_semantics_say() -> None:
+    """A move shows nothing, and a crash shows after the grace period. Zones lag by up to 250 ms."""
+    experiment = _short("halves")
+    actions = (
+        Action(100, 0, Verb.MOVE, 1, Status.ONLINE),
+        Action(110, 0, Verb.SET, 1, Status.DND),
+        Action(1_000, 0, Verb.SIGN_OFF, 1, Status.OFFLINE),
+        Action(2_000, 0, Verb.SIGN_IN, 1, Status.ONLINE),
+        Action(3_000, 0, Verb.CRASH, 1, Status.OFFLINE),
+    )
+    history = _play(experiment, _scripted(experiment, *actions, faults=(), end_ms=9_000))
+    times, shown = zip(*_shown(history, site=0, user=0), strict=True)
+    assert shown == (Status.DND, Status.OFFLINE, Status.ONLINE, Status.OFFLINE)
+    for at_ms, due_ms in zip(times, (110, 1_000, 2_000, 8_000), strict=True):
+        assert due_ms < at_ms < due_ms + 300
+    assert history.fault_hits == 0
+
+
+def test_a_user_who_moves_across_a_cut_acts_at_the_new_site() -> None:
+    """The old site sees the change only after the heal."""
+    experiment = _short("halves", duration_ms=2_000)
+    move = Action(1_500, 0, Verb.MOVE, 1, Status.ONLINE)
+    change = Action(1_600, 0, Verb.SET, 1, Status.AWAY)
+    history = _play(experiment, _scripted(experiment, move, change, end_ms=5_000))
+    here, there = (_shown(history, site=site, user=0) for site in (1, 0))
+    assert here[0][1] is there[-1][1] is Status.AWAY
+    assert here[0][0] < 1_700
+    assert there[-1][0] > 3_000
+
+
+def test_a_one_way_cut_closes_the_link_so_that_both_sites_doubt() -> None:
+    """Site 1 keeps receiving until site 0 closes the silent link."""
+    experiment = _short("one-way")
+    history = _play(experiment, _scripted(experiment, end_ms=HEAL_MS + 2_000))
+    (deaf_ms, doubt), (back_ms, online) = _shown(history, site=0, user=1)
+    (mute_ms, _), _ = _shown(history, site=1, user=0)
+    assert (doubt, online) == (Status.DOUBT, Status.ONLINE)
+    assert FAULT_MS + 2_500 < deaf_ms < mute_ms - 500 < FAULT_MS + 5_000
+    assert HEAL_MS < back_ms < HEAL_MS + 1_500
+
+
+def test_a_slow_link_delays_a_change_by_its_delay() -> None:
+    """The writer's own site is not delayed."""
+    experiment = _short("slow", delay_ms=400)
+    change = Action(2_000, 0, Verb.SET, 0, Status.DND)
+    history = _play(experiment, _scripted(experiment, change, end_ms=3_000))
+    ((near_ms, _),), ((far_ms, _),) = (_shown(history, site=site, user=0) for site in (0, 1))
+    assert near_ms < 2_100
+    assert 2_400 < far_ms < 2_700
+
+
+@pytest.mark.parametrize(("loss", "changes"), [(0.01, 0), (1, 2)])
+def test_a_lossy_link_drops_the_given_share(loss: float, changes: int) -> None:
+    """Losing every frame is a partition."""
+    experiment = _short("lossy", loss=loss)
+    history = _play(experiment, _scripted(experiment, end_ms=6_000))
+    assert [one.shown for one in history.beliefs] == [Status.DOUBT] * changes
+
+
+def test_devices_that_are_cut_off_for_long_time_out_and_return() -> None:
+    """The watcher at their site keeps its connection, and never doubts."""
+    settings = {"heartbeat_ms": 1_000, "client_lease_ms": 2_000, "grace_connection_ms": 2_000}
+    experiment = _short("client-cut", settings=settings)
+    history = _play(experiment, _scripted(experiment, end_ms=HEAL_MS + 2_000))
+    assert {one.user for one in history.beliefs} == {1}
+    (gone_ms, offline), (back_ms, online) = _shown(history, site=1, user=1)
+    assert (offline, online) == (Status.OFFLINE, Status.ONLINE)
+    assert FAULT_MS + 3_000 <= gone_ms < HEAL_MS < back_ms
+
+
+def test_bulk_users_outlive_their_leases_and_are_announced_again() -> None:
+    """The gateway's announcement after the heal costs bytes for each of its bulk users."""
+    settings = {"heartbeat_ms": 1_000, "client_lease_ms": 2_000, "grace_connection_ms": 2_000}
+    experiment = _short("gateway-cut", settings=settings)
+    steps: list[tuple[str, float]] = []
+    bare = _scripted(experiment, end_ms=HEAL_MS + 2_000)
+    loaded = msgspec.structs.replace(bare, bulk_users=1_200)
+    history = play(experiment, loaded, lambda step, share: steps.append((step, share)))
+    assert history.bulk_lost == 0
+    assert history.traffic[-1][1] > _play(experiment, bare).traffic[-1][1] + 600 * 50
+    assert [*dict(steps).items()] == [("connecting", 1), ("loading in bulk", 1), ("playing", 1)]
+    times = [at_ms for at_ms, _ in history.traffic]
+    assert (times[0], times[-1]) == (0, bare.end_ms)
+    assert all(0 < later - at_ms <= TRAFFIC_STEP_MS for at_ms, later in pairwise(times))
+
+
+def test_bulk_users_that_the_replicas_have_ended_count_as_lost() -> None:
+    """The gateway stays cut off for longer than `unreachable_ms_max`."""
+    settings = {"grace_gateway_ms": 1_000, "unreachable_ms_max": 2_000}
+    experiment = _short("gateway-cut", settings=settings)
+    schedule = _scripted(experiment, bulk_users=10, end_ms=HEAL_MS - 1)
+    assert _play(experiment, schedule).bulk_lost == 5
+
+
+def test_a_history_is_the_same_in_another_process_with_other_hashes() -> None:
+    """The schedule has loss, moves and bulk users."""
+    experiment = _short("lossy", one_zone=True, duration_ms=2_000)
+    schedule = msgspec.structs.replace(draw_schedule(experiment, 2), bulk_users=50, end_ms=4_000)
+    program = (
+        "import pickle, sys, msgspec; from presence_actors.experiments.simulated import play;"
+        "history = play(*pickle.load(sys.stdin.buffer), lambda *_: None);"
+        "sys.stdout.buffer.write(msgspec.json.encode(history))"
+    )
+    other = "2" if os.environ.get("PYTHONHASHSEED") == "1" else "1"
+    printed = subprocess.run(
+        [sys.executable, "-c", program],
+        input=pickle.dumps((experiment, schedule)),
+        env={**os.environ, "PYTHONHASHSEED": other},
+        capture_output=True,
+        check=True,
+        timeout=120,
+    ).stdout
+    history = _play(experiment, schedule)
+    assert history.beliefs
+    assert msgspec.json.decode(printed, type=History) == history
