@@ -72,7 +72,7 @@ DEFAULT: Final = System(
     title="Phoenix",
     setup=(
         "Two clustered nodes with Phoenix.Presence on Bandit. By default a node sends its changes "
-        "to the other every 1.5 s, and that period, not the load, decides the p99."
+        "to the other every 1.5 s, so the p99 is near 1.5 s even at a low rate."
     ),
     lacks="No grace period, resumed session, user status, permissions or storage.",
     dialect="phoenix",

@@ -47,6 +47,8 @@ defmodule Bench.Ports do
     {:ok, -1}
   end
 
+  def address_please(_name, _host, _family), do: {:ok, {127, 0, 0, 1}}
+
   def port_please(_name, _address), do: {:port, Application.fetch_env!(:bench, :peer_port), 6}
 
   def names(_host), do: {:error, :address}
