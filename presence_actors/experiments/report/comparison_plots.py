@@ -72,5 +72,11 @@ def comparison_plots(reports: Mapping[str, Report], styles: Mapping[str, Style])
             "A site keeps showing a user who has left.",
             curves(lambda one: one.ghosts),
         ),
+        Plot(
+            "compare-outdated",
+            "Outdated statuses",
+            "A site has missed an arrival or a change of status, and does not mark a doubt.",
+            curves(lambda one: one.stale),
+        ),
         Plot("compare-latency", "Latency by phase", LATENCY_CAPTION, latencies(rows)),
     ]

@@ -23,12 +23,12 @@ from presence_actors.experiments.report.panels import (
     say,
 )
 from presence_actors.experiments.report.styles import Style
-from presence_actors.experiments.report.wording import format_amount, format_measure
+from presence_actors.experiments.report.wording import format_amount, format_measure, format_range
 from presence_actors.experiments.results import MEASURES, PHASES, Outcome, Report, Series
 
-__all__ = ["NO_HEAL", "Entry", "agreement", "latencies", "measure", "series"]
+__all__ = ["NO_HEAL", "Entry", "agreement", "latencies", "measure", "series", "summary"]
 
-NO_HEAL: Final = "The fault never ends."
+NO_HEAL: Final = "Nothing to measure:\nthe fault never ends."
 
 _PHASE_TITLES: Final = {
     "before": "Before the fault",
@@ -85,10 +85,27 @@ def series(
         for entry in entries
         if (one := entry.outcome.runs[0].series)
     ]
-    if any(len(entry.outcome.runs) > 1 for entry in entries):
-        title += " (first run)"
+    title = _of_first_run(title, entries)
     reports = [entry.report for entry in entries]
     return over_time(title, subtitle, curves, reports, empty=empty, truth=truth, log_unit=log_unit)
+
+
+def summary(
+    title: str,
+    subtitle: str,
+    entries: Sequence[Entry],
+    reduce: Callable[[Series], float],
+    unit: str = "",
+) -> Panel:
+    """Return a bar for each entry, with a value from the series of its first run."""
+    values = [(entry, reduce(one)) for entry in entries if (one := entry.outcome.runs[0].series)]
+    rows = [Row(one.label, one.style, format_amount(value, unit), value) for one, value in values]
+    return bars(_of_first_run(title, entries), subtitle, rows)
+
+
+def _of_first_run(title: str, entries: Sequence[Entry]) -> str:
+    is_repeated = any(len(entry.outcome.runs) > 1 for entry in entries)
+    return f"{title} (first run)" if is_repeated else title
 
 
 def agreement(title: str, entries: Sequence[Entry]) -> Panel:
@@ -117,7 +134,7 @@ def agreement(title: str, entries: Sequence[Entry]) -> Panel:
         draw_curves(axes, curves)
 
     legend = [key_of(one.label, one.style) for one in entries if one.report.heal_ms is not None]
-    return Panel(title, "Users that all sites have shown rightly (%)", draw, legend, label_length=4)
+    return Panel(title, "Users on whom the sites have agreed (%)", draw, legend, label_length=4)
 
 
 def latencies(entries: Sequence[Entry]) -> list[Panel]:
@@ -130,7 +147,7 @@ def latencies(entries: Sequence[Entry]) -> list[Panel]:
     panels = []
     for phase, rows in phases.items():
         empty = NO_HEAL if phase == "after" and never_heals else "No change reached\nanother site."
-        subtitle = "From the median to the 99th percentile (log)"
+        subtitle = "From the median to the 99th percentile"
         panels.append(ranges(_PHASE_TITLES[phase], subtitle, rows, scale, empty=empty))
     return panels
 
@@ -142,7 +159,7 @@ def _latency_row(entry: Entry, phase: str) -> Row:
     if p50 is None or p99 is None:
         return Row(entry.label, entry.style, "all missed" if missed else "no changes")
     low, high = p50.median / 1000, p99.median / 1000
-    text = f"{format_amount(low, 's')} to {format_amount(high, 's')}"
+    text = format_range(format_amount(low, "s"), format_amount(high, "s"))
     if missed:
         share = 100 * missed / (missed + sum(one.shown for one in runs))
         text += f", {share:.0f} % missed" if share >= 1 else ", <1 % missed"

@@ -91,7 +91,8 @@ def _verdicts(report: Report, styles: Mapping[str, Style]) -> list[Html]:
                 "h3", blocks.strategy_name(one.label, styles[one.label]), blocks.badge(one.verdict)
             ),
             tag("p", _summary(one), class_="summary"),
-            note(f"{one.description} Ran {PLACES[one.on]}."),
+            note(one.description),
+            tag("small", f"Ran {PLACES[one.on]}", class_="place"),
             class_="card",
         )
         for one in report.outcomes
@@ -106,8 +107,9 @@ def _summary(outcome: Outcome) -> str:
         return text if outcome.verdict is Verdict.VALID else f"{text}, but the fault hit nothing"
     counts = [f"{RULE_TITLES[rule]}: {count:,}" for rule, count in broken_rules(outcome).items()]
     invalid = sum(run.verdict is Verdict.INVALID for run in outcome.runs)
-    total = f" (total of {invalid:,} invalid in {runs:,} runs)" if runs > 1 else ""
-    return ", ".join(counts).capitalize() + total
+    if runs > 1:
+        return f"Invalid in {invalid:,} of {runs:,} runs. In total, {', '.join(counts)}"
+    return ", ".join(counts).capitalize()
 
 
 def _causes(report: Report, styles: Mapping[str, Style]) -> list[Html]:
@@ -134,7 +136,7 @@ def _findings(outcome: Outcome) -> list[Html]:
     for (rule, cause), group in groups.items():
         seed, first = group[0]
         count = sum(finding.count for _, finding in group)
-        runs = f" in {len(group):,} of {len(outcome.runs):,} runs" if is_repeated else ""
+        runs = f", in {len(group):,} of {len(outcome.runs):,} runs" if is_repeated else ""
         title = tag("strong", f"{RULE_TITLES[rule].capitalize()}: {count:,}{runs}.")
         example = f"Example{f' from seed {seed}' if is_repeated else ''}: {first.example}"
         items.append(tag("li", title, f" Cause: {cause}.", note(example)))

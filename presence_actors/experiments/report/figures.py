@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import io
 import math
+import re
 import textwrap
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -30,14 +31,18 @@ _WIDTH: Final = 3.65
 _COLUMNS: Final = 3
 _GUTTER: Final = 0.2
 _TOP: Final = 0.5
-_RIGHT: Final = 0.14
+_RIGHT: Final = 0.18
 _X_AXIS: Final = 0.48
 _LINE: Final = 0.18
 #: The mean width of a character of a label, and that of a legend's key with its spacing.
 _CHARACTER: Final = 0.068
-_KEY: Final = 0.48
+_KEY: Final = 0.42
 _DPI: Final = 200
 _CSS_DPI: Final = 96
+
+#: The outline of an SVG path, and its digits beyond a tenth of a point.
+_OUTLINE: Final = re.compile(rb' d="[^"]*"')
+_FINE_DIGITS: Final = re.compile(rb"(?<=\.\d)\d+")
 
 _SETTINGS: Final[dict[str, Any]] = {
     "font.size": 9,
@@ -61,9 +66,9 @@ _SETTINGS: Final[dict[str, Any]] = {
     "legend.borderpad": 0,
     "legend.borderaxespad": 0,
     "legend.columnspacing": 1,
-    "legend.handlelength": 2.4,
+    "legend.handlelength": 2.1,
     "legend.handletextpad": 0.5,
-    "hatch.linewidth": 0.5,
+    "hatch.linewidth": 0.6,
     "svg.fonttype": "none",
     "svg.hashsalt": "presence",
 }
@@ -174,7 +179,9 @@ def _svg(figure: Figure, axes: Axes, width: float, height: float) -> str:
         buffer, format="svg", metadata=dict.fromkeys(("Date", "Creator", "Format", "Type"))
     )
     axes.set_visible(False)
-    return base64.b64encode(b" ".join(buffer.getvalue().split())).decode()
+    svg = b" ".join(buffer.getvalue().split())
+    svg = _OUTLINE.sub(lambda outline: _FINE_DIGITS.sub(b"", outline[0]), svg)
+    return base64.b64encode(svg).decode()
 
 
 def _png(figure: Figure, plot: Plot, height: float, sources: Sequence[str]) -> bytes:

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from presence_actors.errors import UsageError
-from presence_actors.experiments.results import REPORT_VERSION, Report
+from presence_actors.experiments.results import REPORT_VERSION, Outcome, Report
 
 __all__ = ["JSON_NAME", "encode_report", "read_report", "write_file"]
 
@@ -61,9 +61,13 @@ def read_report(path: Path) -> Report:
         if version is None and isinstance(error, msgspec.ValidationError):
             raise foreign from error
         raise UsageError(f"{path} is damaged ({error})", remedy=_RUN_AGAIN) from error
-    if not report.outcomes or not all(outcome.runs for outcome in report.outcomes):
-        raise UsageError(f"{path} is damaged (it lacks runs)", remedy=_RUN_AGAIN)
+    if not (report.faults and report.outcomes and all(map(_has_series, report.outcomes))):
+        raise UsageError(f"{path} is damaged (it lacks faults, runs or series)", remedy=_RUN_AGAIN)
     return report
+
+
+def _has_series(outcome: Outcome) -> bool:
+    return bool(outcome.runs) and outcome.runs[0].series is not None
 
 
 def write_file(path: Path, data: bytes) -> None:

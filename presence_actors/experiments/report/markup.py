@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import html
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from importlib import resources
 from typing import Final
@@ -11,6 +12,8 @@ __all__ = ["Html", "definitions", "document", "note", "section", "table", "tag"]
 
 #: The browser refuses anything that is not in the file itself.
 _POLICY: Final = "default-src 'none'; img-src data:; style-src 'unsafe-inline'"
+#: The space between a number and its unit, at which no line may break.
+_BEFORE_UNIT: Final = re.compile(r"(?<=\d) (?=(?:m?s|min|h|[kMG]?B)\b|%)")
 _VOID: Final = ("img", "link", "meta")
 
 
@@ -28,8 +31,12 @@ def tag(element: str, /, *children: str, **attributes: str) -> Html:
     )
     if element in _VOID:
         return Html(f"<{opening}>")
-    inner = "".join(child if isinstance(child, Html) else html.escape(child) for child in children)
+    inner = "".join(child if isinstance(child, Html) else _escaped(child) for child in children)
     return Html(f"<{opening}>{inner}</{element}>")
+
+
+def _escaped(text: str) -> str:
+    return _BEFORE_UNIT.sub("\N{NO-BREAK SPACE}", html.escape(text, quote=False))
 
 
 def note(text: str) -> Html:

@@ -21,7 +21,15 @@ from presence_actors.experiments.report.markup import (
 )
 from presence_actors.experiments.report.overview_plot import overview_plot
 from presence_actors.experiments.report.styles import styles_of
-from presence_actors.experiments.report.wording import PLACES, code_of, counted, listed, seeds_of
+from presence_actors.experiments.report.wording import (
+    PLACES,
+    code_of,
+    counted,
+    format_span,
+    listed,
+    place_of,
+    seeds_of,
+)
 from presence_actors.experiments.results import Report, Verdict
 
 __all__ = ["write_overview"]
@@ -41,8 +49,9 @@ def write_overview(reports: Sequence[Report], left_out: Mapping[str, str], folde
     facts = []
     if reports:
         first = reports[0]
-        users, place = counted(first.experiment.users, "user"), PLACES[first.experiment.on]
-        facts = [users, f"ours {place}", seeds_of(reports)]
+        facts = [counted(first.experiment.users, "user"), place_of(first), seeds_of(reports)]
+        if first.experiment.skew_ms:
+            facts.insert(1, f"clock skew of {format_span(first.experiment.skew_ms)}")
         sections["verdicts"] = ("Verdicts", _matrix(reports, left_out, folder, facts))
     if left_out:
         sections["left-out"] = ("Left out", [definitions(left_out)])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from matplotlib.artist import Artist
@@ -38,7 +39,9 @@ __all__ = [
 
 _MARKERS_PER_CURVE: Final = 4
 _ROW_HEIGHT: Final = 0.22
-_LOG_TICKS_MAX: Final = 5
+_LOG_TICKS_MAX: Final = 6
+#: The ticks within a power of ten, by the number of powers on a short axis.
+_LOG_STEPS: Final = {1: (1, 2, 5), 2: (1, 3)}
 _TIME_UNITS: Final = ((3_600_000, "h"), (60_000, "min"), (1_000, "s"))
 
 
@@ -82,7 +85,7 @@ def key_of(label: str, style: Style) -> Line2D:
         linestyle=(0, style.dashes) if style.dashes else "-",
         linewidth=1.4,
         marker=style.marker,
-        markersize=5.5,
+        markersize=6,
         markeredgecolor="white",
         markeredgewidth=0.5,
     )
@@ -109,12 +112,16 @@ def count_axis(axis: Axis) -> None:
 
 def log_axis(axes: Axes, name: str, values: Sequence[float], unit: str) -> None:
     """Make the axis "x" or "y" logarithmic, over the powers of ten around some positive values."""
-    first = math.floor(math.log10(min(values) / 1.2))
-    last = math.ceil(math.log10(max(values) * 1.2))
-    axes.set(**{f"{name}scale": "log", f"{name}lim": (10.0**first, 10.0**last)})
+    first = math.floor(math.log10(min(values)))
+    last = max(first + 1, math.ceil(math.log10(max(values))))
+    margin = 0.04 * (last - first)
+    limits = 10 ** (first - margin), 10 ** (last + margin)
+    axes.set(**{f"{name}scale": "log", f"{name}lim": limits})
     stride = math.ceil((last - first + 1) / _LOG_TICKS_MAX)
     axis = axes.xaxis if name == "x" else axes.yaxis
-    axis.set_major_locator(FixedLocator([10.0**power for power in range(first, last + 1, stride)]))
+    steps = _LOG_STEPS.get(last - first, (1,))
+    ticks = [step * 10.0**power for power in range(first, last + 1, stride) for step in steps]
+    axis.set_major_locator(FixedLocator(ticks))
     axis.set_minor_locator(NullLocator())
     axis.set_major_formatter(FuncFormatter(lambda value, _: format_amount(value, unit)))
     axis.grid(visible=True)
@@ -203,8 +210,11 @@ def over_time(
 def bars(title: str, subtitle: str, rows: Sequence[Row], *, empty: str = "") -> Panel:
     """Return a panel of bars, each with its value as text and its interval as a whisker.
 
-    It says `empty` if no row has a value.
+    It says `empty` if no row has a value. A single value has nothing to be compared with, and is
+    written out instead.
     """
+    if len(rows) == 1 and rows[0].value is not None and rows[0].low == rows[0].high:
+        return Panel(title, subtitle, partial(_write_out, rows[0]), (), 0, 1, has_x_axis=False)
 
     def draw(axes: Axes) -> None:
         top = max((max(row.value or 0, row.high) for row in rows), default=0) or 1
@@ -213,6 +223,8 @@ def bars(title: str, subtitle: str, rows: Sequence[Row], *, empty: str = "") -> 
         if empty and all(row.value is None for row in rows):
             say(axes, empty)
             return
+        if all(row.value == row.high == 0 for row in rows):
+            say(axes, "None at all.")
         for place, row in enumerate(rows):
             if row.value:
                 axes.barh(place, row.value, 0.62, color=row.style.colour)
@@ -222,6 +234,12 @@ def bars(title: str, subtitle: str, rows: Sequence[Row], *, empty: str = "") -> 
             axes.text(x, place, row.text, va="center_baseline", color=INK if row.value else MUTED)
 
     return _with_rows(title, subtitle, rows, draw, has_x_axis=False)
+
+
+def _write_out(row: Row, axes: Axes) -> None:
+    axes.set_axis_off()
+    axes.text(0, 0.55, row.text, color=row.style.colour, size=28, weight="bold")
+    axes.text(0, 0.5, row.label, color=MUTED, va="top")
 
 
 def ranges(
@@ -238,11 +256,12 @@ def ranges(
             say(axes, empty)
             return
         log_axis(axes, "x", scale, "s")
+        axes.set_xlabel("Time (log)")
         for place, row in enumerate(rows):
             colour, across = row.style.colour, axes.get_yaxis_transform()
-            axes.text(0.02, place - 0.1, row.text, size=8.5, color=MUTED, transform=across)
+            axes.text(0.02, place - 0.12, row.text, size=8.5, color=MUTED, transform=across)
             if row.value is not None:
-                y = place + 0.16
+                y = place + 0.2
                 axes.plot([row.value, row.high], [y, y], "|-", color=colour, markevery=[1], mew=1.5)
                 axes.plot(row.value, y, row.style.marker, color=colour, markersize=5.5)
 
@@ -259,7 +278,8 @@ def _with_rows(
 ) -> Panel:
     def draw(axes: Axes) -> None:
         # A single row would otherwise fill the panel.
-        axes.set_ylim(max(len(rows), 4) - 0.5, -0.6)
+        margin = 0.6 + max(0, 4 - len(rows)) / 2
+        axes.set_ylim(len(rows) - 1 + margin, -margin)
         axes.set_yticks(range(len(rows)), [row.label for row in rows], color=INK)
         draw_rows(axes)
 

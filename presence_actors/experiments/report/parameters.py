@@ -7,7 +7,8 @@ from typing import Final
 
 import msgspec
 
-from presence_actors.experiments.report.wording import format_amount, format_span
+from presence_actors.experiments.definition import Strategy
+from presence_actors.experiments.report.wording import NO_VALUE, format_amount, format_span
 from presence_actors.experiments.results import Report
 
 __all__ = ["differing_parameters", "parameters_of"]
@@ -24,16 +25,27 @@ _TITLES: Final = {
     "down_after_ms": "Gossip drops a site after",
     "fresh_ms": "Freshness limit",
 }
+_SETTING: Final = "Setting "
 _SHARES: Final = ("loss", "moves", "crashes")
 
 
 def parameters_of(report: Report) -> dict[str, str]:
-    """Return {title: value} for every parameter of a report's experiment."""
-    fields = msgspec.structs.asdict(report.experiment) | {"sites": report.layout.sites}
-    settings = sorted(fields.pop("settings").items())
-    return {_title(name): _text(name, value) for name, value in fields.items()} | {
-        f"Setting {name}": _text(name, value) for name, value in settings
+    """Return {title: value} for the parameters that had an effect on a report."""
+    experiment = report.experiment
+    applies = {
+        "loss": experiment.topology == "lossy",
+        "delay_ms": experiment.topology == "slow",
+        "period_ms": experiment.topology == "flapping",
+        "ttl_ms": Strategy.TTL in experiment.strategies,
+        "down_after_ms": Strategy.GOSSIP in experiment.strategies,
+        "settings": False,
     }
+    fields = msgspec.structs.asdict(experiment) | {"sites": report.layout.sites}
+    return {
+        _title(name): _text(name, value)
+        for name, value in fields.items()
+        if applies.get(name, True)
+    } | {_SETTING + name: _text(name, value) for name, value in sorted(experiment.settings.items())}
 
 
 def differing_parameters(reports: Mapping[str, Report]) -> dict[str, list[str]]:
@@ -44,7 +56,10 @@ def differing_parameters(reports: Mapping[str, Report]) -> dict[str, list[str]]:
         for report in reports.values()
     ]
     rows = {
-        title: [other.get(title, "default") for other in columns]
+        title: [
+            other.get(title, "default" if title.startswith(_SETTING) else NO_VALUE)
+            for other in columns
+        ]
         for column in columns
         for title in column
     }

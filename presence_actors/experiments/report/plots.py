@@ -8,14 +8,10 @@ from functools import partial
 from itertools import accumulate
 from typing import Final
 
-import numpy as np
-from matplotlib.artist import Artist
 from matplotlib.axes import Axes
-from matplotlib.colors import to_rgba
-from matplotlib.lines import Line2D
-from matplotlib.patches import Patch
 
 from presence_actors.experiments.report import panels
+from presence_actors.experiments.report.beliefs_plot import beliefs_plot
 from presence_actors.experiments.report.entries import (
     NO_HEAL,
     Entry,
@@ -23,12 +19,12 @@ from presence_actors.experiments.report.entries import (
     latencies,
     measure,
     series,
+    summary,
 )
 from presence_actors.experiments.report.figures import Panel, Plot
 from presence_actors.experiments.report.styles import TRUTH, Style, styles_of
-from presence_actors.experiments.report.wording import format_amount, format_span
+from presence_actors.experiments.report.wording import format_span
 from presence_actors.experiments.results import Report, Series
-from presence_actors.experiments.schedule import site_name
 
 __all__ = ["LATENCY_CAPTION", "PAIRS", "plots_of"]
 
@@ -38,10 +34,8 @@ LATENCY_CAPTION: Final = (
     "was made. A change is missed if the user changed again first, or the run ended."
 )
 
-#: Traffic is averaged over this time. Otherwise each round of gossip would be a spike.
-_TRAFFIC_WINDOW_MS: Final = 1_000
-#: The letters of all sites on one panel.
-_LETTERS: Final = 8
+#: Rates are averaged over this time. Otherwise each round of gossip would be a spike.
+_WINDOW_MS: Final = 1_000
 
 
 def plots_of(report: Report) -> list[Plot]:
@@ -49,7 +43,7 @@ def plots_of(report: Report) -> list[Plot]:
     styles = styles_of(report.outcomes)
     entries = [Entry(one.label, styles[one.label], one, report) for one in report.outcomes]
     return [
-        *_beliefs(entries),
+        beliefs_plot(entries),
         Plot(
             "agreement",
             "Time to agree after the heal",
@@ -68,6 +62,9 @@ def plots_of(report: Report) -> list[Plot]:
             [
                 series("Falsely offline", PAIRS, entries, lambda one: one.false_offline),
                 measure("false_offlines", "Leaves reported in the whole run", entries),
+                summary(
+                    "Time falsely offline", "Sum over all sites and users", entries, _false_s, "s"
+                ),
             ],
         ),
         Plot(
@@ -97,7 +94,8 @@ def plots_of(report: Report) -> list[Plot]:
             "repair",
             "Bytes of repair against the difference",
             "Repair is all traffic between sites from the heal until they agree. The difference is "
-            "the number of users who acted during the fault.",
+            "the number of users who acted during the fault. Ours sends its real protocol, and "
+            "the other strategies are models with frames of their own.",
             [
                 _repair(entries),
                 measure("repair_bytes", "Bytes from the heal until agreement", entries),
@@ -105,79 +103,13 @@ def plots_of(report: Report) -> list[Plot]:
                     "Traffic",
                     "Bytes per second between sites (log)",
                     entries,
-                    _rate,
+                    _traffic,
                     log_unit="B/s",
                 ),
             ],
         ),
         Plot("latency", "Latency by phase", LATENCY_CAPTION, latencies(entries)),
     ]
-
-
-def _beliefs(entries: Sequence[Entry]) -> list[Plot]:
-    shown = [(entry, one) for entry in entries if (one := entry.outcome.runs[0].series)]
-    if not shown:
-        return []
-    top = max(max(1, *one.truth, int(np.add(one.present, one.doubted).max())) for _, one in shown)
-    caption = (
-        "Each line counts the users that one site shows as present, and carries the site's letter. "
-        "The band on a line adds the users that the site marks as uncertain."
-    )
-    first = entries[0].outcome.runs
-    return [
-        Plot(
-            "beliefs",
-            "What each site believes",
-            caption + (f" This is the run with seed {first[0].seed}." if len(first) > 1 else ""),
-            [_belief(entry, one, top) for entry, one in shown],
-        )
-    ]
-
-
-def _belief(entry: Entry, sampled: Series, top: int) -> Panel:
-    colour, sites = entry.style.colour, len(sampled.present)
-    times = np.arange(len(sampled.truth)) * sampled.step_ms
-    doubting = sum(any(counts) for counts in sampled.doubted)
-    # The bands of all sites together are as dark as the legend's key.
-    band = to_rgba(colour, 1 - 0.72 ** (1 / max(1, doubting)))
-
-    def draw(axes: Axes) -> None:
-        panels.time_axis(axes, entry.report.end_ms)
-        panels.shade_faults(axes, entry.report)
-        panels.count_axis(axes.yaxis)
-        axes.set_ylim(-0.05 * top, 1.08 * top)
-        axes.add_line(panels.truth_key("truth")).set_data(times, sampled.truth)
-        rounds = math.ceil(_LETTERS / sites)
-        for site, (present, doubted) in enumerate(
-            zip(sampled.present, sampled.doubted, strict=True)
-        ):
-            if any(doubted):
-                axes.fill_between(times, present, np.add(present, doubted), color=band, linewidth=0)
-            axes.plot(times, present, color=colour, linewidth=1.2)
-            for at in _letter_places(entry.report, site, sites, rounds):
-                index = min(round(at / sampled.step_ms), len(times) - 1)
-                _letter(axes, times[index], present[index], site, colour)
-
-    legend: list[Artist] = [
-        panels.truth_key("truth"),
-        Line2D([], [], color=colour, linewidth=1.2, label="a site"),
-        *([Patch(facecolor=to_rgba(colour, 0.28), label="doubt")] if doubting else []),
-        panels.fault_key(entry.report),
-    ]
-    title = f"{entry.label}: {entry.outcome.runs[0].verdict}"
-    return Panel(title, "Users shown as present", draw, legend, len(format_amount(top)) + 1)
-
-
-def _letter_places(report: Report, site: int, sites: int, rounds: int) -> list[float]:
-    """Return the times of a site's letters. Sites take turns, since lines may coincide."""
-    return [
-        report.end_ms * (turn * sites + site + 0.5) / (rounds * sites) for turn in range(rounds)
-    ]
-
-
-def _letter(axes: Axes, x: float, y: float, site: int, colour: str) -> None:
-    axes.plot(x, y, "o", markersize=10.5, color=colour, markerfacecolor="white", zorder=3)
-    axes.text(x, y, site_name(site), size=8, ha="center", va="center_baseline", zorder=4)
 
 
 def _events(entries: Sequence[Entry]) -> Plot:
@@ -194,17 +126,31 @@ def _events(entries: Sequence[Entry]) -> Plot:
         [
             so_far(lambda one: list(accumulate(one.events)), truth=truth),
             measure("events_per_change", "Events at a watcher for each true change", entries),
+            summary("Largest burst", "Most events per second at a watcher", entries, _burst),
         ],
     )
 
 
-def _rate(sampled: Series) -> list[float]:
-    """Return the bytes per second in the window before each time, with gaps for silence."""
-    steps = math.ceil(_TRAFFIC_WINDOW_MS / sampled.step_ms)
-    totals = list(accumulate(sampled.traffic))
-    per_s = 1000 / (steps * sampled.step_ms)
-    rates = [(now - then) * per_s for now, then in zip(totals[steps:], totals, strict=False)]
-    return [rate or math.nan for rate in [0] * min(steps, len(totals)) + rates]
+def _false_s(sampled: Series) -> float:
+    return sum(sampled.false_offline) * sampled.step_ms / 1000
+
+
+def _burst(sampled: Series) -> float:
+    return max(_per_second(sampled.events, sampled.step_ms))
+
+
+def _traffic(sampled: Series) -> list[float]:
+    # A logarithmic axis has no zero, so silence is a gap.
+    return [rate or math.nan for rate in _per_second(sampled.traffic, sampled.step_ms)]
+
+
+def _per_second(counts: Sequence[float], step_ms: int) -> list[float]:
+    """Return the rate in the window before each time, or 0 until the first window is full."""
+    steps = math.ceil(_WINDOW_MS / step_ms)
+    return [
+        sum(counts[last - steps + 1 : last + 1]) * 1000 / (steps * step_ms) if last >= steps else 0
+        for last in range(len(counts))
+    ]
 
 
 def _repair(entries: Sequence[Entry]) -> Panel:

@@ -16,7 +16,7 @@ from presence_actors.experiments.report.figures import Panel, Plot
 from presence_actors.experiments.report.styles import INK, MUTED, TRUTH, Style
 from presence_actors.experiments.report.wording import fault_name, format_amount, format_span
 from presence_actors.experiments.results import Report
-from presence_actors.experiments.schedule import Fault, FaultKind, Link, site_name
+from presence_actors.experiments.schedule import Fault, FaultKind, Link, Verb, site_name
 
 __all__ = ["schedule_plot"]
 
@@ -29,7 +29,12 @@ _NAMED_SITES_MAX: Final = 3
 def schedule_plot(report: Report) -> Plot:
     """Return the plot of a report's schedule."""
     rows = [
-        panels.Row(verb.replace("-", " "), Style(TRUTH, ""), format_amount(count), count)
+        panels.Row(
+            "set status" if verb == Verb.SET else verb.replace("-", " "),
+            Style(TRUTH, ""),
+            format_amount(count),
+            count,
+        )
         for verb, count in report.actions.items()
     ]
     subtitle = f"Actions of all users, with seed {report.experiment.seed}"
@@ -134,7 +139,7 @@ def _faults(report: Report) -> Panel:
             axes.broken_barh(spans, (place - 0.3, 0.6), facecolor=_IMPAIRED)
 
     name = fault_name(report.faults[0]).capitalize()
-    subtitle = f"{name} that never ends" if report.heal_ms is None else f"{name}, by link"
+    subtitle = f"{name} that never ends" if report.heal_ms is None else f"{name} over time"
     return Panel("Faults", subtitle, draw, label_length=max(map(len, lanes)) + 1)
 
 

@@ -19,10 +19,10 @@ __all__ = ["FAULT", "GRID", "INK", "MUTED", "TRUTH", "Style", "styles_of", "vari
 
 INK: Final = "#1c2430"
 MUTED: Final = "#5a6575"
-GRID: Final = "#e2e6eb"
+GRID: Final = "#dde2e8"
 TRUTH: Final = "#a9b0ba"
 #: Shades the time of a fault. It is grey, because every hue stands for a strategy.
-FAULT: Final = "#eef0f3"
+FAULT: Final = "#e9ecf0"
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,8 +39,8 @@ _STYLES: Final = {
     Strategy.OURS: (Style("#0072b2", "o"),),
     Strategy.GOSSIP: (Style("#009e73", "s", (5, 1.5)),),
     Strategy.TTL: (
-        Style("#e69f00", "v", (1.2, 1.2)),
-        Style("#d55e00", "^", (3, 1.2)),
+        Style("#e69f00", "v", (2, 0.8)),
+        Style("#d55e00", "^", (3.5, 1.5)),
         Style("#7a3b00", ">", (6, 1.2, 1.2, 1.2)),
         Style("#b8860b", "<", (2, 2.5)),
         Style("#a33b20", "p", (8, 2)),

@@ -23,8 +23,10 @@ __all__ = [
     "format_estimate",
     "format_interval",
     "format_measure",
+    "format_range",
     "format_span",
     "listed",
+    "place_of",
     "seeds_of",
     "setting_of",
     "source_of",
@@ -77,8 +79,13 @@ def format_interval(key: str, estimate: Estimate | None) -> str:
     if estimate is None:
         return ""
     low, high = format_measure(key, estimate.low), format_measure(key, estimate.high)
+    return "" if low == high else format_range(low, high)
+
+
+def format_range(low: str, high: str) -> str:
+    """Join two formatted amounts, and name a common unit once."""
     if low == high:
-        return ""
+        return low
     number, _, unit = low.partition(" ")
     return f"{number if unit == high.partition(' ')[2] else low} to {high}"
 
@@ -138,19 +145,24 @@ def seeds_of(reports: Sequence[Report]) -> str:
     return f"{'seeds' if len(spans) > 1 or spans[0][1] > 1 else 'seed'} {listed(names)}"
 
 
+def place_of(report: Report) -> str:
+    """Say where the strategies of a report ran."""
+    if len({outcome.on for outcome in report.outcomes}) == 1:
+        return PLACES[report.outcomes[0].on]
+    return f"ours {PLACES[report.experiment.on]}, the others {PLACES[Target.SIM]}"
+
+
 def setting_of(report: Report) -> list[str]:
     """Return the facts that a reader needs beside any result of a report."""
     experiment = report.experiment
     fault = fault_name(report.faults[0])
     span = "good" if report.heal_ms is None else format_span(experiment.duration_ms)
-    places = {outcome.on for outcome in report.outcomes}
-    mixed = f"ours {PLACES[experiment.on]}, the others {PLACES[Target.SIM]}"
     return [
         counted(report.layout.sites, "site"),
         counted(experiment.users, "user"),
         f"{'cuts' if len(report.faults) > 1 else fault} for {span}",
         *([f"clock skew of {format_span(experiment.skew_ms)}"] if experiment.skew_ms else []),
-        mixed if len(places) > 1 else PLACES[report.outcomes[0].on],
+        place_of(report),
         seeds_of([report]),
     ]
 
