@@ -15,9 +15,8 @@ from matplotlib.ticker import MaxNLocator
 from presence_actors.experiments.report import panels
 from presence_actors.experiments.report.entries import Entry
 from presence_actors.experiments.report.figures import Panel, Plot
-from presence_actors.experiments.report.styles import INK, TRUTH
+from presence_actors.experiments.report.styles import INK, TRUTH, mixed
 from presence_actors.experiments.report.wording import format_amount
-from presence_actors.experiments.results import Series
 from presence_actors.experiments.schedule import FaultKind, site_name
 
 __all__ = ["beliefs_plot"]
@@ -26,12 +25,13 @@ __all__ = ["beliefs_plot"]
 _PITCH: Final = 1.3
 _STRIP_INCHES_MIN: Final = 0.44
 _PANEL_INCHES_MIN: Final = 2.0
+_ZEROS_MAX: Final = 3
 
 
 def beliefs_plot(entries: Sequence[Entry]) -> Plot:
     """Return the plot for the first run of each entry, with one scale for all."""
-    shown = [(entry, one) for entry in entries if (one := entry.outcome.runs[0].series)]
-    top = max(max(1, *one.truth, int(np.add(one.present, one.doubted).max())) for _, one in shown)
+    sampled = [entry.series for entry in entries]
+    top = max(max(1, *one.truth, int(np.add(one.present, one.doubted).max())) for one in sampled)
     caption = (
         "The line counts the users who are present in truth, and the filled area those that a "
         "site shows as present. A gap under the line means that the site shows present users as "
@@ -46,17 +46,17 @@ def beliefs_plot(entries: Sequence[Entry]) -> Plot:
         caption += f" This is the first run, with seed {runs[0].seed}."
     sites = range(report.layout.sites)
     # A single strategy has the room for a panel per site.
-    groups = [sites] if len(shown) > 1 else [range(site, site + 1) for site in sites]
-    drawn = [_panel(entry, one, group, top) for entry, one in shown for group in groups]
+    groups = [sites] if len(entries) > 1 else [range(site, site + 1) for site in sites]
+    drawn = [_panel(entry, group, top) for entry in entries for group in groups]
     return Plot("beliefs", "What each site believes", caption, drawn)
 
 
-def _panel(entry: Entry, sampled: Series, sites: range, top: int) -> Panel:
-    colour = entry.style.colour
-    times = np.arange(len(sampled.truth)) * sampled.step_ms
+def _panel(entry: Entry, sites: range, top: int) -> Panel:
+    colour, sampled, times = entry.style.colour, entry.series, np.array(entry.times_ms)
     present: dict[str, Any] = {"facecolor": to_rgba(colour, 0.55), "linewidth": 0}
+    # Opaque, since an SVG would fade the hatching with the fill.
     doubt: dict[str, Any] = present | {
-        "facecolor": to_rgba(colour, 0.12),
+        "facecolor": mixed(colour, "white", 0.88),
         "edgecolor": colour,
         "hatch": "/////",
     }
@@ -69,8 +69,10 @@ def _panel(entry: Entry, sampled: Series, sites: range, top: int) -> Panel:
         panels.time_axis(axes, entry.report.end_ms)
         panels.shade_faults(axes, entry.report)
         axes.set_ylim(0, floors[0] + 1.15 * top)
-        places = [floor + count for floor in floors for count in (0, mark)]
-        axes.set_yticks(places, ["0", format_amount(mark)] * len(sites), size=8.5)
+        # Narrow strips have no room for two labels each.
+        zeros = floors if len(sites) <= _ZEROS_MAX else [0]
+        labels = dict.fromkeys(zeros, "0") | {floor + mark: format_amount(mark) for floor in floors}
+        axes.set_yticks(list(labels), labels.values(), size=8.5)
         axes.hlines(floors, 0, entry.report.end_ms, TRUTH, linewidth=0.8)
         for site, floor in zip(sites, floors, strict=True):
             sure = np.add(sampled.present[site], floor)
@@ -96,7 +98,8 @@ def _panel(entry: Entry, sampled: Series, sites: range, top: int) -> Panel:
     ]
     title = f"{entry.label}: {entry.outcome.runs[0].verdict}"
     height = max(_PANEL_INCHES_MIN, _STRIP_INCHES_MIN * len(sites))
-    return Panel(title, "Users, as each site shows them", draw, legend, len(f"{top:,}") + 1, height)
+    which = "each site" if len(sites) > 1 else f"site {site_name(sites[0])}"
+    return Panel(title, f"Users, as {which} shows them", draw, legend, len(f"{top:,}") + 1, height)
 
 
 def _fill(

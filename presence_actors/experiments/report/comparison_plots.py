@@ -16,6 +16,7 @@ from presence_actors.experiments.results import Report, Series
 
 __all__ = ["comparison_plots"]
 
+_SCALES: Final = " Each panel has its own scale."
 #: {measure: subtitle}
 _MEASURES: Final = {
     "agree_s": "From the heal until the last user",
@@ -57,25 +58,26 @@ def comparison_plots(reports: Mapping[str, Report], styles: Mapping[str, Style])
         Plot(
             "compare-agreement",
             "Time to agree after the heal",
-            "The sites agree on a user once all of them show the true status.",
+            "The sites agree on a user once all of them show the true status." + _SCALES,
             [agreement(label, group) for label, group in groups.items()],
         ),
         Plot(
             "compare-false-offlines",
             "False offlines",
-            "A site shows a user as offline who has not left.",
+            "A site shows a user as offline who has not left." + _SCALES,
             curves(lambda one: one.false_offline),
         ),
         Plot(
             "compare-ghosts",
             "Ghosts",
-            "A site keeps showing a user who has left.",
+            "A site keeps showing a user who has left." + _SCALES,
             curves(lambda one: one.ghosts),
         ),
         Plot(
             "compare-outdated",
             "Outdated statuses",
-            "A site has missed an arrival or a change of status, and does not mark a doubt.",
+            "A site has missed an arrival or a change of status, and does not mark a doubt."
+            + _SCALES,
             curves(lambda one: one.stale),
         ),
         Plot("compare-latency", "Latency by phase", LATENCY_CAPTION, latencies(rows)),

@@ -9,6 +9,7 @@ from typing import Final
 import numpy as np
 from matplotlib.axes import Axes
 
+from presence_actors.errors import InvariantBroken
 from presence_actors.experiments.estimates import estimate
 from presence_actors.experiments.report.figures import Panel
 from presence_actors.experiments.report.panels import (
@@ -49,6 +50,19 @@ class Entry:
     outcome: Outcome
     report: Report
 
+    @property
+    def series(self) -> Series:
+        """The first run over time."""
+        series = self.outcome.runs[0].series
+        if series is None:
+            raise InvariantBroken(f"the first run of {self.outcome.label} has no series")
+        return series
+
+    @property
+    def times_ms(self) -> range:
+        """The time of each item of the series."""
+        return range(0, len(self.series.truth) * self.series.step_ms, self.series.step_ms)
+
 
 def measure(key: str, subtitle: str, entries: Sequence[Entry]) -> Panel:
     """Return a bar for each entry's median of a measure."""
@@ -78,13 +92,7 @@ def series(
     log_unit: str = "",
 ) -> Panel:
     """Return a curve for each entry, from the series of its first run."""
-    curves = [
-        Curve(
-            entry.label, entry.style, range(0, len(one.truth) * one.step_ms, one.step_ms), pick(one)
-        )
-        for entry in entries
-        if (one := entry.outcome.runs[0].series)
-    ]
+    curves = [Curve(one.label, one.style, one.times_ms, pick(one.series)) for one in entries]
     title = _of_first_run(title, entries)
     reports = [entry.report for entry in entries]
     return over_time(title, subtitle, curves, reports, empty=empty, truth=truth, log_unit=log_unit)
@@ -98,7 +106,7 @@ def summary(
     unit: str = "",
 ) -> Panel:
     """Return a bar for each entry, with a value from the series of its first run."""
-    values = [(entry, reduce(one)) for entry in entries if (one := entry.outcome.runs[0].series)]
+    values = [(entry, reduce(entry.series)) for entry in entries]
     rows = [Row(one.label, one.style, format_amount(value, unit), value) for one, value in values]
     return bars(_of_first_run(title, entries), subtitle, rows)
 

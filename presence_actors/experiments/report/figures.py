@@ -186,8 +186,8 @@ def _svg(figure: Figure, axes: Axes, width: float, height: float) -> str:
 
 def _png(figure: Figure, plot: Plot, height: float, sources: Sequence[str]) -> bytes:
     """Move the panels into a grid, and add the title, the caption and the source."""
-    columns = min(len(plot.panels), _COLUMNS)
-    rows = math.ceil(len(plot.panels) / columns)
+    rows = math.ceil(len(plot.panels) / _COLUMNS)
+    columns = math.ceil(len(plot.panels) / rows)
     whole_width = max(columns * (plot.width + _GUTTER), 6) + _GUTTER
     characters = int((whole_width - 2 * _GUTTER) / _CHARACTER)
     caption = textwrap.wrap(plot.caption, characters)

@@ -22,7 +22,6 @@ from presence_actors.experiments.report.markup import (
 from presence_actors.experiments.report.overview_plot import overview_plot
 from presence_actors.experiments.report.styles import styles_of
 from presence_actors.experiments.report.wording import (
-    PLACES,
     code_of,
     counted,
     format_span,
@@ -102,9 +101,5 @@ def _matrix(
 
 def _strategies(reports: Sequence[Report]) -> Html:
     return definitions(
-        {
-            outcome.label: f"{outcome.description} Ran {PLACES[outcome.on]}."
-            for report in reports
-            for outcome in report.outcomes
-        }
+        {outcome.label: outcome.description for report in reports for outcome in report.outcomes}
     )

@@ -16,7 +16,7 @@ from matplotlib.patches import Patch
 from matplotlib.ticker import FixedLocator, FuncFormatter, MaxNLocator, NullLocator
 
 from presence_actors.experiments.report.figures import Panel
-from presence_actors.experiments.report.styles import FAULT, INK, MUTED, TRUTH, Style
+from presence_actors.experiments.report.styles import FAULT, GRID, INK, MUTED, TRUTH, Style
 from presence_actors.experiments.report.wording import fault_name, format_amount
 from presence_actors.experiments.results import Report
 
@@ -38,6 +38,8 @@ __all__ = [
 ]
 
 _MARKERS_PER_CURVE: Final = 4
+#: The share of the axes' height for the faults of one report.
+_LANE: Final = 0.09
 _ROW_HEIGHT: Final = 0.22
 _LOG_TICKS_MAX: Final = 6
 #: The ticks within a power of ten, by the number of powers on a short axis.
@@ -148,16 +150,28 @@ def shade_faults(axes: Axes, report: Report) -> None:
 
 
 def draw_curves(axes: Axes, curves: Sequence[Curve]) -> None:
-    """Draw lines whose markers take turns, so that lines which coincide stay distinguishable."""
+    """Draw lines with markers that take turns, so that lines which coincide stay distinguishable."""
     for index, curve in enumerate(curves):
-        line = key_of(curve.label, curve.style)
-        line.set_data(curve.x, curve.y)
-        gap = len(curve.x) / _MARKERS_PER_CURVE
-        turn = (index + 0.5) / len(curves)
-        line.set_markevery([int((mark + turn) * gap) for mark in range(_MARKERS_PER_CURVE)])
-        # The first curve is on top.
-        line.set_zorder(3 - index / len(curves))
+        gap, turn = len(curve.x) / _MARKERS_PER_CURVE, (index + 0.5) / len(curves)
+        marked = [int((mark + turn) * gap) for mark in range(_MARKERS_PER_CURVE)]
+        line, markers = key_of(curve.label, curve.style), key_of(curve.label, curve.style)
+        line.set(data=(curve.x, curve.y), marker="")
+        markers.set(data=(curve.x, curve.y), linestyle="", markevery=marked, zorder=3)
         axes.add_line(line)
+        axes.add_line(markers)
+
+
+def _mark_faults(axes: Axes, curves: Sequence[Curve], reports: Sequence[Report]) -> None:
+    """Draw the faults of each curve's report in a lane at the top."""
+    up = axes.get_xaxis_transform()
+    for index, (curve, report) in enumerate(zip(curves, reports, strict=True)):
+        y = 1 - _LANE * (index + 1)
+        spans = {
+            (one.start_ms, (one.end_ms or report.end_ms) - one.start_ms) for one in report.faults
+        }
+        axes.broken_barh(sorted(spans), (y, 0.9 * _LANE), transform=up, facecolor=GRID, zorder=0)
+        text = f" {curve.label.split()[0]} {fault_name(report.faults[0])}"
+        axes.text(report.fault_ms, y + 0.2 * _LANE, text, size=8, transform=up)
 
 
 def over_time(
@@ -172,9 +186,12 @@ def over_time(
 ) -> Panel:
     """Return a panel of curves over milliseconds. It says `empty` if all of them are zero.
 
-    With `log_unit`, the axis is logarithmic. The fault is shaded if the reports have the same one.
+    With `log_unit`, the axis is logarithmic. `reports` has the report of each curve.
     """
-    spans = {tuple((one.kind, one.start_ms, one.end_ms) for one in each.faults) for each in reports}
+    spans = {
+        tuple((fault_name(one), one.start_ms, one.end_ms) for one in each.faults)
+        for each in reports
+    }
     longest = max(reports, key=lambda report: report.end_ms)
     values = [
         value for curve in (*curves, *filter(None, [truth])) for value in curve.y if value > 0
@@ -184,11 +201,14 @@ def over_time(
         time_axis(axes, longest.end_ms)
         if len(spans) == 1:
             shade_faults(axes, longest)
+        else:
+            _mark_faults(axes, curves, reports)
         if log_unit and values:
             log_axis(axes, "y", values, log_unit)
         else:
             top = max([1, *values])
-            axes.set_ylim(-0.04 * top, 1.06 * top)
+            lanes = _LANE * len(reports) if len(spans) > 1 else 0
+            axes.set_ylim(-0.04 * top, 1.06 * top / max(0.3, 1 - lanes))
             count_axis(axes.yaxis)
         draw_curves(axes, curves)
         if truth:
@@ -201,8 +221,6 @@ def over_time(
         legend.append(truth_key(truth.label))
     if len(spans) == 1:
         legend.append(fault_key(longest))
-        if len({one.faults[0].amount for one in reports}) > 1:
-            legend[-1].set_label("fault")
     digits = len(format_amount(max([100, *values])))
     return Panel(title, subtitle, draw, legend, label_length=8 if log_unit else digits + 1)
 

@@ -47,8 +47,8 @@ def plots_of(report: Report) -> list[Plot]:
         Plot(
             "agreement",
             "Time to agree after the heal",
-            "The sites agree on a user once all of them show the true status. A strategy can also "
-            "stay outdated later on, which counts as a lost update.",
+            "The sites agree on a user once all of them show the true status. A wrong status long "
+            "after the heal, or before the fault, is a lost update.",
             [
                 agreement("Agreement", entries),
                 measure("agree_s", "From the heal until the last user", entries),
@@ -113,10 +113,8 @@ def plots_of(report: Report) -> list[Plot]:
 
 
 def _events(entries: Sequence[Entry]) -> Plot:
-    truth = None
-    if first := entries[0].outcome.runs[0].series:
-        times = range(0, len(first.changes) * first.step_ms, first.step_ms)
-        truth = panels.Curve("truth", Style(TRUTH, ""), times, list(accumulate(first.changes)))
+    changes = list(accumulate(entries[0].series.changes))
+    truth = panels.Curve("truth", Style(TRUTH, ""), entries[0].times_ms, changes)
     so_far = partial(series, "Events so far", "Mean of the watchers of all sites", entries)
     return Plot(
         "events",

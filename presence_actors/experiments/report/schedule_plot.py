@@ -79,7 +79,7 @@ def _sites(report: Report) -> Panel:
             )
             if any(report.clocks_ms):
                 ms = report.clocks_ms[site]
-                text = f"{'−' if ms < 0 else '+'}{format_span(abs(ms))}"
+                text = f"{'−' if ms < 0 else '+' if ms else ''}{format_span(abs(ms))}"
                 side = math.copysign(0.3, x)
                 axes.text(
                     x + side,
@@ -118,7 +118,7 @@ def _link(
         shrinkB=12,
         color=_IMPAIRED if is_impaired else TRUTH,
         linestyle=_DASHES if is_impaired else "-",
-        linewidth=1.3,
+        linewidth=1.1,
     )
 
 

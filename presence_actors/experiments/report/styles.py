@@ -15,7 +15,7 @@ from matplotlib.colors import to_hex, to_rgb
 from presence_actors.experiments.definition import Strategy
 from presence_actors.experiments.results import Outcome
 
-__all__ = ["FAULT", "GRID", "INK", "MUTED", "TRUTH", "Style", "styles_of", "variant_of"]
+__all__ = ["FAULT", "GRID", "INK", "MUTED", "TRUTH", "Style", "mixed", "styles_of", "variant_of"]
 
 INK: Final = "#1c2430"
 MUTED: Final = "#5a6575"
@@ -47,14 +47,14 @@ _STYLES: Final = {
     ),
     Strategy.LWW: (Style("#cc79a7", "D", (3, 1.2, 1.2, 1.2)),),
 }
-#: (marker, dashes, share of white) by report.
+#: (marker, dashes, share of black) by report.
 _VARIANTS: Final = (
     ("o", (), 0),
-    ("s", (4, 1.5), 0.35),
-    ("^", (1.2, 1.2), 0),
-    ("D", (5, 1.2, 1.2, 1.2), 0.35),
+    ("s", (3, 2.5), 0.45),
+    ("^", (1.2, 1.2), 0.2),
+    ("D", (5, 1.2, 1.2, 1.2), 0.45),
     ("v", (8, 2), 0),
-    ("P", (2, 2.5), 0.35),
+    ("P", (2, 2.5), 0.45),
 )
 
 
@@ -70,6 +70,12 @@ def styles_of(outcomes: Iterable[Outcome]) -> dict[str, Style]:
 
 def variant_of(style: Style, index: int) -> Style:
     """Return the style of a strategy in one of several reports. The first keeps its colour."""
-    marker, dashes, white = _VARIANTS[index % len(_VARIANTS)]
-    red, green, blue = (part + (1 - part) * white for part in to_rgb(style.colour))
-    return Style(to_hex((red, green, blue)), marker, dashes)
+    marker, dashes, darkness = _VARIANTS[index % len(_VARIANTS)]
+    return Style(mixed(style.colour, "black", darkness), marker, dashes)
+
+
+def mixed(colour: str, other: str, share: float) -> str:
+    """Return a colour with a share of another one in it."""
+    parts = zip(to_rgb(colour), to_rgb(other), strict=True)
+    red, green, blue = (own + (added - own) * share for own, added in parts)
+    return to_hex((red, green, blue))
