@@ -18,15 +18,16 @@ from presence_actors.experiments.report.markup import (
     table,
     tag,
 )
-from presence_actors.experiments.report.parameters import differing_parameters
+from presence_actors.experiments.report.parameters import differing_parameters, parameters_of
 from presence_actors.experiments.report.styles import Style, styles_of
 from presence_actors.experiments.report.wording import counted, listed, source_of
 from presence_actors.experiments.results import MEASURES, Outcome, Report
 
 __all__ = ["write_comparison"]
 
-#: A legend names the parameter that differs, if there is only one and it is this short.
-_LEGEND_LENGTH_MAX: Final = 30
+_LEGEND_LENGTH_MAX: Final = 36
+#: The parameters that `source_of` states.
+_IN_SOURCE: Final = ("Topology", "Sites", "Users", "Clock skew", "Runs on", "Seed", "Runs")
 
 
 def write_comparison(reports: Mapping[str, Report], folder: Path) -> Path:
@@ -52,11 +53,17 @@ def write_comparison(reports: Mapping[str, Report], folder: Path) -> Path:
         tag("div", tag("h3", name), blocks.provenance(report))
         for name, report in zip(names, reports.values(), strict=True)
     )
+    legends = _legends(numbers, differences)
+    plots = comparison_plots(dict(zip(legends, reports.values(), strict=True)), styles)
+    sources = [
+        _source(number, report, differences)
+        for number, report in zip(numbers, reports.values(), strict=True)
+    ]
     sections = {
         "parameters": ("What differs", [_differences(names, differences)]),
         "verdicts": ("Verdicts", [table(["Strategy", *names], verdicts, "words")]),
-        "plots": ("Plots", _plots(numbers, list(reports.values()), differences, styles, folder)),
         "measures": ("Measures", _measures(numbers, outcomes, styles)),
+        "plots": ("Plots", [publish(plot, folder, sources) for plot in plots]),
         "repeat": ("Repeat them", list(commands)),
     }
     topologies = listed(dict.fromkeys(one.experiment.topology for one in reports.values()))
@@ -78,24 +85,26 @@ def _differences(names: Sequence[str], differences: Mapping[str, list[str]]) -> 
     return table(["Parameter", *names], rows, "words")
 
 
-def _plots(
-    numbers: Sequence[str],
-    reports: Sequence[Report],
-    differences: Mapping[str, list[str]],
-    styles: Mapping[str, Style],
-    folder: Path,
-) -> list[Html]:
-    named, sources = {}, []
-    for index, (number, report) in enumerate(zip(numbers, reports, strict=True)):
-        own = [f"{title.lower()} {values[index]}" for title, values in differences.items()]
-        fits = len(own) == 1 and all(
-            len(title) + len(value) <= _LEGEND_LENGTH_MAX
-            for title, values in differences.items()
-            for value in values
-        )
-        named[f"{number} {own[0]}" if fits else number] = report
-        sources.append(f"{number}{f' ({listed(own)})' if own else ''}: {source_of(report)}")
-    return [publish(plot, folder, sources) for plot in comparison_plots(named, styles)]
+def _legends(numbers: Sequence[str], differences: Mapping[str, list[str]]) -> list[str]:
+    """Name each report by its number and the first short parameter that tells all apart."""
+    for title, values in differences.items():
+        legends = [
+            f"{number} {title.lower()} {value}"
+            for number, value in zip(numbers, values, strict=True)
+        ]
+        if len(set(values)) == len(values) and max(map(len, legends)) <= _LEGEND_LENGTH_MAX:
+            return legends
+    return list(numbers)
+
+
+def _source(number: str, report: Report, differences: Mapping[str, list[str]]) -> str:
+    """Return a report's line at the foot of a PNG, with its value of each differing parameter."""
+    own = [
+        f"{title.lower()} {value}"
+        for title, value in parameters_of(report).items()
+        if title in differences and title not in _IN_SOURCE
+    ]
+    return " · ".join([f"{number}: {source_of(report)}", *own])
 
 
 def _measures(

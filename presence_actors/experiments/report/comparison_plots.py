@@ -12,6 +12,7 @@ from presence_actors.experiments.report.entries import Entry, agreement, latenci
 from presence_actors.experiments.report.figures import Panel, Plot
 from presence_actors.experiments.report.plots import LATENCY_CAPTION, PAIRS
 from presence_actors.experiments.report.styles import Style, variant_of
+from presence_actors.experiments.report.wording import listed
 from presence_actors.experiments.results import Report, Series
 
 __all__ = ["comparison_plots"]
@@ -40,10 +41,13 @@ def comparison_plots(reports: Mapping[str, Report], styles: Mapping[str, Style])
         for label, style in styles.items()
     }
     rows = [
-        Entry(f"{label} {one.label.split()[0]}", one.style, one.outcome, one.report)
+        Entry(f"{label} {one.label.split()[0]}", styles[label], one.outcome, one.report)
         for label, group in groups.items()
         for one in group
     ]
+
+    named = [name for name in reports if " " in name]
+    key = f" The reports are {listed(named)}." if named else ""
 
     def curves(pick: Callable[[Series], Sequence[float]]) -> list[Panel]:
         return [series(label, PAIRS, group, pick) for label, group in groups.items()]
@@ -52,7 +56,7 @@ def comparison_plots(reports: Mapping[str, Report], styles: Mapping[str, Style])
         Plot(
             "compare-measures",
             "Measures side by side",
-            "Each strategy has one bar for each report. Less is better.",
+            "Each strategy has one bar for each report. Less is better." + key,
             [measure(key, subtitle, rows) for key, subtitle in _MEASURES.items()],
         ),
         Plot(
@@ -80,5 +84,5 @@ def comparison_plots(reports: Mapping[str, Report], styles: Mapping[str, Style])
             + _SCALES,
             curves(lambda one: one.stale),
         ),
-        Plot("compare-latency", "Latency by phase", LATENCY_CAPTION, latencies(rows)),
+        Plot("compare-latency", "Latency by phase", LATENCY_CAPTION + key, latencies(rows)),
     ]

@@ -61,13 +61,23 @@ def read_report(path: Path) -> Report:
         if version is None and isinstance(error, msgspec.ValidationError):
             raise foreign from error
         raise UsageError(f"{path} is damaged ({error})", remedy=_RUN_AGAIN) from error
-    if not (report.faults and report.outcomes and all(map(_has_series, report.outcomes))):
-        raise UsageError(f"{path} is damaged (it lacks faults, runs or series)", remedy=_RUN_AGAIN)
+    are_whole = all(_is_whole(outcome, report.layout.sites) for outcome in report.outcomes)
+    if not (report.faults and report.outcomes and are_whole):
+        raise UsageError(
+            f"{path} is damaged (its faults or runs are incomplete)", remedy=_RUN_AGAIN
+        )
     return report
 
 
-def _has_series(outcome: Outcome) -> bool:
-    return bool(outcome.runs) and outcome.runs[0].series is not None
+def _is_whole(outcome: Outcome, sites: int) -> bool:
+    """Return whether an outcome has a first run with series that can be drawn."""
+    series = outcome.runs[0].series if outcome.runs else None
+    if series is None or not len(series.present) == len(series.doubted) == sites:
+        return False
+    wrong = (series.false_offline, series.ghosts, series.stale)
+    steps = (series.changes, series.events, series.traffic)
+    lengths = {len(one) for one in (*series.present, *series.doubted, *wrong, *steps)}
+    return series.step_ms > 0 and bool(series.truth) and lengths == {len(series.truth)}
 
 
 def write_file(path: Path, data: bytes) -> None:

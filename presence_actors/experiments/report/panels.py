@@ -41,7 +41,7 @@ _MARKERS_PER_CURVE: Final = 4
 #: The share of the axes' height for the faults of one report.
 _LANE: Final = 0.09
 _ROW_HEIGHT: Final = 0.22
-_LOG_TICKS_MAX: Final = 6
+_LOG_LABEL_INCHES: Final = 0.46
 #: The ticks within a power of ten, by the number of powers on a short axis.
 _LOG_STEPS: Final = {1: (1, 2, 5), 2: (1, 3)}
 _TIME_UNITS: Final = ((3_600_000, "h"), (60_000, "min"), (1_000, "s"))
@@ -119,7 +119,8 @@ def log_axis(axes: Axes, name: str, values: Sequence[float], unit: str) -> None:
     margin = 0.04 * (last - first)
     limits = 10 ** (first - margin), 10 ** (last + margin)
     axes.set(**{f"{name}scale": "log", f"{name}lim": limits})
-    stride = math.ceil((last - first + 1) / _LOG_TICKS_MAX)
+    inches = axes.bbox.width / axes.figure.dpi
+    stride = math.ceil((last - first + 1) / max(2, inches // _LOG_LABEL_INCHES))
     axis = axes.xaxis if name == "x" else axes.yaxis
     steps = _LOG_STEPS.get(last - first, (1,))
     ticks = [step * 10.0**power for power in range(first, last + 1, stride) for step in steps]
@@ -150,7 +151,7 @@ def shade_faults(axes: Axes, report: Report) -> None:
 
 
 def draw_curves(axes: Axes, curves: Sequence[Curve]) -> None:
-    """Draw lines with markers that take turns, so that lines which coincide stay distinguishable."""
+    """Draw lines whose markers take turns, so that coinciding lines stay distinguishable."""
     for index, curve in enumerate(curves):
         gap, turn = len(curve.x) / _MARKERS_PER_CURVE, (index + 0.5) / len(curves)
         marked = [int((mark + turn) * gap) for mark in range(_MARKERS_PER_CURVE)]
