@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sized
 from pathlib import Path
 from typing import Final
 
@@ -76,7 +77,8 @@ def _is_whole(outcome: Outcome, sites: int) -> bool:
         return False
     wrong = (series.false_offline, series.ghosts, series.stale)
     steps = (series.changes, series.events, series.traffic)
-    lengths = {len(one) for one in (*series.present, *series.doubted, *wrong, *steps)}
+    lists: list[Sized] = [*series.present, *series.doubted, *wrong, *steps]
+    lengths = set(map(len, lists))
     return series.step_ms > 0 and bool(series.truth) and lengths == {len(series.truth)}
 
 

@@ -78,10 +78,8 @@ def _matrix(
         ]
         for label in styles
     }
-    totals = [
-        f"{sum(one.verdict is Verdict.VALID for one in column if one)} of {len(reports)}"
-        for column in columns.values()
-    ]
+    verdicts = ([one.verdict for one in column if one] for column in columns.values())
+    totals = [f"{some.count(Verdict.VALID)} of {len(some)}" for some in verdicts]
     rows: list[list[str]] = [["Valid in", *(tag("strong", total) for total in totals)]]
     for report, *outcomes in zip(reports, *columns.values(), strict=True):
         topology = report.experiment.topology

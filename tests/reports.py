@@ -1,0 +1,42 @@
+"""Provides real reports of experiments, for the tests of their pages."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, Final
+
+from presence_actors.experiments.definition import Experiment, Strategy
+from presence_actors.experiments.results import Provenance, Report
+from presence_actors.experiments.runner import report_of, run_trial, trials_of
+
+__all__ = ["GOLDEN", "PLOTS", "quick_report"]
+
+#: Two runs of `halves` with clock skew, in which ours is valid and the four others are invalid.
+GOLDEN: Final = Path(__file__).parent / "golden" / "report-v1"
+PLOTS: Final = (
+    "beliefs",
+    "agreement",
+    "false-offlines",
+    "ghosts",
+    "wrong-or-in-doubt",
+    "events",
+    "repair",
+    "latency",
+    "schedule",
+)
+
+
+def quick_report(topology: str, **parameters: Any) -> Report:
+    """Run a short experiment on the model of gossip."""
+    defaults = {
+        "users": 6,
+        "actions": 6,
+        "warm_up_ms": 2_000,
+        "duration_ms": 12_000,
+        "cool_down_ms": 10_000,
+        "down_after_ms": 3_000,
+        "strategies": (Strategy.GOSSIP,),
+    }
+    experiment = Experiment(topology=topology, **defaults | parameters)
+    provenance = Provenance(release="0.1.0", commit="", command=f"presence experiment {topology}")
+    return report_of([run_trial(trial) for trial in trials_of(experiment)], provenance)
