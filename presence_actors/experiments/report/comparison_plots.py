@@ -18,15 +18,14 @@ from presence_actors.experiments.results import Report, Series
 __all__ = ["comparison_plots"]
 
 _SCALES: Final = " Each panel has its own scale."
-#: {measure: subtitle}
-_MEASURES: Final = {
-    "agree_s": "From the heal until the last user",
-    "false_offlines": "Leaves reported in the whole run",
-    "ghosts": "Of any length, in the whole run",
-    "lost_updates": "Outdated while the network was whole",
-    "events_per_change": "Events at a watcher for each true change",
-    "repair_bytes": "Bytes from the heal until agreement",
-}
+_MEASURES: Final = (
+    "agree_s",
+    "false_offlines",
+    "ghosts",
+    "lost_updates",
+    "events_per_change",
+    "repair_bytes",
+)
 
 
 def comparison_plots(reports: Mapping[str, Report], styles: Mapping[str, Style]) -> list[Plot]:
@@ -57,7 +56,7 @@ def comparison_plots(reports: Mapping[str, Report], styles: Mapping[str, Style])
             "compare-measures",
             "Measures side by side",
             "Each strategy has one bar for each report. Less is better." + key,
-            [measure(key, subtitle, rows) for key, subtitle in _MEASURES.items()],
+            [measure(name, rows) for name in _MEASURES],
         ),
         Plot(
             "compare-agreement",

@@ -31,6 +31,18 @@ __all__ = ["NO_HEAL", "Entry", "agreement", "latencies", "measure", "series", "s
 
 NO_HEAL: Final = "Nothing to measure:\nthe fault never ends."
 
+#: The meaning of each plotted measure, short enough for a panel.
+_SUBTITLES: Final = {
+    "agree_s": "From the heal until the last user",
+    "false_offlines": "Leaves reported in the whole run",
+    "ghosts": "Of any length, in the whole run",
+    "longest_ghost_s": "From the leave until the site showed it",
+    "lost_updates": "Outdated while the network was whole",
+    "wrong_share": "Share of all that sites showed in the fault",
+    "doubt_share": "Share of all that sites showed in the fault",
+    "events_per_change": "Events at a watcher for each true change",
+    "repair_bytes": "Bytes from the heal until agreement",
+}
 _PHASE_TITLES: Final = {
     "before": "Before the fault",
     "during": "During the fault",
@@ -64,7 +76,7 @@ class Entry:
         return range(0, len(self.series.truth) * self.series.step_ms, self.series.step_ms)
 
 
-def measure(key: str, subtitle: str, entries: Sequence[Entry]) -> Panel:
+def measure(key: str, entries: Sequence[Entry]) -> Panel:
     """Return a bar for each entry's median of a measure."""
     needs_heal = key in {"agree_s", "repair_bytes"}
     rows = []
@@ -78,7 +90,7 @@ def measure(key: str, subtitle: str, entries: Sequence[Entry]) -> Panel:
     is_repeated = any(len(entry.outcome.runs) > 1 for entry in entries)
     title = MEASURES[key].title + (" (median, interval)" if is_repeated else "")
     never_heals = needs_heal and all(entry.report.heal_ms is None for entry in entries)
-    return bars(title, subtitle, rows, empty=NO_HEAL if never_heals else "")
+    return bars(title, _SUBTITLES[key], rows, empty=NO_HEAL if never_heals else "")
 
 
 def series(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from functools import partial
 from itertools import accumulate
 from typing import Final
 
@@ -42,91 +41,102 @@ def plots_of(report: Report) -> list[Plot]:
     """Return the plots of a report, in the order of the page."""
     styles = styles_of(report.outcomes)
     entries = [Entry(one.label, styles[one.label], one, report) for one in report.outcomes]
-    return [
-        beliefs_plot(entries),
-        Plot(
-            "agreement",
-            "Time to agree after the heal",
-            "The sites agree on a user once all of them show the true status. A wrong status long "
-            "after the heal, or before the fault, is a lost update.",
-            [
-                agreement("Agreement", entries),
-                measure("agree_s", "From the heal until the last user", entries),
-                measure("lost_updates", "Outdated while the network was whole", entries),
-            ],
-        ),
-        Plot(
-            "false-offlines",
-            "False offlines",
-            "A site reports the leave of a user who has not left. That makes a run invalid.",
-            [
-                series("Falsely offline", PAIRS, entries, lambda one: one.false_offline),
-                measure("false_offlines", "Leaves reported in the whole run", entries),
-                summary(
-                    "Time falsely offline", "Sum over all sites and users", entries, _false_s, "s"
-                ),
-            ],
-        ),
-        Plot(
-            "ghosts",
-            "Ghosts",
-            "A site keeps showing a user who has left. A ghost that lasts for more than "
-            f"{format_span(report.experiment.ghost_limit_ms)} makes a run invalid.",
-            [
-                series("Shown after leaving", PAIRS, entries, lambda one: one.ghosts),
-                measure("ghosts", "Of any length, in the whole run", entries),
-                measure("longest_ghost_s", "From the leave until the site showed it", entries),
-            ],
-        ),
-        Plot(
-            "wrong-or-in-doubt",
-            "Wrong or in doubt",
-            "No site can see across a cut. It can show an outdated status, or say that it cannot "
-            "tell. Doubt is never wrong, but tells a watcher less than a right status.",
-            [
-                series("Outdated statuses", PAIRS, entries, lambda one: one.stale),
-                measure("wrong_share", "Share of all that sites showed in the fault", entries),
-                measure("doubt_share", "Share of all that sites showed in the fault", entries),
-            ],
-        ),
-        _events(entries),
-        Plot(
-            "repair",
-            "Bytes of repair against the difference",
-            "Repair is all traffic between sites from the heal until they agree. The difference is "
-            "the number of users who acted during the fault. Ours sends its real protocol, and "
-            "the other strategies are models with frames of their own.",
-            [
-                _repair(entries),
-                measure("repair_bytes", "Bytes from the heal until agreement", entries),
-                series(
-                    "Traffic",
-                    "Bytes per second between sites (log)",
-                    entries,
-                    _traffic,
-                    log_unit="B/s",
-                ),
-            ],
-        ),
-        Plot("latency", "Latency by phase", LATENCY_CAPTION, latencies(entries)),
-    ]
+    plots = (beliefs_plot, _agreement, _false_offlines, _ghosts, _doubt, _events, _repair, _latency)
+    return [plot(entries) for plot in plots]
+
+
+def _agreement(entries: Sequence[Entry]) -> Plot:
+    return Plot(
+        "agreement",
+        "Time to agree after the heal",
+        "The sites agree on a user once all of them show the true status. A wrong status long "
+        "after the heal, or before the fault, is a lost update.",
+        [
+            agreement("Agreement", entries),
+            measure("agree_s", entries),
+            measure("lost_updates", entries),
+        ],
+    )
+
+
+def _false_offlines(entries: Sequence[Entry]) -> Plot:
+    return Plot(
+        "false-offlines",
+        "False offlines",
+        "A site reports the leave of a user who has not left. That makes a run invalid.",
+        [
+            series("Falsely offline", PAIRS, entries, lambda one: one.false_offline),
+            measure("false_offlines", entries),
+            summary("Time falsely offline", "Sum over all sites and users", entries, _false_s, "s"),
+        ],
+    )
+
+
+def _ghosts(entries: Sequence[Entry]) -> Plot:
+    return Plot(
+        "ghosts",
+        "Ghosts",
+        "A site keeps showing a user who has left. A ghost that lasts for more than "
+        f"{format_span(entries[0].report.experiment.ghost_limit_ms)} makes a run invalid.",
+        [
+            series("Shown after leaving", PAIRS, entries, lambda one: one.ghosts),
+            measure("ghosts", entries),
+            measure("longest_ghost_s", entries),
+        ],
+    )
+
+
+def _doubt(entries: Sequence[Entry]) -> Plot:
+    return Plot(
+        "wrong-or-in-doubt",
+        "Wrong or in doubt",
+        "No site can see across a cut. It can show an outdated status, or say that it cannot "
+        "tell. Doubt is never wrong, but tells a watcher less than a right status.",
+        [
+            series("Outdated statuses", PAIRS, entries, lambda one: one.stale),
+            measure("wrong_share", entries),
+            measure("doubt_share", entries),
+        ],
+    )
 
 
 def _events(entries: Sequence[Entry]) -> Plot:
     changes = list(accumulate(entries[0].series.changes))
     truth = panels.Curve("truth", Style(TRUTH, ""), entries[0].times_ms, changes)
-    so_far = partial(series, "Events so far", "Mean of the watchers of all sites", entries)
     return Plot(
         "events",
         "Events at watchers",
         "Every change that a watcher sees is an event, and so is a mark of doubt. With one event "
         "for each true change, a line would follow the truth.",
         [
-            so_far(lambda one: list(accumulate(one.events)), truth=truth),
-            measure("events_per_change", "Events at a watcher for each true change", entries),
+            series("Events so far", "Mean of the sites' watchers", entries, _so_far, truth=truth),
+            measure("events_per_change", entries),
             summary("Largest burst", "Most events per second at a watcher", entries, _burst),
         ],
     )
+
+
+def _repair(entries: Sequence[Entry]) -> Plot:
+    return Plot(
+        "repair",
+        "Bytes of repair against the difference",
+        "Repair is all traffic between sites from the heal until they agree. The difference is "
+        "the number of users who acted during the fault. Ours sends its real protocol, and the "
+        "other strategies are models with frames of their own.",
+        [
+            _by_difference(entries),
+            measure("repair_bytes", entries),
+            series("Traffic", "Between all sites (log)", entries, _traffic, log_unit="B/s"),
+        ],
+    )
+
+
+def _latency(entries: Sequence[Entry]) -> Plot:
+    return Plot("latency", "Latency by phase", LATENCY_CAPTION, latencies(entries))
+
+
+def _so_far(sampled: Series) -> list[float]:
+    return list(accumulate(sampled.events))
 
 
 def _false_s(sampled: Series) -> float:
@@ -151,7 +161,7 @@ def _per_second(counts: Sequence[float], step_ms: int) -> list[float]:
     ]
 
 
-def _repair(entries: Sequence[Entry]) -> Panel:
+def _by_difference(entries: Sequence[Entry]) -> Panel:
     points = [
         [
             (run.changed_users, size)
