@@ -94,7 +94,8 @@ def _cells(outcome: Outcome) -> list[Text | str]:
         < len(outcome.runs)
     ):
         verdict.append(f" in {same} of {len(outcome.runs)}")
-    return [verdict, *(pages.format_estimate(key, outcome.estimates.get(key)) for key in _SHOWN)]
+    estimates = (pages.format_estimate(key, outcome.estimates.get(key)) for key in _SHOWN)
+    return [verdict, *(text.replace(" (", "\n(", 1) for text in estimates)]
 
 
 def _brief(outcome: Outcome) -> Text:

@@ -138,9 +138,9 @@ def _run(
             command = command_line(experiment)
             report = report_of(done, Provenance(release=release, commit=commit, command=command))
             progress.show(f"{experiment.topology}: drawing the report")
-            timings = _timings(done)
+            timings, began = _timings(done), time.monotonic()
             pages.write_report(report, folder, timings)
-            results.append((report, timings))
+            results.append((report, timings | {"drawing": time.monotonic() - began}))
     return results
 
 
@@ -183,7 +183,7 @@ def _timings(finished: list[Finished]) -> dict[str, float]:
     timings: dict[str, float] = {}
     for one in finished:
         for step, seconds in one.timings.items():
-            key = step if one.trial.contender.strategy is Strategy.OURS else "other strategies"
+            key = step if one.trial.contender.strategy is Strategy.OURS else "the models"
             timings[key] = timings.get(key, 0) + seconds
     return timings
 

@@ -1,0 +1,42 @@
+"""Runs the commands above the tables of docs/experiments.md, and compares the tables."""
+
+import re
+
+import pytest
+
+from presence_actors.experiments import report as pages
+from presence_actors.experiments.report.files import encode_report
+from tests.command_line import run_here
+from tests.project_files import ROOT, text_of
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+
+def write_json(report, folder, _timings):
+    (folder / "report.json").write_bytes(encode_report(report))
+
+
+def table_in(text, border):
+    """Return each row as {heading: cell}. Further lines of a row are left out."""
+    lines = [re.split(border, line)[1:-1] for line in text.splitlines() if re.match(border, line)]
+    rows = [[cell.strip() for cell in cells] for cells in lines]
+    start = max(index for index, cells in enumerate(rows) if cells[0] == "Strategy")
+    body = [cells for cells in rows[start + 1 :] if cells[0] not in ("", "---")]
+    return [dict(zip(rows[start], cells, strict=True)) for cells in body]
+
+
+@pytest.mark.parametrize("step", ["1", "6"])
+def test_a_step_prints_what_the_tutorial_shows(step, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    # Other tests cover the plots, which would take most of the time.
+    monkeypatch.setattr(pages, "write_report", write_json)
+    monkeypatch.setattr(pages, "write_comparison", lambda *_arguments: None)
+    page = text_of(ROOT / "docs/experiments.md")
+    section = page.partition(f"\n## {step}. ")[2].partition("\n## ")[0]
+    for name, text in re.findall(r"Save this as `([\w.]+)`.*?```toml\n(.*?)```", section, re.DOTALL):
+        (tmp_path / name).write_text(text)
+    for command in re.findall(r"^\$ presence (.*)$", section, re.MULTILINE):
+        done = run_here(*command.split(), *([] if "compare" in command else ["--jobs", "1"]))
+        assert done.returncode == 0, done.stderr
+    shown, printed = table_in(section, r"\|"), table_in(done.stdout, "[│┃]")
+    assert [{key: row[key] for key in shown[0]} for row in printed] == shown
