@@ -33,7 +33,9 @@ def test_a_step_prints_what_the_tutorial_shows(step, tmp_path, monkeypatch):
     monkeypatch.setattr(pages, "write_comparison", lambda *_arguments: None)
     page = text_of(ROOT / "docs/experiments.md")
     section = page.partition(f"\n## {step}. ")[2].partition("\n## ")[0]
-    for name, text in re.findall(r"Save this as `([\w.]+)`.*?```toml\n(.*?)```", section, re.DOTALL):
+    for name, text in re.findall(
+        r"Save this as `([\w.]+)`.*?```toml\n(.*?)```", section, re.DOTALL
+    ):
         (tmp_path / name).write_text(text)
     for command in re.findall(r"^\$ presence (.*)$", section, re.MULTILINE):
         done = run_here(*command.split(), *([] if "compare" in command else ["--jobs", "1"]))
