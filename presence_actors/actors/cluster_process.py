@@ -11,6 +11,7 @@ import os
 import signal
 import threading
 from collections.abc import Callable, Mapping, Sequence
+from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, Final, Self
@@ -43,7 +44,14 @@ class ClusterProcess:
             daemon=False,
         )
         self._lock = threading.Lock()
-        self._process.start()
+        # The child inherits the mask. Otherwise Ctrl-C during its imports would print a trace.
+        # The helper of `multiprocessing` starts first, because its start clears the mask.
+        resource_tracker.ensure_running()
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+        try:
+            self._process.start()
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, before)
         child_end.close()
 
     @classmethod
@@ -180,7 +188,14 @@ def _serve(pipe: Connection, environment: dict[str, str]) -> None:
     """Run a cluster for the parent process, and stop it when the pipe closes."""
     # Ctrl-C in the terminal also reaches this process, but the parent decides when to stop.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
     os.environ.update(environment)
+
+    def require_parent(_stage: str) -> None:
+        # The parent sends nothing during the start, so a readable pipe has been closed.
+        if pipe.poll():
+            raise EOFError
+
     cluster: Cluster | None = None
     stopped = False
     with contextlib.suppress(EOFError, OSError):
@@ -189,7 +204,7 @@ def _serve(pipe: Connection, environment: dict[str, str]) -> None:
             method, arguments, named = request
             try:
                 if cluster is None:
-                    cluster = Cluster.start(*arguments, tied=True, **named)
+                    cluster = Cluster.start(*arguments, tied=True, progress=require_parent, **named)
                     pipe.send((False, None))
                     continue
                 found = getattr(cluster, method)

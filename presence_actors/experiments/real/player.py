@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import signal
 import time
+from collections.abc import Iterator
 from functools import partial
 from typing import Final, assert_never
 
@@ -59,16 +61,29 @@ class Player:
         self._began = time.monotonic()
 
     def play(self) -> History:
-        """Connect the initial users, play the schedule, and disconnect.
+        """Connect the initial users, play the schedule, and disconnect. Needs the main thread.
 
         Raises:
             Unavailable: The run failed for a reason other than the schedule's faults.
         """
         try:
             self._zones.require_clocks()
-            return asyncio.run(self._play())
+            with self._sigterm_deferred():
+                return asyncio.run(self._play())
         except Unavailable as error:
             raise Unavailable(what=f"the run has no result: {error}", where="") from error
+
+    @contextlib.contextmanager
+    def _sigterm_deferred(self) -> Iterator[None]:
+        """End the run before SIGTERM takes effect. A handler must not raise inside a task."""
+        terminated = Unavailable(what="it was terminated", where="")
+        handler = signal.signal(signal.SIGTERM, lambda *_: self._errors.append(terminated))
+        try:
+            yield
+        finally:
+            signal.signal(signal.SIGTERM, handler)
+            if terminated in self._errors:
+                signal.raise_signal(signal.SIGTERM)
 
     async def _play(self) -> History:
         async with contextlib.AsyncExitStack() as stack:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import secrets
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor, wait
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Protocol, TypeVar
@@ -103,7 +104,10 @@ class Zones:
         Raises:
             Unavailable: A process does not answer, or has been restarted.
         """
-        zones = self.each(lambda cluster: cluster.sample_links())
+        try:
+            zones = self.each(lambda cluster: cluster.sample_links())
+        except Unavailable as error:
+            raise Unavailable(what=f"a process died or stalled: {error}", where="") from error
         samples = [one for zone in zones for one in zone]
         for sample in samples:
             if sample.node not in self._incarnations:
@@ -155,6 +159,12 @@ def running_zones(
     """
     link_secret, token_key = secrets.token_bytes(_SECRET_BYTES), secrets.token_hex(_SECRET_BYTES)
 
+    ending = threading.Event()
+
+    def require_wanted() -> None:
+        if ending.is_set():
+            raise CancelledError
+
     def start(config: ClusterConfig, place: Place) -> ClusterProcess:
         with place.entered():
             return ClusterProcess.start(
@@ -163,6 +173,7 @@ def running_zones(
                 link_secret=link_secret,
                 token_key=token_key.encode(),
                 environment=place.environment,
+                progress=require_wanted,
             )
 
     def stop(starting: Future[ClusterProcess]) -> None:
@@ -180,6 +191,7 @@ def running_zones(
             zones.wait_until_linked()
             yield zones
         finally:
+            ending.set()
             list(pool.map(stop, starts))
 
 

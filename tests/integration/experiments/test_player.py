@@ -2,6 +2,8 @@
 
 import asyncio
 import secrets
+import signal
+import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -151,3 +153,19 @@ def test_a_restarted_process_fails_the_run(cluster: SmallCluster) -> None:
 def test_a_clock_without_its_skew_fails_the_run(cluster: SmallCluster) -> None:
     with pytest.raises(Unavailable, match="the clock of a/g1 could not be shifted by -1000 ms"):
         Bed(cluster, schedule_of(clocks_ms=(1_000, -1_000))).play()
+
+
+def test_sigterm_ends_the_run_and_reaches_its_handler_outside_the_event_loop(
+    cluster: SmallCluster,
+) -> None:
+    def exit_like_the_command(_number: int, _frame: object) -> None:
+        with pytest.raises(RuntimeError, match="no running event loop"):
+            asyncio.get_running_loop()
+        sys.exit(143)
+
+    before = signal.signal(signal.SIGTERM, exit_like_the_command)
+    try:
+        with pytest.raises(SystemExit):
+            Bed(cluster, schedule_of()).play(lambda *_: signal.raise_signal(signal.SIGTERM))
+    finally:
+        signal.signal(signal.SIGTERM, before)
