@@ -1,8 +1,9 @@
 """Delivers items between two ends, in order and at least once, with the timing of our gossip.
 
-An end numbers its items. It sends them again from the last acknowledged one when the peer reports a
-gap, or after `resend_ms`. An item replaces the unacknowledged item of its key, so a backlog holds
-only the difference. An idle end sends empty frames, and so does an end whose peer is silent.
+An end numbers its items, and sends them again from the last acknowledged one when the peer reports
+a gap. An idle end sends empty frames, which reveal the loss of a last frame. An end whose peer is
+silent sends only those. An item replaces the unacknowledged item of its key, so a backlog holds
+only the difference.
 """
 
 from __future__ import annotations
@@ -28,8 +29,11 @@ class Frame(msgspec.Struct, Generic[Item, Note], frozen=True, array_like=True):
     top: int
     #: The number up to which the sender has the receiver's items.
     acknowledged: int
-    #: Whether the sender has refused a frame that left a gap.
-    has_gap: bool
+    #: How often the sender has gone back to resend.
+    attempt: int
+    #: The `attempt` of the last frame that the sender refused because it left a gap. Otherwise
+    #: each report of one gap would cause a resend.
+    refused: int | None
     items: list[Item]
     #: The model's sign of life.
     note: Note
@@ -65,12 +69,10 @@ class Channel(Generic[Item, Note]):
         #: The numbers of the last item put, sent, acknowledged by the peer, and received from it.
         self._top = self._sent = self._acknowledged = self._received = 0
         self._sent_ms = self._received_ms = 0
-        #: The start of the wait for the next acknowledgement.
-        self._waiting_ms = 0
         #: Set when a frame is scheduled, cleared when it is sent.
         self._is_due = False
-        #: Set by a frame that leaves a gap, cleared by the next frame in either direction.
-        self._has_gap = False
+        self._attempt = 0
+        self._refused: int | None = None
 
     def connect(self, peer: Channel[Item, Note]) -> None:
         """Start sending to the other end, which must connect to this one too."""
@@ -106,38 +108,36 @@ class Channel(Generic[Item, Note]):
             self._world.at(max(self._world.now, earliest_ms), self._send)
 
     def _send(self) -> None:
-        now = self._world.now
-        self._is_due, self._sent_ms = False, now
-        if self._is_peer_silent:
-            base = self._top
-        else:
-            is_overdue = now - self._waiting_ms >= self._world.knobs.resend_ms
-            if is_overdue or self._sent == self._acknowledged:
-                self._sent, self._waiting_ms = self._acknowledged, now
-            base, self._sent = self._sent, self._top
+        self._is_due, self._sent_ms = False, self._world.now
+        base = self._top if self._is_peer_silent else self._sent
+        self._sent = self._top
         items = [item for number, item in self._unacknowledged.values() if number > base]
-        frame = Frame(base, self._top, self._received, self._has_gap, items, self._note())
-        self._has_gap = False
+        frame = Frame(
+            base, self._top, self._received, self._attempt, self._refused, items, self._note()
+        )
         self._world.send(self._link, msgspec.msgpack.encode(frame), self._peer.on_frame)
 
     def on_frame(self, data: bytes) -> None:
         """Handle a frame of the other end."""
         frame = self._decoder.decode(data)
-        self._has_gap = frame.base > self._received
-        must_resend = frame.has_gap or self._is_peer_silent
-        if must_resend:
+        if frame.refused == self._attempt or self._is_peer_silent:
+            self._attempt += 1
             self._sent = frame.acknowledged
-        if must_resend or self._has_gap or frame.items:
             self._send_soon()
         self._received_ms = self._world.now
         if frame.acknowledged > self._acknowledged:
-            self._acknowledged, self._waiting_ms = frame.acknowledged, self._world.now
+            self._acknowledged = frame.acknowledged
             self._unacknowledged = {
                 key: numbered
                 for key, numbered in self._unacknowledged.items()
                 if numbered[0] > frame.acknowledged
             }
-        if not self._has_gap:
-            items = frame.items if frame.top > self._received else []
-            self._received = frame.top
-            self._receive(items, frame.note)
+        if frame.base > self._received:
+            self._refused = frame.attempt
+            self._send_soon()
+            return
+        items = frame.items if frame.top > self._received else []
+        self._received = frame.top
+        if items:
+            self._send_soon()
+        self._receive(items, frame.note)

@@ -137,12 +137,16 @@ def test_lww_shows_the_old_sites_end_from_the_heal_until_the_next_heartbeat():
     assert new[-1][1] is Status.ONLINE
 
 
-def test_lww_keeps_doubting_a_site_that_no_returning_link_leads_to():
-    experiment = Experiment(topology="staged-heal", actions=0, users=30)
-    beliefs = play(VARIANTS["lww"], experiment, draw_schedule(experiment, seed=7)).beliefs
-    # The link a-b returns at 40 s, and a-c at 55 s. User 2 is at site c.
-    changes = [(one.at_ms // 1000, one.shown) for one in beliefs if (one.site, one.user) == (1, 2)]
-    assert changes[2:] == [(55, Status.ONLINE)]
+@pytest.mark.parametrize("seed", range(3))
+def test_lww_keeps_doubting_a_site_that_no_returning_link_leads_to(seed):
+    experiment = Experiment(topology="staged-heal", actions=0)
+    beliefs = play(
+        VARIANTS["lww"], experiment, replace(draw_schedule(experiment, seed), initial=(2,))
+    ).beliefs
+    # The user is at site c. The link a-b returns at 40 s, and a-c at 55 s.
+    for site in (0, 1):
+        changes = [(one.at_ms // 1000, one.shown) for one in beliefs if one.site == site]
+        assert changes[2:] == [(55, Status.ONLINE)]
 
 
 @pytest.mark.parametrize(
@@ -176,6 +180,14 @@ def test_ttl_reads_the_store_once_and_promptly_after_the_heal(seed):
     history = play(VARIANTS["ttl 90s"], experiment, schedule)
     assert bytes_between(history, 19_000, 23_000) < 1.5 * 10_000 * 8
     assert judge(experiment, schedule, history).measures["agree_s"] < 0.4
+
+
+def test_ttl_reads_the_store_once_although_it_repeats_the_request_on_a_slow_link():
+    experiment = Experiment(topology="slow", users=1, delay_ms=4_000)
+    schedule = replace(draw_schedule(experiment, seed=7), bulk_users=10_000)
+    history = play(VARIANTS["ttl 90s"], experiment, schedule)
+    # The whole store is read once, and less than the far half is refreshed.
+    assert 1 < bytes_between(history, 10_000, 30_000) / (10_000 * 8) < 1.5
 
 
 def test_a_history_does_not_depend_on_the_hash_seed():
