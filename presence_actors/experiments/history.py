@@ -36,7 +36,8 @@ class Belief(msgspec.Struct, frozen=True, gc=False):
 class History(msgspec.Struct, frozen=True, kw_only=True):
     """The output of one run of one strategy."""
 
-    #: In order of time, and only changes. At time 0, every site shows the schedule's initial state.
+    #: In order of time. At time 0 every site shows the schedule's initial state, and a belief only
+    #: gives its mechanism. All later beliefs are changes.
     beliefs: list[Belief]
     #: (time, bytes of encoded frames that sites have sent to other sites since time 0), in order of
     #: time. Frames that a fault drops count too.

@@ -17,7 +17,7 @@ from presence_actors.experiments.results import MEASURES, Finding, Outcome, Repo
 __all__ = ["print_comparison", "print_matrix", "print_report", "steps_text"]
 
 #: The measures that fit a terminal. The report has all.
-_SHOWN: Final = ("agree_s", "false_offlines", "ghosts", "lost_updates", "repair_bytes")
+_SHOWN: Final = ("agree_s", "false_offlines", "ghosts", "lost_updates", "doubt_share")
 _STYLES: Final = {Verdict.VALID: "green", Verdict.INVALID: "red", Verdict.UNKNOWN: "yellow"}
 _LETTERS: Final = {
     Rule.FALSE_OFFLINE: "F",
