@@ -55,7 +55,10 @@ class CLoad:
                 reply = self._ask("change", rate, command.patience_s, sent, *senders)
                 received, expected = map(int, reply.split())
                 lags = self._replies.read(sent * _NUMBER_BYTES)
-                latencies = self._replies.read(sent * self._room_size * _NUMBER_BYTES)
+                size = sent * self._room_size * _NUMBER_BYTES
+                latencies = self._replies.read(size)
+                if len(latencies) < size:
+                    self._read_reply()
             case _:
                 raise AssertionError(f"the load generator in C cannot run {command}")
         used = self._cpu.used()
@@ -82,6 +85,10 @@ class CLoad:
     def checksums(self) -> list[int]:
         """Return the checksum of the state that each client has."""
         return [int(word) for word in self._ask("checksums").split()]
+
+    def kill(self) -> None:
+        """Make the running command fail. Any thread may call this."""
+        self._process.kill()
 
     def _ask(self, *words: str | float) -> str:
         # If the generator has exited, its last line gives the reason.

@@ -28,6 +28,8 @@ __all__ = ["compare"]
 
 #: The files that a server needs beside its clients' sockets.
 _OTHER_FILES: Final = 500
+#: The time that the last system may need after its last step of the search has started.
+_AFTER_SEARCH_S: Final = 25.0
 
 
 def compare(
@@ -69,7 +71,8 @@ def compare(
         outcomes: list[Outcome] = []
         for system in systems:
             now, remaining = time.monotonic(), len(systems) - len(outcomes)
-            deadlines = Deadlines(search=now + (end - now) / remaining, run=end)
+            share_s = (end - _AFTER_SEARCH_S - now) / remaining
+            deadlines = Deadlines(search=now + share_s, run=end)
             progress = partial(report, len(outcomes) + 1, system)
             outcomes.append(measure_system(system, plan, generator, progress, deadlines))
     return Comparison(

@@ -25,6 +25,8 @@ __all__ = ["Crowd", "Meter", "WrongState"]
 
 #: Lets a system finish its acknowledgements, so that they do not disturb the next section.
 _PAUSE_S: Final = 0.2
+#: How long the subscribers' state may go on changing after the load has paused.
+_SETTLE_S: Final = 120.0
 
 
 class WrongState(InvalidRun):
@@ -138,14 +140,20 @@ class Crowd:
         """Return the subscribers' checksums once they match the schedule.
 
         Raises:
-            WrongState: They still differ after the plan's patience.
+            WrongState: They differ, and have not changed for the plan's patience.
+            InvalidRun: They keep changing. A slow system must not be reported as wrong.
         """
         expected = self.expected.checksums()
-        deadline = time.monotonic() + self._plan.patience_s
+        found: list[int] = []
+        began = changed = time.monotonic()
         while True:
             time.sleep(_PAUSE_S)
-            found = self._load.checksums()
+            before, found, now = found, self._load.checksums(), time.monotonic()
             if found == expected:
                 return found
-            if time.monotonic() > deadline:
+            if found != before:
+                changed = now
+            if now > changed + self._plan.patience_s:
                 raise WrongState(found, expected)
+            if now > began + _SETTLE_S:
+                raise InvalidRun(f"the state is still changing {_SETTLE_S:g} s after the load")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -30,6 +31,7 @@ __all__ = ["Deadlines", "measure_system"]
 
 #: Enough for a compiler at run time to optimise the path of a change.
 _WARM_UP_RATE: Final = 1_000.0
+_OUT_OF_TIME: Final = "the time of --quick ran out; measure it with --only"
 
 
 class Deadlines(msgspec.Struct, frozen=True, kw_only=True):
@@ -37,7 +39,7 @@ class Deadlines(msgspec.Struct, frozen=True, kw_only=True):
 
     #: Ends the search, so that later systems get their share of the time.
     search: float = math.inf
-    #: Leaves the system out, with the reason.
+    #: Interrupts the load, and leaves the system out.
     run: float = math.inf
 
 
@@ -58,7 +60,7 @@ def measure_system(
         plan: The work.
         generator: The command of the load generator.
         step: Called with the name of each section.
-        deadlines: When to stop starting sections.
+        deadlines: When to give up.
     """
     heartbeat = system.heartbeat
     outcome = partial(
@@ -84,6 +86,8 @@ def measure_system(
                 expected_checksum=error.expected_checksum,
             )
         except (InvalidRun, PresenceError) as error:
+            if time.monotonic() > deadlines.run:
+                return outcome(status="left out", reason=_OUT_OF_TIME)
             return outcome(
                 status="failed", reason=f"{error} ({run.section})", versions=run.versions
             )
@@ -147,6 +151,8 @@ class _Run:
                 cores=cores(),
                 has_time=lambda: time.monotonic() < self._deadlines.search,
             )
+            if highest_rate.failure:
+                self._require_time()
         if heartbeat_us is None:
             heartbeat_us = self._server_heartbeat_us(idle)
         silent_client_us, connection_bytes = self._silent(idle) if plan.silent else (None, None)
@@ -163,9 +169,12 @@ class _Run:
             highest_rate=highest_rate,
         )
 
-    def _begin(self, section: str) -> None:
+    def _require_time(self) -> None:
         if time.monotonic() > self._deadlines.run:
-            raise Skipped("the time of --quick ran out; measure it with --only")
+            raise Skipped(_OUT_OF_TIME)
+
+    def _begin(self, section: str) -> None:
+        self._require_time()
         self.section = section
         self._step(section)
 
@@ -183,7 +192,14 @@ class _Run:
             heartbeat_s=0 if heartbeat.from_server else heartbeat.interval_s,
         )
         with running_c_load(self._generator) as load:
-            yield Crowd(load, connect, Meter(running), self._plan)
+            remaining_s = min(self._deadlines.run - time.monotonic(), threading.TIMEOUT_MAX)
+            timer = threading.Timer(remaining_s, load.kill)
+            timer.daemon = True
+            timer.start()
+            try:
+                yield Crowd(load, connect, Meter(running), self._plan)
+            finally:
+                timer.cancel()
 
     def _idle(self, meter: Meter) -> tuple[Usage, Usage]:
         self._begin("no clients")

@@ -36,7 +36,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     search_steps: int = 5
     #: How long a wrong state may last without a delivery.
     patience_s: float = 10.0
-    #: No section starts later than this after the start of the run. None for no limit.
+    #: The load ends this long after the start of the run. None for no limit.
     run_s_max: float | None = None
 
     @property
@@ -58,5 +58,5 @@ QUICK: Final = Plan(
     short_s=2.0,
     silent=False,
     search_steps=3,
-    run_s_max=255.0,
+    run_s_max=270.0,
 )

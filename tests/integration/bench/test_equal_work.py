@@ -3,6 +3,7 @@
 import contextlib
 import os
 import sys
+import time
 from pathlib import Path
 
 import msgspec
@@ -88,9 +89,9 @@ def test_a_server_that_dies_fails_with_the_section(generator):
     assert outcome.reason.endswith("has exited (warming up)")
 
 
-def test_a_system_is_left_out_after_the_deadline(generator):
-    servers = []
-    late = Deadlines(run=0)
-    outcome = measure_system(system_with("none", servers), PLAN, generator, deadlines=late)
-    assert (outcome.status, servers) == ("left out", [])
+def test_the_deadline_interrupts_a_wait_for_deliveries_and_leaves_the_system_out(generator):
+    plan = msgspec.structs.replace(PLAN, patience_s=3_600)
+    soon = Deadlines(run=time.monotonic() + 1.5)
+    outcome = measure_system(system_with("drop", []), plan, generator, deadlines=soon)
+    assert outcome.status == "left out"
     assert "time" in outcome.reason

@@ -41,7 +41,7 @@
 #define CONNECTING_MAX 40
 #define CONNECT_NS (120 * SECOND_NS)
 /* How long an overloaded service may go on delivering after the last change. */
-#define DELIVERY_NS (40 * SECOND_NS)
+#define DELIVERY_NS (120 * SECOND_NS)
 
 #define PORTS_MAX 64
 /* Few events per turn, so that reading delays a due change only briefly. */

@@ -1,0 +1,25 @@
+"""A slow system is not reported as wrong."""
+
+from presence_actors.bench.checksums import ExpectedState
+from presence_actors.bench.commands import Connect
+from presence_actors.bench.crowd import Crowd
+from presence_actors.bench.plan import Plan
+
+
+class SlowLoad:
+    """Reports two different wrong states, and then the right one."""
+
+    def __init__(self):
+        self.states = [[1, 1], [1, 2], ExpectedState(first=0, clients=2, room_size=2).checksums()]
+
+    def __call__(self, _command):
+        pass
+
+    def checksums(self):
+        return self.states.pop(0)
+
+
+def test_a_state_that_still_changes_is_awaited_beyond_the_patience():
+    load = SlowLoad()
+    Crowd(load, Connect([1], 2, 2), None, Plan(patience_s=0))
+    assert load.states == []
