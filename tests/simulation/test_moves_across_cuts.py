@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from presence_actors.core.gateway import upstream
 from presence_actors.core.vocabulary import Bye, Set, UserStatus
 from presence_actors.sim.world import Client, World
 from tests.simulation.short_knobs import KNOBS
@@ -104,3 +105,20 @@ def test_an_isolated_gateway_reports_its_own_users_as_unreachable_once_they_chan
         ["offline", "online", "unreachable", "dnd"],
         ["offline", "online"],
     ]
+
+
+def test_a_user_who_left_at_an_isolated_gateway_stays_in_doubt_during_a_long_announcement(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The tombstone goes last, long after the gateway has reached a replica again."""
+    monkeypatch.setattr(upstream, "ROWS_PER_SEGMENT_MAX", 1)
+    world = _world()
+    watcher = watch(world, [1], users=["alice"])
+    alice = arrive(world, "alice", [1])
+    arrive(world, "bob", [1], *(f"room:{number}" for number in range(60)))
+    world.cut(*CUTS["gateway"])
+    alice.ask(Bye())
+    world.run(CUT_OFF_MS)
+    world.heal()
+    world.run(2_000)
+    assert statuses(watcher, "alice") == ["offline", "online", "unreachable", "offline"]

@@ -16,6 +16,7 @@ from typing import Final
 
 from crdt import Key, Origin, Row, Rows, VersionVector, epoch_resume
 from presence_actors.core.epochs import attachment_of, entry_epoch
+from presence_actors.core.gateway.delayed_writes import DelayedWrites
 from presence_actors.core.gateway.shard_progress import ShardProgress
 from presence_actors.core.ids import (
     NodeId,
@@ -78,8 +79,9 @@ class Upstream:
         self.last_contact_wall: WallMs = now.wall
         #: Whether the upstream has been lost for so long that its rows count as unreachable.
         self.cut_off = False
-        #: The topics of the entries that were written while cut off, until `take_outdated`.
-        self._outdated: dict[Topic, None] = {}
+        self.delayed = DelayedWrites()
+        #: Set when the replica acknowledges the last part of the announcement. Cleared by `detach`.
+        self._is_announced = False
         #: How far back the shard's state reaches, and whether older clients may still reconnect.
         self.began = WallMs(0)
         self.in_restart_grace = False
@@ -157,14 +159,18 @@ class Upstream:
         return reach.origins.get(NodeId(row.origin)) or reach.holders.get(NodeId(row.holder))
 
     def outdated_since(self, row: Row) -> WallMs | None:
-        """Return the last contact, if a change of our own row's status cannot reach a replica."""
-        queued = self._rows.get(row.key) if self.cut_off else None
-        return None if queued is None or queued.status == row.status else self.last_contact_wall
+        """Return the last contact, if a partition has delayed a new status of our own row."""
+        return self.last_contact_wall if self.delayed.outdates(row) else None
+
+    def note_cut_off(self) -> None:
+        """Count all unacknowledged writes as delayed."""
+        self.delayed.add([*(row for body, _ in self._sent for row in body.rows), *self._rows])
 
     def take_outdated(self) -> list[Topic]:
         """Return the topics for which `outdated_since` may have changed since the last call."""
-        topics, self._outdated = self._outdated, {}
-        return list(topics)
+        if self._is_announced and not self.cut_off:
+            self.delayed.clear()
+        return self.delayed.take_topics()
 
     @property
     def unacknowledged_rows(self) -> int:
@@ -178,8 +184,8 @@ class Upstream:
         self._rows.put(row)
         self._superseded.pop(row.key, None)
         self._queued[self.shard] = self
-        if self.cut_off:
-            self._outdated[Topic(row.key[0])] = None
+        if self.cut_off or (self.delayed.statuses and row.key in self.delayed.statuses):
+            self.delayed.add([row])
 
     def write_durable(self, row: Row) -> None:
         """Queue an intent or a rule, in place of an unsent one with the same key."""
@@ -265,7 +271,7 @@ class Upstream:
         if self.lost_at is None:
             self.lost_at = now.instant
         self.worker = self.node = self.reach_received_at = self._unannounced = None
-        self.attached = False
+        self.attached = self._is_announced = False
         while self._sent:
             body, requests = self._sent.pop()
             self._requests[:0] = requests
@@ -347,7 +353,10 @@ class Upstream:
 
     def take_acknowledged(self) -> list[RequestId]:
         """Record that the oldest unacknowledged body has arrived, and return its requests."""
-        return self._sent.popleft()[1]
+        body, requests = self._sent.popleft()
+        if not self._is_announced:
+            self._is_announced = not body.more if isinstance(body, Attach) else body.whole
+        return requests
 
     def send(self, stream: Stream, *, holds_intents: bool) -> bool:
         """Put the next operations into the stream if it has room. Return whether any are left.

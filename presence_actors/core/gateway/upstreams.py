@@ -107,7 +107,7 @@ class Upstreams:
         #: The number of the newest stream.
         self._streams = 0
         #: Set when the gateway leaves a worker. Cleared by `take_reach_changes` once every shard
-        #: has a replica again.
+        #: has a replica again, and no delayed writes.
         self._is_unsettled = True
         self._workers: dict[NodeName, _WorkerState] = {}
         #: When the next beats are due.
@@ -343,10 +343,13 @@ class Upstreams:
             if (lost, in_grace) != (upstream.cut_off, upstream.in_restart_grace):
                 upstream.cut_off, upstream.in_restart_grace = lost, in_grace
                 changed.append(upstream)
+                if lost:
+                    upstream.note_cut_off()
+            self._is_unsettled |= bool(upstream.delayed.statuses)
         return changed
 
     def take_outdated(self) -> Iterator[Topic]:
-        """Yield the topics whose entries have changed while their upstream is cut off."""
+        """Yield the topics in which our own rows have become outdated, or current again."""
         for upstream in self.by_shard if self._is_unsettled else ():
             yield from upstream.take_outdated()
 

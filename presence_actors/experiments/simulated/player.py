@@ -12,7 +12,7 @@ from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.instants import Instant
 from presence_actors.errors import UsageError
 from presence_actors.experiments.definition import Experiment
-from presence_actors.experiments.history import TRAFFIC_STEP_MS, History, Progress
+from presence_actors.experiments.history import PLAYING, TRAFFIC_STEP_MS, History, Progress
 from presence_actors.experiments.ours import (
     Recorder,
     cluster_config,
@@ -102,7 +102,7 @@ class _Player:
             world.run(min(TRAFFIC_STEP_MS, schedule.end_ms - now_ms))
             now_ms = world.instant - self._start
             traffic.append((now_ms, links.bytes_between_sites - bytes_before))
-            progress("playing", now_ms / schedule.end_ms)
+            progress(PLAYING, now_ms / schedule.end_ms)
         world.check()
         return History(
             beliefs=self._recorder.beliefs,

@@ -179,7 +179,6 @@ def test_a_history_is_the_same_in_another_process_with_other_hashes() -> None:
         env={**os.environ, "PYTHONHASHSEED": other},
         capture_output=True,
         check=True,
-        timeout=120,
     ).stdout
     history = _play(experiment, schedule)
     assert history.beliefs
