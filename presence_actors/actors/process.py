@@ -112,8 +112,7 @@ class Process:
         self._link_host = link_host
         self._host: Host | None = None
         self._inspect: Callable[[], object] = lambda: None
-        # With one seed for all, every process and every run would lose the same frames.
-        self._faults = LinkFaults(secrets.randbits(64)) if settings.config.faults else None
+        self._faults = LinkFaults(seed=secrets.randbits(64)) if settings.config.faults else None
         config = settings.config
         is_worker = seat.role == "worker"
         self._hub = LinkHub(
