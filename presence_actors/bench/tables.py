@@ -176,7 +176,7 @@ def _describe(highest: HighestRate) -> tuple[str, str]:
     wording = "failed at {failed}" if highest.failure else _LIMITS[highest.limit]
     limit = wording.format(failed=f"{highest.failed_rate or 0:,g}")
     if highest.rate is None:
-        return "none", limit
+        return "none" if highest.limit == "system" else "none found", limit
     return f"{'' if highest.limit == 'system' else 'at least '}{highest.rate:,g}", limit
 
 
