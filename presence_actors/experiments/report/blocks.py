@@ -11,8 +11,9 @@ from presence_actors.experiments.report.wording import (
     broken_rules,
     code_of,
     format_interval,
-    format_measure,
+    format_median,
     format_span,
+    runs_with,
 )
 from presence_actors.experiments.results import MEASURES, Outcome, Report, Rule, Verdict
 
@@ -66,14 +67,8 @@ def measure_name(key: str) -> Html:
 
 def estimate_cell(key: str, outcome: Outcome) -> Html:
     """Return the median of a measure, with its interval under it."""
-    estimate = outcome.estimates.get(key)
-    is_partial = estimate is not None and estimate.runs < len(outcome.runs)
-    return tag(
-        "div",
-        format_measure(key, estimate.median if estimate else None),
-        note(format_interval(key, estimate)),
-        note(f"in {estimate.runs} of {len(outcome.runs)} runs" if estimate and is_partial else ""),
-    )
+    interval = format_interval(key, outcome.estimates.get(key))
+    return tag("div", format_median(key, outcome), note(interval), note(runs_with(key, outcome)))
 
 
 def judge_rules(report: Report) -> Html:

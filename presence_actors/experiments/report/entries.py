@@ -24,7 +24,13 @@ from presence_actors.experiments.report.panels import (
     say,
 )
 from presence_actors.experiments.report.styles import Style
-from presence_actors.experiments.report.wording import format_amount, format_measure, format_range
+from presence_actors.experiments.report.wording import (
+    NEED_AGREEMENT,
+    format_amount,
+    format_median,
+    format_range,
+    runs_with,
+)
 from presence_actors.experiments.results import MEASURES, PHASES, Outcome, Report, Series
 
 __all__ = ["NO_HEAL", "Entry", "agreement", "latencies", "measure", "series", "summary"]
@@ -78,18 +84,16 @@ class Entry:
 
 def measure(key: str, entries: Sequence[Entry]) -> Panel:
     """Return a bar for each entry's median of a measure."""
-    needs_heal = key in {"agree_s", "repair_bytes"}
     rows = []
     for entry in entries:
-        if one := entry.outcome.estimates.get(key):
-            text = format_measure(key, one.median)
-            rows.append(Row(entry.label, entry.style, text, one.median, one.low, one.high))
-        else:
-            why = "no heal" if entry.report.heal_ms is None else "never agreed"
-            rows.append(Row(entry.label, entry.style, why if needs_heal else "no value"))
-    is_repeated = any(len(entry.outcome.runs) > 1 for entry in entries)
-    title = MEASURES[key].title + (" (median, interval)" if is_repeated else "")
-    never_heals = needs_heal and all(entry.report.heal_ms is None for entry in entries)
+        text = format_median(key, entry.outcome)
+        if runs := runs_with(key, entry.outcome):
+            text += f", {runs}"
+        one = entry.outcome.estimates.get(key)
+        values = (one.median, one.low, one.high) if one else ()
+        rows.append(Row(entry.label, entry.style, text, *values))
+    title = _qualified(MEASURES[key].title, "median, interval", entries)
+    never_heals = key in NEED_AGREEMENT and all(entry.report.heal_ms is None for entry in entries)
     return bars(title, _SUBTITLES[key], rows, empty=NO_HEAL if never_heals else "")
 
 
@@ -105,7 +109,7 @@ def series(
 ) -> Panel:
     """Return a curve for each entry, from the series of its first run."""
     curves = [Curve(one.label, one.style, one.times_ms, pick(one.series)) for one in entries]
-    title = _of_first_run(title, entries)
+    title = _qualified(title, "first run", entries)
     reports = [entry.report for entry in entries]
     return over_time(title, subtitle, curves, reports, empty=empty, truth=truth, log_unit=log_unit)
 
@@ -120,12 +124,12 @@ def summary(
     """Return a bar for each entry, with a value from the series of its first run."""
     values = [(entry, reduce(entry.series)) for entry in entries]
     rows = [Row(one.label, one.style, format_amount(value, unit), value) for one, value in values]
-    return bars(_of_first_run(title, entries), subtitle, rows)
+    return bars(_qualified(title, "first run", entries), subtitle, rows)
 
 
-def _of_first_run(title: str, entries: Sequence[Entry]) -> str:
-    is_repeated = any(len(entry.outcome.runs) > 1 for entry in entries)
-    return f"{title} (first run)" if is_repeated else title
+def _qualified(title: str, runs: str, entries: Sequence[Entry]) -> str:
+    """Add to a title how the panel treats repeated runs, if there are any."""
+    return f"{title} ({runs})" if any(len(one.outcome.runs) > 1 for one in entries) else title
 
 
 def agreement(title: str, entries: Sequence[Entry]) -> Panel:
@@ -154,6 +158,7 @@ def agreement(title: str, entries: Sequence[Entry]) -> Panel:
         draw_curves(axes, curves)
 
     legend = [key_of(one.label, one.style) for one in entries if one.report.heal_ms is not None]
+    title = _qualified(title, "mean of the runs", entries)
     return Panel(title, "Users on whom the sites have agreed (%)", draw, legend, label_length=4)
 
 
@@ -168,7 +173,8 @@ def latencies(entries: Sequence[Entry]) -> list[Panel]:
     for phase, rows in phases.items():
         empty = NO_HEAL if phase == "after" and never_heals else "No change reached\nanother site."
         subtitle = "From the median to the 99th percentile"
-        panels.append(ranges(_PHASE_TITLES[phase], subtitle, rows, scale, empty=empty))
+        title = _qualified(_PHASE_TITLES[phase], "median of the runs", entries)
+        panels.append(ranges(title, subtitle, rows, scale, empty=empty))
     return panels
 
 

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import matplotlib.style
+import numpy as np
 from matplotlib.artist import Artist
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
@@ -126,8 +127,14 @@ def publish(plot: Plot, folder: Path, sources: Sequence[str]) -> Html:
 
 
 def _legend_columns(panel: Panel, width: float) -> int:
-    longest = max(len(str(key.get_label())) for key in panel.legend)
-    return max(1, int(width / (_KEY + _CHARACTER * longest)))
+    """Return the most columns that fit. matplotlib fills them one after the other."""
+    widths = [_KEY + _CHARACTER * len(str(key.get_label())) for key in panel.legend]
+    fitting = (
+        columns
+        for columns in range(1, len(widths) + 1)
+        if sum(max(column) for column in np.array_split(widths, columns)) <= width
+    )
+    return max(fitting, default=1)
 
 
 def _foot(panel: Panel, width: float) -> float:

@@ -37,7 +37,10 @@ __all__ = [
     "truth_key",
 ]
 
-_MARKERS_PER_CURVE: Final = 4
+_MARKERS_PER_CURVE_MAX: Final = 4
+_MARKERS_PER_PANEL: Final = 18
+#: The width of a character in the text of a bar.
+_DIGIT_INCHES: Final = 0.08
 #: The share of the axes' height for the faults of one report.
 _LANE: Final = 0.09
 _ROW_HEIGHT: Final = 0.22
@@ -153,8 +156,9 @@ def shade_faults(axes: Axes, report: Report) -> None:
 def draw_curves(axes: Axes, curves: Sequence[Curve]) -> None:
     """Draw lines whose markers take turns, so that coinciding lines stay distinguishable."""
     for index, curve in enumerate(curves):
-        gap, turn = len(curve.x) / _MARKERS_PER_CURVE, (index + 0.5) / len(curves)
-        marked = [int((mark + turn) * gap) for mark in range(_MARKERS_PER_CURVE)]
+        each = min(_MARKERS_PER_CURVE_MAX, math.ceil(_MARKERS_PER_PANEL / len(curves)))
+        gap, turn = len(curve.x) / each, (index + 0.5) / len(curves)
+        marked = [int((mark + turn) * gap) for mark in range(each)]
         line, markers = key_of(curve.label, curve.style), key_of(curve.label, curve.style)
         line.set(data=(curve.x, curve.y), marker="")
         markers.set(data=(curve.x, curve.y), linestyle="", markevery=marked, zorder=3)
@@ -236,8 +240,12 @@ def bars(title: str, subtitle: str, rows: Sequence[Row], *, empty: str = "") -> 
         return Panel(title, subtitle, partial(_write_out, rows[0]), (), 0, 1, has_x_axis=False)
 
     def draw(axes: Axes) -> None:
-        top = max((max(row.value or 0, row.high) for row in rows), default=0) or 1
-        axes.set(xlim=(0, 1.42 * top), xticks=[])
+        ends = [max(row.value or 0, row.high) for row in rows]
+        # Each bar leaves room for its text.
+        digit = _DIGIT_INCHES * axes.figure.dpi / axes.bbox.width
+        rooms = (max(0.2, 1 - digit * (len(row.text) + 2)) for row in rows)
+        limit = max((end / room for end, room in zip(ends, rooms, strict=True)), default=0) or 1
+        axes.set(xlim=(0, limit), xticks=[])
         axes.spines["bottom"].set_visible(False)
         if empty and all(row.value is None for row in rows):
             say(axes, empty)
@@ -249,7 +257,7 @@ def bars(title: str, subtitle: str, rows: Sequence[Row], *, empty: str = "") -> 
                 axes.barh(place, row.value, 0.62, color=row.style.colour)
             if row.low < row.high:
                 axes.plot([row.low, row.high], [place, place], "|-", color=INK, linewidth=0.9)
-            x = max(row.value or 0, row.high) + 0.035 * top
+            x = ends[place] + 0.8 * digit * limit
             axes.text(x, place, row.text, va="center_baseline", color=INK if row.value else MUTED)
 
     return _with_rows(title, subtitle, rows, draw, has_x_axis=False)

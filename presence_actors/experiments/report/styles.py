@@ -36,17 +36,15 @@ class Style:
 
 
 _STYLES: Final = {
-    Strategy.OURS: (Style("#0072b2", "o"),),
-    Strategy.GOSSIP: (Style("#009e73", "s", (5, 1.5)),),
-    Strategy.TTL: (
-        Style("#e69f00", "v", (2, 0.8)),
-        Style("#d55e00", "^", (3.5, 1.5)),
-        Style("#7a3b00", ">", (6, 1.2, 1.2, 1.2)),
-        Style("#b8860b", "<", (2, 2.5)),
-        Style("#a33b20", "p", (8, 2)),
-    ),
-    Strategy.LWW: (Style("#cc79a7", "D", (3, 1.2, 1.2, 1.2)),),
+    Strategy.OURS: Style("#0072b2", "o"),
+    Strategy.GOSSIP: Style("#009e73", "s", (5, 1.5)),
+    Strategy.TTL: Style("#d55e00", "^", (3.5, 1.5)),
+    Strategy.LWW: Style("#cc79a7", "D", (3, 1.2, 1.2, 1.2)),
 }
+#: Only `ttl` has variants. They run from this orange, through the strategy's colour, to this brown.
+_LIGHTEST: Final = "#e69f00"
+_DARKEST: Final = "#7a3b00"
+_SHADE_MARKERS: Final = "v^><pXh*"
 #: (marker, dashes, share of black) by report.
 _VARIANTS: Final = (
     ("o", (), 0),
@@ -61,11 +59,18 @@ _VARIANTS: Final = (
 def styles_of(outcomes: Iterable[Outcome]) -> dict[str, Style]:
     """Return {label: style}, ordered by strategy. Outcomes with one label share a style."""
     strategies = {outcome.label: outcome.strategy for outcome in outcomes}
-    return {
-        label: choices[index % len(choices)]
-        for strategy, choices in _STYLES.items()
-        for index, label in enumerate(one for one in strategies if strategies[one] is strategy)
-    }
+    styles: dict[str, Style] = {}
+    for strategy, style in _STYLES.items():
+        labels = [label for label, its in strategies.items() if its is strategy]
+        for index, label in enumerate(labels):
+            styles[label] = _shade(style, index, len(labels)) if len(labels) > 1 else style
+    return styles
+
+
+def _shade(style: Style, index: int, count: int) -> Style:
+    darkness = 2 * index / (count - 1) - 1
+    colour = mixed(style.colour, _DARKEST if darkness > 0 else _LIGHTEST, abs(darkness))
+    return Style(colour, _SHADE_MARKERS[index % len(_SHADE_MARKERS)], (2 + 2 * index, 1.2))
 
 
 def variant_of(style: Style, index: int) -> Style:

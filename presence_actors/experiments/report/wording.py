@@ -12,6 +12,7 @@ from presence_actors.experiments.results import MEASURES, Estimate, Outcome, Rep
 from presence_actors.experiments.schedule import Fault, FaultKind
 
 __all__ = [
+    "NEED_AGREEMENT",
     "NO_VALUE",
     "PLACES",
     "RULE_TITLES",
@@ -23,16 +24,20 @@ __all__ = [
     "format_estimate",
     "format_interval",
     "format_measure",
+    "format_median",
     "format_range",
     "format_span",
     "listed",
     "place_of",
+    "runs_with",
     "seeds_of",
     "setting_of",
     "source_of",
 ]
 
 NO_VALUE: Final = "–"
+#: The measures that a run has only if the network healed and the sites agreed.
+NEED_AGREEMENT: Final = ("agree_s", "repair_bytes")
 
 PLACES: Final = {
     Target.SIM: "in virtual time",
@@ -95,6 +100,20 @@ def format_estimate(key: str, estimate: Estimate | None) -> str:
     median = format_measure(key, estimate.median if estimate else None)
     interval = format_interval(key, estimate)
     return f"{median} ({interval})" if interval else median
+
+
+def format_median(key: str, outcome: Outcome) -> str:
+    """Format the median of a measure, or say that the sites never agreed."""
+    if estimate := outcome.estimates.get(key):
+        return format_measure(key, estimate.median)
+    is_healed = bool(outcome.runs[0].agreement_ms)
+    return "never agreed" if key in NEED_AGREEMENT and is_healed else NO_VALUE
+
+
+def runs_with(key: str, outcome: Outcome) -> str:
+    """Say how many runs a median is from. Return "" if it is from all, or if there is none."""
+    estimate, runs = outcome.estimates.get(key), len(outcome.runs)
+    return f"{estimate.runs} of {runs} runs" if estimate and estimate.runs < runs else ""
 
 
 def format_span(span_ms: int) -> str:

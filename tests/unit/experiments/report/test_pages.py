@@ -59,7 +59,7 @@ def test_the_measures_have_medians_intervals_and_each_run(page):
 
     assert all(measure.meaning in text for measure in MEASURES.values())
     assert "gossip 13.5 9 to 18" in text
-    assert "lww 53 ms in 1 of 2 runs" in text
+    assert "lww 53 ms 1 of 2 runs" in text
     assert "probability of 50 %" in text
     assert "Seed 8 ours valid" in text
 

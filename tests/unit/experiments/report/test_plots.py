@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 from matplotlib.figure import Figure
 from matplotlib.patches import FancyArrowPatch, Polygon
+from msgspec.structs import replace
 
 from presence_actors.experiments.report import read_report
 from presence_actors.experiments.report.comparison_plots import comparison_plots
@@ -11,7 +12,6 @@ from presence_actors.experiments.report.entries import NO_HEAL
 from presence_actors.experiments.report.plots import plots_of
 from presence_actors.experiments.report.schedule_plot import schedule_plot
 from presence_actors.experiments.report.styles import styles_of
-from presence_actors.experiments.report.wording import format_measure
 from tests.reports import GOLDEN, quick_report
 
 REPORT = read_report(GOLDEN)
@@ -65,13 +65,21 @@ def test_a_bar_has_the_median_and_the_colour_of_its_strategy():
     axes = drawn(PLOTS["agreement"].panels[1])
 
     assert [bar.get_width() for bar in axes.patches] == [one.median for one in estimates]
-    assert texts(axes) == [format_measure("agree_s", one.median) for one in estimates]
+    assert texts(axes) == ["1.22 s", "603 ms", "154 ms", "149 ms", "53 ms, 1 of 2 runs"]
     assert [list(line.get_xdata()) for line in axes.lines] == [
         [one.low, one.high] for one in estimates if one.low < one.high
     ]
     colours = [bar.get_facecolor() for bar in axes.patches]
     assert len(set(colours)) == len(colours)
     assert colours == [bar.get_facecolor() for bar in drawn(PLOTS["repair"].panels[1]).patches]
+
+
+def test_many_variants_of_a_strategy_all_look_different():
+    ttl = REPORT.outcomes[2]
+
+    styles = styles_of(replace(ttl, label=f"ttl {seconds}s") for seconds in range(8)).values()
+
+    assert len({one.colour for one in styles}) == len({one.marker for one in styles}) == 8
 
 
 def test_agreement_reaches_all_users_when_the_slowest_run_does():

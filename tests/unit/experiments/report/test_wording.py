@@ -11,7 +11,7 @@ from presence_actors.experiments.report import (
     read_report,
 )
 from presence_actors.experiments.report.parameters import parameters_of
-from presence_actors.experiments.report.wording import format_span, place_of
+from presence_actors.experiments.report.wording import format_median, format_span, place_of
 from presence_actors.experiments.results import Estimate
 from tests.reports import GOLDEN
 
@@ -59,6 +59,15 @@ def test_an_estimate_has_its_interval_if_the_runs_differ(low, high, text):
 )
 def test_a_duration_is_never_rounded(span_ms, text):
     assert format_span(span_ms) == text
+
+
+def test_sites_that_never_agreed_differ_from_a_fault_that_never_ended():
+    lww = REPORT.outcomes[-1]
+    (run,) = [run for run in lww.runs if run.measures["agree_s"] is None]
+    outcome = replace(lww, runs=[run], estimates=lww.estimates | {"agree_s": None})
+
+    assert format_median("agree_s", outcome) == "never agreed"
+    assert format_median("agree_s", replace(outcome, runs=[replace(run, agreement_ms=[])])) == "–"
 
 
 def test_only_the_parameters_that_differ_are_listed():
