@@ -100,7 +100,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
     count: int
     #: The strategy's own account, as a clause.
     cause: str
-    #: The first violation, as sentences with its user, sites and times.
+    #: The longest violation, as sentences with its user, sites and times.
     example: str
 
 

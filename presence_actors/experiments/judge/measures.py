@@ -44,7 +44,8 @@ def latency_of(
 ) -> dict[str, Latency]:
     """Return, by phase, the time from a change until each other site showed it.
 
-    A crash is left out, since the grace period decides when it shows.
+    A crash is left out, since the grace period decides when it shows. So is a site to which the
+    device moves, since the device brings its status along.
     """
     starts = (schedule.fault_ms, schedule.heal_ms or math.inf)
     waits: dict[str, list[int | None]] = {phase: [] for phase in PHASES}
@@ -58,7 +59,8 @@ def latency_of(
                 _wait_ms(period, view)
                 for site, view in enumerate(sites)
                 # A site that shows the new status beforehand has missed an earlier change.
-                if site != action.site and view.shown_at(max(0, action.at_ms - 1)) != period.status
+                if site not in period.sites
+                and view.shown_at(max(0, action.at_ms - 1)) != period.status
             ]
     return {phase: _latency(found) for phase, found in waits.items()}
 

@@ -47,7 +47,7 @@ def findings_of(
     for violation in _violations(experiment, schedule, views, mistakes):
         groups.setdefault((violation.rule, violation.belief.why), []).append(violation)
     findings = [
-        Finding(rule=rule, count=len(group), cause=cause, example=_example(group[0], schedule))
+        Finding(rule=rule, count=len(group), cause=cause, example=_example(group, schedule))
         for (rule, cause), group in groups.items()
     ]
     if bulk_lost and schedule.heal_ms is not None:
@@ -85,8 +85,12 @@ def _violations(
                 yield _Violation(Rule.NO_AGREEMENT, belief, None)
 
 
-def _example(violation: _Violation, schedule: Schedule) -> str:
-    _, belief, mistake = violation
+def _example(group: list[_Violation], schedule: Schedule) -> str:
+    def length_ms(violation: _Violation) -> int:
+        span = Span(0, 0) if violation.mistake is None else violation.mistake.span
+        return span.end_ms - span.start_ms
+
+    _, belief, mistake = max(group, key=length_ms)
     site, user = f"Site {site_name(belief.site)}", user_name(belief.user)
     if mistake is None:
         return f"{site} doubted {user} from {_time(belief.at_ms)} until the end."

@@ -29,6 +29,8 @@ class Period(NamedTuple):
     action: Action | None
     #: From this time on a server could know the status. After a crash, the grace period runs first.
     evident_ms: int
+    #: The sites at which the user acted in this period.
+    sites: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +95,7 @@ def _periods(site: int | None, actions: list[Action], grace_ms: int, end_ms: int
             periods[-1] = periods[-1]._replace(end_ms=action.at_ms)
             evident_ms = action.at_ms + (grace_ms if action.verb is Verb.CRASH else 0)
             periods.append(Period(action.at_ms, end_ms, action.status, action, evident_ms))
+        periods[-1] = periods[-1]._replace(sites=(*periods[-1].sites, action.site))
     return periods
 
 

@@ -165,6 +165,18 @@ def test_latency_is_to_the_other_site_by_the_phase_of_the_action():
     assert run.changed_users == 1
 
 
+def test_a_status_that_a_device_brings_along_has_no_latency():
+    actions = [act(20, Verb.SET, AWAY), act(20.4, Verb.MOVE, AWAY, site=A)]
+    run = judged(actions, [show(20, B, AWAY), show(20.4, A, AWAY)])
+    assert run.latency["during"] == Latency(shown=0, missed=0, p50_ms=None, p99_ms=None)
+
+
+def test_the_example_of_a_cause_is_its_longest_violation():
+    beliefs = [show(20, A, OFFLINE), show(21, A, ONLINE), show(30, A, OFFLINE), show(40, A, ONLINE)]
+    (finding,) = judged([], beliefs).findings
+    assert (finding.count, "from 30.0 s until 40.0 s" in finding.example) == (2, True)
+
+
 def test_repair_is_the_traffic_from_the_heal_until_the_sites_agree():
     traffic = [(10_000, 500), (70_000, 600), (70_500, 1_600), (100_000, 9_000)]
     run = judged([], [show(13, A, DOUBT), show(70.4, A, ONLINE)], traffic=traffic)
