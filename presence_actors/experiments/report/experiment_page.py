@@ -31,6 +31,7 @@ from presence_actors.experiments.report.wording import (
     counted,
     format_amount,
     format_measure,
+    format_median,
     format_span,
     listed,
     seeds_of,
@@ -90,7 +91,7 @@ def _verdicts(report: Report, styles: Mapping[str, Style]) -> list[Html]:
             tag(
                 "h3", blocks.strategy_name(one.label, styles[one.label]), blocks.badge(one.verdict)
             ),
-            tag("p", _summary(one), class_="summary"),
+            tag("p", _summary(one), *_doubt(one), class_="summary"),
             note(one.description),
             tag("small", f"Ran {PLACES[one.on]}", class_="place"),
             class_="card",
@@ -110,6 +111,14 @@ def _summary(outcome: Outcome) -> str:
     if runs > 1:
         return f"Invalid in {invalid:,} of {runs:,} runs. In total, {', '.join(counts)}"
     return ", ".join(counts).capitalize()
+
+
+def _doubt(outcome: Outcome) -> list[str]:
+    """Return a line on the share of doubt. A strategy could be valid by doubting everything."""
+    share = outcome.estimates.get("doubt_share")
+    if not (share and share.median):
+        return []
+    return [tag("br"), f"In doubt during the fault: {format_median('doubt_share', outcome)}"]
 
 
 def _causes(report: Report, styles: Mapping[str, Style]) -> list[Html]:

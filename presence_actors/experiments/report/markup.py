@@ -14,7 +14,7 @@ __all__ = ["Html", "definitions", "document", "note", "section", "table", "tag"]
 _POLICY: Final = "default-src 'none'; img-src data:; style-src 'unsafe-inline'"
 #: The space between a number and its unit, at which no line may break.
 _BEFORE_UNIT: Final = re.compile(r"(?<=\d) (?=(?:m?s|min|h|[kMG]?B)\b|%)")
-_VOID: Final = ("img", "link", "meta")
+_VOID: Final = ("br", "img", "link", "meta")
 
 
 class Html(str):

@@ -46,6 +46,15 @@ def test_each_strategy_has_its_verdict(page):
     assert "ttl 30s invalid Invalid in 1 of 2 runs" in text
 
 
+def test_a_verdict_has_the_share_of_doubt_beside_it(page):
+    text = text_of(page, "verdicts")
+
+    assert re.search(
+        r"ours valid No rule broken in 2 runs In doubt during the fault: [\d.]+ %", text
+    )
+    assert f"false offlines: 27 {REPORT.outcomes[1].description}" in text
+
+
 def test_each_finding_has_its_cause_and_an_example(page):
     text = text_of(page, "causes")
 
