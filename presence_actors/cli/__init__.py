@@ -24,6 +24,7 @@ from presence_actors.cli import (
     explain,
     faults,
     logs,
+    plan,
     pseudonyms,
     secret,
     sim,
@@ -64,6 +65,7 @@ secret.register(app)
 sim.register(app)
 experiment.register(app)
 bench.register(app)
+plan.register(app)
 demo.register(app)
 
 

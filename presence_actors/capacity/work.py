@@ -1,0 +1,197 @@
+"""Counts the work of one zone: events per second, and objects in memory.
+
+The counts follow from the architecture and hold on any machine. Clients are spread over all
+gateways at random, and events arrive independently of each other.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from statistics import NormalDist
+from typing import Final, NamedTuple
+
+from presence_actors.capacity.inputs import Size, Workload
+from presence_actors.config import Knobs
+from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
+from presence_actors.links.limits import LinkLimits
+
+__all__ = ["Work", "count_work", "replica_skew"]
+
+#: {term: its count}. A missing term counts 0.
+Work = dict[str, float]
+
+_KNOBS: Final = Knobs()
+_RETENTION_S: Final = _KNOBS.horizon.retention_ms / 1_000
+_KEEPALIVES_PER_S: Final = 1_000 / LinkLimits().keepalive_ms
+#: Keeps `exp` in range. A view with this many subscribers at one gateway is never dropped.
+_SUBSCRIBERS_MAX: Final = 50.0
+
+
+class _Topics(NamedTuple):
+    """All topics of one kind: rooms, or users."""
+
+    topics: float
+    #: Per topic: its entries, the connections that get its diffs, and those that need it loaded.
+    entries: float
+    subscribers: float
+    followers: float
+    writes_per_s: float
+    #: The size of a topic's snapshot, in entries.
+    snapshot: float
+
+
+def count_work(
+    workload: Workload, size: Size, *, age_s: float = math.inf, knobs: Knobs = _KNOBS
+) -> Work:
+    """Return the work of one zone, once the workload has run for `age_s`."""
+    work: Work = defaultdict(float)
+    connections = workload.connections / size.zones
+    work["connection"] = connections
+    work["connect"] = workload.connects_per_s / size.zones
+    work["heartbeat"] = connections / (workload.heartbeat_s or math.inf)
+    for topics in _topics_of(workload):
+        _count_topics(work, topics, size, workload.session_s, age_s)
+    _count_transport(work, size, knobs)
+    _count_mesh(work, size, knobs)
+    return work
+
+
+def replica_skew(workload: Workload, size: Size) -> float:
+    """Return how many times the mean share of the replicas' work the busiest node has.
+
+    Hashing places replicas at random. Few rooms leave some shards without work.
+    """
+    rooms = workload.users * workload.rooms / _room_size(workload)
+    shards = min(size.shards, math.ceil(rooms) or size.shards)
+    share = size.replicas / size.nodes
+    mean = shards * share
+    # Blom's approximation of the expected greatest of normal variables.
+    deviations = NormalDist().inv_cdf((size.nodes - 0.375) / (size.nodes + 0.25))
+    most = mean + deviations * math.sqrt(mean * (1 - share))
+    return min(max(most, 1), shards) / mean
+
+
+def _room_size(workload: Workload) -> float:
+    return max(1, min(workload.room_size, workload.users))
+
+
+def _topics_of(workload: Workload) -> list[_Topics]:
+    users, rooms, devices = workload.users, workload.rooms, workload.devices
+    if not users:
+        return []
+    changes = users * workload.changes_per_s
+    # A change of status, a connect and a disconnect each write all entries of the session.
+    everywhere = users * workload.status_changes_per_s + 2 * workload.connects_per_s
+    watchers = workload.watched * devices
+    # A gateway also follows the topics of its own users.
+    of_users = _Topics(users, devices, watchers, watchers + devices, everywhere, snapshot=1)
+    if not rooms:
+        return [of_users._replace(writes_per_s=everywhere + changes)]
+    members = _room_size(workload) * devices
+    topics = workload.connections * rooms / members
+    writes = changes + rooms * everywhere
+    return [of_users, _Topics(topics, members, members, members, writes, snapshot=members)]
+
+
+def _count_topics(
+    work: Work, kind: _Topics, size: Size, session_s: float | None, age_s: float
+) -> None:
+    gateways = size.nodes * size.zones
+    elsewhere = 1 - 1 / gateways
+    # The gateways of this zone that follow one topic.
+    spread = size.nodes * (1 - elsewhere**kind.followers)
+    entries = kind.topics * kind.entries
+    subscribers = kind.subscribers / size.zones
+
+    work["entry"] += entries / size.zones
+    work["row"] += entries * size.replicas
+    work["view"] += kind.topics * spread
+    work["viewed_row"] += entries * spread
+    work["subscription"] += kind.topics * subscribers
+
+    work["write"] += kind.writes_per_s / size.zones
+    work["merge"] += kind.writes_per_s * size.replicas
+    work["forward"] += kind.writes_per_s * spread
+    work["delivery"] += _batched(kind.writes_per_s, kind.topics, _KNOBS.batch_ms) * subscribers
+    work["delivered_row"] += kind.writes_per_s * subscribers
+    if session_s is None:
+        return
+
+    subscribes = kind.topics * subscribers / session_s
+    work["subscribe"] += subscribes
+    work["snapshot_row"] += subscribes * kind.snapshot
+    # The first follower at a gateway loads the topic from a replica.
+    first = elsewhere ** (kind.followers - 1)
+    loads = kind.topics * kind.followers / size.zones / session_s * first
+    work["load"] += loads
+    work["loaded_row"] += loads * kind.entries
+
+    # A view collects tombstones for as long as its gateway has a follower, which is the busy period
+    # of a queue with unlimited servers.
+    local = min(kind.followers / gateways, _SUBSCRIBERS_MAX)
+    view_s = session_s * math.expm1(local) / local
+    in_view = min(kind.entries * min(view_s, age_s) / session_s, TOMBSTONES_PER_TOPIC_VIEW_MAX)
+    in_replicas = entries * size.replicas * min(_RETENTION_S, age_s) / session_s
+    work["tombstone"] += in_replicas + kind.topics * spread * in_view
+
+
+def _count_transport(work: Work, size: Size, knobs: Knobs) -> None:
+    """Count the messages, frames and batches that carry the rows."""
+    nodes, shards, replicas, zones = size.nodes, size.shards, size.replicas, size.zones
+    batch_ms, writes = knobs.batch_ms, work["write"] * zones
+    remote = 1 - replicas / nodes
+    # Each load is requested, answered, and cancelled later.
+    up, down = work["write"] + 2 * work["load"], work["forward"] + work["load"]
+    # A replica passes a row on to each peer that is not known to have it, and so does a bridge.
+    gossip, bridged = writes * (replicas - 1) ** 2, writes * (zones - 1) / 2
+    peers, bridges = shards * replicas * (replicas - 1), shards * (zones - 1)
+
+    streamed = _batched(up, nodes * shards, batch_ms) + _batched(down, nodes * shards, batch_ms)
+    deltas = _batched(gossip, peers, batch_ms) + _batched(bridged, bridges, knobs.gossip_idle_ms)
+    work["message"] = streamed + deltas
+    work["link_message"] = streamed * remote + deltas
+    work["link_row"] = (work["write"] + work["forward"] + work["loaded_row"]) * remote
+    work["link_row"] += gossip + bridged
+    # The cursor in a client's frame names each replica of the shard.
+    work["cursor_origin"] = (work["delivery"] + work["subscribe"]) * replicas * zones
+    work["bulk_row"] = work["snapshot_row"] + work["loaded_row"]
+
+    pairs = nodes * (nodes - 1)
+    work["frame"] = (
+        _batched(up * remote, pairs, batch_ms)
+        + _batched(down * remote, pairs, batch_ms)
+        + _batched(gossip, min(pairs, peers), batch_ms)
+        + _batched(bridged, min(nodes * nodes * (zones - 1), bridges), knobs.gossip_idle_ms)
+    )
+    work["batch"] = _batched(work["write"] + work["frame"], nodes, batch_ms)
+    # To find its next deadline, a replica visits its gateways, and a node its links.
+    work["scan"] = work["message"] * nodes / replicas + work["frame"] * nodes
+
+
+def _count_mesh(work: Work, size: Size, knobs: Knobs) -> None:
+    """Count the work of a zone without clients."""
+    nodes, shards, replicas, zones = size.nodes, size.shards, size.replicas, size.zones
+    beats, pairs = 1_000 / knobs.gateway_beat_ms, nodes * (nodes - 1)
+    work["node"] = nodes
+    # The ends of links from gateways to workers, and between the workers of all zones.
+    work["link"] = 3 * pairs + nodes * nodes * (zones - 1)
+    work["beat_message"] = 2 * beats * pairs
+    work["beat"] = work["beat_message"] + _KEEPALIVES_PER_S * work["link"]
+    work["replica"] = shards * replicas
+    work["promise"] = (
+        shards * (replicas * (replicas - 1) + zones - 1) * 1_000 / knobs.gossip_idle_ms
+    )
+    # Each gateway attaches to each shard, and the replicas report on the gateways of all zones.
+    work["attachment"] = nodes * shards * zones
+    # A gateway visits all shards twice and all workers once for each beat. The beat then makes each
+    # of its replicas visit their gateways.
+    work["scan"] += beats * nodes * nodes * (2 * shards + nodes + shards / replicas)
+
+
+def _batched(rate: float, queues: float, interval_ms: int) -> float:
+    """Return the batches per second, if each queue sends what it has once in each interval."""
+    if not queues:
+        return 0.0
+    slots = queues * 1_000 / interval_ms
+    return -slots * math.expm1(-rate / slots)

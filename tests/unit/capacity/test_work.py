@@ -1,0 +1,122 @@
+"""The counts of the capacity model, against arithmetic and against the real machines."""
+
+from collections import Counter
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from presence_actors.capacity.inputs import Size, Workload
+from presence_actors.capacity.work import count_work, replica_skew
+from presence_actors.config import ClusterConfig
+from presence_actors.core.ids import NodeName, ShardId
+from presence_actors.core.messages import Changed, GossipDelta, Operations, Segment, Worker
+from presence_actors.core.shared.placement import replicas_of
+from presence_actors.core.vocabulary import Patch, Set, Sub
+from presence_actors.sim.world import World
+
+ROOMS = Workload(users=100_000, rooms=5, room_size=20, changes_per_s=0.01)
+SIZE = Size(nodes=10, shards=64, replicas=2)
+
+
+def rows_in(message) -> int:
+    match message:
+        case Segment(bodies=bodies):
+            return sum(map(rows_in, bodies))
+        case GossipDelta(rows=rows) | Changed(rows=rows) | Operations(rows=rows):
+            return len(rows)
+    return 0
+
+
+@pytest.mark.parametrize(
+    "size",
+    [Size(nodes=6, shards=8, replicas=3), Size(nodes=3, shards=4, replicas=2, zones=3)],
+    ids=["three replicas", "three zones"],
+)
+def test_links_carry_as_many_rows_as_in_the_simulator(size, monkeypatch):
+    users, zones, rng, rows = 60, tuple("abc"[: size.zones]), Random(1), Counter()
+    config = ClusterConfig(nodes=size.nodes, shards=size.shards, replicas=size.replicas)
+    world = World(config, zones=zones, check_every=1_000, encode_every=1_000)
+    world.run(1_500)
+    rooms = {}
+    for user in range(users):
+        gateways, zone = [rng.randrange(size.nodes)], rng.choice(zones)
+        client = world.client(f"u{user}", gateways=gateways, zone=zone)
+        rooms[client] = f"room:{user // 4}"
+        client.ask(Set(topic=rooms[client], meta={}))
+        client.ask(Sub(topics=[rooms[client]]))
+    world.run(2_000)
+    send = world._send
+
+    def count(sender, to, messages):
+        is_same_node = sender.name.replace("/g", "/w") == to.replace("/g", "/w")
+        rows[is_same_node] += sum(map(rows_in, messages))
+        send(sender, to, messages)
+
+    monkeypatch.setattr(world, "_send", count)
+    for client, room in rooms.items():
+        client.ask(Patch(topic=room, meta={"n": 1}))
+        world.run(23)
+    world.run(1_000)
+
+    work = count_work(Workload(users=users, rooms=1, room_size=4, changes_per_s=1), size)
+    assert rows[False] == pytest.approx(size.zones * work["link_row"], rel=0.1)
+
+
+def test_the_beats_of_a_node_grow_with_the_other_nodes():
+    few, many = (count_work(ROOMS, replace(SIZE, nodes=n))["beat"] / n for n in (11, 101))
+    assert many == pytest.approx(10 * few)
+
+
+def test_each_zone_stores_and_merges_everything_but_serves_only_its_part():
+    one, four = (count_work(ROOMS, replace(SIZE, zones=zones)) for zones in (1, 4))
+    assert one["row"] == four["row"] == 100_000 * 6 * 2
+    assert one["merge"] == four["merge"] == 1_000 * 2
+    assert (four["connection"], four["write"]) == (25_000, 250)
+
+
+@pytest.mark.parametrize(("nodes", "gateways"), [(1, 1), (2, 2), (4_000, 20)])
+def test_a_change_goes_to_each_gateway_with_a_subscriber(nodes, gateways):
+    work = count_work(ROOMS, Size(nodes=nodes, shards=16, replicas=1))
+    assert work["forward"] == pytest.approx(1_000 * gateways, rel=0.01)
+    assert work["delivered_row"] == 1_000 * 20
+
+
+def test_a_quiet_node_has_a_batch_for_each_change_and_a_busy_one_has_33_a_second():
+    alone = Size(nodes=1, shards=16, replicas=1)
+    assert count_work(replace(ROOMS, users=100), alone)["batch"] == pytest.approx(1, rel=0.02)
+    assert count_work(ROOMS, alone)["batch"] == pytest.approx(1_000 / 30)
+
+
+def test_a_busy_room_sends_many_changes_in_one_frame():
+    work = count_work(Workload(users=1_000, rooms=1, room_size=1_000, changes_per_s=1), SIZE)
+    assert work["delivered_row"] / work["delivery"] == pytest.approx(30)
+
+
+def test_a_session_writes_each_entry_when_it_starts_and_when_it_ends():
+    sessions = replace(ROOMS, changes_per_s=0, devices=2, watched=3, session_s=1_000)
+    work = count_work(sessions, SIZE)
+    assert (work["connect"], work["write"], work["subscribe"]) == (200, 200 * 12, 200 * 8)
+    assert work["snapshot_row"] == 200 * (5 * 40 + 3)
+
+
+def test_tombstones_grow_until_replicas_and_views_reach_their_limits():
+    sessions = Workload(users=1_000, rooms=1, room_size=1_000, session_s=3_600)
+    young, old, older = (
+        count_work(sessions, SIZE, age_s=age_s)["tombstone"] for age_s in (60, 1e6, 1e7)
+    )
+    assert 0 < young < old == older
+
+
+@pytest.mark.parametrize(("nodes", "shards"), [(2, 16), (10, 64), (50, 256)])
+def test_the_skew_is_near_that_of_the_real_placement(nodes, shards):
+    workers = [Worker(NodeName(f"a/w{index}"), str(index)) for index in range(nodes)]
+    placed = Counter(
+        name for shard in range(shards) for name in replicas_of(ShardId(shard), workers, replicas=2)
+    )
+    skew = replica_skew(ROOMS, Size(nodes=nodes, shards=shards, replicas=2))
+    assert skew == pytest.approx(max(placed.values()) * nodes / (2 * shards), rel=0.25)
+
+
+def test_one_room_falls_on_the_replicas_of_one_shard():
+    assert replica_skew(Workload(users=9_000, rooms=1, room_size=9_000), SIZE) == 10 / 2

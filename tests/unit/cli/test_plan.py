@@ -1,0 +1,110 @@
+"""`presence plan`: its numbers, its errors and its output."""
+
+import json
+import shlex
+
+import pytest
+import typer
+
+from benchmarks.bench_plan import COSTS_FILE
+from presence_actors.cli import app, quantities
+from tests.command_line import run_here
+
+
+def plan(*words: str) -> dict:
+    done = run_here("plan", "--json", *words)
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
+
+
+@pytest.mark.parametrize(
+    "text", ["50M", "50m", "50,000,000", "50_000_000", "50 000 000", "5e7", "50 million", ".05B"]
+)
+def test_counts_are_read_as_people_write_them(text):
+    assert quantities.parse_count("n", text) == pytest.approx(50_000_000)
+
+
+@pytest.mark.parametrize("text", ["0.2/min", "12/h", "12 per hour", "1/5min", "288/day", ".2/M"])
+def test_rates_are_read_as_people_write_them(text):
+    assert quantities.parse_rate("r", text) == pytest.approx(1 / 300)
+
+
+def test_the_options_reach_the_model():
+    given = plan(
+        *shlex.split(
+            "--users 1.1k --rooms 2.5 --changes 1/s --status-changes 0.5/s --room-size 7"
+            " --devices 2 --watched 9 --session 1h30m --cores 8 --memory 32GiB --network 500Mbit"
+            " --headroom 0.25 --zones 2 --replicas 3"
+        )
+    )["assumptions"]
+    assert list(given["workload"].values()) == [1_100, 2.5, 7, 2, 9, 1, 0.5, 5_400, 22.5]
+    assert list(given["machine"].values()) == [8, 32 * 2**30, 5e8, 0.25]
+    assert (given["zones"], given["replicas"]) == (2, 3)
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "--users many",
+        "--users 0",
+        "--users 1.5",
+        "--users 1e99",
+        "--rooms 101",
+        "--changes 5",
+        "--changes 0,2/min",
+        "--changes 1/0s",
+        "--changes 10k/s",
+        "--session 30",
+        "--memory 0",
+        "--network 0",
+        "--headroom 100%",
+        "--zones 65",
+    ],
+)
+def test_a_bad_value_is_one_line_that_names_its_option(words):
+    done = run_here("plan", "--users", "1k", *words.split())
+    assert (done.returncode, done.stdout, done.stderr.count("\n")) == (2, "", 1)
+    assert words.split()[0] in done.stderr
+
+
+def test_fifty_million_users_get_a_plan_that_says_how_far_it_extrapolates():
+    done = run_here("plan", "--users", "50M", "--rooms", "5", "--changes", "0.2/min")
+    assert done.returncode == 0
+    for part in ("Machines", "Processes", "Memory", "Network", "Bottleneck:", "an extrapolation"):
+        assert part in done.stdout
+
+
+def test_presence_up_has_the_printed_options():
+    _, name, *words = plan("--users", "300k")["result"]["command"].split()
+    typer.main.get_command(app).commands[name].make_context(name, words)
+
+
+def test_a_machine_that_is_too_small_for_one_node_fails():
+    done = run_here("plan", "--users", "1k", "--memory", "50MB", "--zones", "1")
+    assert done.returncode == 1
+    assert "The limit is memory" in done.stdout
+
+
+def test_other_costs_give_another_plan(tmp_path):
+    costs = json.loads(COSTS_FILE.read_text())
+    costs["units"]["cpu_us"] = {term: 3 * us for term, us in costs["units"]["cpu_us"].items()}
+    (path := tmp_path / "slow.json").write_text(json.dumps(costs))
+    slow, usual = plan("--users", "200k", "--costs", str(path)), plan("--users", "200k")
+    assert slow["result"]["cores"] > 2 * usual["result"]["cores"]
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [
+        (None, "cannot read"),
+        ("[]", "is not a costs file"),
+        (COSTS_FILE.read_text().replace('"merge"', '"other"'), "lacks units.cpu_us.merge"),
+    ],
+    ids=["missing", "malformed", "incomplete"],
+)
+def test_an_unusable_costs_file_is_refused(tmp_path, content, cause):
+    if content is not None:
+        (tmp_path / "costs.json").write_text(content)
+    done = run_here("plan", "--users", "1k", "--costs", str(tmp_path / "costs.json"))
+    assert (done.returncode, done.stderr.count("\n")) == (2, 1)
+    assert cause in done.stderr
