@@ -27,8 +27,8 @@ TERMS: Final[dict[Resource, tuple[str, ...]]] = {
         *("view", "viewed_row", "tombstone"),
     ),
     "client_bytes": (
-        *("heartbeat", "write", "delivery", "delivered_row", "connect", "subscribe"),
-        *("snapshot_row", "cursor_origin"),
+        *("heartbeat", "write", "connect", "status_frame", "room_frame", "entry_row", "leave_row"),
+        "cursor_origin",
     ),
     "link_bytes": ("beat_message", "promise", "attachment", "frame", "link_message", "link_row"),
 }

@@ -37,8 +37,8 @@ class _Topics(NamedTuple):
     subscribers: float
     followers: float
     writes_per_s: float
-    #: The size of a topic's snapshot, in entries.
-    snapshot: float
+    #: A room's subscribers get diffs with rows and a cursor. A user's get one short status.
+    is_room: bool
 
 
 def count_work(
@@ -85,13 +85,13 @@ def _topics_of(workload: Workload) -> list[_Topics]:
     everywhere = users * workload.status_changes_per_s + 2 * workload.connects_per_s
     watchers = workload.watched * devices
     # A gateway also follows the topics of its own users.
-    of_users = _Topics(users, devices, watchers, watchers + devices, everywhere, snapshot=1)
+    of_users = _Topics(users, devices, watchers, watchers + devices, everywhere, is_room=False)
     if not rooms:
         return [of_users._replace(writes_per_s=everywhere + changes)]
     members = _room_size(workload) * devices
     topics = workload.connections * rooms / members
     writes = changes + rooms * everywhere
-    return [of_users, _Topics(topics, members, members, members, writes, snapshot=members)]
+    return [of_users, _Topics(topics, members, members, members, writes, is_room=True)]
 
 
 def _count_topics(
@@ -113,14 +113,10 @@ def _count_topics(
     work["write"] += kind.writes_per_s / size.zones
     work["merge"] += kind.writes_per_s * size.replicas
     work["forward"] += kind.writes_per_s * spread
-    work["delivery"] += _batched(kind.writes_per_s, kind.topics, _KNOBS.batch_ms) * subscribers
-    work["delivered_row"] += kind.writes_per_s * subscribers
+    _count_deliveries(work, kind, subscribers, session_s or math.inf)
     if session_s is None:
         return
 
-    subscribes = kind.topics * subscribers / session_s
-    work["subscribe"] += subscribes
-    work["snapshot_row"] += subscribes * kind.snapshot
     # The first follower at a gateway loads the topic from a replica.
     first = elsewhere ** (kind.followers - 1)
     loads = kind.topics * kind.followers / size.zones / session_s * first
@@ -134,6 +130,24 @@ def _count_topics(
     in_view = min(kind.entries * min(view_s, age_s) / session_s, TOMBSTONES_PER_TOPIC_VIEW_MAX)
     in_replicas = entries * size.replicas * min(_RETENTION_S, age_s) / session_s
     work["tombstone"] += in_replicas + kind.topics * spread * in_view
+
+
+def _count_deliveries(work: Work, kind: _Topics, subscribers: float, session_s: float) -> None:
+    """Count the frames for this zone's `subscribers` of each topic, and their contents."""
+    deliveries = _batched(kind.writes_per_s, kind.topics, _KNOBS.batch_ms) * subscribers
+    subscribes = kind.topics * subscribers / session_s
+    work["delivery"] += deliveries
+    work["delivered_row"] += kind.writes_per_s * subscribers
+    work["subscribe"] += subscribes
+    if not kind.is_room:
+        work["status_frame"] += deliveries + subscribes
+        work["bulk_row"] += subscribes
+        return
+    leaves = kind.topics * kind.entries / session_s
+    work["room_frame"] += deliveries + subscribes
+    work["leave_row"] += leaves * subscribers
+    work["entry_row"] += (kind.writes_per_s - leaves) * subscribers + subscribes * kind.entries
+    work["bulk_row"] += subscribes * kind.entries
 
 
 def _count_transport(work: Work, size: Size, knobs: Knobs) -> None:
@@ -154,8 +168,8 @@ def _count_transport(work: Work, size: Size, knobs: Knobs) -> None:
     work["link_row"] = (work["write"] + work["forward"] + work["loaded_row"]) * remote
     work["link_row"] += gossip + bridged
     # The cursor in a client's frame names each replica of the shard.
-    work["cursor_origin"] = (work["delivery"] + work["subscribe"]) * replicas * zones
-    work["bulk_row"] = work["snapshot_row"] + work["loaded_row"]
+    work["cursor_origin"] = work["room_frame"] * replicas * zones
+    work["bulk_row"] += work["loaded_row"]
 
     pairs = nodes * (nodes - 1)
     work["frame"] = (

@@ -15,8 +15,8 @@ COSTS = decode_costs(COSTS_FILE.read_bytes(), name="costs")
 MEASURED = msgspec.json.decode(RUNS_FILE.read_bytes(), type=Measurements)
 
 
-@pytest.mark.skipif(MEASURED.is_busy, reason="the stored measurements are from a busy machine")
 def test_the_model_predicts_both_checks_within_the_tolerances():
+    assert not MEASURED.is_busy
     comparisons = list(compare(COSTS, MEASURED.checks))
     assert len(comparisons) == 2 * len(TERMS)
     assert [(one.resource, one.error) for one in comparisons if not one.is_met] == []

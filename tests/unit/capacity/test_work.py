@@ -97,7 +97,8 @@ def test_a_session_writes_each_entry_when_it_starts_and_when_it_ends():
     sessions = replace(ROOMS, changes_per_s=0, devices=2, watched=3, session_s=1_000)
     work = count_work(sessions, SIZE)
     assert (work["connect"], work["write"], work["subscribe"]) == (200, 200 * 12, 200 * 8)
-    assert work["snapshot_row"] == 200 * (5 * 40 + 3)
+    # Each of a room's 40 subscribers gets a join and a leave, and the newcomer a snapshot.
+    assert (work["entry_row"], work["leave_row"]) == (200 * 5 * (40 + 40), 200 * 5 * 40)
 
 
 def test_tombstones_grow_until_replicas_and_views_reach_their_limits():
