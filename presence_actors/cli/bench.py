@@ -44,7 +44,7 @@ def bench(
 ) -> None:
     """Measure this service beside Node.js with Redis, Socket.IO and Phoenix.Presence.
 
-    Starts each system on this machine and gives all the same work; takes about 12 minutes.
+    Starts each system on this machine and gives all the same work; takes about 11 minutes.
     """
     from presence_actors.bench.comparison import compare
     from presence_actors.bench.rendering import as_markdown, print_comparison
