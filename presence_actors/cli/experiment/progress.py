@@ -19,8 +19,6 @@ _BAR_COLUMNS: Final = 20
 _LINE_SECONDS: Final = 10.0
 #: A trial of ours takes about as long as this many trials of a model.
 _WEIGHT_OF_OURS: Final = 20
-#: Of a trial's weight, the share that all steps before the schedule take.
-_SETUP: Final = 0.1
 
 
 class TrialProgress:
@@ -53,8 +51,11 @@ class TrialProgress:
 
     def advance(self, trial: Trial, step: str, done: float) -> None:
         """Show the step of a running trial."""
-        share = _SETUP + (1 - _SETUP) * done if step == PLAYING else 0
-        self.show(f"{_title(trial)}: {step}", share * _weight(trial))
+        if step == PLAYING:
+            self.show(f"{_title(trial)}: {step}", done * _weight(trial))
+        else:
+            # The setup's share of a trial depends on the users and the target.
+            self.show(f"{_title(trial)}: {step}" + (f", {done:.0%}" if done else ""))
 
     def finish(self, trial: Trial) -> None:
         """Count a trial as done."""

@@ -20,7 +20,7 @@ from presence_actors.core.effects import Presence, SessionEnded, StatusHappened
 from presence_actors.core.session.requests import in_parts
 from presence_actors.core.vocabulary import Bye, Set, StatusFrame, Sub
 from presence_actors.errors import Unavailable
-from presence_actors.experiments.history import TRAFFIC_STEP_MS, History, Progress
+from presence_actors.experiments.history import PLAYING, TRAFFIC_STEP_MS, History, Progress
 from presence_actors.experiments.ours import Recorder, watcher_name
 from presence_actors.experiments.real.client_relay import ClientRelay
 from presence_actors.experiments.real.device import Device
@@ -161,7 +161,7 @@ class Player:
             await self._sleep_until(at_ms)
             self._require_on_time(at_ms)
             self._raise_errors()
-            self._progress("playing", at_ms / end_ms)
+            self._progress(PLAYING, at_ms / end_ms)
 
     async def _act(self) -> None:
         for action in self._schedule.actions:

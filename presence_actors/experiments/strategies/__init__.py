@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from presence_actors.experiments.definition import Experiment, Strategy
-from presence_actors.experiments.history import History, Progress
+from presence_actors.experiments.history import PLAYING, History, Progress
 from presence_actors.experiments.schedule import Schedule
 from presence_actors.experiments.strategies import gossip, lww, ttl
 from presence_actors.experiments.strategies.devices import Devices
@@ -41,7 +41,7 @@ class Variant:
             # An initial belief can become a ghost, so it needs its cause too.
             site.publish(site.users)
         devices = Devices(world, sites)
-        traffic = world.run(partial(progress, self.label))
+        traffic = world.run(partial(progress, PLAYING))
         return History(
             beliefs=world.beliefs,
             traffic=traffic,
