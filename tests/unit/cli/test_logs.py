@@ -95,6 +95,8 @@ def test_a_cluster_in_the_foreground_prints_its_new_lines(logs, capfd, monkeypat
 FORMAT = re.compile(r"(%s|[A-Z]\w+)((?: \w+=\S+)*)")
 #: Passes on the messages of a library, which become `LibraryMessage`.
 RELAYS = ("presence_actors/edge/sockets/picows_handshake.py",)
+#: Where `Report` is the effect that logs an event.
+REPORTERS = ("presence_actors/core/", "presence_actors/actors/")
 
 
 def logged_formats() -> Iterator[tuple[str, object]]:
@@ -106,7 +108,9 @@ def logged_formats() -> Iterator[tuple[str, object]]:
                     text = node.args[1]
                 case ast.Call(func=ast.Attribute(value=ast.Name("_log"), attr="isEnabledFor")):
                     continue
-                case ast.Call(func=ast.Attribute(value=ast.Name("_log")) | ast.Name("Report")):
+                case ast.Call(func=ast.Attribute(value=ast.Name("_log"))):
+                    text = node.args[0]
+                case ast.Call(func=ast.Name("Report")) if name_of(path).startswith(REPORTERS):
                     text = node.args[0]
                 case _:
                     continue
