@@ -35,7 +35,8 @@ help:  ## list the targets
 
 venv: $(STAMP)  ## create .venv from requirements.lock; other targets do this when needed
 
-$(STAMP): requirements.lock pyproject.toml
+# Creates an empty environment in the folder $(1).
+define create
 	@python=; for candidate in $(PYTHON); do \
 	  if $$candidate -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then \
 	    python=$$candidate; break; \
@@ -46,8 +47,12 @@ $(STAMP): requirements.lock pyproject.toml
 	    "Install one, or give its path: make venv PYTHON=/path/to/python3.11" >&2; \
 	  exit 1; \
 	fi; \
-	echo "Creating $(VENV) from requirements.lock; the first time takes a minute or two."; \
-	$$python -m venv $(VENV)
+	echo "Creating $(1) from $<; the first time takes a minute or two."; \
+	$$python -m venv $(1)
+endef
+
+$(STAMP): requirements.lock pyproject.toml
+	$(call create,$(VENV))
 	@$(BIN)/python -m pip install $(PIP_OPTIONS) --require-hashes -r requirements.lock
 	@$(BIN)/python -m pip install $(PIP_OPTIONS) --no-deps --no-build-isolation -e .
 	@touch $@
@@ -106,7 +111,7 @@ test-browser: $(STAMP)  ## test the web page in headless Chromium during a real 
 	$(PYTEST) -m browser tests/integration/browser $(ARGS)
 
 $(LOWEST)/.installed: requirements-lowest.lock
-	$(BIN)/python -m venv $(LOWEST)
+	$(call create,$(LOWEST))
 	$(LOWEST)/bin/python -m pip install $(PIP_OPTIONS) --require-hashes -r requirements-lowest.lock
 	$(LOWEST)/bin/python -m pip install $(PIP_OPTIONS) --no-deps --no-build-isolation -e .
 	touch $@
