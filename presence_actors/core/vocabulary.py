@@ -10,6 +10,7 @@ Field names are those of the native protocol.
 from __future__ import annotations
 
 import enum
+from typing import Final
 
 import msgspec
 
@@ -20,12 +21,14 @@ from presence_actors.core.scopes import Scope
 from presence_actors.core.values import Meta
 
 __all__ = [
+    "DOUBT_CAP",
     "Broadcast",
     "Bye",
     "ClientMessage",
     "CloseCode",
     "Count",
     "Diff",
+    "Doubt",
     "Entry",
     "Err",
     "ErrorCode",
@@ -56,6 +59,9 @@ __all__ = [
     "ViewFrame",
     "Welcome",
 ]
+
+#: In `Hello.caps`: the client applies `Doubt` to its statuses.
+DOUBT_CAP: Final = "doubt"
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -429,6 +435,13 @@ class StatusFrame(msgspec.Struct, frozen=True, tag="status", kw_only=True, omit_
     reason: str | None = None
 
 
+class Doubt(msgspec.Struct, frozen=True, tag="doubt", kw_only=True, omit_defaults=True):
+    """Gives its `as_of` to every `offline` status of the connection, until the next `Doubt`."""
+
+    #: Since when a server that could hold a session is silent; None if none is.
+    as_of: WallMs | None = None
+
+
 class ViewFrame(msgspec.Struct, frozen=True, tag="view", kw_only=True, omit_defaults=True):
     """The completeness of this gateway's view of a room, and the unreachable entries."""
 
@@ -461,5 +474,5 @@ class Goaway(msgspec.Struct, frozen=True, tag="goaway", kw_only=True, omit_defau
 
 
 ServerMessage = (
-    Welcome | Ok | Err | Snap | Diff | Count | Lag | StatusFrame | ViewFrame | Pong | Goaway
+    Welcome | Ok | Err | Snap | Diff | Count | Lag | StatusFrame | Doubt | ViewFrame | Pong | Goaway
 )

@@ -15,6 +15,7 @@ from presence_actors.core.vocabulary import (
     ClientMessage,
     Count,
     Diff,
+    Doubt,
     Entry,
     Err,
     ErrorCode,
@@ -161,6 +162,8 @@ NATIVE_SERVER: Final[dict[str, ServerMessage]] = {
         last_seen=WallMs(1_764_000_055_000),
         reason="timeout",
     ),
+    "doubt": Doubt(as_of=WallMs(1_764_000_070_000)),
+    "doubt-ended": Doubt(),
     "view": ViewFrame(
         scope="room:lobby",
         quality=Quality.PARTIAL,

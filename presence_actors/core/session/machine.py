@@ -66,6 +66,7 @@ from presence_actors.core.vocabulary import (
     CloseCode,
     Count,
     Diff,
+    Doubt,
     Err,
     ErrorCode,
     Goaway,
@@ -448,6 +449,8 @@ class SessionMachine(PublicState):
                 return []
             case Pong():
                 self._clock.note_pong(message, now.instant)
+                return []
+            case Doubt():
                 return []
             case frame:
                 return self._on_presence(frame, now)
