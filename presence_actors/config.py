@@ -41,9 +41,10 @@ Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 NO_DATA: Final = "none"
 
 _PORT_LAST: Final = 65_535
-#: The default of a count that depends on the other counts. `ClusterConfig` replaces it at once.
+#: A default that depends on other fields. `__post_init__` replaces it at once.
 _DERIVED: Final = cast("int", msgspec.UNSET)
 _COUNT_DEFAULT: Final = 2
+_HORIZON_MS: Final = 3_600_000
 _LIMIT_MAX: Final = 10_000_000
 _PUBLIC_URL: Final = r"wss?://([^\s@#?{}]|\{n\})+"
 
@@ -71,7 +72,7 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     auto_away_ms: int = 600_000
     #: How long a disconnected session can resume without causing a presence event.
     grace_connection_ms: int = 15_000
-    #: The same grace period for the sessions of a lost gateway.
+    #: The same for the sessions of a dead gateway, if longer than the lease and that grace period.
     grace_gateway_ms: int = 30_000
     #: The interval of a gateway's heartbeat to each of its workers, and how long a replica treats a
     #: silent gateway as alive.
@@ -82,8 +83,9 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     #: Entries show `unreachable` after this much silence from their home replica. Until then, their
     #: gateways can move to another replica without subscribers noticing.
     unreachable_after_ms: int = 3_000
-    #: A gateway's entries are removed after this much silence from the gateway.
-    unreachable_ms_max: int = 120_000
+    #: A silent gateway's entries are removed after this time, even without evidence of its death.
+    #: By default half the horizon, or as much as the other settings leave of it.
+    unreachable_ms_max: int = _DERIVED
     #: The shortest and longest interval between gossip rounds of a shard.
     #: An idle round sends a promise.
     gossip_interval_ms: int = 20
@@ -107,7 +109,7 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     webhook_debounce_ms: int = 2_000
     #: How long an origin may be silent before its rows need a full resync. Tombstones are kept for
     #: this long plus the leases and grace periods (`crdt.horizon`).
-    horizon_ms: int = 3_600_000
+    horizon_ms: int = _HORIZON_MS
     #: How long the marker of a forgotten user is kept: 400 days. Keep no backup for longer.
     forgotten_ms: int = 400 * 86_400_000
     #: Upper bound on the difference between any two clocks.
@@ -116,6 +118,20 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     #: the second.
     reconnect_jitter_ms: int = 10_000
     reconnect_ms_max: int = 60_000
+
+    def __post_init__(self) -> None:
+        """Derive `unreachable_ms_max`, also in a copy of the defaults that leaves it no room."""
+        given = self.unreachable_ms_max
+        if given is not _DERIVED and given != _HORIZON_MS // 2:
+            return
+        msgspec.structs.force_setattr(self, "unreachable_ms_max", 0)
+        if all(isinstance(value, int) for value in msgspec.structs.astuple(self)):
+            room_ms = self.horizon_ms - self.outlasts_ms - self.gateway_lease_ms
+            if given is _DERIVED or given > room_ms:
+                given = max(self.grace_gateway_ms, min(self.horizon_ms // 2, room_ms))
+        else:
+            given = _HORIZON_MS // 2  # `check` names the setting that is no number.
+        msgspec.structs.force_setattr(self, "unreachable_ms_max", given)
 
     def check(self) -> Knobs:
         """Validate the settings and return them.
@@ -161,6 +177,11 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
     def graces_ms(self) -> int:
         """The sum of the grace periods that can follow one another."""
         return self.grace_connection_ms + self.grace_gateway_ms
+
+    @property
+    def lost_grace_ms(self) -> int:
+        """How long a dead gateway's clients have to return. They may need a lease to notice."""
+        return max(self.grace_gateway_ms, self.client_lease_ms + self.grace_connection_ms)
 
     @property
     def margin_ms(self) -> int:

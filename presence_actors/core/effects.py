@@ -104,6 +104,8 @@ class Notify(msgspec.Struct, frozen=True, tag=True, kw_only=True):
     number: int
     #: The time of the latest change that led to this status.
     at: WallMs
+    #: For `offline` while a server is silent at this attempt: the last contact with it.
+    as_of: WallMs | None = None
 
 
 class Save(msgspec.Struct, frozen=True, tag=True):

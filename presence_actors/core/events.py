@@ -23,6 +23,7 @@ from presence_actors.core.ids import (
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import QUERY_ENTRIES_MAX
 from presence_actors.core.messages import Layout, PeerMessage, Worker, ZoneReport
+from presence_actors.core.shared.roster import Roster
 from presence_actors.core.stored import StoredShard
 from presence_actors.core.values import Device, Meta
 from presence_actors.core.vocabulary import (
@@ -58,6 +59,7 @@ __all__ = [
     "HeartbeatsReceived",
     "MessagesReceived",
     "NoticeAnswered",
+    "OpenRequested",
     "PeerLinked",
     "PermitFetched",
     "PermitOffered",
@@ -96,6 +98,10 @@ class ClusterChanged(msgspec.Struct, frozen=True, tag=True):
     layout: Layout | None = None
     #: The layouts of the other zones, filled in like `zones`.
     layouts: dict[ZoneId, Layout] = {}
+    #: Without a roster, a gateway counts as dead once it has a successor.
+    roster: Roster | None = None
+    #: The rosters of the other zones, filled in like `zones`.
+    rosters: dict[ZoneId, Roster | None] = {}
 
 
 class PeerLinked(msgspec.Struct, frozen=True, tag=True):
@@ -131,6 +137,12 @@ class DiskRead(msgspec.Struct, frozen=True, tag=True):
     #: The content of other files, and the names of those to discard after a handover.
     strays: list[StoredShard] = []
     files: list[str] = []
+    #: False if only other files were read, which have arrived from another machine.
+    is_own_read: bool = True
+
+
+class OpenRequested(msgspec.Struct, frozen=True, tag=True):
+    """An operator lets the shards that wait for their records serve without them."""
 
 
 class SaveAnswered(msgspec.Struct, frozen=True, tag=True):
@@ -376,7 +388,7 @@ class PermitFetched(msgspec.Struct, frozen=True, tag=True):
 
 
 ReplicaEvent = MessagesReceived | ClusterChanged | NoticeAnswered | DeadlineReached
-DiskEvent = DiskRead | SaveAnswered | FlushRequested
+DiskEvent = DiskRead | SaveAnswered | FlushRequested | OpenRequested
 WorkerEvent = ReplicaEvent | PeerLinked | DiskEvent | RestoreRequested
 GatewayEvent = (
     ClientConnected

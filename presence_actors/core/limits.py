@@ -17,6 +17,7 @@ __all__ = [
     "COMMANDS_PENDING_MAX",
     "DEAD_NOTIFICATIONS_MAX",
     "DEVICE_CHARACTERS_MAX",
+    "DOUBTS_AT_ONCE",
     "DROPPED_ROWS_MAX",
     "DUE_AT_ONCE",
     "EMOJI_CHARACTERS_MAX",
@@ -24,6 +25,7 @@ __all__ = [
     "ENTRIES_PER_PART_MAX",
     "ENTRIES_SORTED_MAX",
     "EVENT_ID_CHARACTERS_MAX",
+    "GATEWAYS_TRACKED_MAX",
     "GOSSIP_LISTED_MAX",
     "GOSSIP_ROWS_MAX",
     "GUEST_LEASE_MS_MIN",
@@ -182,6 +184,8 @@ GOSSIP_ROWS_MAX: Final = 1_000
 ZONES_MAX: Final = 64
 #: Workers in the report of another zone. Beyond: the report is refused.
 WORKERS_REPORTED_MAX: Final = 1_024
+#: Gateways whose silence a replica measures. Beyond: it ignores reports on unlisted ones.
+GATEWAYS_TRACKED_MAX: Final = 4_096
 #: Rows that a replica drops in one step. Beyond: the rest follow a moment later.
 DROPPED_ROWS_MAX: Final = 2_000
 #: Rows of one shard in a segment between a gateway and a worker. Beyond: further segments. A
@@ -221,6 +225,8 @@ RELAYED_BYTES_PER_SECOND_MAX: Final = 8 * 1024 * 1024
 #: Leases of one kind that a gateway expires in one step. Beyond: the rest expire in later steps, so
 #: that a mass disconnect does not delay the remaining clients.
 DUE_AT_ONCE: Final = 50
+#: Rooms, and subscriptions to users, that learn of a silence in one tick. Beyond: in later ticks.
+DOUBTS_AT_ONCE: Final = 2_000
 #: The time between two saves of intents and notification records, and of all other changes. Both
 #: bound what a crash of all replicas can lose.
 SAVE_URGENT_MS: Final = 50

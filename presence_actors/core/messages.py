@@ -24,8 +24,9 @@ import msgspec
 
 from crdt import Key, PackedRows, Row, Rows, Stamp, VersionVector
 from crdt.hlc import WALL_MS_MAX
-from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId
+from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId, name_of, zone_of
 from presence_actors.core.instants import Instant, WallMs
+from presence_actors.core.shared.roster import Roster
 
 __all__ = [
     "DURABLE",
@@ -110,14 +111,17 @@ class ZoneReport(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     workers: list[Worker]
     #: As in `ClusterChanged`.
     layout: Layout | None = None
+    roster: Roster | None = None
 
 
 class GatewayReport(msgspec.Struct, frozen=True, array_like=True):
-    """A replica's report on the liveness of an attached gateway."""
+    """A replica's report on the liveness of a gateway (`core.replica.gateway_liveness`)."""
 
     gateway: NodeId
     #: None while the gateway sends beats; otherwise the wall time of its last message.
     silent_since: _Wall | None
+    #: Grows with the gateway's beats. None from an earlier release.
+    beat: _Number | None = None
 
 
 class GossipDelta(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -185,6 +189,10 @@ class GossipPromise(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     sender: NodeId | None = None
     #: For a leaving or resting receiver: its stamp that the sender's maps and file cover.
     kept: _Stamp = Stamp(0)
+    #: Between zones, `holders` has only the sender's zone. These are others' live gateways.
+    relayed: list[GatewayReport] = []
+    #: Whether the sender has found no file with the shard, and is not synced either.
+    lacks_records: bool = False
 
 
 class GossipAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -210,6 +218,8 @@ class Handover(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     #: The number of this batch, or 0 if the sender has no more for the receiver.
     number: _Number = 0
     records: list[Row] = []
+    #: Whether the earlier batches had all that a replica of this shard had saved.
+    completes: bool = False
 
 
 class HandoverAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -256,8 +266,8 @@ class BeatAck(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     relayed: dict[ShardId, tuple[_Number, _Number, list[Row]]] = {}
     #: The version of the layout that the worker follows.
     layout: _Number = 0
-    #: The oldest last contact with a gateway that is silent and has no successor.
-    silent_gateway_since: _Wall | None = None
+    #: How old the worker's news of a gateway may be that it has not reported as silent.
+    lag_ms: _Number = 0
 
 
 class Attach(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
@@ -313,6 +323,16 @@ class Reach(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     zones: dict[ZoneId, WallMs]
     #: The workers with a replica of the shard. Origins of their zones' other workers have ended.
     members: tuple[NodeName, ...] = ()
+    #: The names of the servers that may hold sessions of which the replica has no entries.
+    hiding: dict[NodeName, WallMs] = {}
+    #: Whether the replica stays unsynced until a file, a peer or an operator opens the shard.
+    awaits_records: bool = False
+
+    def silences(self) -> list[tuple[str, WallMs]]:
+        """Return the silent zones, and the silent servers outside them, with the last contacts."""
+        origins = ((name_of(origin), at) for origin, at in self.origins.items())
+        servers = (*origins, *self.hiding.items())
+        return [*self.zones.items(), *(one for one in servers if zone_of(one[0]) not in self.zones)]
 
 
 class ErasureReport(msgspec.Struct, frozen=True, array_like=True):

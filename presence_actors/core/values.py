@@ -173,7 +173,7 @@ class LastSeenValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     reason: str | None = None
 
 
-class NotifiedValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class NotifiedValue(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """The last webhook notification about a user (`core.replica.notifications`)."""
 
     status: str
@@ -182,6 +182,8 @@ class NotifiedValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     #: The remaining fields of the notification, so that another replica can resend it.
     previous: str
     at: WallMs
+    #: With several zones: whether the receiver of each has accepted the notification.
+    zones: dict[str, bool] = {}
 
 
 _ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")

@@ -82,6 +82,8 @@ class ReplicaView(msgspec.Struct, frozen=True):
     notices: NoticesView | None = None
     #: False while the clock is too far behind the replica's own stamps.
     may_stamp: bool = True
+    #: Whether the replica stays unready until a file, a peer or an operator opens the shard.
+    awaits_records: bool = False
 
 
 class WorkerView(msgspec.Struct, frozen=True):

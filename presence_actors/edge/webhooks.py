@@ -118,6 +118,7 @@ def body_of(notify: Notify) -> bytes:
                 "previous": notify.previous,
                 "number": notify.number,
                 "at": notify.at,
+                **({} if notify.as_of is None else {"as_of": notify.as_of}),
             },
         }
     )

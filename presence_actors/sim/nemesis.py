@@ -305,7 +305,13 @@ class Nemesis:
             return lambda: None
         injected.hits += 1
         self._world.disks.replace(mover, File())
-        return lambda: self._world.start(mover, beside=other)
+        left = self._world.supervisors.machine_of(mover)
+
+        def end() -> None:
+            self._world.start(mover, beside=other)
+            self._world.clear_machine(left)
+
+        return end
 
     def _stop(self, injected: Injected, name: NodeName) -> None:
         if injected in self.active:

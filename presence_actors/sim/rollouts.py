@@ -231,6 +231,9 @@ class Rollout:
         self._outdated = [one for one in self._outdated if one != actor]
         self._answered_ms.pop(actor, None)
         self.stopped.update(world.processes[s].node for s in actor.seats if s in world.processes)
+        if actor.gateway is not None and actor.gateway in world.processes:
+            self._supervisors.note_ended([world.processes[actor.gateway].node])
+            self._informed.clear()
         if actor in self._wanted():
             self._carry_out(rollout.Start([actor]))
         self._actors.remove(actor)

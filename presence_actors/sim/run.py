@@ -72,6 +72,7 @@ class Run:
             while violation is None and not self.scene.has_ready_core():
                 if self.world.elapsed_ms >= end_ms:
                     break
+                self.world.open_shards()
                 violation = self._until(self.world.elapsed_ms + STEP_MS)
         if violation is None:
             self._heal()

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from itertools import count
 
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeName, ZoneId, zone_of
+from presence_actors.core.ids import NodeId, NodeName, ZoneId, zone_of
 from presence_actors.core.messages import Layout, Worker, ZoneReport
 from presence_actors.core.shared.placement import machines_at_start
+from presence_actors.core.shared.roster import Roster
 
 __all__ = ["Supervisors"]
 
@@ -17,12 +18,12 @@ class Supervisors:
     """Stands in for the supervisors of all zones.
 
     Args:
-        names: The processes that run from the start, each on its own machine.
+        machines: {process that runs from the start: its machine}.
     """
 
-    def __init__(self, names: Iterable[NodeName]) -> None:
+    def __init__(self, machines: Mapping[NodeName, str]) -> None:
         #: {process that has ever run: its machine}.
-        self._machines = {name: str(name) for name in names}
+        self._machines = dict(machines)
         #: {zone: the machines that count for the placement of shards}.
         self._placed: dict[ZoneId, dict[NodeName, str]] = {}
         #: {worker: its previous incarnation's reports on other zones}.
@@ -32,6 +33,7 @@ class Supervisors:
         self.layouts: dict[ZoneId, Layout] = {}
         #: The processes that a rollout has taken out of the directory.
         self.removed: set[NodeName] = set()
+        self.rosters: dict[ZoneId, Roster] = {}
         self._versions = count(1)
 
     def machine_of(self, name: NodeName) -> str:
@@ -42,11 +44,20 @@ class Supervisors:
         """Return whether the process has ever run."""
         return name in self._machines
 
-    def start(self, name: NodeName, *, beside: NodeName | None) -> bool:
-        """Place a process on its last machine, or on `beside`'s. Return whether that changed."""
-        before = self._machines.get(name)
-        self._machines[name] = self._machines.get(beside or name) or str(beside or name)
-        return self._machines[name] != before
+    def start(self, name: NodeName, machine: str) -> bool:
+        """Place a process on a machine. Return whether it last ran on another one, or never."""
+        before, self._machines[name] = self._machines.get(name), machine
+        return machine != before
+
+    def note_started(self, gateway: NodeId, machine: str) -> None:
+        """Put a gateway on its zone's roster."""
+        zone = zone_of(gateway)
+        self.rosters[zone] = self.rosters.get(zone, Roster()).started(gateway, machine)
+
+    def note_ended(self, gateways: Iterable[NodeId]) -> None:
+        """Record evidence that these gateways have ended."""
+        for gateway in gateways:
+            self.rosters[zone_of(gateway)] = self.rosters[zone_of(gateway)].without([gateway])
 
     def directory(
         self, zone: ZoneId, names: Iterable[NodeName], url_of: Callable[[NodeName], str]
@@ -80,4 +91,5 @@ class Supervisors:
             retired=list(self.retired),
             reports=[report for name in in_zone for report in self.reports.get(name, [])],
             layout=layout,
+            roster=self.rosters.get(zone, Roster()),
         )

@@ -50,6 +50,7 @@ from presence_actors.core.events import (
     GatewayEvent,
     MessagesReceived,
     NoticeAnswered,
+    OpenRequested,
     PeerLinked,
     QueryReceived,
     RestoreRequested,
@@ -80,6 +81,7 @@ from presence_actors.sim.clocks import INSTANT_START, WallClocks
 from presence_actors.sim.disks import Disks
 from presence_actors.sim.link_faults import NetworkControls
 from presence_actors.sim.network import Frame, Network
+from presence_actors.sim.plan import is_worker
 from presence_actors.sim.process import Process, Ticker, Zombies, new_machine, seats_of
 from presence_actors.sim.rollouts import Rollout
 from presence_actors.sim.supervisors import Supervisors
@@ -142,6 +144,8 @@ class World(NetworkControls):
         self.acted: dict[RequestId, CommandResult] = {}
         #: Receives and answers the workers' webhooks. By default they are dropped.
         self.notified: Notified | None = None
+        #: Says whether a new directory reaches a process. By default it passes any partition.
+        self.hears_supervisor: Callable[[NodeName], bool] = lambda _: True
         self._requests = count(1)
         self.frames_carried = 0
         #: Events handled by all machines, including those of clients.
@@ -161,7 +165,11 @@ class World(NetworkControls):
             for index in range(0 if self.config.nodes else self.config.gateways):
                 self._start(NodeName(f"{zone}/g{index}"), first=True)
         late = [seat for name in late for seat in self.seats(name)]
-        self.supervisors = Supervisors(name for name in self.processes if name not in late)
+        self.supervisors = Supervisors(
+            {name: self.seats(name)[-1] for name in self.processes if name not in late}
+        )
+        for name in filter(self.supervisors.has_run, self.processes):
+            self._enlist(name, self.supervisors.machine_of(name))
         for name in late:
             self.processes[name].alive = False
         self._publish_directory()
@@ -246,9 +254,14 @@ class World(NetworkControls):
             if self._has_disks and isinstance(machine, WorkerMachine):
                 self.disks.start(self.processes[seat], is_listed=self.is_listed)
 
-    def _publish_directory(self) -> None:
-        for process in list(self.processes.values()):
-            self._post(process, self.directory(zone_of(process.name)))
+    def _enlist(self, name: NodeName, machine: str) -> None:
+        if isinstance(self.processes[name].machine, GatewayMachine):
+            self.supervisors.note_started(self.processes[name].node, machine)
+
+    def _publish_directory(self, zone: ZoneId | None = None) -> None:
+        for name, process in list(self.processes.items()):
+            if zone in (None, zone_of(name)) and self.hears_supervisor(name):
+                self._post(process, self.directory(zone_of(name)))
 
     def directory(self, zone: ZoneId) -> ClusterChanged:
         """Return the current directory of a zone."""
@@ -309,28 +322,46 @@ class World(NetworkControls):
                 self._lose(client, connection, _LOST, "the gateway died")
             process.clients.clear()
 
-    def start(self, name: NodeName, *, beside: NodeName | None = None) -> None:
+    def start(self, name: NodeName, *, beside: NodeName | None = None, machine: str = "") -> None:
         """Start a new, empty incarnation at a seat, unless the seat is taken or removed.
 
-        It runs on the previous incarnation's machine, or on the machine of the worker `beside`.
+        It runs on the previous incarnation's machine, on that of the worker `beside`, or on
+        `machine`. Only the first is evidence that its predecessor is dead; see `clear_machine`.
         """
-        before = self.processes.get(name)
-        if name in self.supervisors.removed or (before is not None and before.alive):
+        before, supervisors = self.processes.get(name), self.supervisors
+        if name in supervisors.removed or (before is not None and before.alive):
             return
-        first = not self.supervisors.has_run(name)
-        changed = [self.supervisors.start(seat, beside=beside) for seat in self.seats(name)]
-        self._restart(name, first=first)
-        if any(changed):
-            self._publish_directory()
+        first, host = not supervisors.has_run(name), beside or self.seats(name)[-1]
+        machine = machine or (supervisors.machine_of(host) if supervisors.has_run(host) else host)
+        changed = [supervisors.start(seat, machine) for seat in self.seats(name)]
+        self._restart(name, machine, first=first, is_news=any(changed))
 
-    def _restart(self, name: NodeName, *, first: bool = False) -> None:
+    def clear_machine(self, machine: str) -> None:
+        """Tell the supervisors that a machine's earlier gateways are dead, as its return does."""
+        alive = [process.node for process in self.processes.values() if process.alive]
+        for zone, roster in list(self.supervisors.rosters.items()):
+            if dead := [g for g, at in roster.running.items() if at == machine and g not in alive]:
+                self.supervisors.note_ended(dead)
+                self._publish_directory(zone)
+
+    def open_shards(self) -> None:
+        """Let all shards that wait for their records serve without them, as an operator would."""
+        for name, process in list(self.processes.items()):
+            if isinstance(process.machine, WorkerMachine):
+                self.tell(name, OpenRequested())
+
+    def _restart(self, name: NodeName, machine: str, *, first: bool, is_news: bool) -> None:
         for before in self.processes[name].ticker.seats if name in self.processes else ():
             if isinstance(before.machine, WorkerMachine):
                 self.supervisors.reports[before.name] = before.machine.zone_reports
         self._start(name, first=first)
         for seat in self.seats(name):
+            self._enlist(seat, machine)
+        for seat in self.seats(name):
             self._post(self.processes[seat], self.directory(zone_of(name)))
         self.relink(*self.seats(name))
+        if is_news or not all(map(is_worker, self.seats(name))):
+            self._publish_directory(zone_of(name))
 
     def relink(self, *names: NodeName) -> None:
         """Reopen the links between these workers and all others, as after a partition."""
@@ -341,15 +372,22 @@ class World(NetworkControls):
 
     def split_life(self, name: NodeName) -> None:
         """Start a new incarnation while the old one keeps running, until `end_zombie`."""
-        self._end(self._zombies.take(self.seats(name)))
+        self._end_zombie(name)
         for process in self.processes[name].ticker.seats:
             self._zombies.add(process, list(self.processes), self.random)
-        self._restart(name)
+        self._restart(name, f"beside {self.processes[name].node}", first=False, is_news=False)
 
     def end_zombie(self, name: NodeName) -> None:
         """Kill the old incarnation, and link its peers to the current one."""
-        self._end(self._zombies.take(self.seats(name)))
+        self._end_zombie(name)
         self.relink(*self.seats(name))
+
+    def _end_zombie(self, name: NodeName) -> None:
+        zombies = self._zombies.take(self.seats(name))
+        self._end(zombies)
+        if gateways := [one.node for one in zombies if not is_worker(one.name)]:
+            self.supervisors.note_ended(gateways)
+            self._publish_directory(zone_of(name))
 
     def drain(self, name: NodeName) -> None:
         """Drain a gateway, as an operator would."""

@@ -17,7 +17,7 @@ from presence_actors.core.gateway.heartbeats import Heartbeats
 from presence_actors.core.gateway.permissions import Permissions
 from presence_actors.core.gateway.restart_grace import RestartGrace
 from presence_actors.core.gateway.session_registry import SessionRegistry
-from presence_actors.core.gateway.sessions import Session, mint_session, welcome_of
+from presence_actors.core.gateway.sessions import Session, mint_session, session_start, welcome_of
 from presence_actors.core.gateway.user_quotas import account_of
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, name_of
 from presence_actors.core.limits import (
@@ -29,6 +29,7 @@ from presence_actors.core.randomness import Rng
 from presence_actors.core.transitions import Cause
 from presence_actors.core.values import EntryStatus
 from presence_actors.core.vocabulary import (
+    DOUBT_CAP,
     CloseCode,
     ErrorCode,
     Goaway,
@@ -118,7 +119,7 @@ class Admission:
         key = (str(identity.namespace), str(identity.user), str(session_id))
         session = self._registry.get(key)
         if session is None:
-            self._restart_grace.note_session(hello.session)
+            self._restart_grace.note_start(session_start(hello.session or ""))
             session = self._registry.admit(identity, hello, session_id, status, self._context.now)
         elif hello.resume < session.resume:
             self._connections.close(
@@ -135,6 +136,8 @@ class Admission:
         self._permissions.resume(connection, session)
         connection.session, connection.hello_at = session.key, self._context.now
         self._welcome(connection_id, session)
+        if DOUBT_CAP in hello.caps:
+            self._connections.doubts.add(connection_id)
         self._connections.close_kicked(session.topic)
 
     def on_token_renewed(self, connection_id: ConnectionId, identity: Identity) -> None:

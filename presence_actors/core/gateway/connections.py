@@ -5,6 +5,7 @@ from __future__ import annotations
 from presence_actors.core.effects import CloseClient
 from presence_actors.core.gateway.broadcasts import Broadcaster
 from presence_actors.core.gateway.connection_state import Connection
+from presence_actors.core.gateway.doubts import Doubts
 from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.heartbeats import Heartbeats
 from presence_actors.core.gateway.pending_acks import PendingAcks
@@ -50,6 +51,7 @@ class Connections:
         stream_cursors: StreamCursors,
         watchers: Watchers,
         quotas: UserQuotas,
+        doubts: Doubts,
     ) -> None:
         self._context = context
         self._heartbeats = heartbeats
@@ -62,6 +64,7 @@ class Connections:
         self._watchers = watchers
         #: The limits that all connections of a user share.
         self.quotas = quotas
+        self.doubts = doubts
         self.by_id: dict[ConnectionId, Connection] = {}
         #: When the token of each connection expires, if it does.
         self.tokens: LeaseTable[ConnectionId] = LeaseTable()
@@ -114,6 +117,7 @@ class Connections:
         self._pending_acks.forget(connection_id)
         self._slow_readers.forget(connection_id)
         self._stream_cursors.forget(connection_id)
+        self.doubts.forget(connection_id)
         if connection is None:
             return
         self.quotas.closed(connection.account)

@@ -88,12 +88,12 @@ class Explanations:
             watcher=watcher,
             gateway=name_of(self._node),
             at=now.wall,
-            shown=shown,
+            shown=self._subscriptions.reporter.marked(shown),
             rule=rule,
             entries=[self._stored(view, row, decides=row in deciding) for row in live],
             intent=_intent(view.rows[DURABLE].get((view.topic, user, INTENT_KEY)), now.wall),
             restrictions=self._restrictions(namespace, user, view),
-            silent=self._upstreams.of(view.topic).silent(),
+            silent=self._upstreams.silence.names,
         )
 
     def report(self, topic: Topic, now: Now) -> SeatReport:

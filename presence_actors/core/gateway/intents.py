@@ -68,10 +68,22 @@ class Intents:
         *,
         restated: bool = False,
     ) -> None:
-        """Date an intent in server time and send it to a replica, unless it is superseded."""
+        """Date an intent in server time and send it to a replica, unless it is superseded.
+
+        A `restated` intent only fills a gap, except for an `invisible` that says when it was made.
+        """
         current = self._current(topic, user)
         wall = self._upstreams.clock.wall(now) - max(0, now.instant - made)
-        if current is not None and made >= now.instant:
+        if restated and intent.status == IntentStatus.INVISIBLE and intent.made is not None:
+            restated, wall = False, min(wall, intent.made)
+            is_hidden = self.status(topic, user, now) == IntentStatus.INVISIBLE
+            if (
+                current is not None
+                and is_hidden
+                and made_at(current) + self._knobs.drift_ms_max >= wall
+            ):
+                return  # A repetition would take another turn, and so undo a later intent.
+        elif current is not None and made >= now.instant:
             # A new intent follows all that arrived before it, regardless of clock skew.
             wall = max(wall, made_at(current) + 1)
         forgotten_at = self._subscriptions.markers.forgotten_at(topic, user)

@@ -50,6 +50,7 @@ from presence_actors.core.gateway.broadcasts import Broadcaster
 from presence_actors.core.gateway.client_requests import ClientRequests
 from presence_actors.core.gateway.commands import Commands
 from presence_actors.core.gateway.connections import Connections
+from presence_actors.core.gateway.doubts import Doubts
 from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.explanations import Explanations
 from presence_actors.core.gateway.forget_commands import ForgetCommands
@@ -146,6 +147,7 @@ class GatewayMachine:
         self._broadcaster = Broadcaster(
             upstreams, subscriptions, self._slow_readers, watchers, quotas, knobs
         )
+        self._doubts = Doubts(context, upstreams, subscriptions)
         self._heartbeats = Heartbeats(context, lease_ms=knobs.client_lease_ms)
         self._build_connections()
         self._build_requests(rng)
@@ -162,6 +164,7 @@ class GatewayMachine:
             stream_cursors=self._stream_cursors,
             watchers=self._watchers,
             quotas=self._quotas,
+            doubts=self._doubts,
         )
         self._subscription_requests = SubscriptionRequests(
             self._context,
@@ -329,6 +332,7 @@ class GatewayMachine:
             self._forgetting,
             self._registry.history.ring,
             self._subscription_requests,
+            self._doubts,
         )
         for part in parts:
             instant = part.deadline()
@@ -405,10 +409,6 @@ class GatewayMachine:
         match message:
             case BeatAck():
                 self._upstreams.note_beat_ack(message, now)
-                if self._upstreams.silent_gateways.note(message.silent_gateway_since, now.instant):
-                    views = self._subscriptions.views()
-                    marked = [view.topic for view in views if view.may_show_as_of]
-                    self._subscriptions.note_doubt_changed(marked, now)
             case Segment():
                 changes, done = self._upstreams.receive(sender, message, now)
                 self._on_acknowledged(done)
@@ -423,8 +423,9 @@ class GatewayMachine:
         upstream.progress.take(changed)
         changed = self._forgotten.screen(changed)
         self._forgetting.note_reports(upstream.shard, changed.erasures, self._context.now)
-        if changed.reach is not None and upstream.reach_received_at is None:
-            upstream.reach_received_at = self._context.now.instant
+        if changed.reach is not None:
+            upstream.reach_received_at = upstream.reach_received_at or self._context.now.instant
+            self._doubts.is_outdated = True
         if not upstream.attached:
             upstream.attached = True
             for which, vector in enumerate(changed.vectors):
@@ -501,7 +502,7 @@ class GatewayMachine:
         for view in self._subscriptions.take_expired_intents(now):
             self._registry.note_intent(view, now)
         frames = self._subscriptions.run_due(now)
-        self._context.effects.extend(frames)
+        self._doubts.deliver(frames)
         for stream in self._stream_cursors.take_due(frames, now):
             topics = self._connections.by_id[stream].topics
             cursor = cursor_of(
@@ -525,6 +526,8 @@ class GatewayMachine:
         now = self._context.now
         for upstream in self._upstreams.take_reach_changes(now):
             self._subscriptions.note_reach_changed(upstream.shard, now)
+            self._doubts.is_outdated = True
+        self._doubts.update()
         self._subscriptions.note_doubt_changed(self._upstreams.take_outdated(), now)
 
     def _attach(self, upstreams: list[Upstream]) -> None:

@@ -30,6 +30,7 @@ from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.shared.cursors import mark_of, read_cursor, read_mark, write_cursor
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.vocabulary import (
+    Doubt,
     Err,
     ErrorCode,
     Quality,
@@ -181,11 +182,12 @@ class Queries:
             statuses = [
                 self._subscriptions.reporter.status(view, now, blocks.hidden) for view in users
             ]
-        cursor = f"~{mark_of(*statuses)}" if statuses else None
+        marked = [*map(self._subscriptions.reporter.marked, statuses)]
+        # Gateways differ in the time of a mark, so the cursor has only its presence.
+        doubt = [Doubt()] if marked != statuses else []
+        cursor = f"~{mark_of(*statuses, *doubt)}" if statuses else None
         oldest = None if event.max_staleness_ms is None else now.wall - event.max_staleness_ms
-        statuses = [
-            self._with_silence(status, view) for status, view in zip(statuses, users, strict=True)
-        ]
+        statuses = marked
         if oldest is not None:
             aged = [
                 self._with_last_contact(answer, view)
@@ -230,16 +232,6 @@ class Queries:
         return msgspec.structs.replace(
             part, as_of=min(upstream.last_contact_wall, part.as_of or upstream.last_contact_wall)
         )
-
-    def _with_silence(self, status: StatusFrame, view: TopicView) -> StatusFrame:
-        """Set `as_of` on an offline status, since the user may be online behind a silent worker.
-
-        Subscribers get this only for silent zones, and for timeouts (`TopicReporter`).
-        """
-        since = self._upstreams.of(view.topic).silent_since
-        if status.status != UserStatus.OFFLINE or since is None:
-            return status
-        return msgspec.structs.replace(status, as_of=min(since, status.as_of or since))
 
     def _answer_topic(
         self, view: TopicView, event: QueryReceived, blocks: Blocks, now: Now

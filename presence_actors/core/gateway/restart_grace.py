@@ -4,15 +4,13 @@ Restarted replicas have no entries, and clients reconnect one by one. Until all 
 reconnect, a missing entry does not prove that a user is offline (`Upstream.is_synced`).
 
 A gateway expects such clients if its driver reports a previous run, or once a client resumes a
-session that is older than the state of the replicas. Neither happens in a new cluster, so an empty
-room is reported as empty at once.
+session or a cursor that is older than the state of the replicas. Neither happens in a new cluster,
+so an empty room is reported as empty at once.
 """
 
 from __future__ import annotations
 
 from presence_actors.config import Knobs
-from presence_actors.core.gateway.sessions import session_start
-from presence_actors.core.ids import SessionId
 from presence_actors.core.instants import Instant, Now, WallMs
 
 __all__ = ["RestartGrace"]
@@ -39,9 +37,8 @@ class RestartGrace:
         #: The start of the oldest session that is known to have existed.
         self._oldest = None if ended is None else WallMs(0)
 
-    def note_session(self, session: SessionId | None) -> None:
-        """Record that a client resumes a session that this gateway does not hold."""
-        started = None if session is None else session_start(session)
+    def note_start(self, started: WallMs | None) -> None:
+        """Record the start of a session that a client resumes, or of a replica in its cursor."""
         if started is not None and (self._oldest is None or started < self._oldest):
             self._oldest = started
 

@@ -417,6 +417,8 @@ class SessionRegistry:
         is_sure = view is not None and self._subscriptions.is_authoritative(view)
         session.announcement = Announcement.SURE if is_sure else Announcement.UNSURE
         session.intent = self._intents.status(session.topic, session.user, now)
+        if session.restated is not None and session.restated[0].status == IntentStatus.INVISIBLE:
+            session.intent = IntentStatus.INVISIBLE  # Until the user's records say otherwise.
         if session.family is not None:
             for topic, entry in session.entries.items():
                 stored_since = since_in(self._subscriptions.get(topic), session)

@@ -30,6 +30,7 @@ __all__ = [
     "first_counts",
     "frames_for_resumed",
     "is_warned",
+    "leaves_for_waiting",
     "view_frames",
     "view_frames_for_counts",
 ]
@@ -150,6 +151,26 @@ def frames_for_resumed(
         if ahead is not None:
             yield from (Deliver(group, part) for group, part in diffs_by_range(view, *ahead))
     yield from checksum_frames(view)
+
+
+def leaves_for_waiting(view: TopicView, diff: Diff | None) -> Iterator[Deliver]:
+    """Yield the leaves for resumed subscribers that get no snapshot while the room is starting.
+
+    Otherwise they would keep showing a user who has signed off or turned invisible.
+    """
+    waiting = {
+        one: its for one, its in view.subscribers.pending.items() if its.cursor and its.warned
+    }
+    new = [one for one, its in waiting.items() if not its.has_leaves]
+    old = [one for one, its in waiting.items() if its.has_leaves]
+    for connection in new:
+        waiting[connection].has_leaves = True
+    for group, leaves in (
+        (new, view.all_leaves() if new else []),
+        (old, diff.leaves if diff else []),
+    ):
+        frame = Diff(topic=view.name, leaves=leaves, resumed=True)
+        yield from (Deliver(*part) for part in diffs_by_range(view, group, frame))
 
 
 def checksum_frames(view: TopicView) -> Iterator[Deliver]:

@@ -27,6 +27,7 @@ from presence_actors.core.gateway.subscriber_frames import (
     first_counts,
     frames_for_resumed,
     is_warned,
+    leaves_for_waiting,
     view_frames,
     view_frames_for_counts,
 )
@@ -39,7 +40,7 @@ from presence_actors.core.gateway.topic_subscribers import (
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.gateway.upstreams import Upstreams
-from presence_actors.core.ids import ConnectionId, NodeId, ShardId, Topic, zone_of
+from presence_actors.core.ids import ConnectionId, NodeId, ShardId, Topic, started_wall, zone_of
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.markers import Markers
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
@@ -177,6 +178,11 @@ class Subscriptions:
         """
         view = self.want(topic)
         until = Instant(now.instant + self._knobs.snapshot_wait_ms)
+        if cursor:
+            upstream, grace = self._upstream(view), self._upstreams.restart_grace
+            grace.note_start(WallMs(min(map(started_wall, cursor.origins()))))
+            if not upstream.reach.ready or grace.are_expected(upstream.began, now):
+                until = now.instant  # The client takes its room as complete until it is warned.
         pending = PendingSubscriber(cursor, until, counts=counts, once=once, is_new=is_new)
         pending.warned = is_warned(view, connection)
         view.drop(connection)
@@ -186,7 +192,7 @@ class Subscriptions:
         hidden = self.blocks.get(connection, NO_BLOCKS).hidden
         if view.hides(hidden):
             view.subscribers.masks[connection] = new_mask(view, hidden, is_warned=pending.warned)
-        if view.topic not in self._loading:
+        if until < (self._loading.expiry_of(topic) or until + 1):
             self._loading.renew(topic, until)
         if view.loaded:
             self._touch(view, now)
@@ -438,6 +444,10 @@ class Subscriptions:
         self.deliveries += sum(len(frame.connections) for frame in frames)
         return frames
 
+    def wake_queries(self, topic: Topic) -> None:
+        """Have the queries that wait for a topic evaluated again, as after its tick."""
+        self._ticked[topic] = None
+
     def take_ticked(self) -> list[Topic]:
         """Return the topics that have ticked since the last call."""
         ticked, self._ticked = self._ticked, {}
@@ -485,7 +495,11 @@ class Subscriptions:
         for group, theirs, part in [] if diff is None else diffs_by_cursor(view, live, diff, ours):
             cursor = self.reporter.cursor(view, theirs, view.subscribers.ranges.get(group[0]))
             yield Deliver(group, msgspec.structs.replace(part, cursor=cursor))
-        yield from frames_for_resumed(view, upstream, now, self._knobs.unreachable_ms_max)
+        is_calm, knobs = self._upstreams.silence.since is None, self._knobs
+        wait_ms = min(
+            knobs.unreachable_ms_max, knobs.lost_grace_ms if is_calm else knobs.horizon_ms
+        )
+        yield from frames_for_resumed(view, upstream, now, wait_ms)
         if view.reach_changed or diff is not None or view.published.view is None:
             frame = self.reporter.view_frame(view)
             if frame != view.published.view:
@@ -495,6 +509,8 @@ class Subscriptions:
             view.reach_changed = False
         yield from self._counts(view, now)
         yield from self._first_frames(view, view.published.view, now)
+        if view.subscribers.pending and self.is_authoritative(view):
+            yield from leaves_for_waiting(view, diff)
 
     def _counts(self, view: TopicView, now: Now) -> Iterator[Deliver]:
         """Yield a changed count for counts-only subscribers, at most once per second."""

@@ -15,8 +15,7 @@ from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.cursors import mark_of_range, write_cursor
 from presence_actors.core.shared.user_status import OnRule, fold_user
-from presence_actors.core.values import LeaveReason
-from presence_actors.core.vocabulary import KeyRange, StatusFrame, ViewFrame
+from presence_actors.core.vocabulary import KeyRange, StatusFrame, UserStatus, ViewFrame
 
 __all__ = ["TopicReporter"]
 
@@ -37,37 +36,28 @@ class TopicReporter:
         *,
         on_rule: OnRule | None = None,
     ) -> StatusFrame:
-        """Return the status of the topic's user, and schedule the expiry of the intent."""
+        """Return the user's status without the mark of doubt, and schedule the intent's expiry."""
         user = view.user
         if user is None:
             raise TypeError(f"{view.topic} is not a user's topic")
         self._intent_expiry.note(view, now)
         entries, durable = view.user_rows()
         upstream = self._upstream(view)
-        status = fold_user(
+        return fold_user(
             user,
             entries,
             durable,
             doubt=lambda row: self._unreachable_since(upstream, row),
             is_synced=view.loaded and upstream.is_synced and not upstream.cut_off,
-            silent_since=min(upstream.reach.zones.values(), default=None),
             wall=now.wall,
             instead=hidden.get(user),
             on_rule=on_rule,
         )
-        if status.reason == LeaveReason.TIMEOUT and status.as_of is None:
-            return self._doubt_timeout(status, upstream)
-        return status
 
-    def _doubt_timeout(self, status: StatusFrame, upstream: Upstream) -> StatusFrame:
-        """Set `as_of` on a timeout during a silence, since the client may have resumed behind it.
-
-        Other offline statuses stay unmarked. Otherwise every restart of a worker would resend the
-        status of every offline user.
-        """
-        silences = (upstream.silent_since, self._upstreams.silent_gateways.since)
-        since = min(filter(None, silences), default=None)
-        if since is None or status.last_seen is None or status.last_seen < since:
+    def marked(self, status: StatusFrame) -> StatusFrame:
+        """Set `as_of` on an `offline` while a server is silent, since the user may be behind it."""
+        since = self._upstreams.silence.since
+        if since is None or status.status != UserStatus.OFFLINE:
             return status
         return msgspec.structs.replace(status, as_of=since)
 
@@ -78,9 +68,9 @@ class TopicReporter:
             (lambda row: None if row.key[1] in hidden else self._unreachable_since(upstream, row))
             if upstream.has_unreachable
             else None,
-            upstream.silent(),
+            self._upstreams.silence.names,
             is_synced=upstream.is_synced,
-            silent_since=upstream.silent_since,
+            silent_since=self._upstreams.silence.since,
         )
 
     def unreachable_since(self, view: TopicView, row: Row) -> WallMs | None:

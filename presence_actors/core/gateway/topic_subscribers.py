@@ -21,7 +21,7 @@ __all__ = ["Mask", "PendingSubscriber", "TopicSubscribers", "keep_pending", "tak
 class PendingSubscriber:
     """A subscriber that has not had its first frame."""
 
-    __slots__ = ("counts", "cursor", "is_new", "once", "until", "warned")
+    __slots__ = ("counts", "cursor", "has_leaves", "is_new", "once", "until", "warned")
 
     def __init__(
         self,
@@ -43,6 +43,8 @@ class PendingSubscriber:
         self.until: Instant | None = until
         #: Whether the client was sent an incomplete view, and needs a frame once it is complete.
         self.warned = False
+        #: Whether the client was sent the leaves so far, while it waits for its snapshot.
+        self.has_leaves = False
 
 
 class Mask:

@@ -149,12 +149,6 @@ class TopicView:
         """Whether this gateway needs the topic."""
         return bool(self.pins or self.subscribers.total or self.subscribers.listeners)
 
-    @property
-    def may_show_as_of(self) -> bool:
-        """Whether a subscriber of a user may have a status with `as_of`."""
-        status = self.published.status
-        return status is not None and (status.as_of is not None or bool(self.subscribers.masks))
-
     def hides(self, hidden: Hidden) -> bool:
         """Return whether these blocks can affect the topic."""
         return bool(hidden) if self.user is None else self.user in hidden
@@ -335,6 +329,11 @@ class TopicView:
         live = (row for key, row in rows if row.live and key[1] in self._invisible)
         keys = (row.key for row in live if self._may_name(row))
         return sorted((leave_of(key, None) for key in keys), key=lambda leave: leave.ref)
+
+    def all_leaves(self) -> list[Leave]:
+        """Return the leaves of all tombstones, and of the entries of invisible users."""
+        ended = filter(self._may_name, map(self.rows[PRESENCE].__getitem__, self._removed))
+        return [*(leave_of(row.key, row) for row in ended), *self.invisible_leaves()]
 
     def _may_name(self, row: Row) -> bool:
         """Return whether a client that may lack an entry can be sent its leave.

@@ -77,6 +77,8 @@ class Upstream:
         #: Since when there is no replica with a current `Reach`, and the time of the last contact.
         self.lost_at: Instant | None = now.instant
         self.last_contact_wall: WallMs = now.wall
+        #: How far the last replica's news of the other gateways reached.
+        self.news_at = now.instant
         #: Whether the upstream has been lost for so long that its rows count as unreachable.
         self.cut_off = False
         self.delayed = DelayedWrites()
@@ -116,20 +118,10 @@ class Upstream:
         """Whether the replica that is attached now has reported that it is synced."""
         return self.lost_at is None and self.reach.ready
 
-    @property
-    def silent_since(self) -> WallMs | None:
-        """The oldest last contact with an unreachable zone or replica, or None if there is none."""
-        if self.cut_off:
-            return self.last_contact_wall
-        return min((*self.reach.zones.values(), *self.reach.origins.values()), default=None)
-
-    def silent(self) -> list[str]:
-        """Return the unreachable zones, and the unreachable replicas outside those zones."""
-        zones = self.reach.zones
-        silent = [*zones, *(name_of(o) for o in self.reach.origins if zone_of(o) not in zones)]
-        if self.cut_off:
-            return sorted(dict.fromkeys([*silent, *self.candidates]))
-        return list(dict.fromkeys(silent))
+    def silences(self) -> list[tuple[str, WallMs]]:
+        """Return the zones and servers that may hide sessions, each with the last contact."""
+        lost = self.candidates if self.cut_off else ()
+        return [*self.reach.silences(), *((name, self.last_contact_wall) for name in lost)]
 
     def given_up(self, before: WallMs) -> list[Origin]:
         """Return the origins to stop waiting for, because they have been silent since `before`.

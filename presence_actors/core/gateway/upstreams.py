@@ -23,7 +23,6 @@ from presence_actors.config import Knobs
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.gateway.cluster_clock import ClusterClock
 from presence_actors.core.gateway.restart_grace import RestartGrace
-from presence_actors.core.gateway.silent_gateways import SilentGateways
 from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.ids import (
     NodeId,
@@ -39,6 +38,7 @@ from presence_actors.core.instants import JITTER_MS, Instant, Now, WallMs
 from presence_actors.core.messages import Attach, Beat, BeatAck, Changed, PeerMessage, Segment
 from presence_actors.core.shared.placement import layout_of, members_of, retiring_from, shard_of
 from presence_actors.core.shared.reliable_stream import Stream
+from presence_actors.core.shared.silence import Silence
 from presence_actors.core.views import AttachmentView, ZoneView
 
 __all__ = ["Upstreams"]
@@ -51,6 +51,7 @@ class _WorkerState:
     """The last reported state of a worker, and the stream to it."""
 
     __slots__ = (
+        "lag_ms",
         "last_message_at",
         "layout",
         "node",
@@ -71,8 +72,8 @@ class _WorkerState:
         #: Whether the worker was silent at the previous check.
         self.silent_before = False
         self.ready: frozenset[ShardId] = frozenset()
-        #: The version of the worker's layout.
-        self.layout = 0
+        #: These fields of the worker's last `BeatAck`.
+        self.layout = self.lag_ms = 0
         #: The worker's last contact with each other zone.
         self.zones: dict[ZoneId, Instant | None] = {}
 
@@ -98,7 +99,8 @@ class Upstreams:
         self._replicas = replicas
         self._knobs = knobs
         self.clock = ClusterClock()
-        self.silent_gateways = SilentGateways(linger_ms=knobs.peer_silence_ms)
+        #: The silent servers of all shards, since a room's entries depend on their users' shards.
+        self.silence = Silence(linger_ms=knobs.peer_silence_ms)
         #: The upstreams with operations to send, in the order in which they take turns.
         self._queued: dict[ShardId, Upstream] = {}
         self.by_shard = [Upstream(ShardId(index), now, self._queued) for index in range(shards)]
@@ -130,8 +132,9 @@ class Upstreams:
 
     @property
     def is_ready(self) -> bool:
-        """Whether every shard is attached to a synced replica."""
-        return all(upstream.is_current for upstream in self.by_shard)
+        """Whether every shard has a synced replica. Those that await their records do not count."""
+        serving = [one for one in self.by_shard if not one.reach.awaits_records]
+        return bool(serving) and all(upstream.is_current for upstream in serving)
 
     def inspect(self) -> list[AttachmentView]:
         """Return a summary of each attachment for operators and metrics."""
@@ -179,6 +182,8 @@ class Upstreams:
         layout = event.layout or layout_of(event.workers, replicas=self._replicas)
         self._layout = layout.version
         for upstream in self.by_shard:
+            if not upstream.number and not upstream.candidates:
+                upstream.lost_at = upstream.news_at = now.instant  # No worker was silent so far.
             names = [name for name in members_of(upstream.shard, layout) if name in hosts]
             upstream.retiring = retiring_from(upstream.shard, layout)
             upstream.candidates = sorted(
@@ -220,7 +225,7 @@ class Upstreams:
             self._leave(name, now)
         if state.node != message.worker:
             state.node, state.since = message.worker, now.instant
-        state.last_message_at = now.instant
+        state.last_message_at, state.lag_ms = now.instant, message.lag_ms
         state.ready, state.layout = frozenset(message.ready), message.layout
         self.clock.note(message, now)
         for shard, relayed in message.relayed.items():
@@ -334,9 +339,10 @@ class Upstreams:
             return changed
         self._is_unsettled = False
         for upstream in self.by_shard:
-            lost = (
-                upstream.lost_at is not None
-                and now.instant - upstream.lost_at >= self._knobs.unreachable_after_ms
+            # The replica may have been about to report a silence that began earlier.
+            lost = upstream.lost_at is not None and (
+                now.instant - min(upstream.lost_at, upstream.news_at + self._knobs.peer_silence_ms)
+                >= self._knobs.unreachable_after_ms
             )
             in_grace = self.restart_grace.are_expected(upstream.began, now)
             self._is_unsettled |= in_grace or upstream.lost_at is not None
@@ -347,6 +353,11 @@ class Upstreams:
                     upstream.note_cut_off()
             self._is_unsettled |= bool(upstream.delayed.statuses)
         return changed
+
+    def note_silences(self, now: Now) -> None:
+        """Update `silence`."""
+        silences = (one for upstream in self.by_shard for one in upstream.silences())
+        self.silence.note(silences, now.instant)
 
     def take_outdated(self) -> Iterator[Topic]:
         """Yield the topics in which our own rows have become outdated, or current again."""
@@ -435,3 +446,4 @@ class Upstreams:
         state = None if upstream.worker is None else self._workers.get(upstream.worker)
         if state is not None and state.last_message_at is not None:
             upstream.last_contact_wall = WallMs(now.wall - (now.instant - state.last_message_at))
+            upstream.news_at = Instant(state.last_message_at - state.lag_ms)

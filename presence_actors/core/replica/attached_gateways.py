@@ -10,7 +10,7 @@ then newly requested topics. Small topics overtake the remainder of a large one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
@@ -18,7 +18,7 @@ import numpy as np
 
 from crdt import Key, KeyHasher, LWWMap, Row, VersionVector
 from presence_actors.config import Knobs
-from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic
+from presence_actors.core.ids import NodeId, ShardId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import ROWS_PER_SEGMENT_MAX, TOPICS_PER_SEGMENT_MAX
 from presence_actors.core.messages import (
@@ -30,7 +30,6 @@ from presence_actors.core.messages import (
     Reach,
     Said,
 )
-from presence_actors.core.replica.gateway_liveness import GatewayIncarnations
 from presence_actors.core.replica.merge_result import Interest
 from presence_actors.core.shared.outbox import Outbox
 from presence_actors.core.shared.reliable_stream import Stream
@@ -55,6 +54,7 @@ class AttachedGateway:
         "_pending",
         "_reach",
         "_superseding",
+        "beat",
         "cursors",
         "gateway",
         "is_dirty",
@@ -62,7 +62,6 @@ class AttachedGateway:
         "last_message_at",
         "number",
         "resumed_topics",
-        "silent_at",
         "silent_since",
         "stream",
         "superseded",
@@ -78,8 +77,9 @@ class AttachedGateway:
         #: The stream that brought the `Attach`, or None if the replica is driven alone.
         self.stream = stream
         self.last_message_at = last_message_at
-        #: When the lease expired, and the wall time of the last message. None until it expires.
-        self.silent_at: Instant | None = None
+        #: `Beat.sent` of the last beat.
+        self.beat = 0
+        #: The wall time of the last message. None until the lease expires.
         self.silent_since: WallMs | None = None
         #: The keys of the gateway's live entries, and whether its announcement is complete.
         self.keys: dict[Key, None] = {}
@@ -112,14 +112,7 @@ class AttachedGateway:
     def renew(self, now: Now) -> None:
         """Renew the lease after a message from the gateway."""
         self.last_message_at = now.instant
-        self.silent_at = self.silent_since = None
-
-    def note_silence(self, now: Now, *, lease_ms: int) -> None:
-        """Expire the lease if the gateway has been silent for `lease_ms`."""
-        silence = now.instant - self.last_message_at
-        if self.silent_at is None and silence >= lease_ms:
-            self.silent_at = Instant(self.last_message_at + lease_ms)
-            self.silent_since = WallMs(now.wall - silence)
+        self.silent_since = None
 
     # Buffering.
 
@@ -241,14 +234,13 @@ class AttachedGateway:
 
 
 class AttachedGateways:
-    """Tracks the leases, watched topics and incarnations of a replica's gateways."""
+    """Tracks the leases and watched topics of a replica's gateways."""
 
     def __init__(self, knobs: Knobs) -> None:
         self._knobs = knobs
         self._attachments: dict[NodeId, AttachedGateway] = {}
         #: {topic: the attachments that watch it, in insertion order}. No topic is without one.
         self._watchers: dict[str, dict[NodeId, AttachedGateway]] = {}
-        self._incarnations = GatewayIncarnations()
         #: The cached result of `interest`. Cleared when attachments or watched topics change.
         self._interest: Interest | None = None
 
@@ -263,7 +255,7 @@ class AttachedGateways:
     def all_announced(self) -> bool:
         """Whether every gateway with a valid lease has completed its announcement."""
         return all(
-            attachment.whole or attachment.silent_at is not None
+            attachment.whole or attachment.silent_since is not None
             for attachment in self._attachments.values()
         )
 
@@ -271,19 +263,6 @@ class AttachedGateways:
     def topics_watched(self) -> int:
         """The number of topics with at least one watcher."""
         return len(self._watchers)
-
-    def note_incarnation(self, gateway: NodeId, now: Now) -> None:
-        """Record that this incarnation of a gateway exists."""
-        self._incarnations.note(gateway, now.instant)
-
-    def note_listed(self, names: Iterable[NodeName], now: Now) -> None:
-        """Set the gateways that our zone has."""
-        self._incarnations.note_listed(names, now.instant)
-
-    def is_dead(self, gateway: NodeId, now: Now, *, for_ms: int = 0) -> bool:
-        """Return whether the gateway was replaced or removed at least `for_ms` ago."""
-        died = self._incarnations.died(gateway)
-        return died is not None and now.instant - died >= for_ms
 
     def add(self, gateway: NodeId, number: int, stream: Stream | None, now: Now) -> AttachedGateway:
         """Create an attachment, replacing any earlier one of the same incarnation."""
@@ -334,40 +313,22 @@ class AttachedGateways:
         by_gateway: dict[NodeId, list[Said]] = {}
         for broadcast in broadcasts:
             for watcher in self.watchers_of(broadcast.topic):
-                if watcher.gateway != besides and watcher.silent_at is None:
+                if watcher.gateway != besides and watcher.silent_since is None:
                     by_gateway.setdefault(watcher.gateway, []).append(broadcast)
         return by_gateway
 
     def reports(self) -> list[GatewayReport]:
-        """Return a liveness report on each attached gateway, sorted, for the other replicas."""
+        """Return a liveness report on each attached gateway, sorted, for operators."""
         return [
             GatewayReport(gateway, attachment.silent_since)
             for gateway, attachment in sorted(self._attachments.items())
         ]
 
-    def take_timed_out(self, now: Now, *, has_moved: Callable[[NodeId], bool]) -> list[NodeId]:
-        """Expire leases, then detach and return the gateways that have been silent for too long.
-
-        The timeout starts when the lease expires. It is `grace_gateway_ms` if the gateway was
-        replaced or removed, otherwise `unreachable_ms_max`.
-
-        Args:
-            now: The current time.
-            has_moved: Returns whether a gateway is alive at another replica while its entries still
-                have our origin. If so, its timeout restarts.
-        """
-        timed_out: list[NodeId] = []
+    def expire(self, now: Now) -> None:
+        """Expire leases, and detach the gateways that stay silent. Their entries remain."""
         for gateway, attachment in list(self._attachments.items()):
-            attachment.note_silence(now, lease_ms=self._knobs.gateway_lease_ms)
-            if attachment.silent_at is None:
-                continue
-            dead = self.is_dead(gateway, now)
-            span = self._knobs.grace_gateway_ms if dead else self._knobs.unreachable_ms_max
-            if now.instant - attachment.silent_at < span:
-                continue
-            if not dead and has_moved(gateway):
-                attachment.silent_at = now.instant
-            else:
+            silent_ms = now.instant - attachment.last_message_at
+            if silent_ms >= self._knobs.gateway_lease_ms + self._knobs.grace_gateway_ms:
                 self.remove(gateway)
-                timed_out.append(gateway)
-        return timed_out
+            elif silent_ms >= self._knobs.gateway_lease_ms:
+                attachment.silent_since = attachment.silent_since or WallMs(now.wall - silent_ms)

@@ -1,7 +1,7 @@
 """Decides which messages a worker takes from whom, so that a zone writes for its own gateways only.
 
 1. A gateway attaches in its own zone, under its own id, and writes only entries that it holds.
-2. Another zone sends only gossip, broadcasts and zone reports, and reports only its own gateways.
+2. Another zone sends only gossip, broadcasts and zone reports. It calls only its gateways silent.
 3. In gossip from another zone, an entry's holder is in the zone of the entry's origin.
 4. A replica takes news of an origin in its own zone from another zone only if it has no better
    source. Zones relay between replicas that cannot reach each other, and return the rows of ended
@@ -198,20 +198,29 @@ def _offence_of_zone(sender: NodeId, message: PeerMessage) -> str | None:
             zone_of(report.gateway) != zone_of(sender) for report in reports
         ):
             return "reported on a gateway of another zone"
-        case ZoneReport(workers=workers) if len(workers) > WORKERS_REPORTED_MAX:
-            return f"reported more than {WORKERS_REPORTED_MAX} workers"
-        case ZoneReport() if any(zone_of(one.name) != message.zone for one in message.workers):
-            return "reported a worker in a zone that is not the worker's own"
-        case ZoneReport(layout=Layout() as layout) if not _is_within(layout, message.workers):
-            return "reported a layout with workers that the zone does not have"
+        case GossipPromise(relayed=reports) if any(one.silent_since is not None for one in reports):
+            return "reported a gateway of another zone as silent"
+        case ZoneReport():
+            return _offence_of_report(message)
         case GossipDelta() | GossipPromise() | GossipAck() if name_of(
             message.sender or sender
         ) != name_of(sender):
             return "gossiped in the name of another worker"
-        case GossipDelta() | GossipPromise() | GossipAck() | Broadcasts() | ZoneReport():
+        case GossipDelta() | GossipPromise() | GossipAck() | Broadcasts():
             return None
         case _:
             return f"sent a {type(message).__name__}, which stays within a zone"
+
+
+def _offence_of_report(report: ZoneReport) -> str | None:
+    gateways = [*report.roster.running, *report.roster.ended] if report.roster else []
+    if max(len(report.workers), len(gateways) // 2) > WORKERS_REPORTED_MAX:
+        return f"reported more than {WORKERS_REPORTED_MAX} workers or gateways"
+    if any(zone_of(name) != report.zone for name in (*(w.name for w in report.workers), *gateways)):
+        return "reported a worker or a gateway in a zone that is not its own"
+    if report.layout is not None and not _is_within(report.layout, report.workers):
+        return "reported a layout with workers that the zone does not have"
+    return None
 
 
 def _is_within(layout: Layout, workers: list[Worker]) -> bool:

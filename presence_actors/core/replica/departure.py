@@ -1,8 +1,7 @@
 """Decides when a leaving or resting replica can go without a loss. It passes three states.
 
 * *Serving*, until every staying replica is synced, the gateways have changed over, another replica
-  is the bridge to other zones, and no live entry has this worker's origin. So this replica ends the
-  entries of a gateway that it has lost.
+  is the bridge to other zones, and only silent gateways have entries with this replica's origin.
 * *Closed*: the replica takes no more gateways, and promises a *final stamp* in both maps.
 * *Released*: every staying replica covers that stamp, in memory and in its file. A vector advances
   only with the end of the sender's log, so the stamp stands for all rows that this replica had.
@@ -12,11 +11,11 @@ If a staying replica fails, this one serves again. If it writes again, it needs 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
-from crdt import Stamp
+from crdt import Origin, Stamp
 from presence_actors.config import Knobs
-from presence_actors.core.ids import NodeId, NodeName, name_of
+from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Now
 from presence_actors.core.replica.attached_gateways import AttachedGateways
 from presence_actors.core.replica.gossip_rounds import Gossip
@@ -36,7 +35,7 @@ class Departure:
         attached: AttachedGateways,
         knobs: Knobs,
     ) -> None:
-        self._name = name_of(node)
+        self._origin = Origin(node)
         self._store = store
         self._gossip = gossip
         self._attached = attached
@@ -56,11 +55,11 @@ class Departure:
         if names != self._successors:
             self._successors, self._final = names, None
 
-    def advance(self, now: Now) -> None:
-        """Close or reopen the replica. Call this in each idle round."""
+    def advance(self, silent: Collection[NodeId], now: Now) -> None:
+        """Close or reopen the replica. Call this in each idle round, with the silent gateways."""
         if not self._successors:
             return
-        if self._kept(now) is None or self._is_in_use(now) or self._gossip.bridges(now):
+        if self._kept(now) is None or self._is_in_use(silent, now) or self._gossip.bridges(now):
             self._final = None
         elif self._final is None or self._store.last_write > self._final:
             self._final = self._store.promise(now, both_maps=True)
@@ -78,8 +77,8 @@ class Departure:
         peers = self._gossip.synced(self._successors, now)
         return min(peer.kept for peer in peers) if len(peers) == len(self._successors) else None
 
-    def _is_in_use(self, now: Now) -> bool:
+    def _is_in_use(self, silent: Collection[NodeId], now: Now) -> bool:
         return any(
             now.instant - attachment.last_message_at < self._silence_ms
             for attachment in self._attached
-        ) or any(name_of(origin) == self._name for origin in self._store.origins())
+        ) or any(holder not in silent for holder in self._store.holders_of(self._origin))

@@ -60,6 +60,7 @@ def changes_since(
 
     The vector goes with the last record. Otherwise it would cover records that the file lacks. The
     same holds for the sessions, since an ended session must leave a last-seen record behind.
+    A replica that lacks the shard's records saves no vector, which tells the next incarnation so.
     """
     presence, durable = replica.maps()
     if durable.log_position - saved.records <= limit:
@@ -70,7 +71,7 @@ def changes_since(
             _NOTHING_SEEN, after=saved.records, limit=limit
         )
         records = list(rows)
-    vector = durable.vector if is_complete else None
+    vector = durable.vector if is_complete and not replica.lacks_records else None
     saved = saved._replace(records=reached, vector=saved.vector if vector is None else vector)
     # An unsynced replica lacks sessions, and may not have adopted the notes of its predecessor.
     if not (with_sessions and is_complete and replica.is_ready):

@@ -1,175 +1,141 @@
-"""Determines which gateways are alive from the reports of their replicas.
+"""Determines from which gateways, in all zones, a replica has recent news.
 
-A gateway may have moved to another replica. It therefore counts as silent only if a replica that it
-was attached to reports it silent, and no replica reports it beating.
-
-Reports are not forwarded. Otherwise A and B would keep a dead gateway alive by echoing each other.
-So while a replica is reachable only through others, no gateway of its zone counts as silent.
-
-The one exception is a bridge. It relays reports between its own zone and another, and those are
-forwarded no further.
+A gateway is *silent* unless there is recent proof that its writes reach a replica of the shard.
+The proof is a counter that grows with its beats. Replicas pass the greatest value on, and each
+notes by its own clock when that last grew, so an echo keeps no gateway alive (van Renesse, Minsky
+and Hayden, 1998). A gateway that its zone's `Roster` lists is expected even if never heard.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Final
 
-from presence_actors.core.ids import NodeId, NodeName, ZoneId, is_newer, name_of, zone_of
-from presence_actors.core.instants import Instant, WallMs
+from presence_actors.config import Knobs
+from presence_actors.core.events import ClusterChanged
+from presence_actors.core.ids import NodeId, ZoneId, is_newer, zone_of
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.limits import GATEWAYS_TRACKED_MAX
 from presence_actors.core.messages import GatewayReport
-from presence_actors.core.shared.cursors import is_departed
+from presence_actors.core.replica.attached_gateways import AttachedGateway
+from presence_actors.core.shared.roster import Roster
 
-__all__ = ["GatewayIncarnations", "GatewayReports"]
+__all__ = ["GatewayLiveness"]
 
 
-class GatewayReports:
-    """Stores the newest report on gateways from each replica of a shard."""
+@dataclass(slots=True)
+class _Contact:
+    #: When the counter last grew.
+    at: int
+    beat: int = 0
+    #: The wall time of the last contact, once the gateway counts as silent.
+    silent_since: WallMs | None = None
+    #: When this replica learnt that the gateway is dead.
+    died_at: Instant | None = None
 
-    __slots__ = ("_living", "_received", "_relays", "_reports", "_unbridged")
 
-    def __init__(self) -> None:
-        #: {reporting replica: {gateway: silent since, or None while it beats}}
-        self._reports: dict[NodeName, dict[NodeId, WallMs | None]] = {}
-        #: The same reports as received, to detect changes.
-        self._received: dict[NodeName, list[GatewayReport]] = {}
-        self._living: list[NodeName] = []
-        self._unbridged: list[ZoneId] = []
-        self._relays: dict[ZoneId, NodeName] = {}
+class GatewayLiveness:
+    """Tracks the last contact with each incarnation that may be running or has entries."""
 
-    def expect(
-        self,
-        living: list[NodeName],
-        *,
-        unbridged: list[ZoneId],
-        relays: dict[ZoneId, NodeName] | None = None,
-    ) -> None:
-        """Set which reports are required before a gateway can count as silent.
+    def __init__(self, zone: ZoneId, knobs: Knobs) -> None:
+        self._zone: Final = zone
+        self._knobs: Final = knobs
+        self._after_ms: Final = max(knobs.gateway_lease_ms, knobs.unreachable_after_ms)
+        self._contacts: dict[NodeId, _Contact] = {}
+        #: The roster of each zone that is not retired; None for a zone of an earlier release.
+        self._rosters: dict[ZoneId, Roster | None] = {zone: None}
+        #: The silent gateways as of the last `sweep`, dead or not, each with its last contact.
+        self.silent: dict[NodeId, WallMs] = {}
 
-        Args:
-            living: Replicas of our zone that are reachable, even indirectly. Each must report.
-            unbridged: Zones to which no reachable replica is a bridge. Their reports arrive only
-                occasionally and may be outdated.
-            relays: {zone: the other replica of our zone that is its bridge}. For gateways of that
-                zone, only the bridge's report counts.
-        """
-        self._living, self._unbridged, self._relays = living, unbridged, relays or {}
-
-    def _counts(self, reporter: NodeName, gateway: NodeId) -> bool:
-        zone = zone_of(gateway)
-        relay = self._relays.get(zone)
-        return zone == zone_of(reporter) if relay is None else reporter == relay
-
-    def _incomplete_zones(self) -> set[ZoneId]:
-        return {zone_of(name) for name in self._living if name not in self._received}.union(
-            self._unbridged
-        )
-
-    def note(self, reporter: NodeName, reports: list[GatewayReport]) -> bool:
-        """Replace the previous report of `reporter`, and return whether it changed."""
-        if self._received.get(reporter) == reports:
-            return False
-        self._received[reporter] = reports
-        self._reports[reporter] = {report.gateway: report.silent_since for report in reports}
-        return True
-
-    def forget(self, reporter: NodeName) -> None:
-        """Discard the report of a replica that is silent itself."""
-        self._received.pop(reporter, None)
-        self._reports.pop(reporter, None)
-
-    def keep_only(self, reporters: list[NodeName]) -> None:
-        """Discard the reports of workers that are not among the shard's replicas."""
-        self._received = {
-            name: self._received[name] for name in reporters if name in self._received
+    def note_cluster(self, event: ClusterChanged, now: Now) -> None:
+        """Set the rosters. A gateway that is new on one has the usual time to be heard."""
+        self._rosters = {zone: event.rosters.get(zone) for zone in event.zones}
+        self._rosters[self._zone] = event.roster
+        self._contacts = {
+            g: one for g, one in self._contacts.items() if zone_of(g) in self._rosters
         }
-        self._reports = {name: self._reports[name] for name in reporters if name in self._reports}
+        for roster in filter(None, self._rosters.values()):
+            for gateway in roster.running:
+                self._contacts.setdefault(gateway, _Contact(now.instant))
 
-    def is_beating(self, gateway: NodeId) -> bool:
-        """Return whether any replica receives beats from the gateway."""
-        return any(
-            gateway in report and report[gateway] is None and self._counts(reporter, gateway)
-            for reporter, report in self._reports.items()
-        )
+    def note_attached(self, attachment: AttachedGateway, *, is_synced: bool) -> None:
+        """Record the last message of an attached gateway.
 
-    def silent(self) -> dict[NodeId, WallMs]:
-        """Return the silent gateways, sorted, each with its last contact at any replica."""
-        last: dict[NodeId, WallMs] = {}
-        beating: dict[NodeId, None] = {}
-        for reporter, report in self._reports.items():
-            for gateway, since in report.items():
-                if not self._counts(reporter, gateway):
-                    continue
-                if since is None:
-                    beating[gateway] = None
-                else:
-                    last[gateway] = max(since, last.get(gateway, since))
-        incomplete = self._incomplete_zones()
-        return {
-            gateway: last[gateway]
-            for gateway in sorted(last)
-            if gateway not in beating and zone_of(gateway) not in incomplete
-        }
-
-    def summary(self, reporters: Iterable[NodeName]) -> list[GatewayReport]:
-        """Merge the reports of these replicas. A gateway beats if it beats at any of them.
-
-        Only gateways of the reporter's own zone are included. A silent gateway is omitted if it may
-        be beating at a replica that has not reported.
+        An unsynced replica takes no new sessions, so it vouches only for a gateway that has none.
         """
-        merged: dict[NodeId, WallMs | None] = {}
-        for reporter in reporters:
-            for gateway, since in self._reports.get(reporter, {}).items():
-                if zone_of(gateway) != zone_of(reporter):
-                    continue
-                before = merged.get(gateway, since)
-                merged[gateway] = None if since is None or before is None else max(since, before)
-        incomplete = self._incomplete_zones()
-        return [
-            GatewayReport(gateway, since)
-            for gateway, since in sorted(merged.items())
-            if since is None or zone_of(gateway) not in incomplete
-        ]
+        at = attachment.last_message_at
+        contact = self._contacts.setdefault(attachment.gateway, _Contact(at - 1))
+        if at > contact.at and (attachment.whole or contact.silent_since is None):
+            contact.at, contact.silent_since = at, None
+            if is_synced or not attachment.topics:
+                contact.beat = max(contact.beat + 1, attachment.beat)
 
-    def relayed(self, zones: Iterable[ZoneId]) -> list[GatewayReport]:
-        """Return these zones' reports on their gateways, for the bridge to relay to its zone."""
-        return [
-            report
-            for zone in zones
-            for report in self.summary(name for name in self._reports if zone_of(name) == zone)
-        ]
+    def note_reports(self, reports: Iterable[GatewayReport], now: Now, *, is_level: bool) -> None:
+        """Merge a peer's reports. They end a silence only if we have the peer's rows as well."""
+        for report in reports:
+            contact = self._contacts.get(report.gateway) or self._meet(report.gateway, now)
+            if contact is None or (report.beat or 0) > now.wall:
+                continue  # No honest counter is that great, and none could overtake it.
+            since, beat = report.silent_since, report.beat
+            if since is None:
+                beat = contact.beat + 1 if beat is None else beat
+                if beat > contact.beat and (is_level or contact.silent_since is None):
+                    contact.at, contact.beat, contact.silent_since = now.instant, beat, None
+            elif beat is not None and beat >= contact.beat and contact.silent_since is None:
+                contact.beat = beat
+                self.note_silent(report.gateway, since, now)
 
-    def gateways(self) -> list[NodeId]:
-        """Return all reported gateways, sorted."""
-        return sorted({gateway: None for report in self._reports.values() for gateway in report})
+    def note_silent(self, gateway: NodeId, since: WallMs, now: Now) -> None:
+        """Record that a gateway has been silent since this time."""
+        if (contact := self._contacts.get(gateway) or self._meet(gateway, now)) is not None:
+            contact.at = now.instant - max(self._after_ms, now.wall - since)
+            contact.silent_since = since
 
+    def _meet(self, gateway: NodeId, now: Now) -> _Contact | None:
+        if zone_of(gateway) in self._rosters and len(self._contacts) < GATEWAYS_TRACKED_MAX:
+            self._contacts[gateway] = _Contact(now.instant)
+        return self._contacts.get(gateway)
 
-class GatewayIncarnations:
-    """Tracks the newest incarnation of each gateway. Older and removed ones count as dead."""
+    def __contains__(self, gateway: NodeId) -> bool:
+        return gateway in self._contacts
 
-    __slots__ = ("_listed", "_listed_at", "_newest")
+    def lag_ms(self, now: Now) -> int:
+        """Return the age of the oldest contact with a gateway that is not yet in `silent`."""
+        heard = (one.at for gateway, one in self._contacts.items() if gateway not in self.silent)
+        return now.instant - min(heard, default=now.instant)
 
-    def __init__(self) -> None:
-        #: {gateway name: (its newest incarnation, when that was first seen)}.
-        self._newest: dict[NodeName, tuple[NodeId, Instant]] = {}
-        #: The gateways in our zone's directory, and since when.
-        self._listed: list[NodeName] = []
-        self._listed_at = Instant(0)
+    def is_dead(self, gateway: NodeId) -> bool:
+        """Return whether there is evidence of a gateway's end. Without a roster, a successor is."""
+        if (roster := self._rosters.get(zone_of(gateway))) is not None:
+            return roster.is_dead(gateway)
+        return any(is_newer(other, gateway) for other in self._contacts)
 
-    def note_listed(self, names: Iterable[NodeName], now: Instant) -> None:
-        """Set the gateways of our zone. Any other gateway of the zone has been removed."""
-        if (listed := sorted(names)) != self._listed:
-            self._listed, self._listed_at = listed, now
+    def sweep(self, now: Now, has_entries: Callable[[NodeId], bool]) -> list[NodeId]:
+        """Update `silent`, and return the gateways of our zone whose clients are overdue."""
+        self.silent, overdue, knobs = {}, [], self._knobs
+        for gateway, contact in sorted(self._contacts.items()):
+            silent_ms = now.instant - contact.at
+            if silent_ms < self._after_ms:
+                continue
+            contact.silent_since = contact.silent_since or WallMs(now.wall - silent_ms)
+            is_dead = self.is_dead(gateway)
+            contact.died_at = (contact.died_at or now.instant) if is_dead else None
+            if contact.died_at is None:
+                is_overdue = silent_ms >= self._after_ms + knobs.unreachable_ms_max
+            else:
+                is_overdue = min(silent_ms, now.instant - contact.died_at) >= knobs.lost_grace_ms
+            # No evidence will come from a zone without a roster.
+            is_over = is_dead or (is_overdue and self._rosters[zone_of(gateway)] is None)
+            if is_over and not has_entries(gateway):
+                del self._contacts[gateway]
+                continue
+            self.silent[gateway] = contact.silent_since
+            if is_overdue and zone_of(gateway) == self._zone:
+                overdue.append(gateway)
+        return overdue
 
-    def note(self, gateway: NodeId, now: Instant) -> None:
-        """Record that this incarnation exists."""
-        name = name_of(gateway)
-        newest, _ = self._newest.get(name, (None, now))
-        if newest is None or is_newer(gateway, newest):
-            self._newest[name] = gateway, now
-
-    def died(self, gateway: NodeId) -> Instant | None:
-        """Return when a newer incarnation of the gateway was seen or it was removed, or None."""
-        if is_departed(gateway, self._listed):
-            return self._listed_at
-        newest, first_seen_at = self._newest.get(name_of(gateway), (gateway, None))
-        return first_seen_at if is_newer(newest, gateway) else None
+    def reports(self) -> list[GatewayReport]:
+        """Return a report on each gateway, sorted, for the other replicas."""
+        contacts = sorted(self._contacts.items())
+        return [GatewayReport(gateway, one.silent_since, one.beat) for gateway, one in contacts]

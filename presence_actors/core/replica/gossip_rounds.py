@@ -27,7 +27,6 @@ from presence_actors.core.messages import (
     GossipPromise,
     Position,
 )
-from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.repair import Range, Transfer
 from presence_actors.core.replica.store import ShardStore
 
@@ -45,6 +44,7 @@ class Peer:
         "has_sent_records",
         "is_eager",
         "kept",
+        "lacks_records",
         "last_message_at",
         "node",
         "ready",
@@ -68,8 +68,8 @@ class Peer:
         self.is_eager = False
         #: Before our sync: whether the last delta of the durable map reached the end of its log.
         self.has_sent_records = False
-        #: `GossipPromise.kept` of the peer's last promise to us.
-        self.kept = Stamp(0)
+        #: These fields of the peer's last promise to us.
+        self.kept, self.lacks_records = Stamp(0), True
         presence, durable = (Transfer(knobs, number) for number in numbers)
         self.transfers = (presence, durable)
 
@@ -111,6 +111,8 @@ class Gossip:
         self.retiring: Collection[NodeName] = ()
         #: The durable vector of our file, or None without a disk.
         self.saved: VersionVector | None = None
+        #: Set while the shard may have records that are in no file which this replica has seen.
+        self.lacks_records = False
         self.next_round = now.instant
         self._next_promise = self._next_rows = now.instant
         #: The silence timeout. It tolerates one late or lost idle round.
@@ -178,12 +180,12 @@ class Gossip:
                 return None
             presence, durable = (Transfer(self._knobs, old.number) for old in peer.transfers)
             peer.node, peer.transfers, peer.has_sent_records = node, (presence, durable), False
-            peer.kept = Stamp(0)
+            peer.kept, peer.lacks_records = Stamp(0), True
             self.want_round(now)
         peer.last_message_at, peer.ready = now.instant, message.ready
         peer.receives_from_us = message.receiver is not None
         if isinstance(message, GossipPromise):
-            peer.bridges = message.bridges
+            peer.bridges, peer.lacks_records = message.bridges, message.lacks_records
             peer.kept = message.kept if message.receiver == self._node else Stamp(0)
             is_requested = message.receiver is None or self._zone in message.bridges
             peer.requested_at = now.instant if is_requested else None
@@ -244,14 +246,6 @@ class Gossip:
             and not any(map(self._precedes_us, self._bridging_peers(zone, now)))
         )
 
-    def relays(self, zones: Iterable[ZoneId], now: Now) -> dict[ZoneId, NodeName]:
-        """Return the first local peer that is a bridge, for each of these zones that has one."""
-        return {zone: names[0] for zone in zones if (names := self._bridging_peers(zone, now))}
-
-    def zone_summary(self, reports: GatewayReports) -> list[GatewayReport]:
-        """Return the merged gateway reports of our whole zone, to be sent to other zones."""
-        return reports.summary([name_of(self._node), *(name for name, _ in self._local)])
-
     def _bridging_peers(self, zone: ZoneId, now: Now) -> list[NodeName]:
         """Return the connected local peers that claim to be a bridge to the zone."""
         return [
@@ -283,14 +277,6 @@ class Gossip:
                 probes = probes and not is_found
         return recipients
 
-    def silent_peers(self, now: Now) -> list[NodeName]:
-        """Return the peers that have sent nothing within the silence timeout."""
-        return [
-            name
-            for name, peer in self._peers.items()
-            if peer.is_silent(now.instant, self._silence_ms)
-        ]
-
     def all_restarted(self) -> bool:
         """Return whether every local peer has reported that it is not synced, or there is none."""
         return all(peer.last_message_at is not None and not peer.ready for _, peer in self._local)
@@ -298,6 +284,10 @@ class Gossip:
     def all_sent_records(self) -> bool:
         """Return whether every local peer has sent us all its durable records."""
         return all(peer.has_sent_records for _, peer in self._local)
+
+    def all_lack_records(self) -> bool:
+        """Return whether no replica of our zone has found the shard in a file."""
+        return self.lacks_records and all(peer.lacks_records for _, peer in self._local)
 
     def deltas(self, now: Now, *, ready: bool) -> list[tuple[NodeName, GossipDelta]]:
         """Return the deltas of a round between two idle rounds.
@@ -317,18 +307,17 @@ class Gossip:
         return messages
 
     def promises(
-        self, holders: list[GatewayReport], reports: GatewayReports, now: Now, *, ready: bool
+        self, reports: list[GatewayReport], now: Now, *, ready: bool
     ) -> list[tuple[NodeName, GossipDelta | GossipPromise]]:
-        """Return the messages of an idle round: for each peer its missing rows, and a promise.
-
-        Local peers receive our own gateway reports (`holders`) and those of the zones that we
-        bridge to. Another zone has no source but us, so it receives the `reports` of our whole
-        zone.
-        """
+        """Return the messages of an idle round: for each peer its missing rows, and a promise."""
         messages: list[tuple[NodeName, GossipDelta | GossipPromise]] = []
         bridges = self.bridges(now)
-        for_remote = self.zone_summary(reports) if self._remote else holders
-        for_local = [*holders, *reports.relayed(bridges)] if bridges else holders
+        ours = [one for one in reports if zone_of(one.gateway) == self._zone]
+        relayed = [
+            one
+            for one in reports
+            if one.silent_since is None and zone_of(one.gateway) != self._zone
+        ]
         seen = (self._store.trusted(PRESENCE, now), self._store.trusted(DURABLE, now))
         for name, peer in self._recipients(bridges, now):
             peer.is_eager = False
@@ -358,7 +347,9 @@ class Gossip:
                 bases=(presence.acked or _NO_VECTOR, durable.acked or _NO_VECTOR),
                 seen=seen,
                 ready=ready,
-                holders=for_local if zone_of(name) == self._zone else for_remote,
+                holders=reports if zone_of(name) == self._zone else ours,
+                relayed=[] if zone_of(name) == self._zone else relayed,
+                lacks_records=self.lacks_records,
                 bridges=bridges,
                 shards={self._shard: (positions[PRESENCE], positions[DURABLE])},
                 kept=self._kept_of(peer) if name in self.retiring else Stamp(0),

@@ -104,6 +104,11 @@ class HandoverSender:
             self._number += 1
             self._begin(Handover(shard, self._number, rows), now)
 
+    def complete(self, shard: ShardId, now: Now) -> None:
+        """Tell the shard's replicas that the records queued so far were all that a replica had."""
+        self._number += 1
+        self._begin(Handover(shard, self._number, completes=True), now)
+
     def _begin(self, message: Handover, now: Now) -> None:
         names = sorted(members_of(message.shard, self._layout), key=self._late.__contains__)
         self._owed.update(names)
@@ -178,6 +183,8 @@ class HandoverReceiver:
             self._finished.add(name_of(sender))
         elif replica is not None and replica.may_stamp(now):
             replica.adopt(batch.records, now)
+            if batch.completes:
+                replica.note_records_complete()
             self._adopted[sender] = _Adopted(batch.number, batch.shard, replica.urgent_position)
 
     def note_moved(self) -> None:

@@ -7,14 +7,14 @@ the same path, already stamped.
 The main rules (see the invariants in ARCHITECTURE.md):
 
 * Only its holder ends an entry for good. The replica writes a tombstone on the holder's behalf if
-  the gateway has long been silent, omits the entry from its announcement, or left it with an old
-  incarnation of this worker. That tombstone has the row's epoch and no holder, so a live holder can
-  refute it with a greater epoch.
-* A silent gateway's entries are unaffected until `silent_at` + `grace_gateway_ms`. Then they end if
-  a newer incarnation was seen. Otherwise they are unreachable until `unreachable_ms_max`.
+  the gateway is overdue, or omits the entry from its announcement. That tombstone has the row's
+  epoch and no holder, so a live holder can refute it with a greater epoch.
+* A silent gateway's entries are unreachable. It is overdue `lost_grace_ms` after the evidence of
+  its death, and otherwise after `unreachable_ms_max`.
 * A replica is not `ready` until it has synced. Until then a missing entry does not mean offline.
 * With a disk, a replica that no synced peer can fill is not `ready` before it has the records of
-  its local peers and of every handover. Otherwise it could reveal an invisible user.
+  its local peers and of every handover, and one of them had the shard in a file. Otherwise it could
+  reveal an invisible user.
 * A replica that the layout removes serves until the others have all its data (`departure`).
 """
 
@@ -71,7 +71,7 @@ from presence_actors.core.replica.adoption import (
 from presence_actors.core.replica.attached_gateways import AttachedGateway, AttachedGateways
 from presence_actors.core.replica.departure import Departure
 from presence_actors.core.replica.erasure import Erasure
-from presence_actors.core.replica.gateway_liveness import GatewayReports
+from presence_actors.core.replica.gateway_liveness import GatewayLiveness
 from presence_actors.core.replica.gossip_rounds import Gossip, Peer
 from presence_actors.core.replica.invisible_intents import InvisibleIntents
 from presence_actors.core.replica.membership import membership_of
@@ -141,21 +141,19 @@ class ReplicaMachine:
         )
         markers = self.erasure.markers
         #: None if webhooks are disabled.
-        self._notifications = Notifications(shard, self._store, knobs, markers) if speaks else None
+        self._notifications = (
+            Notifications(zone_of(node), shard, self._store, knobs, markers) if speaks else None
+        )
         self._gossip = Gossip(node, shard, self._store, knobs, now)
         self._attached = AttachedGateways(knobs)
         self._gossip.saved = VersionVector() if has_disk else None
         self.departure = Departure(node, self._store, self._gossip, self._attached, knobs)
-        self._reports = GatewayReports()
+        self._gateways = GatewayLiveness(zone_of(node), knobs)
         self._invisible = InvisibleIntents(markers)
         self._orphans = Orphans(
-            node,
-            self._store,
-            attached=self._attached,
-            reports=self._reports,
-            knobs=knobs,
-            started=now.wall,
+            node, self._store, gateways=self._gateways, knobs=knobs, started=now.wall
         )
+        self._gossip.lacks_records = has_disk and not first
         self._is_first, self._has_disk = first, has_disk
         #: Set with a disk. Cleared when every worker has handed its records over, or by the sync.
         self.awaits_handover = has_disk
@@ -165,14 +163,15 @@ class ReplicaMachine:
         self.drops = 0
         is_ready = first and not has_disk
         self._reach = Reach(ready=is_ready, origins={}, holders={}, zones={})
-        self.silent_gateway_since: WallMs | None = None
+        #: `GatewayLiveness.lag_ms` at the last idle round.
+        self.lag_ms = 0
         #: {other zone: from when it may count as silent}, and the zones that are retired.
         self._zones: dict[ZoneId, Instant] = {}
         self._retired: list[ZoneId] = []
         self._stall_guard = StallGuard(
             now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms
         )
-        self._started = now.instant
+        self._started = now
         #: {key: tombstone value} for unannounced entries, to be ended once our clock is usable.
         self._deferred_ends: dict[Key, bytes] = {}
         #: The records written for intents before the sync, without the history of their users.
@@ -234,6 +233,7 @@ class ReplicaMachine:
             deltas_refused=self._store.deltas_refused,
             notices=None if self._notifications is None else self._notifications.inspect(),
             may_stamp=self.may_stamp(self._now),
+            awaits_records=self.awaits_records,
         )
 
     def peers(self, now: Now) -> list[PeerLag]:
@@ -274,6 +274,16 @@ class ReplicaMachine:
         return self._reach.ready
 
     @property
+    def lacks_records(self) -> bool:
+        """Whether the shard may have records that are in no file which this replica has seen."""
+        return self._gossip.lacks_records
+
+    @property
+    def awaits_records(self) -> bool:
+        """Whether all replicas of the zone lack the records, and only that keeps them unready."""
+        return self._reach.awaits_records
+
+    @property
     def is_sending(self) -> bool:
         """Whether a gateway has changes left that wait for room in its stream."""
         for one in self._attached:  # runs for each message, and `any` is slower
@@ -306,11 +316,17 @@ class ReplicaMachine:
     def load(self, records: Rows, vector: VersionVector, now: Now) -> bool:
         """Fill a new replica from its file. Return False if the stamps are ahead of our clock."""
         is_loaded = self._store.load(records, vector, now)
+        if is_loaded and vector:
+            self.note_records_complete()
         self._invisible.note(self._store.durable.holder_rows(FOR_ALL))
         self.erasure.note_loaded(now)
         if self._history is not None:
             self._history.note_markers(self._store.durable.holder_rows(FOR_ALL))
         return is_loaded
+
+    def note_records_complete(self) -> None:
+        """Record that the shard's file has been found, or that an operator has given it up."""
+        self._gossip.lacks_records = False
 
     def note_saved(self, vector: VersionVector) -> None:
         """Record the durable vector that the file covers, together with the session notes."""
@@ -333,7 +349,7 @@ class ReplicaMachine:
 
     def sessions_since(self, position: int) -> Sessions:
         """Return how the visible sessions have changed since a position in the presence log."""
-        silent, markers = self._reports.silent(), self.erasure.markers
+        silent, markers = self._gateways.silent, self.erasure.markers
         return sessions_since(self._store.presence, position, silent=silent, markers=markers)
 
     # Events.
@@ -347,14 +363,15 @@ class ReplicaMachine:
         self._store.track_only([*self._gossip.known(), *self._gossip.unmet()])
         self.departure.note_successors(membership.staying if mine in membership.retiring else ())
         self._orphans.note_resting(membership.resting, self._now)
-        self._attached.note_listed(event.gateways, self._now)
+        self._gateways.note_cluster(event, self._now)
         self._set_reach(msgspec.structs.replace(self._reach, members=membership.members))
         # A zone that joins has time for its first gossip. Otherwise rooms would turn partial.
         was_ready = self._ready_at is not None and self._ready_at < self._now.instant
         due = Instant(self._now.instant + (self._knobs.unreachable_after_ms if was_ready else 0))
         self._zones = {zone: self._zones.get(zone, due) for zone in sorted(event.zones)}
         self._retired, self._calm_until = event.retired, 0
-        self._reports.keep_only(names)
+        if self._notifications is not None:
+            self._notifications.others = list(self._zones)
 
     def receive(
         self, sender: NodeId, message: PeerMessage, now: Now, stream: Stream | None = None
@@ -378,6 +395,8 @@ class ReplicaMachine:
                 attachment.renew(now)
                 if isinstance(message, Operations):
                     self._apply_operations(attachment, message)
+                else:
+                    attachment.beat = message.sent
             case Attach():
                 if self.departure.is_closed or not self._on_attach(message, stream):
                     return False
@@ -401,9 +420,6 @@ class ReplicaMachine:
             self._take_report(peer.transfers[message.map], sender, message.seen, message.accepted)
             self._take_delta(peer, sender, message)
             return
-        if self._reports.note(name_of(sender), message.holders):
-            for report in message.holders:
-                self._attached.note_incarnation(report.gateway, self._now)
         for which, position in enumerate(message.shards[self._shard]):
             transfer, seen = peer.transfers[which], message.seen[which]
             self._take_report(transfer, sender, seen, position.accepted)
@@ -422,6 +438,10 @@ class ReplicaMachine:
                 self._take_delta(peer, sender, empty)
             elif which == PRESENCE and not self._store.observe(message.clock, self._now):
                 self._report_refusal(transfer, sender)
+        origin = Origin(sender)
+        is_level = self._store.presence.vector.covers(origin, message.seen[PRESENCE][origin])
+        reports = (*message.holders, *message.relayed)
+        self._gateways.note_reports(reports, self._now, is_level=is_level)
 
     def _take_report(
         self, transfer: Transfer, sender: NodeId, seen: VersionVector, accepted: int
@@ -492,6 +512,7 @@ class ReplicaMachine:
 
     def _become_ready(self) -> None:
         self._ready_at, self.awaits_handover = self._now.instant, False
+        self.note_records_complete()
         # An intent from before the sync may have lost to an older one with a greater turn.
         early = intents_to_repeat(self._store.durable, self._early_records.values(), self._now.wall)
         self._early_records = {}
@@ -504,7 +525,6 @@ class ReplicaMachine:
     # Gateways.
 
     def _on_attach(self, message: Attach, stream: Stream | None) -> bool:
-        self._attached.note_incarnation(message.gateway, self._now)
         current = self._attached.get(message.gateway)
         is_outdated = current is not None and current.number >= message.number
         if is_outdated or self._has_moved_on(message) or not self.may_stamp(self._now):
@@ -616,8 +636,7 @@ class ReplicaMachine:
         self._write_urgent(rule_records(self._store.durable, rules))
         for marker in filter(is_marker, rules):
             peers = [name for name, _ in self._gossip if zone_of(name) not in self._retired]
-            silent = map(name_of, self._reports.silent())
-            awaited = [*self.erasure.awaited(marker.key, peers), *silent]
+            awaited = [*self.erasure.awaited(marker.key, peers), *self._reach.hiding]
             attachment.gather_erasure(ErasureReport(marker.key, WallMs(marker.epoch), awaited))
 
     def _take_forwarded(self, which: int, rows: Sequence[Row]) -> None:
@@ -711,7 +730,7 @@ class ReplicaMachine:
         contacts = (
             self._store.last_activity(row.origin, self._now) if is_predecessor else None,
             reach.origins.get(NodeId(row.origin)),
-            reach.holders.get(NodeId(row.holder)),
+            self._gateways.silent.get(NodeId(row.holder)),
             reach.zones.get(zone_of(row.origin)),
         )
         return min((at for at in contacts if at is not None), default=self._now.wall)
@@ -872,11 +891,13 @@ class ReplicaMachine:
                 self._send(name, delta)
             return
         self._store.promise(now)
-        self.departure.advance(now)
+        self.departure.advance(self._gateways.silent, now)
+        for attachment in self._attached:
+            self._gateways.note_attached(attachment, is_synced=self.is_ready)
+        self.lag_ms = self._gateways.lag_ms(now)
         if not self._stall_guard.is_active(now.instant) and not self._is_calm:
             self._sweep()
-        holders = self._attached.reports()
-        for name, message in gossip.promises(holders, self._reports, now, ready=self.is_ready):
+        for name, message in gossip.promises(self._gateways.reports(), now, ready=self.is_ready):
             self._send(name, message)
 
     @property
@@ -885,43 +906,36 @@ class ReplicaMachine:
         if self._now.instant >= self._calm_until or self._deferred_ends:
             return False
         silence_ms = self._now.instant - self._store.oldest_activity(self._gossip.known())
-        return silence_ms < self._knobs.peer_silence_ms
+        return (
+            silence_ms < self._knobs.peer_silence_ms and self.lag_ms < self._knobs.gateway_lease_ms
+        )
 
     def _sweep(self) -> None:
         """Expire gateway leases, end orphaned entries, and update readiness and reachability."""
-        for name in self._gossip.silent_peers(self._now):
-            self._reports.forget(name)
-        may_stamp = self._store.is_clock_usable(self._now)
-        if may_stamp:
-            has_moved = self._orphans.has_moved
-            for gateway in self._attached.take_timed_out(self._now, has_moved=has_moved):
-                self._end(self._orphans.of_gateway(gateway), _GATEWAY_LOST)
-            self._end_deferred()
-            self._end_orphans()
-        if not self.is_ready and self._needs_no_synced_peer():
+        now, was_ready = self._now, self.is_ready or self._is_first
+        self._attached.expire(now)
+        self._orphans.note_holders(now)
+        overdue = self._gateways.sweep(now, self._store.has_entries)
+        if may_stamp := self._store.is_clock_usable(now):
+            self._end_orphans(overdue)
+        is_alone = not self.is_ready and self._needs_no_synced_peer()
+        if is_alone and not self._gossip.all_lack_records():
             self._become_ready()
-        self._reports.note(name_of(self._node), self._attached.reports())
-        peers = self._gossip.known()
-        bridges = self._gossip.bridges(self._now)
-        far = [zone for zone in self._zones if zone not in bridges]
-        relays = self._gossip.relays(far, self._now)
-        self._reports.expect(
-            self._orphans.living(peers, self._now),
-            unbridged=[zone for zone in far if zone not in relays],
-            relays=relays,
-        )
         reach = self._orphans.reach(
-            self._now,
+            now,
             ready=self.is_ready,
-            peers=peers,
+            peers=self._gossip.known(),
             unmet=self._gossip.unmet(),
-            zones=[zone for zone, due in self._zones.items() if due <= self._now.instant],
+            zones=[zone for zone, due in self._zones.items() if due <= now.instant],
         )
-        silent = self._reports.silent()
-        self.silent_gateway_since = self._orphans.oldest_contact(silent, self._now)
-        has_trouble = reach.origins or self._zones or silent
+        if not was_ready:
+            # New sessions have waited for the sync, in the rooms of all shards.
+            hiding = {**reach.hiding, name_of(self._node): self._started.wall}
+            awaits = is_alone and not self.is_ready
+            reach = msgspec.structs.replace(reach, hiding=hiding, awaits_records=awaits)
+        has_trouble = reach.origins or self._zones or reach.holders or reach.hiding
         is_whole = reach.ready and may_stamp and not has_trouble
-        self._calm_until = self._now.instant + (self._knobs.peer_silence_ms if is_whole else 0)
+        self._calm_until = now.instant + (self._knobs.peer_silence_ms if is_whole else 0)
         self._set_reach(reach)
 
     def _set_reach(self, reach: Reach) -> None:
@@ -937,18 +951,16 @@ class ReplicaMachine:
         if not self._gossip.all_restarted():
             return False
         # The gateways' announcements are authoritative. A new cluster has nothing to announce.
-        old_enough = self._now.instant - self._started >= self._knobs.startup_grace_ms
+        old_enough = self._now.instant - self._started.instant >= self._knobs.startup_grace_ms
         return self._is_first or (old_enough and self._attached.all_announced)
 
-    def _end_orphans(self) -> None:
-        """End entries of this worker's old incarnations and, as leader, of those without heirs."""
+    def _end_orphans(self, overdue: list[NodeId]) -> None:
+        """End the entries of overdue gateways and of retired zones, and the deferred ones."""
         is_leader = self._gossip.is_zone_leader(self._now)
-        if self._ready_at is not None:
-            ready_for_ms = self._now.instant - self._ready_at
-            old = self._orphans.of_old_incarnations(
-                self._now, ready_for_ms=ready_for_ms, is_leader=is_leader
-            )
-            self._end(old, _GATEWAY_LOST)
+        for gateway in overdue:
+            rows = self._orphans.of_gateway(gateway, self._now, is_leader=is_leader)
+            self._end(rows, _GATEWAY_LOST)
+        self._end_deferred()
         if self._retired and is_leader:
             self._end(self._orphans.of_zones(self._retired, self._now), _RETIRED)
 

@@ -9,6 +9,7 @@ time.
 
 * The sender is the live replica with the smallest name in our zone. It writes the record when it
   sends a notification (`ANNOUNCED`), and again when an app server accepts it (`ACCEPTED`).
+* Every zone sends each notification to its own receiver. The record lists the zones that have.
 * A replica that takes over resends an announced notification with the same id and number, so that
   the receiver can deduplicate. If the status has changed by then, it uses the next number.
 * Numbers increase per user, and are at least the time of the user's newest row in seconds. They
@@ -19,6 +20,7 @@ time.
   `NOTIFICATION_SPAN_MS_MAX` it is dead: it counts as delivered, and is kept for operators to
   inspect.
 * Nothing is sent while a user's status is uncertain (unreachable, or the replica is not synced).
+  While a server is silent, `offline` has `as_of`. That mark alone causes no notification.
 * After a restart of all replicas, `offline` waits until the user has had time to reconnect.
 * Nothing more is sent about a forgotten user, unless the user signs up again.
 """
@@ -38,7 +40,16 @@ from crdt.hlc import stamp_wall
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Notify
 from presence_actors.core.events import NoticeAnswered
-from presence_actors.core.ids import NodeId, ShardId, Topic, UserId, started_wall, user_topic
+from presence_actors.core.ids import (
+    NodeId,
+    ShardId,
+    Topic,
+    UserId,
+    ZoneId,
+    started_wall,
+    user_topic,
+    zone_of,
+)
 from presence_actors.core.instants import Instant, Now, WallClock, WallMs
 from presence_actors.core.limits import (
     DEAD_NOTIFICATIONS_MAX,
@@ -53,6 +64,7 @@ from presence_actors.core.messages import DURABLE, Reach
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.rules import is_rule
 from presence_actors.core.shared.lease import LeaseTable
+from presence_actors.core.shared.silence import Silence
 from presence_actors.core.shared.user_status import fold_user
 from presence_actors.core.values import (
     INTENT_KEY,
@@ -84,6 +96,7 @@ _CERTAIN = (UserStatus.ONLINE, UserStatus.AWAY, UserStatus.DND, UserStatus.OFFLI
 #: Delivery states. Of two records with the same number, the greater state wins.
 ANNOUNCED, ACCEPTED, DISPUTED = range(3)
 _NEVER_NOTIFIED = NotifiedValue(UserStatus.OFFLINE, ACCEPTED, UserStatus.OFFLINE, WallMs(0))
+_NOTHING_SENT = (0, "", False)
 
 
 class _Delivery:
@@ -102,7 +115,13 @@ class _Delivery:
 class Notifications:
     """Tracks the notifications that a replica sends, or would send if it were the sender."""
 
-    def __init__(self, shard: ShardId, store: ShardStore, knobs: Knobs, markers: Markers) -> None:
+    def __init__(
+        self, zone: ZoneId, shard: ShardId, store: ShardStore, knobs: Knobs, markers: Markers
+    ) -> None:
+        self._zone: str = zone
+        #: The other zones, which may have receivers of their own.
+        self.others: list[str] = []
+        self._silence = Silence(linger_ms=knobs.peer_silence_ms)
         self._shard = shard
         self._store = store
         self._markers = markers
@@ -119,8 +138,9 @@ class Notifications:
         self._differs_since: dict[_UserKey, Instant] = {}
         #: Users with a notification due, waiting until this replica is the sender and has room.
         self._backlog: dict[_UserKey, None] = {}
-        #: Per user, the number and status of the last notification that this replica sent.
-        self._last_sent: dict[_UserKey, tuple[int, str]] = {}
+        #: Per user, the last notification that this replica sent: its number, its status, and
+        #: whether it was accepted.
+        self._last_sent: dict[_UserKey, tuple[int, str, bool]] = {}
         self._deliveries: dict[_UserKey, _Delivery] = {}
         #: When each delivery is retried or times out.
         self._retries: LeaseTable[_UserKey] = LeaseTable()
@@ -173,7 +193,11 @@ class Notifications:
                 self._note_intent((topic, user), value, now)
             elif kind == NOTIFIED_KEY:
                 notified = decode_notified(value)
-                if notified.status != UserStatus.OFFLINE or notified.state != ACCEPTED:
+                if (
+                    notified.status != UserStatus.OFFLINE
+                    or not notified.zones.get(self._zone, notified.state == ACCEPTED)
+                    or notified.state == DISPUTED
+                ):
                     self._schedule_check((topic, user), now)
 
     def note_answer(self, answer: NoticeAnswered, now: Now) -> None:
@@ -189,21 +213,20 @@ class Notifications:
         if answer.taken:
             # A late acceptance counts, because the receiver may be slow or busy.
             self._sent += 1
-            self._settle(key, delivery)
+            self._settle(key, delivery, now)
         elif not delivery.is_waiting:
             self._fail(key, delivery, answer.reason, now)
 
     def _note_record(self, key: _UserKey, row: Row, now: Now) -> None:
-        number, status = self._last_sent.get(key, (0, ""))
+        number, status, is_accepted = self._last_sent.get(key, _NOTHING_SENT)
         notified = decode_notified(row.value)
-        if (
-            number == epoch_resume(row.epoch)
-            and not self._markers.erases(row)
-            and status != notified.status
-            and notified.state != DISPUTED
-        ):
-            # Two replicas sent during a partition, and the order of arrival is unknown.
-            self._record(key, number, msgspec.structs.replace(notified, state=DISPUTED))
+        is_rival = number == epoch_resume(row.epoch) and notified.state != DISPUTED
+        if is_rival and not self._markers.erases(row):
+            if status != notified.status:
+                # Two replicas sent during a partition, and the order of arrival is unknown.
+                self._record(key, number, msgspec.structs.replace(notified, state=DISPUTED))
+            elif is_accepted and notified.zones.get(self._zone) is False:
+                self._record_accepted(key, number, notified)  # Another zone overwrote that.
         self._schedule_check(key, now)
 
     def _note_intent(self, key: _UserKey, intent: bytes, now: Now) -> None:
@@ -234,6 +257,7 @@ class Notifications:
             is_synced: Whether a missing entry means that the user is absent.
             is_sender: Whether this replica is responsible for sending.
         """
+        self._silence.note(reach.silences(), now.instant)
         for key in self._take_expired_intents(now):
             self._schedule_check(key, now)
         is_sender = is_sender and not self._is_receiver_gone
@@ -288,10 +312,11 @@ class Notifications:
             self._backlog[key] = None
         elif now.instant < self._paused_until:
             self._back_off(key, delivery, now)
+        elif (status := status_of(key)) is not None and self._is_delivered(key, status):
+            del self._deliveries[key]
         else:
-            status = status_of(key)
-            if status is not None and status != delivery.notify.status:
-                delivery.notify = self._announce(key, status)
+            # Another replica may have used greater numbers since the last attempt.
+            delivery.notify = delivery.notify if status is None else self._announce(key, status)
             return [self._send(key, delivery, now)]
         return []
 
@@ -312,7 +337,15 @@ class Notifications:
 
     def _is_delivered(self, key: _UserKey, status: UserStatus) -> bool:
         notified, _ = self._last_notified(key)
-        return notified.status == status and notified.state == ACCEPTED
+        if notified.status != status or notified.state == DISPUTED:
+            return False
+        if self._zone in notified.zones:
+            return notified.zones[self._zone]
+        row = self._store.durable.get((*key, NOTIFIED_KEY))
+        if row is None or (zone_of(row.origin) == self._zone and not notified.zones):
+            return notified.state == ACCEPTED
+        # The sender did not know of this zone, whose receiver takes users as offline until told.
+        return status == UserStatus.OFFLINE and self._last_sent.get(key, (0, status))[1] == status
 
     def _debounce_left_ms(self, key: _UserKey, now: Now) -> int:
         """Return how much longer a new status must last. Zero or less means that it is due."""
@@ -384,13 +417,14 @@ class Notifications:
         """Record and return the notification for `status`: the announced one, or a new one."""
         topic, user = key
         notified, number = self._last_notified(key)
-        if notified.state != ANNOUNCED or notified.status != status:
+        sent, _, _ = self._last_sent.get(key, _NOTHING_SENT)
+        if notified.state == DISPUTED or notified.status != status or number < max(sent, 1):
             at = self._changed_at(key)
-            number = max(number, self._last_sent.get(key, (0, ""))[0]) + 1
-            number = max(number, at // _MS_PER_SECOND)
-            notified = NotifiedValue(status, ANNOUNCED, notified.status, at)
-        self._last_sent[key] = (number, status)
-        self._record(key, number, notified)
+            number = max(number + 1, sent + 1, at // _MS_PER_SECOND)
+            zones = dict.fromkeys([self._zone, *self.others] if self.others else (), False)
+            notified = NotifiedValue(status, ANNOUNCED, notified.status, at, zones)
+            self._record(key, number, notified)
+        self._last_sent[key] = (number, status, False)
         identity = "\x00".join((topic, user, str(number), status))
         return Notify(
             shard=self._shard,
@@ -407,7 +441,8 @@ class Notifications:
         delivery.attempts += 1
         delivery.is_waiting = False
         self._retries.renew(key, Instant(now.instant + NOTIFICATION_ANSWER_MS_MAX))
-        return delivery.notify
+        as_of = self._silence.since if delivery.notify.status == UserStatus.OFFLINE else None
+        return msgspec.structs.replace(delivery.notify, as_of=as_of)
 
     def _fail(self, key: _UserKey, delivery: _Delivery, reason: str, now: Now) -> None:
         self._failed += 1
@@ -431,7 +466,7 @@ class Notifications:
             del self._deliveries[key]
             self._retries.release(key)
         else:
-            self._settle(key, delivery)
+            self._settle(key, delivery, now)
 
     def _back_off(self, key: _UserKey, delivery: _Delivery, now: Now) -> None:
         """Schedule a retry with exponential backoff and jitter."""
@@ -442,13 +477,20 @@ class Notifications:
         wait_ms += wait_ms * int(delivery.notify.id[:2], 16) // 1_024
         self._retries.renew(key, Instant(max(now.instant, self._paused_until) + wait_ms))
 
-    def _settle(self, key: _UserKey, delivery: _Delivery) -> None:
-        """End a delivery and record the notification as delivered."""
+    def _settle(self, key: _UserKey, delivery: _Delivery, now: Now) -> None:
+        """End a delivery, and record the notification as delivered unless it is outdated."""
         del self._deliveries[key]
         self._retries.release(key)
-        notify = delivery.notify
-        notified = NotifiedValue(notify.status, ACCEPTED, notify.previous, notify.at)
-        self._record(key, notify.number, notified)
+        self._schedule_check(key, now)
+        notify, (stored, number) = delivery.notify, self._last_notified(key)
+        self._last_sent[key] = (notify.number, notify.status, True)
+        zones = stored.zones if number == notify.number else {}
+        notified = NotifiedValue(notify.status, ACCEPTED, notify.previous, notify.at, zones)
+        self._record_accepted(key, notify.number, notified)
+
+    def _record_accepted(self, key: _UserKey, number: int, notified: NotifiedValue) -> None:
+        zones = {**notified.zones, self._zone: True} if self.others or notified.zones else {}
+        self._record(key, number, msgspec.structs.replace(notified, state=ACCEPTED, zones=zones))
 
     def _record(self, key: _UserKey, number: int, notified: NotifiedValue) -> None:
         generation = generation_of(self._markers.forgotten_at(*key))
@@ -462,7 +504,7 @@ class Notifications:
             value=encode_value(notified),
         )
         waiting = self._unwritten.get(key)
-        if waiting is None or waiting.epoch < row.epoch:
+        if waiting is None or waiting.epoch <= row.epoch:
             self._unwritten[key] = row
 
 

@@ -101,12 +101,12 @@ class Persistence:
 
     def note_read(self, event: DiskRead, now: Now) -> None:
         """Take what the driver has read. After the first time, the file has to be filled again."""
-        if self._has_read:
+        if not self._has_read:
+            self._unloaded = {stored.key: stored for stored in event.own}
+        elif event.is_own_read:
             self._strays.extend(event.own)
             self._discard.shards.extend(stored.key for stored in event.own)
             self.writer.start_over(now)
-        else:
-            self._unloaded = {stored.key: stored for stored in event.own}
         self._has_read = True
         self._strays.extend(event.strays)
         self._discard.files.extend(event.files)
@@ -158,6 +158,8 @@ class Persistence:
         if self._strays:
             stored = self._strays.popleft()
             self._sender.add([*stored.records, *last_seen_records(stored)], now)
+            if stored.vector and stored.key.shards == self._shards:
+                self._sender.complete(stored.key.shard, now)
         sends = [*self._receiver.take_acks(now), *self._sender.take_due(now)]
         waiting = [one for one in self._hosted.values() if one.awaits_handover]
         if waiting:

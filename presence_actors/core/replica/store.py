@@ -113,6 +113,10 @@ class ShardStore:
         numbers = np.unique(table.holders.take(rows[table.statuses.take(rows) > 0]))
         return [NodeId(columns.entries.holders[number]) for number in numbers.tolist()]
 
+    def has_entries(self, holder: NodeId) -> bool:
+        """Return whether a gateway holds any live entry."""
+        return bool(self.presence.columns.entries.holder_rows(holder))
+
     def is_clock_usable(self, now: Now) -> bool:
         """Return whether our wall clock is close enough to the newest observed stamp to stamp.
 

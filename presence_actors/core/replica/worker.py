@@ -35,6 +35,7 @@ from presence_actors.core.events import (
     FlushRequested,
     MessagesReceived,
     NoticeAnswered,
+    OpenRequested,
     PeerLinked,
     ReplicaEvent,
     RestoreRequested,
@@ -159,7 +160,7 @@ class WorkerMachine:
                 pass
             case DeadlineReached():
                 self._tick(batch)
-            case DiskRead() | SaveAnswered() | FlushRequested():
+            case DiskRead() | SaveAnswered() | FlushRequested() | OpenRequested():
                 self._on_disk(event)
             case RestoreRequested():
                 batch.take([self._restore(event)])
@@ -250,11 +251,15 @@ class WorkerMachine:
                 disk.writer.note_answer(now, is_saved=is_saved)
             case FlushRequested():
                 disk.writer.flush(now)
+            case OpenRequested():
+                for replica in self._replicas.values():
+                    if replica.awaits_records:
+                        replica.note_records_complete()
         self._tick_by(disk.deadline(now))
 
     def _restore(self, event: RestoreRequested) -> RestoreResult:
         replica = self._replicas.get(event.shard)
-        if replica is None or not replica.may_serve(self._now):
+        if replica is None or not (replica.may_serve(self._now) or replica.awaits_records):
             return RestoreResult(None)
         counts = replica.restore(event.records, self._now, replace=event.replace)
         self._wake(event.shard)
@@ -302,7 +307,8 @@ class WorkerMachine:
 
     def _cluster_with_zones(self) -> ClusterChanged:
         zones, layouts = dict(self._zones.others()), self._zones.layouts()
-        return msgspec.structs.replace(self._cluster, zones=zones, layouts=layouts)
+        rosters = {report.zone: report.roster for report in self._zones.reports_of_others()}
+        return msgspec.structs.replace(self._cluster, zones=zones, layouts=layouts, rosters=rosters)
 
     def _start_replicas(self, now: Now) -> None:
         """Start the missing replicas, but load only one, so that other work runs in between."""
@@ -469,7 +475,6 @@ class WorkerMachine:
         if self._zones.has_others:
             peers = (replica.peers(now) for replica in self._replicas.values())
             lags = zone_lags(zone_of(self._node), peers)
-        silences = (replica.silent_gateway_since for replica in self._replicas.values())
         return BeatAck(
             worker=self._node,
             ready=[shard for shard, replica in self._replicas.items() if replica.may_serve(now)],
@@ -483,7 +488,7 @@ class WorkerMachine:
                 if shard in self._replicas
             },
             layout=0 if self._cluster.layout is None else self._cluster.layout.version,
-            silent_gateway_since=min(filter(None, silences), default=None),
+            lag_ms=max((replica.lag_ms for replica in self._replicas.values()), default=0),
         )
 
 

@@ -41,7 +41,7 @@ class ZoneDirectory:
         self._retired = dict.fromkeys(event.retired)
         for report in event.reports:
             self.note_report(report)
-        mine = ZoneReport(self._zone, event.version, event.workers, event.layout)
+        mine = ZoneReport(self._zone, event.version, event.workers, event.layout, event.roster)
         changed = self._reports.get(self._zone) != mine
         self._reports[self._zone] = mine
         self._update_targets()

@@ -79,7 +79,7 @@ def has_expiry(durable: Iterable[Row]) -> bool:
     return any(decode_intent(row.value).until is not None for row in intents)
 
 
-def fold_user(  # noqa: PLR0913  # each is an input of the rules above
+def fold_user(
     user: UserId,
     entries: Iterable[Row],
     durable: Iterable[Row],
@@ -87,7 +87,6 @@ def fold_user(  # noqa: PLR0913  # each is an input of the rules above
     doubt: Callable[[Row], WallMs | None],
     is_synced: bool,
     wall: WallMs,
-    silent_since: WallMs | None = None,
     instead: Goodbye | None = None,
     on_rule: OnRule | None = None,
 ) -> StatusFrame:
@@ -100,8 +99,6 @@ def fold_user(  # noqa: PLR0913  # each is an input of the rules above
         doubt: Returns the last contact if a row's origin or holder is unreachable, otherwise None.
         is_synced: Whether a missing entry means that the user is absent.
         wall: The current time, for the expiry of intents.
-        silent_since: Since when a whole zone has been unreachable, if one is. The user may be
-            there.
         instead: The goodbye to show, if the user is hidden from the watcher.
         on_rule: Called once, for an explanation of the status.
     """
@@ -145,7 +142,6 @@ def fold_user(  # noqa: PLR0913  # each is an input of the rules above
         status=UserStatus.OFFLINE,
         text="" if is_expired else goodbye.text,
         emoji="" if is_expired else goodbye.emoji,
-        as_of=silent_since,
         last_seen=goodbye.last_seen,
         reason=goodbye.reason,
     )

@@ -1,0 +1,106 @@
+"""Tells subscribers that no `offline` is certain while a server is silent.
+
+Published statuses have no mark. A client with `DOUBT_CAP` gets one `Doubt` frame when the mark
+comes or goes. For the others, each `offline` frame gets `as_of`, and is sent again when that
+changes. Hidden users take the same path as absent ones.
+"""
+
+from __future__ import annotations
+
+from presence_actors.core.effects import Deliver
+from presence_actors.core.gateway.event_context import EventContext
+from presence_actors.core.gateway.subscriptions import Subscriptions
+from presence_actors.core.gateway.topic_view import TopicView
+from presence_actors.core.gateway.upstreams import Upstreams
+from presence_actors.core.ids import ConnectionId, Topic
+from presence_actors.core.instants import Instant
+from presence_actors.core.limits import DOUBTS_AT_ONCE
+from presence_actors.core.vocabulary import Doubt, StatusFrame, UserStatus
+
+__all__ = ["Doubts"]
+
+
+class Doubts:
+    """Follows `Upstreams.silence`, and passes its changes to all topics in slices."""
+
+    def __init__(
+        self, context: EventContext, upstreams: Upstreams, subscriptions: Subscriptions
+    ) -> None:
+        self._context = context
+        self._upstreams = upstreams
+        self._subscriptions = subscriptions
+        #: Set when the silent servers may have changed. Cleared by `update`.
+        self.is_outdated = False
+        #: The connections that take `Doubt` frames.
+        self._capable: dict[ConnectionId, None] = {}
+        #: The rooms and the users whose subscribers have yet to learn of a change.
+        self._rooms: list[Topic] = []
+        self._users: list[Topic] = []
+
+    def add(self, connection: ConnectionId) -> None:
+        """Send `Doubt` frames to a connection, beginning with the present doubt."""
+        self._capable[connection] = None
+        if (since := self._upstreams.silence.since) is not None:
+            self._context.send(connection, Doubt(as_of=since))
+
+    def forget(self, connection: ConnectionId) -> None:
+        """Remove a connection."""
+        self._capable.pop(connection, None)
+
+    def deadline(self) -> Instant | None:
+        """Return when the next slice is due, or the silence ends."""
+        is_due = self._rooms or self._users
+        return self._context.now.instant if is_due else self._upstreams.silence.ends_at
+
+    def update(self) -> None:
+        """Find out whether the silence has changed, and if so, begin to tell the subscribers."""
+        silence = self._upstreams.silence
+        if not self.is_outdated and silence.ends_at is None:
+            return
+        since, names, self.is_outdated = silence.since, silence.names, False
+        self._upstreams.note_silences(self._context.now)
+        if (since, names) != (silence.since, silence.names):
+            self._rooms = [view.topic for view in self._subscriptions.views() if view.user is None]
+        if since != silence.since:
+            self._users = [view.topic for view in self._subscriptions.views() if view.user]
+            if self._capable:
+                self._context.effects.append(Deliver([*self._capable], Doubt(as_of=silence.since)))
+
+    def deliver(self, frames: list[Deliver]) -> None:
+        """Send the frames of a tick with their marks, and then the next slice."""
+        if self._upstreams.silence.since is None:
+            self._context.effects.extend(frames)
+        else:
+            for frame in frames:
+                self._deliver_marked(frame)
+        if self._rooms:
+            self._subscriptions.note_doubt_changed(self._rooms[-DOUBTS_AT_ONCE:], self._context.now)
+            del self._rooms[-DOUBTS_AT_ONCE:]
+        room = DOUBTS_AT_ONCE
+        while self._users and room > 0:
+            view = self._subscriptions.get(self._users.pop())
+            room -= 1 if view is None else 1 + self._repeat(view)
+
+    def _deliver_marked(self, frame: Deliver) -> None:
+        status, effects = frame.message, self._context.effects
+        if not isinstance(status, StatusFrame) or status.status != UserStatus.OFFLINE:
+            effects.append(frame)
+            return
+        if plain := [one for one in frame.connections if one in self._capable]:
+            effects.append(Deliver(plain, status))
+        if others := [one for one in frame.connections if one not in self._capable]:
+            effects.append(Deliver(others, self._subscriptions.reporter.marked(status)))
+
+    def _repeat(self, view: TopicView) -> int:
+        """Repeat an `offline` for clients that take no `Doubt`. Return the count of subscribers."""
+        subscribers = view.subscribers
+        self._subscriptions.wake_queries(view.topic)
+        others = [one for one in subscribers.live if one not in self._capable]
+        groups = [([one for one in others if one not in subscribers.masks], view.published.status)]
+        groups += [
+            ([one], subscribers.masks[one].status) for one in others if one in subscribers.masks
+        ]
+        for group, status in groups:
+            if group and status is not None and status.status == UserStatus.OFFLINE:
+                self._deliver_marked(Deliver(group, status))
+        return len(subscribers.live)

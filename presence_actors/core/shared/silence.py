@@ -1,0 +1,36 @@
+"""Tracks whether any server that could hold a session is silent. If so, no `offline` is certain."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from presence_actors.core.instants import Instant, WallMs
+
+__all__ = ["Silence"]
+
+
+class Silence:
+    """The silent servers, until `linger_ms` after the last of them has returned.
+
+    A gateway that returns must load the intents of its new sessions before it can announce them.
+    Without the delay, those users would be `offline` for certain.
+    """
+
+    def __init__(self, *, linger_ms: int) -> None:
+        self._linger_ms = linger_ms
+        #: When the silence ends. None while a server is silent, and once it has ended.
+        self.ends_at: Instant | None = None
+        #: The oldest last contact since the silence began, or None if there is no silence.
+        self.since: WallMs | None = None
+        self.names: list[str] = []
+
+    def note(self, contacts: Iterable[tuple[str, WallMs]], now: Instant) -> None:
+        """Set the silent servers, each with its last contact."""
+        if silent := sorted(contacts):
+            oldest = min(at for _, at in silent)
+            self.names = list(dict.fromkeys(name for name, _ in silent))
+            self.since, self.ends_at = min(oldest, self.since or oldest), None
+        elif self.since is not None:
+            self.ends_at = self.ends_at or Instant(now + self._linger_ms)
+            if now >= self.ends_at:
+                self.since, self.names, self.ends_at = None, [], None
