@@ -48,9 +48,15 @@ export interface Status {
   text?: string
   emoji?: string
   since?: number
+  /** While the status is uncertain: the time up to which it is confirmed. */
   as_of?: number
   last_seen?: number
   reason?: string
+  /**
+   * False if the status is `unreachable` or `unknown`, or has `as_of`. A user whose `offline` is
+   * not certain may be connected to a server that is out of contact.
+   */
+  certain: boolean
 }
 
 export interface JoinEvent {
@@ -64,10 +70,13 @@ export interface UpdateEvent extends JoinEvent {
 export interface LeaveEvent extends JoinEvent {
   reason: "" | "left" | "timeout" | "replaced" | "kicked" | "gateway_lost" | "retired" | "erased"
 }
+/** The status changed, or its `as_of` came or went. */
 export interface StatusEvent {
   user: string
   status: Status
   previous?: Status
+  /** The same as `status.certain`. */
+  certain: boolean
 }
 export type LinkEvent =
   | { state: "live"; resumed: boolean }

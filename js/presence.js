@@ -56,6 +56,9 @@ const visibleFields = ({ type, scope, as_of, reason, ...rest } = {}) => JSON.str
 // All gateways send an entry's fields in the same order, and a meta's in the order of its author.
 const isSame = (one, other) => visibleFields(one) === visibleFields(other)
 
+/** Like `isSame`, but a mark (`as_of`) that comes or goes is a change too. */
+const isSameStatus = (one, other) => isSame(one, other) && !one.as_of === !other.as_of
+
 /** Reject NaN and infinities. JSON would turn them into null, which removes a field. */
 const finiteOnly = (_, value) => {
   if (typeof value !== "number" || Number.isFinite(value)) return value
@@ -261,8 +264,10 @@ class Room extends Emitter {
 
 class Watch extends Emitter {
   #client
-  /** The original statuses, while `statuses` has stale copies with `as_of`. */
-  #fresh = new Map()
+  /** The statuses without the marks of the current connection, which `statuses` includes. */
+  #received = new Map()
+  /** The statuses that the handlers got last. */
+  #published = new Map()
   users = new Names()
   statuses = new ByName()
 
@@ -295,29 +300,43 @@ class Watch extends Emitter {
   /** Remove a user that this client may no longer watch. */
   _drop(user) {
     this._status({ user, status: "unknown", reason: "forbidden" })
-    for (const collection of [this.users, this.statuses, this.#fresh]) collection.delete(user)
+    for (const all of [this.users, this.statuses, this.#received, this.#published]) all.delete(user)
   }
 
   _status({ type, ...status }) {
-    const { user } = status
-    if (!this.users.has(user)) return
-    const previous = this.statuses.get(user)
-    this.#fresh.delete(user)
-    this.statuses.set(user, status)
-    if (!isSame(previous, status)) this._fire("status", { user, status, previous })
+    if (!this.users.has(status.user)) return
+    this.#received.set(status.user, status)
+    this._mark([status])
+    this._publish([status])
   }
 
-  _markStale(as_of) {
-    for (const [user, status] of this.statuses) {
-      if (this.#fresh.has(user)) continue
-      this.#fresh.set(user, status)
-      this.statuses.set(user, { as_of, ...status })
+  /** Apply the marks of the current connection. Fires no event. */
+  _mark(received = this.#received.values()) {
+    for (const status of received) {
+      const as_of = status.as_of ?? this.#client._markOf(status)
+      const certain = !as_of && !["unreachable", "unknown"].includes(status.status)
+      this.statuses.set(status.user, { ...status, ...(as_of && { as_of }), certain })
     }
   }
 
-  _clearStale() {
-    for (const [user, status] of this.#fresh) this.statuses.set(user, status)
-    this.#fresh.clear()
+  /** Keep the marks of a connection that is replaced, until each status is sent again. */
+  _keepMarks() {
+    this.#received = new Map(this.statuses)
+  }
+
+  _publish(received = this.#received.values()) {
+    for (const { user } of received) {
+      const status = this.statuses.get(user)
+      const previous = this.#published.get(user)
+      this.#published.set(user, status)
+      if (isSameStatus(previous, status)) continue
+      this._fire("status", { user, status, previous, certain: status.certain })
+    }
+  }
+
+  /** Skip the statuses of earlier connections. Otherwise a quick reconnect would cause events. */
+  _publishDoubt() {
+    this._publish([...this.#received.values()].filter(({ as_of }) => !as_of))
   }
 }
 
@@ -334,6 +353,8 @@ class Client extends Emitter {
   #timer
   /** The timer for the next token refresh. */
   #refreshTimer
+  /** The timer for reporting stale state after a loss. */
+  #staleTimer
   /** Attempts since the last established connection. */
   #attempts = 0
   #resume = 0
@@ -342,6 +363,9 @@ class Client extends Emitter {
   #since = 0
   /** When the last frame arrived. */
   #receivedAt = 0
+  /** The marks of the last connection: for offline users, and for all since it went silent. */
+  #doubt
+  #staleSince
   #usedAt = now()
   /** The last intent from this device that a gateway accepted. */
   #intent
@@ -446,6 +470,10 @@ class Client extends Emitter {
       (meta, { frame }) => (frame.topic === topic ? metaAfter(meta, frame) : meta),
       this.#rooms.get(topic)?.meta,
     )
+  }
+
+  _markOf({ status }) {
+    return (status === "offline" && this.#doubt) || this.#staleSince
   }
 
   #wallAt(instant) {
@@ -642,6 +670,7 @@ class Client extends Emitter {
           idle_ms: now() - this.#usedAt,
           session,
           resume: session && ++this.#resume,
+          caps: ["doubt"],
           // After a full cluster restart only clients have the intent.
           intent: this.#intent && aged(this.#intent),
         }
@@ -711,11 +740,13 @@ class Client extends Emitter {
     // An unresponsive gateway may have recovered during the failed attempt.
     this.#send({ type: "ping" })
     if (!wasConnected) return
-    setTimeout(() => this.#publishViews(), this.#answerMs)
+    // Delay the events for stale state, so that users do not see a short interruption.
+    clearTimeout(this.#staleTimer)
+    this.#staleTimer = setTimeout(() => this.#publishStale(), this.#answerMs)
     this._fire("link", { state: "lost", reason: message, retryMs: wait })
   }
 
-  /** Report stale views, and try another gateway unless this one responds first. */
+  /** Report stale state, and try another gateway unless this one responds first. */
   #onUnresponsive() {
     this.connected = false
     // Add jitter. Otherwise all clients of a busy gateway would move at the same moment.
@@ -723,7 +754,7 @@ class Client extends Emitter {
     this.#nextGateway()
     this.#dialIn(wait)
     this.#markStale()
-    this.#publishViews()
+    this.#publishStale()
     this._fire("link", { state: "lost", reason: "no answer", retryMs: wait })
   }
 
@@ -735,18 +766,23 @@ class Client extends Emitter {
     this.#attempts = 0
     this.#url = this.#socket.url
     this.#beat()
-    for (const target of [...this.#observed.values(), ...this.#watches]) target._clearStale()
+    this.#staleSince = undefined
+    for (const watch of this.#watches) watch._mark()
+    for (const room of this.#observed.values()) room._clearStale()
+    this.#publishStale()
     this._fire("link", { state: "live", resumed: true })
   }
 
   #markStale() {
     const since = this.#wallAt(this.#receivedAt)
     for (const room of this.#observed.values()) room._markStale(this.welcome.gateway, since)
-    for (const watch of this.#watches) watch._markStale(since)
+    this.#staleSince ??= since
+    for (const watch of this.#watches) watch._mark()
   }
 
-  #publishViews() {
+  #publishStale() {
     for (const room of this.#observed.values()) room._publishView()
+    for (const watch of this.#watches) watch._publish()
   }
 
   #nextGateway() {
@@ -776,6 +812,7 @@ class Client extends Emitter {
     clearTimeout(this.#timer)
     clearTimeout(this.#refreshTimer)
     clearTimeout(this.#permitTimer)
+    clearTimeout(this.#staleTimer)
     this.#attempt?.close()
     this.#socket?.close()
     this.#attempt = this.#socket = null
@@ -844,6 +881,11 @@ class Client extends Emitter {
       case "status":
         for (const watch of this.#watches) watch._status(frame)
         break
+      case "doubt":
+        this.#doubt = frame.as_of
+        for (const watch of this.#watches) watch._mark()
+        for (const watch of this.#watches) watch._publishDoubt()
+        break
       case "goaway":
         this.#closeHint = { jitter_ms: 0, ...frame }
         if (frame.gateways) this.#learn(frame.gateways)
@@ -856,6 +898,8 @@ class Client extends Emitter {
     this.#socket = this.#attempt
     this.#attempt = null
     for (const room of this.#observed.values()) room._unsync()
+    for (const watch of this.#watches) watch._keepMarks()
+    this.#doubt = this.#staleSince = undefined
     this.welcome = welcome
     this.connected = true
     this.#attempts = 0

@@ -25,7 +25,7 @@ client.observe("hall", { start: "d" }).onJoin(({ user }) => console.log(user, en
 
 const watch = client.watch(["bob", "carol"])
 const bob: Status | undefined = watch.statuses.get("bob")
-watch.onStatus(({ user, status }) => console.log(user, status.status, bob))
+watch.onStatus(({ user, status, certain }) => console.log(user, status.status, certain, bob?.certain))
 client.join("team", {}, { permit: async () => "a permit", start: "b" })
 await client.watch("dave", { permit: "a permit" }).add(["erin"], { permit: () => "another" })
 client.onRefused(({ target, action }) => console.log(target, action === "join"))

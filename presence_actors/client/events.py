@@ -134,7 +134,10 @@ class Lagging(msgspec.Struct, frozen=True):
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):
-    """The current status of a watched user, combined over all devices."""
+    """The current status of a watched user, combined over all devices.
+
+    As an event, it also reports that `as_of` has come or gone. `previous` then equals `status`.
+    """
 
     user: str
     status: UserStatus
@@ -148,6 +151,15 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     reason: str | None = None
     #: The previous status, or None for the first one.
     previous: UserStatus | None = None
+
+    @property
+    def certain(self) -> bool:
+        """Whether the status is confirmed: not `unreachable`, not `unknown`, and no `as_of`.
+
+        A user whose `offline` is not certain may be connected to a server that is out of contact.
+        """
+        is_known = self.status not in (UserStatus.UNREACHABLE, UserStatus.UNKNOWN)
+        return is_known and self.as_of is None
 
 
 class Connected(msgspec.Struct, frozen=True):

@@ -323,7 +323,7 @@ class LagHappened(msgspec.Struct, frozen=True, tag=True):
 
 
 class StatusHappened(msgspec.Struct, frozen=True, tag=True):
-    """The status of a watched user changed."""
+    """The status of a watched user changed, or its mark (`as_of`) came or went."""
 
     status: StatusFrame
     previous: UserStatus | None

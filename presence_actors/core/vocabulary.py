@@ -434,6 +434,12 @@ class StatusFrame(msgspec.Struct, frozen=True, tag="status", kw_only=True, omit_
     last_seen: WallMs | None = None
     reason: str | None = None
 
+    @property
+    def certain(self) -> bool:
+        """Whether the status is confirmed: not `unreachable`, not `unknown`, and no `as_of`."""
+        is_known = self.status not in (UserStatus.UNREACHABLE, UserStatus.UNKNOWN)
+        return is_known and self.as_of is None
+
 
 class Doubt(msgspec.Struct, frozen=True, tag="doubt", kw_only=True, omit_defaults=True):
     """Gives its `as_of` to every `offline` status of the connection, until the next `Doubt`."""

@@ -5,11 +5,7 @@ from __future__ import annotations
 from presence_actors.core.ids import SessionId, UserId
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import RESUME_MAX
-from presence_actors.core.vocabulary import (
-    Hello,
-    Intent,
-    Welcome,
-)
+from presence_actors.core.vocabulary import DOUBT_CAP, Hello, Intent, Welcome
 
 __all__ = ["Handshake"]
 
@@ -50,6 +46,7 @@ class Handshake:
             status=status,
             idle_ms=now - used_at,
             intent=intent,
+            caps=[DOUBT_CAP],
         )
 
     def token_hello(self) -> Hello:

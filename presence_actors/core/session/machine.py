@@ -155,7 +155,7 @@ class SessionMachine(PublicState):
         self._heartbeat = Heartbeat(knobs.heartbeat_ms, knobs.client_lease_ms, rng)
         #: When the application last made a change. Only the client can track this use.
         self._used_at: Instant | None = None
-        #: When to report stale views, unless a gateway confirms them first.
+        #: When to report stale state, unless a gateway confirms them first.
         self._report_stale_at: Instant | None = None
 
     # --- machine interface ------------------------------------------------------------------------
@@ -309,16 +309,16 @@ class SessionMachine(PublicState):
         self._note_disconnected()
         if not was_established:
             return []
-        # Delay the stale views, so that users do not see a short interruption.
-        if self._presence.topics:
+        # Delay the events for stale state, so that users do not see a short interruption.
+        if self._presence.topics or self._presence.users:
             self._report_stale_at = Instant(now.instant + self._heartbeat.answer_ms)
         return [Tell(event=InterruptionHappened(reason=reason, retry_ms=wait_ms))]
 
     def _note_disconnected(self) -> None:
         """Record that no connection is left on which an answer could arrive."""
+        self._mark_stale()
         self._requests.note_disconnected()
         self._presence.note_disconnected()
-        self._mark_stale()
 
     def _mark_stale(self) -> None:
         received_wall = self._clock.at(self._heartbeat.received_at)
@@ -326,7 +326,7 @@ class SessionMachine(PublicState):
             self._presence.mark_stale(received_wall, self._handshake.gateway)
 
     def _on_unresponsive(self, now: Now) -> list[SessionEffect]:
-        """Keep the connection as the fallback, report stale views, and schedule an attempt."""
+        """Keep the connection as the fallback, report stale state, and schedule an attempt."""
         answer_ms = self._heartbeat.answer_ms
         reason = f"{self._gateways.url} did not answer within {answer_ms} ms"
         # Add jitter. Otherwise all clients of a busy gateway would move at the same moment.
@@ -338,7 +338,7 @@ class SessionMachine(PublicState):
         self._mark_stale()
         events = [
             InterruptionHappened(reason=reason, retry_ms=wait_ms),
-            *self._presence.stale_view_events(),
+            *self._presence.stale_events(),
         ]
         return [Tell(event=event) for event in events]
 
@@ -386,7 +386,7 @@ class SessionMachine(PublicState):
     def _on_deadline(self, now: Now) -> list[SessionEffect]:
         if self._report_stale_at is not None and now.instant >= self._report_stale_at:
             self._report_stale_at = None
-            return [Tell(event=event) for event in self._presence.stale_view_events()]
+            return [Tell(event=event) for event in self._presence.stale_events()]
         if self._phase is Phase.WAITING and now.instant >= self._next_at:
             self._phase = Phase.CONNECTING
             self._gateways.begin()
@@ -451,7 +451,7 @@ class SessionMachine(PublicState):
                 self._clock.note_pong(message, now.instant)
                 return []
             case Doubt():
-                return []
+                return [Tell(event=event) for event in self._presence.take_doubt(message)]
             case frame:
                 return self._on_presence(frame, now)
 

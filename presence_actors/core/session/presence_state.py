@@ -12,6 +12,7 @@ application gets an event for this only if the interruption lasts.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -35,12 +36,14 @@ from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
 from presence_actors.core.vocabulary import (
     Count,
     Diff,
+    Doubt,
     Entry,
     KeyRange,
     Lag,
     Quality,
     Snap,
     StatusFrame,
+    UserStatus,
     ViewFrame,
 )
 
@@ -84,10 +87,12 @@ class PresenceState:
         self._views: dict[str, ViewFrame] = {}
         #: The rooms for which a view arrived on the current connection.
         self._views_received: set[str] = set()
-        #: Overrides of `_views` for stale rooms, and the times since which users are stale. Set
-        #: when the gateway is lost, cleared by fresh data for the topic.
+        #: Overrides of `_views`. Set when the gateway is lost, cleared by fresh data for the room.
         self._stale_views: dict[str, ViewFrame] = {}
-        self._stale_users: dict[str, WallMs] = {}
+        #: The marks of the current connection: for offline users, and for all while it is silent.
+        self._doubt: WallMs | None = None
+        self._stale_since: WallMs | None = None
+        self._statuses_published: dict[str, StatusFrame] = {}
         #: The last view passed to the application. A missing one counts as complete.
         self._views_published: dict[str, ViewFrame] = {}
 
@@ -104,13 +109,12 @@ class PresenceState:
     @property
     def statuses(self) -> dict[str, StatusFrame]:
         """The statuses of the watched users, where known."""
-        return {
-            user: msgspec.structs.replace(frame, as_of=frame.as_of or self._stale_users[user])
-            if user in self._stale_users
-            else frame
-            for user, frame in self._statuses.items()
-            if frame is not None
-        }
+        return {user: self._marked(frame) for user, frame in self._statuses.items() if frame}
+
+    def _marked(self, frame: StatusFrame) -> StatusFrame:
+        doubt = self._doubt if frame.status is UserStatus.OFFLINE else None
+        as_of = frame.as_of or doubt or self._stale_since
+        return frame if as_of == frame.as_of else msgspec.structs.replace(frame, as_of=as_of)
 
     def watches(self, topic: str) -> bool:
         """Return whether a room or a user, given as a topic, is watched."""
@@ -215,10 +219,12 @@ class PresenceState:
             self._views_published.pop(topic, None)
         for user in users:
             self._statuses.pop(user, None)
-            self._stale_users.pop(user, None)
+            self._statuses_published.pop(user, None)
 
     def note_disconnected(self) -> None:
-        """Record that the connection was lost. The entries are kept."""
+        """Record that the connection was lost. Each status keeps its mark until it is sent again."""
+        self._statuses.update(self.statuses)
+        self._doubt = self._stale_since = None
         for room in self._rooms.values():
             room.is_synced = False
             room.partial_snapshot = {}
@@ -237,21 +243,29 @@ class PresenceState:
                 unreachable=self.view(topic).unreachable,
             )
             self._stale_views.setdefault(topic, view)
-        for user in self._statuses:
-            self._stale_users.setdefault(user, since)
+        self._stale_since = self._stale_since or since
 
-    def stale_view_events(self) -> list[Presence]:
-        """Return the view events for stale rooms."""
-        return [
-            event
-            for topic, view in self._stale_views.items()
-            for event in self._publish_view(topic, view)
-        ]
+    def stale_events(self) -> list[Presence]:
+        """Return the events for stale rooms and users."""
+        return self._publish(list(self._stale_views))
 
     def clear_stale(self) -> list[Presence]:
         """Clear the stale marks. The same connection has recovered, so nothing was missed."""
-        stale, self._stale_views, self._stale_users = self._stale_views, {}, {}
-        return [event for topic in stale for event in self._publish_view(topic, self.view(topic))]
+        stale, self._stale_views, self._stale_since = list(self._stale_views), {}, None
+        return self._publish(stale)
+
+    def _publish(self, topics: list[str]) -> list[Presence]:
+        views = [event for topic in topics for event in self._publish_view(topic, self.view(topic))]
+        return views + self._publish_statuses(filter(None, self._statuses.values()))
+
+    def _publish_statuses(self, frames: Iterable[StatusFrame]) -> list[Presence]:
+        events: list[Presence] = []
+        for frame in map(self._marked, frames):
+            before = self._statuses_published.get(frame.user)
+            self._statuses_published[frame.user] = frame
+            if before is None or _status_fields(before) != _status_fields(frame):
+                events.append(StatusHappened(frame, None if before is None else before.status))
+        return events
 
     def _publish_view(self, topic: str, view: ViewFrame) -> list[Presence]:
         before = self._views_published.get(topic) or _complete(topic)
@@ -338,12 +352,15 @@ class PresenceState:
         """Store a status, and return an event if it differs visibly from the last one."""
         if frame.user not in self._statuses:
             return []
-        before = self._statuses[frame.user]
         self._statuses[frame.user] = frame
-        self._stale_users.pop(frame.user, None)
-        if before is not None and _status_fields(before) == _status_fields(frame):
-            return []
-        return [StatusHappened(status=frame, previous=None if before is None else before.status)]
+        return self._publish_statuses([frame])
+
+    def take_doubt(self, doubt: Doubt) -> list[Presence]:
+        """Apply the connection's doubt, and return an event for each mark that comes or goes."""
+        self._doubt = doubt.as_of
+        # Skip the statuses of earlier connections. Otherwise a quick reconnect would cause events.
+        frames = filter(None, self._statuses.values())
+        return self._publish_statuses(frame for frame in frames if frame.as_of is None)
 
     def take_view(self, frame: ViewFrame) -> list[Presence]:
         """Store a view, and return an event if it differs from the last one."""
@@ -383,16 +400,10 @@ def _removed(topic: str, room: _RoomState, ref: str, reason: str) -> list[Presen
 
 
 def _status_fields(frame: StatusFrame) -> tuple[object, ...]:
-    # Omits `as_of`, which advances without a visible change, and `reason`, which is unknown to a
-    # gateway that did not see the user leave.
-    return (
-        frame.status,
-        frame.devices,
-        frame.text,
-        frame.emoji,
-        frame.since,
-        frame.last_seen,
-    )
+    # Omits the time in `as_of`, which advances without a visible change, and `reason`, which is
+    # unknown to a gateway that did not see the user leave.
+    shown = (frame.status, frame.devices, frame.text, frame.emoji, frame.since, frame.last_seen)
+    return (*shown, frame.as_of is None)
 
 
 def _view_fields(frame: ViewFrame) -> tuple[object, ...]:

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.vocabulary import (
-    Pong,
-)
+from presence_actors.core.vocabulary import Pong
 
 __all__ = ["ServerClock"]
 

@@ -18,6 +18,7 @@ from presence_actors.core.effects import (
     SessionEffect,
     SessionEnded,
     SnapshotCame,
+    StatusHappened,
     Tell,
     ViewHappened,
     WelcomeHappened,
@@ -63,6 +64,7 @@ from presence_actors.core.vocabulary import (
 
 SINCE = WallMs(1_000)
 KNOBS = Knobs()
+BOB = StatusFrame(user=UserId("bob"), status=UserStatus.ONLINE)
 
 
 class ConstantRng:
@@ -172,7 +174,7 @@ def test_the_first_connection_sends_hello_and_reports_the_welcome() -> None:
     client = Harness("ws://a", "ws://b")
     assert client.waits() == [OpenConnection("ws://a")]
     assert client.happens(ConnectionOpened("ws://a")) == [
-        Say(Hello(token="dev:alice", device="desktop", status="online"))
+        Say(Hello(token="dev:alice", device="desktop", status="online", caps=["doubt"]))
     ]
     assert client.receives(welcome(0)) == [Tell(WelcomeHappened("a/g0", resumed=False))]
     assert client.machine.deadline() == client.at + 22_500
@@ -245,7 +247,7 @@ def silent(*urls: str) -> Harness:
     client.connects()
     client.watches(1, Sub(topics=["room:lobby"], users=["bob"]))
     client.receives(Snap(topic="room:lobby", state=[entry("x")], cursor="c"))
-    client.receives(StatusFrame(user=UserId("bob"), status=UserStatus.ONLINE))
+    client.receives(BOB)
     start = client.at
     assert client.waits() == [Say(Ping(t=start + 20_000))]
     return client
@@ -258,7 +260,8 @@ def test_an_unresponsive_gateway_makes_the_state_stale_and_another_is_tried() ->
     view = ViewHappened("room:lobby", Quality.PARTIAL, ["a/g0"], WallMs(since), [])
     reason = "ws://a did not answer within 5000 ms"
     interrupted = InterruptionHappened(reason, retry_ms=5_000)
-    assert client.waits() == [Tell(interrupted), Tell(view)]
+    marked = StatusHappened(msgspec.structs.replace(BOB, as_of=WallMs(since)), UserStatus.ONLINE)
+    assert client.waits() == [Tell(interrupted), Tell(view), Tell(marked)]
     assert client.machine.phase is Phase.WAITING
     assert client.machine.statuses["bob"].as_of == since
     assert client.waits() == [OpenConnection("ws://b")]
@@ -289,6 +292,7 @@ def test_a_gateway_that_answers_late_keeps_its_client(steps: int) -> None:
         *closed,
         Tell(WelcomeHappened("a/g0", resumed=True)),
         Tell(ViewHappened("room:lobby", Quality.COMPLETE, [], None, [])),
+        Tell(StatusHappened(BOB, UserStatus.ONLINE)),
     ]
     assert client.machine.inspect().url == "ws://a"
     assert client.machine.statuses["bob"].as_of is None

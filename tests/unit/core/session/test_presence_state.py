@@ -182,12 +182,12 @@ def test_an_entry_missing_from_a_snapshot_leaves_for_an_unknown_reason() -> None
 
 
 def test_a_status_is_reported_only_if_it_changes_visibly() -> None:
-    """A new `as_of` or reason is stored, but produces no event."""
+    """A new reason is stored, but produces no event."""
     presence = watched()
     online = StatusFrame(user=UserId("bob"), status=UserStatus.ONLINE, devices=["web"])
     assert presence.take_status(online) == [StatusHappened(online, None)]
     later = StatusFrame(
-        user=UserId("bob"), status=UserStatus.ONLINE, devices=["web"], as_of=WallMs(5)
+        user=UserId("bob"), status=UserStatus.ONLINE, devices=["web"], reason="left"
     )
     assert presence.take_status(later) == []
     assert presence.statuses == {"bob": later}

@@ -1,0 +1,121 @@
+// The mark (`as_of`) of a status: where it comes from, and when a handler gets an event.
+
+import assert from "node:assert/strict"
+import { beforeEach, mock, test } from "node:test"
+
+import { Peer } from "./peer.mjs"
+
+const TIMES = { heartbeat_ms: 25_000, lease_ms: 60_000, server_ms: 1_000 }
+const CUT = 700
+
+beforeEach(() => {
+  mock.timers.reset()
+  mock.timers.enable({ apis: ["setTimeout", "Date"], now: 1_000_000 })
+  mock.method(performance, "now", () => Date.now())
+})
+
+const status = (user, word, as_of) => ({ type: "status", user, status: word, as_of })
+const doubt = (as_of) => ({ type: "doubt", as_of })
+
+/** Watch bob, who is online, and carol, who is offline. `tell` returns the events since its last call. */
+const watching = async () => {
+  const peer = new Peer(["ws://one", "ws://two"])
+  const watch = peer.client.watch(["bob", "carol"])
+  await peer.stand(TIMES)
+  await peer.tell(status("bob", "online"), status("carol", "offline"))
+  const heard = []
+  watch.onStatus(({ user, status, certain }) => {
+    assert.equal(certain, status.certain)
+    heard.push(`${user} ${status.status} ${certain ? "certain" : status.as_of}`)
+  })
+  const tell = async (...frames) => {
+    await peer.tell(...frames)
+    return heard.splice(0)
+  }
+  const marks = () => [...watch.statuses.values()].map(({ as_of }) => as_of)
+  return { peer, watch, tell, marks }
+}
+
+test("only a known status without a mark is certain", async () => {
+  const { watch, tell } = await watching()
+  const words = { online: true, away: true, dnd: true, offline: true, unreachable: false, unknown: false }
+  for (const [word, certain] of Object.entries(words)) {
+    await tell(status("bob", word), status("carol", word, CUT))
+    assert.deepEqual(watch.statuses.get("bob"), { user: "bob", status: word, certain })
+    assert.equal(watch.statuses.get("carol").certain, false)
+  }
+})
+
+for (const [form, marked] of [["doubt", doubt], ["status", (as_of) => status("carol", "offline", as_of)]]) {
+  test(`a mark that comes or goes fires, and a new time does not (${form} frames)`, async () => {
+    const { tell, marks } = await watching()
+    assert.deepEqual(await tell(marked(CUT)), ["carol offline 700"])
+    assert.deepEqual(await tell(marked(CUT - 5)), [])
+    assert.deepEqual(marks(), [undefined, CUT - 5])
+    assert.deepEqual(await tell(marked()), ["carol offline certain"])
+  })
+}
+
+test("doubt applies to later statuses and watches, and leaves their own marks", async () => {
+  const { peer, tell, marks } = await watching()
+  await tell(doubt(CUT))
+  const later = peer.client.watch("dave")
+  assert.deepEqual(await tell(status("bob", "offline"), status("dave", "offline")), ["bob offline 700"])
+  assert.equal(later.statuses.get("dave").as_of, CUT)
+  assert.deepEqual(await tell(status("carol", "away")), ["carol away certain"])
+  assert.deepEqual(await tell(status("carol", "offline", 5)), ["carol offline 5"])
+  assert.deepEqual(await tell(doubt()), ["bob offline certain"])
+  assert.deepEqual(marks(), [undefined, 5])
+})
+
+test("a status keeps its mark until the next gateway has sent it", async () => {
+  const { peer, tell, marks } = await watching()
+  await tell(doubt(CUT))
+  await peer.returns(TIMES)
+  assert.deepEqual(await tell(doubt(900), doubt()), [])
+  assert.deepEqual(marks(), [1_000, CUT])
+  assert.deepEqual(await tell(status("carol", "offline")), ["carol offline certain"])
+})
+
+test("a new connection starts without doubt", async () => {
+  const { peer, tell } = await watching()
+  await tell(doubt(CUT))
+  await peer.returns(TIMES)
+  assert.deepEqual(await tell(status("bob", "offline")), ["bob offline certain"])
+})
+
+test("a quick reconnect fires no status event, even just before another one", async () => {
+  for (const frame of [doubt(), doubt(CUT)]) {
+    const { peer, watch, tell } = await watching()
+    await tell(frame)
+    for (let loss = 0; loss < 2; loss += 1) {
+      await peer.returns(TIMES)
+      assert.equal(watch.statuses.get("bob").certain, false)
+      assert.deepEqual(await tell(frame, status("bob", "online"), status("carol", "offline")), [])
+      await peer.pass(3_500)
+    }
+    await peer.pass(5_000)
+    assert.deepEqual(await tell(), [])
+  }
+})
+
+test("a lasting interruption marks each unconfirmed status with an event", async () => {
+  const { peer, tell } = await watching()
+  await peer.returns(TIMES)
+  await peer.pass(3_999)
+  assert.deepEqual(await tell(status("bob", "online")), [])
+  await peer.pass(1)
+  assert.deepEqual(await tell(), ["carol offline 1000"])
+  assert.deepEqual(await tell(status("carol", "offline")), ["carol offline certain"])
+})
+
+test("a gateway that answers late confirms only what it has sent", async () => {
+  const { peer, tell, marks } = await watching()
+  await peer.returns({ ...TIMES, server_ms: 2_000 })
+  await tell(status("bob", "online"))
+  await peer.pass(22_500)
+  await peer.pass(5_000)
+  assert.deepEqual(await tell(), ["carol offline 1000", "bob online 2000"])
+  assert.deepEqual(await tell({ type: "pong" }), ["bob online certain"])
+  assert.deepEqual(marks(), [undefined, 1_000])
+})
