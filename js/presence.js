@@ -22,6 +22,7 @@ const REVOKED_MS = 1_000
 const TIMER_MS_MAX = 2 ** 31 - 1
 const NAMES_PER_FRAME = 50
 const WAITING_MAX = 1_000
+const INVALID = ["bad_frame", "too_long", "too_big"]
 const TOO_BIG = 1009
 const DRAINED = 1012
 const OPEN = 1
@@ -369,6 +370,8 @@ class Client extends Emitter {
   #usedAt = now()
   /** The last intent from this device that a gateway accepted. */
   #intent
+  /** The id of the pending `invisible` that the last hello carried. */
+  #hidingId
   /** The last `err` or `goaway` that the gateway sent before closing. */
   #closeHint = {}
   #ids = 0
@@ -671,14 +674,21 @@ class Client extends Emitter {
           session,
           resume: session && ++this.#resume,
           caps: ["doubt"],
-          // After a full cluster restart only clients have the intent.
-          intent: this.#intent && aged(this.#intent),
+          intent: this.#intentForHello(),
         }
         socket.send(textOf(hello))
       })()
     } catch (error) {
       ifActive(() => this.#lost(socket, `no token: ${error?.message}`))()
     }
+  }
+
+  /** Return the latest intent if it hides, else the last accepted one. Either may have been lost. */
+  #intentForHello() {
+    const [id, latest] = [...this.#flights].findLast(([, { frame }]) => frame.type === "intent") ?? []
+    this.#hidingId = latest?.frame.status === "invisible" && id
+    const intent = this.#hidingId ? latest.frame : this.#intent
+    return intent && aged(intent)
   }
 
   async #token() {
@@ -863,7 +873,7 @@ class Client extends Emitter {
       case "err":
         if (frame.id) this.#answered(frame.id, frame)
         else if (frame.target) this.#forbidden(frame)
-        else this.#closeHint = frame
+        else this.#hinted(frame, socket)
         break
       case "snap":
         if (room?._snap(frame)) this.#lost(socket, "part missing")
@@ -889,6 +899,15 @@ class Client extends Emitter {
       case "goaway":
         this.#closeHint = { jitter_ms: 0, ...frame }
         if (frame.gateways) this.#learn(frame.gateways)
+    }
+  }
+
+  #hinted(frame, socket) {
+    this.#closeHint = frame
+    // An invalid intent fails its whole hello, and would fail every later one.
+    if (socket === this.#attempt && this.#hidingId && INVALID.includes(frame.code)) {
+      this.#answered(this.#hidingId, frame)
+      this.#lost(socket)
     }
   }
 
@@ -923,6 +942,8 @@ class Client extends Emitter {
     for (const permit of this.#neededPermits()) this.#show(permit)
     for (const topic of new Set([...left, ...topics])) if (topic) this.#restateRoom(topic, before)
     for (const { frame, waiting } of before) {
+      // An intent from before the first welcome has no server time yet.
+      if (frame.type === "intent") frame.made ??= this.#wallAt(frame.at)
       if (!frame.topic && waiting.length) this.#enqueue(frame, waiting)
     }
     // Keep users that were never accepted in their own frames, since a refusal fails a whole `sub`.

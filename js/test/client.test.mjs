@@ -501,6 +501,58 @@ test("an accepted intent is sent in each hello, in case the cluster has lost it"
   assert.deepEqual(intent, { type: "intent", status: "invisible", text: "half \ufffd", age_ms: 5_000, made: 1 })
 })
 
+test("a hello carries a pending intent only if it hides", async () => {
+  for (const [accepted, pending, inHello, made] of [
+    ["away", ["invisible"], "invisible", 101],
+    ["away", ["dnd", "invisible"], "invisible", 201],
+    ["away", ["invisible", "dnd"], "away", 1],
+    ["invisible", ["dnd"], "invisible", 1],
+  ]) {
+    const peer = new Peer()
+    await peer.stand()
+    peer.client.setIntent({ status: accepted })
+    await peer.tell({ type: "ok", id: peer.said()[0].id })
+    for (const status of pending) {
+      await peer.pass(100)
+      peer.client.setIntent({ status })
+    }
+    await peer.lose()
+    await peer.pass(1_000)
+    const { intent } = await peer.open()
+    assert.deepEqual([intent.status, intent.made], [inHello, made])
+  }
+})
+
+test("an intent from before the first welcome is dated once", async () => {
+  const peer = new Peer()
+  peer.client.setIntent({ status: "invisible" })
+  await peer.pass(300)
+  const { intent } = await peer.open()
+  assert.deepEqual([intent.status, intent.age_ms], ["invisible", 300])
+  await peer.tell({ ...WELCOME, server_ms: 70_000 })
+  assert.equal(peer.said()[0].made, 69_700)
+  await peer.lose()
+  await peer.pass(1_000)
+  assert.equal((await peer.open()).intent.made, 69_700)
+  await peer.tell({ ...WELCOME, server_ms: 90_000 })
+  assert.equal(peer.said()[0].made, 69_700)
+})
+
+test("an invalid invisible is rejected, and does not fail the next hello", async () => {
+  const peer = new Peer()
+  const refused = assert.rejects(peer.client.setIntent({ status: "invisible", text: "much" }), { code: "too_long" })
+  const fails = async (code) => {
+    assert.equal((await peer.open()).intent.text, "much")
+    await peer.tell({ type: "err", code, message: "no" })
+    await peer.lose()
+    await peer.pass(4_000)
+  }
+  await fails("unavailable")
+  await fails("too_long")
+  await refused
+  assert.equal((await peer.open()).intent, undefined)
+})
+
 test("full jitter: within a second at first, then twice as much each time, at most a minute", async () => {
   const waits = []
   const peer = new Peer("ws://one", { random: () => 0.999 })

@@ -51,6 +51,12 @@ test("a watch receives a user's status changes", async () => {
   assert.deepEqual(statuses, ["offline", "online", "away", "dnd", "offline"])
 })
 
+test("an invalid invisible from before the first welcome is refused, and the client connects", async () => {
+  const erin = cluster.connect("erin", cluster.urls)
+  await assert.rejects(erin.setIntent({ status: "invisible", text: "x".repeat(141) }), { code: "too_long" })
+  await until("erin is connected", () => erin.connected)
+})
+
 test("an intent's expiry in seconds is refused, and the error names the unit", async () => {
   const carl = cluster.connect("carl", cluster.urls)
   const seconds = Math.round(Date.now() / 1000) + 60

@@ -145,7 +145,7 @@ class Hello(msgspec.Struct, frozen=True, tag="hello", kw_only=True, omit_default
     On an established connection, another hello refreshes the token and changes nothing else.
 
     `idle_ms` is the time since the device was last used, so that an idle device stays away after a
-    reconnect. `intent` is the last intent that this client sent, in case the cluster has lost it.
+    reconnect. `intent` is its last accepted intent, or a pending `invisible`; either may be lost.
     """
 
     token: str | None = None

@@ -27,7 +27,7 @@ from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.limits import ROOMS_PER_SESSION_MAX
 from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.shared.meta import merge_patch
-from presence_actors.core.values import Meta
+from presence_actors.core.values import IntentStatus, Meta
 from presence_actors.core.vocabulary import (
     Err,
     ErrorCode,
@@ -122,10 +122,15 @@ class Requests:
         return next((status for status in reversed(statuses) if status), self._status)
 
     def intent(self, now: Instant) -> Intent | None:
-        """Return the last intent from this device that a gateway accepted."""
-        if self._intent is None:
+        """Return the intent for a hello: the latest if it hides, else the last accepted one."""
+        chosen = self._intent
+        for flight in self._flights.values():
+            if isinstance(flight.message, Intent):
+                hides = flight.message.status == IntentStatus.INVISIBLE
+                chosen = (flight.message, flight.at) if hides else self._intent
+        if chosen is None:
             return None
-        message, at = self._intent
+        message, at = chosen
         return msgspec.structs.replace(message, id=None, age_ms=now - at)
 
     @property
@@ -334,12 +339,7 @@ class Requests:
                 room.since = now
             self._restate_room(topic, room, before)
         self._restate_subs(presence, before)
-        intents = [flight for flight in before.values() if isinstance(flight.message, Intent)]
-        if intents:
-            requests = [request for flight in intents for request in flight.requests]
-            made = intents[-1].at
-            message = msgspec.structs.replace(intents[-1].message, age_ms=at - made)
-            self._enqueue(_InFlight(message, requests, at=made))
+        self._restate_intent(before, now, at)
         return [*resolves, *self.send_unsent()]
 
     def fail_sent(
@@ -463,6 +463,16 @@ class Requests:
         ]
         if requests or message.status != reported_status:
             self._enqueue(_InFlight(message, requests))
+
+    def _restate_intent(self, before: dict[int, _InFlight], now: WallMs, at: Instant) -> None:
+        intents = [flight for flight in before.values() if isinstance(flight.message, Intent)]
+        if intents and isinstance(message := intents[-1].message, Intent):
+            requests = [request for flight in intents for request in flight.requests]
+            age_ms = at - intents[-1].at
+            # An intent from before the first welcome has no server time yet.
+            made = message.made or now - age_ms
+            message = msgspec.structs.replace(message, age_ms=age_ms, made=made)
+            self._enqueue(_InFlight(message, requests, at=intents[-1].at))
 
     def _restate_room(self, topic: str, room: _Room, before: dict[int, _InFlight]) -> None:
         requests = [

@@ -545,12 +545,52 @@ def test_an_accepted_intent_is_sent_in_each_hello() -> None:
     assert client.dials().intent == Intent(status="away", age_ms=client.at - chosen_at, made=1_000)
 
 
+@pytest.mark.parametrize(
+    ("accepted", "pending", "in_hello"),
+    [
+        ("away", ["invisible"], "invisible"),
+        ("away", ["dnd", "invisible"], "invisible"),
+        ("away", ["invisible", "dnd"], "away"),
+        ("invisible", ["dnd"], "invisible"),
+    ],
+)
+def test_a_hello_carries_a_pending_intent_only_if_it_hides(
+    accepted: str, pending: list[str], in_hello: str
+) -> None:
+    """Otherwise the next gateway would show the device until the request is repeated."""
+    client = Harness()
+    client.connects()
+    client.asks(1, Intent(status=accepted))
+    client.receives(Ok(id=1))
+    made = {accepted: client.at}
+    for request, status in enumerate(pending, 2):
+        client.at += 100
+        made[status] = client.at
+        client.asks(request, Intent(status=status))
+    client.happens(ConnectionLost(1006, ""))
+    intent = client.dials().intent
+    assert intent == Intent(status=in_hello, age_ms=client.at - made[in_hello], made=made[in_hello])
+
+
+def test_an_intent_from_before_the_first_welcome_is_dated_once() -> None:
+    """The second gateway's clock differs, but the intent keeps the time from the first."""
+    client = Harness()
+    client.asks(1, Intent(status="invisible"))
+    client.at += 300
+    assert client.dials().intent == Intent(status="invisible", age_ms=300)
+    dated = Intent(status="invisible", made=SINCE - 300)
+    assert sent(client.receives(welcome(0))) == [msgspec.structs.replace(dated, id=2, age_ms=300)]
+    client.happens(ConnectionLost(1006, ""))
+    assert client.dials().intent == msgspec.structs.replace(dated, age_ms=800)
+    assert sent(client.receives(welcome(1))) == [msgspec.structs.replace(dated, id=3, age_ms=800)]
+
+
 def test_only_the_last_of_several_intents_is_sent() -> None:
     """The later of two intents is sent, and both requests are answered."""
     client = Harness()
     client.asks(1, Intent(status="away"))
     client.asks(2, Intent(status="dnd"))
-    assert sent(client.connects()) == [Intent(id=3, status="dnd")]
+    assert sent(client.connects()) == [Intent(id=3, status="dnd", made=SINCE)]
     assert [type(effect) for effect in client.receives(Ok(id=3))] == [Resolve, Resolve]
 
 
