@@ -9,6 +9,7 @@ const COMPLETE = { quality: "complete" }
 const now = () => Math.round(performance.now())
 const SUBPROTOCOL = "presence.v1.json"
 const QUICK_MS = 1_000
+const JITTER_MS = 10_000
 const RETRY_MS_MAX = 60_000
 const GREETING_MS = 5_000
 const GREETING_MS_MAX = 20_000
@@ -358,6 +359,9 @@ class Client extends Emitter {
   #staleTimer
   /** Attempts since the last established connection. */
   #attempts = 0
+  /** When the first of them began, and when the current round through all gateways began. */
+  #firstAt
+  #roundAt
   #resume = 0
   /** The attempt that the welcome answered. */
   #welcomedAs = 0
@@ -649,6 +653,8 @@ class Client extends Emitter {
     const ifActive = (handle) => (event) => {
       if (socket === this.#attempt || socket === this.#socket) handle(event)
     }
+    if (!this.#attempts) this.#firstAt = now()
+    if (this.#attempts % this.#urls.length === 0) this.#roundAt = now()
     // The timeout grows: gateways are slow in a reconnect storm, and retries would add to the load.
     const longer = 2 ** (this.#attempts++ / this.#urls.length)
     const greetingMs = Math.min(this.#withinGrace(GREETING_MS) * longer, GREETING_MS_MAX)
@@ -737,7 +743,7 @@ class Client extends Emitter {
       if (this.#attempt) return
     }
     this.#attempt = null
-    if (code === DRAINED) this.#closeHint.jitter_ms ??= QUICK_MS * 10
+    if (code === DRAINED) this.#closeHint.jitter_ms ??= JITTER_MS
     if (this.#closeHint.code === "unauthorized") this.#closeHint.retry_after_ms ??= REVOKED_MS
     const wait = this.#waitMs()
     const [named] = (this.#closeHint.gateways ?? []).map(addressOf)
@@ -796,7 +802,13 @@ class Client extends Emitter {
   }
 
   #nextGateway() {
-    this.#url = this.#urls[this.#urls.indexOf(this.#url) + 1] ?? this.#urls[0]
+    const count = this.#urls.length
+    // Begin later rounds anywhere. Otherwise all clients would return to the same gateway.
+    const next =
+      this.#attempts === count
+        ? Math.floor(this.#options.random() * count)
+        : this.#urls.indexOf(this.#url) + 1
+    this.#url = this.#urls[next % count]
   }
 
   #dialIn(wait) {
@@ -809,12 +821,21 @@ class Client extends Emitter {
     const { retry_after_ms: after = 0, retry_in_ms: least = after, jitter_ms: jitter } =
       this.#closeHint
     const quick = Math.min(this.#withinGrace(QUICK_MS), this.#graceMs / 10)
-    const failures = this.#attempts - this.#urls.length + 1
     const bound =
       jitter === undefined
-        ? Math.min(quick * 2 ** Math.max(0, failures), RETRY_MS_MAX)
+        ? this.#backoffMs(quick)
         : Math.max(quick, Math.min(jitter, (this.#graceMs * 2) / 3))
     return least + this.#options.random() * bound
+  }
+
+  /** The backoff lies between rounds, so that a dead gateway costs none. */
+  #backoffMs(quick) {
+    const rounds = this.#attempts / this.#urls.length
+    if (rounds < 1) return quick
+    if (rounds % 1) return 0
+    // Rounds begin at most this far apart. A restarted cluster waits that long for its clients.
+    const period = Math.min(JITTER_MS + 2 * (this.#roundAt - this.#firstAt), RETRY_MS_MAX)
+    return Math.max(quick, Math.min(quick * 2 ** rounds, this.#roundAt + period - now()))
   }
 
   #end(code, message) {
@@ -898,7 +919,8 @@ class Client extends Emitter {
         break
       case "goaway":
         this.#closeHint = { jitter_ms: 0, ...frame }
-        if (frame.gateways) this.#learn(frame.gateways)
+        // Keep the others: the named ones may be stopping too, and never return.
+        if (frame.gateways) this.#learn([...this.#urls, ...frame.gateways])
     }
   }
 

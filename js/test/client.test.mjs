@@ -585,6 +585,55 @@ test("the next gateway is tried after a loss, and those that the welcome names",
   }
 })
 
+test("with one of three gateways gone, a client is back in the time that the server assumes", async () => {
+  const urls = ["ws://one/ws", "ws://two/ws", "ws://three/ws"]
+  for (const gone of urls) {
+    // Short waits let the backoff outgrow the outage, and long ones then use all of it.
+    for (const [isSilent, shortWaits] of [[false, 0], [false, 12], [true, 0], [true, 12]]) {
+      mock.timers.reset()
+      mock.timers.enable({ apis: ["setTimeout", "Date"] })
+      let draws = 0
+      const peer = new Peer(urls, { random: () => (draws++ < shortWaits ? 0 : 0.999) })
+      await peer.stand()
+      await peer.lose()
+      let missedAt = 0
+      for (let seen = 1; Date.now() < 240_000; mock.timers.tick(100)) {
+        if (peer.sockets.length === seen) continue
+        seen += 1
+        if (peer.socket.url !== gone) {
+          const allowed = Math.min(10_000 + 2 * missedAt, 60_000) + 3_000
+          assert.ok(Date.now() - missedAt <= allowed, `${Date.now()} after ${missedAt}, without ${gone}`)
+          missedAt = Date.now()
+        }
+        if (!isSilent || peer.socket.url !== gone) peer.socket.onclose({ code: 1006 })
+      }
+      assert.ok(peer.sockets.length < 45, `${peer.sockets.length} attempts`)
+    }
+  }
+})
+
+test("the second round begins at a random gateway, and tries them all", async () => {
+  for (const [random, order] of [[0.1, "abcabc"], [0.5, "abcbca"], [0.9, "abccab"]]) {
+    const peer = new Peer(["ws://a", "ws://b", "ws://c"], { random: () => random })
+    while (peer.sockets.length < 6) {
+      await peer.lose()
+      await peer.pass(2_000)
+    }
+    assert.equal(peer.sockets.map(({ url }) => url[5]).join(""), order)
+  }
+})
+
+test("a goaway adds to the known gateways", async () => {
+  const peer = new Peer()
+  await peer.stand({ gateways: ["ws://two", "ws://three"] })
+  await peer.tell({ type: "goaway", reason: "end", gateways: ["ws://three"] })
+  for (const url of ["ws://three/ws", "ws://one/ws", "ws://two/ws"]) {
+    await peer.lose()
+    await peer.pass(1_000)
+    assert.equal(peer.socket.url, url)
+  }
+})
+
 test("a secure client ignores unencrypted URLs", async () => {
   const peer = new Peer("wss://one")
   await peer.stand({ gateways: ["ws://two"] })

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -38,6 +39,8 @@ _LOST: Final = 1006
 _PROTOCOL: Final = 1002
 #: How long a closing handshake may take.
 _CLOSE_S: Final = 1.0
+#: How long the token of a failed attempt serves the next attempts.
+_SPARE_TOKEN_S: Final = 1.0
 
 _SCHEMES: Final = {"ws": "ws", "wss": "wss", "http": "ws", "https": "wss"}
 
@@ -85,11 +88,11 @@ class _Connection:
         if self.post is not None:
             self.post(event)
 
-    async def run(self, get_token: Callable[[], str | Awaitable[str]] | None) -> None:
+    async def run(self, get_token: Callable[[], Awaitable[str]] | None) -> None:
         if get_token is not None:
             # Fetch the token before connecting, so that the gateway does not have to wait for it.
             try:
-                self.token = await token_of(get_token)
+                self.token = await get_token()
             except Exception as error:  # noqa: BLE001  # application code may raise anything
                 return self.report(ConnectFailed(self.url, f"no token: {error}"))
         # One aiohttp session per socket: closing it is aiohttp's only way to abort a connection.
@@ -208,6 +211,8 @@ class Connector:
             )
         self._post = post
         self._get_token = get_token
+        #: A token that no gateway has been shown, and the loop time until which it is reused.
+        self._spare_token = ("", -math.inf)
         self._subprotocol = ENCODINGS[encoding]
         self._encode = _ENCODERS[encoding]
         #: Opening or open connections. The newest is last, and a fallback may precede it.
@@ -221,9 +226,18 @@ class Connector:
         connection = _Connection(url, self._post, subprotocol=self._subprotocol)
         connection.post = partial(self._report, connection)
         self._connections.append(connection)
-        task = asyncio.create_task(connection.run(self._get_token))
+        source = self._get_token
+        get_token = None if source is None else partial(self._token_for_attempt, source)
+        task = asyncio.create_task(connection.run(get_token))
         self._tasks[connection] = task
         task.add_done_callback(lambda _task: self._tasks.pop(connection, None))
+
+    async def _token_for_attempt(self, get_token: Callable[[], str | Awaitable[str]]) -> str:
+        # Otherwise a round through dead gateways would ask the app server once for each of them.
+        clock = asyncio.get_running_loop().time
+        if clock() >= self._spare_token[1]:
+            self._spare_token = (await token_of(get_token), clock() + _SPARE_TOKEN_S)
+        return self._spare_token[0]
 
     def send(self, message: ClientMessage) -> None:
         """Send a frame on the newest open connection; never blocks."""
@@ -231,6 +245,7 @@ class Connector:
             if connection.is_open:
                 if isinstance(message, Hello) and self._get_token is not None:
                     token, connection.token = connection.token, None
+                    self._spare_token = ("", -math.inf)
                     if token is None:
                         renewal = self._renew(connection, message, self._get_token)
                         connection.renewal = asyncio.create_task(renewal)

@@ -282,7 +282,7 @@ class SessionMachine(PublicState):
             return self._end(lost.code, lost.reason or _closed(lost.code))
         self._note_disconnected()
         if self._phase is Phase.WAITING:
-            wait_ms = self._gateways.wait_ms()
+            wait_ms = self._gateways.wait_ms(now.instant, None, None)
             self._next_at = min(self._next_at, Instant(now.instant + wait_ms))
         return []
 
@@ -300,7 +300,7 @@ class SessionMachine(PublicState):
     ) -> list[SessionEffect]:
         """Schedule the next attempt after a lost connection or a failed attempt."""
         was_established = self._phase is Phase.STANDING
-        wait_ms = self._gateways.note_lost(drained=drained)
+        wait_ms = self._gateways.note_lost(now.instant, drained=drained)
         self._phase = Phase.WAITING
         self._next_at = Instant(now.instant + wait_ms)
         self._retry_at = None
@@ -389,7 +389,7 @@ class SessionMachine(PublicState):
             return [Tell(event=event) for event in self._presence.stale_events()]
         if self._phase is Phase.WAITING and now.instant >= self._next_at:
             self._phase = Phase.CONNECTING
-            self._gateways.begin()
+            self._gateways.begin(now.instant)
             self._next_at = Instant(now.instant + self._gateways.greeting_ms)
             return [OpenConnection(url=self._gateways.url)]
         if self._phase in (Phase.CONNECTING, Phase.GREETING) and now.instant >= self._next_at:

@@ -1,8 +1,9 @@
 """Chooses which gateway a client dials next, and when.
 
-After a loss, each known gateway is tried once within the grace period, so that subscribers do not
-notice the interruption. Further failures double the wait. All waits use full jitter. Otherwise the
-clients of a lost gateway would all reconnect at the same moment.
+A *round* tries each known gateway once. The first round fits into the grace period, so that
+subscribers do not notice the interruption. The backoff lies between rounds, so that a dead gateway
+costs none. All waits use full jitter. Otherwise the clients of a lost gateway would all reconnect
+at the same moment.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 from typing import Final
 
 from presence_actors.config import Knobs
+from presence_actors.core.instants import Instant
 from presence_actors.core.randomness import Rng
 from presence_actors.core.vocabulary import Err, ErrorCode, Goaway
 
@@ -45,6 +47,8 @@ class ReconnectPolicy:
         self.url = urls[0]
         #: Attempts since the last established connection.
         self.attempts = 0
+        #: When the first of them began, and when the current round began.
+        self._first_at = self._round_at = Instant(0)
         self.grace_ms = knobs.grace_connection_ms
         #: How long the current attempt may take until the welcome.
         self.greeting_ms = 0
@@ -74,50 +78,54 @@ class ReconnectPolicy:
         """Record an established connection to this gateway, and reset the backoff."""
         self.url, self.attempts = url, 0
 
-    def begin(self) -> None:
+    def begin(self, now: Instant) -> None:
         """Count an attempt, and set its `greeting_ms`."""
         count = len(self.urls)
-        greeting_ms = max(100, min(_GREETING_MS_MAX, self.grace_ms // (2 * count)))
-        doublings = min(self.attempts // count, 10)
+        rounds, tried = divmod(self.attempts, count)
+        if not tried:
+            self._first_at, self._round_at = self._first_at if rounds else now, now
         self.attempts += 1
-        self.greeting_ms = min(greeting_ms << doublings, _GREETING_MS_LIMIT)
+        greeting_ms = max(100, min(_GREETING_MS_MAX, self.grace_ms // (2 * count)))
+        self.greeting_ms = min(greeting_ms << min(rounds, 10), _GREETING_MS_LIMIT)
 
-    def note_lost(self, *, drained: bool) -> int:
+    def note_lost(self, now: Instant, *, drained: bool) -> int:
         """Move on after a lost connection or a failed attempt, and return the wait in ms."""
-        wait_ms = self.wait_ms(self.goaway, self.error, drained=drained)
+        wait_ms = self.wait_ms(now, self.goaway, self.error, drained=drained)
         named = self.goaway.gateways[:1] if self.goaway is not None else []
         self.goaway = self.error = None
         # Only a gateway that was in use chooses the next. Otherwise two that drain would send the
         # client back and forth.
         if named and not self.attempts and _with_path(named[0]) in self.urls:
             self.url = _with_path(named[0])
+        elif self.attempts == len(self.urls) > 1:
+            # Begin later rounds anywhere. Otherwise all clients would return to the same gateway.
+            self.url = self.urls[int(self._rng.random() * self.attempts)]
         else:
             self.advance()
         return wait_ms
 
     def wait_ms(
-        self, goaway: Goaway | None = None, error: Err | None = None, *, drained: bool = False
+        self, now: Instant, goaway: Goaway | None, error: Err | None, *, drained: bool = False
     ) -> int:
-        """Return the wait before the next attempt.
-
-        Args:
-            goaway: The `goaway` that the gateway sent before it closed the connection.
-            error: The error that the gateway sent before it closed the connection.
-            drained: Whether the gateway is draining.
-        """
+        """Return the wait before the next attempt, given what the gateway sent before it closed."""
         count = len(self.urls)
         quick_ms = max(1, min(_QUICK_MS_MAX, self.grace_ms // 10, self.grace_ms // (2 * count)))
         min_ms = (error.retry_after_ms or 0) if error is not None else 0
         if error is not None and error.code is ErrorCode.UNAUTHORIZED:
             min_ms = max(min_ms, _REVOKED_MS)
+        rounds, tried = divmod(self.attempts, count)
         if drained:
             bound_ms = min(self._knobs.reconnect_jitter_ms, self.grace_ms * 2 // 3)
             if goaway is not None:
                 min_ms = max(min_ms, goaway.retry_in_ms)
                 bound_ms = min(bound_ms, goaway.jitter_ms)
+        elif rounds and tried:
+            return min_ms  # The backoff before this round has spread the clients.
         else:
-            doublings = max(0, min(self.attempts - count + 1, 30))
-            bound_ms = min(quick_ms << doublings, self._knobs.reconnect_ms_max)
+            # Rounds begin at most this far apart, which `Knobs.returns_ms` relies on.
+            period_ms = self._knobs.reconnect_jitter_ms + 2 * (self._round_at - self._first_at)
+            left_ms = min(period_ms, self._knobs.reconnect_ms_max) - (now - self._round_at)
+            bound_ms = min(quick_ms << min(rounds, 30), left_ms)
         return min_ms + int(self._rng.random() * max(bound_ms, quick_ms))
 
 

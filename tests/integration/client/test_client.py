@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable
@@ -32,6 +33,7 @@ from presence_actors.client.stream import EVENTS_MAX, EventStream
 from presence_actors.core.ids import UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.vocabulary import Entry, ErrorCode, Hello, Patch, Set, Sub, Unset
+from tests.unit.core.session.test_machine import ConstantRng
 
 pytestmark = pytest.mark.sockets
 
@@ -383,6 +385,29 @@ def test_a_refused_token_ends_the_attempt_at_once(cluster: Cluster) -> None:
             client = connect(gateways[0].url, "forged")
             with pytest.raises(UsageError, match=r"refused the token.*presence token"):
                 await client.open()
+
+    run(scenario)
+
+
+def test_a_token_is_reused_only_if_its_attempt_reached_no_gateway(cluster: Cluster) -> None:
+    """Otherwise each round through dead gateways would multiply the load on the app server."""
+    calls: list[None] = []
+
+    def token() -> str:
+        calls.append(None)
+        return "dev:alice"
+
+    async def scenario() -> None:
+        with socket.socket() as dead:
+            dead.bind(("127.0.0.1", 0))
+            async with cluster(1) as gateways:
+                urls = [f"ws://127.0.0.1:{dead.getsockname()[1]}", gateways[0].url]
+                async with connect(urls, token, rng=ConstantRng(0.0)) as alice:
+                    assert len(calls) == 1
+                    events = alice.events()
+                    await gateways[0].close_all(1011, "broke")
+                    await next_of(events, Connected)
+                    assert len(calls) == 2
 
     run(scenario)
 

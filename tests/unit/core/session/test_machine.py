@@ -351,18 +351,56 @@ def test_all_gateways_are_tried_once_within_the_grace() -> None:
     assert client.at - start <= 15_000
 
 
-def test_waits_grow_after_the_first_round_up_to_their_limit() -> None:
-    """Two quick attempts with two gateways, then twice as long each time, at most a minute."""
+def test_the_backoff_lies_between_rounds_and_grows_up_to_its_limit() -> None:
+    """Each round tries both gateways. The wait after it doubles, up to a minute."""
     client = Harness("ws://a", "ws://b", random=0.999)
     bounds = []
-    for _ in range(12):
+    for _ in range(14):
         (opened,) = client.waits()
         assert isinstance(opened, OpenConnection)
         client.happens(ConnectFailed(opened.url, "refused"))
         deadline = client.machine.deadline()
         assert deadline is not None
         bounds.append(round((deadline - client.at) / 1000))
-    assert bounds == [1, 2, 4, 8, 16, 32, 60, 60, 60, 60, 60, 60]
+    assert bounds == [1, 2, 0, 4, 0, 8, 0, 16, 0, 32, 0, 60, 0, 60]
+
+
+@pytest.mark.parametrize("gone", ["ws://a", "ws://b", "ws://c"])
+@pytest.mark.parametrize("silent_ones", ["none", "the gone one", "all"])
+def test_a_client_is_back_in_the_time_that_the_server_assumes(gone: str, silent_ones: str) -> None:
+    """At worst the gateways return just after an attempt began. A silent one costs a timeout."""
+    for seed in range(10):
+        client, draws = Harness("ws://a", "ws://b", "ws://c"), Random(seed)
+        client.connects()
+        lost_at = missed_at = client.at
+        client.happens(ConnectionLost(1006, ""))
+        while client.at < lost_at + 300_000:
+            # Short waits let the backoff outgrow the outage, and long ones then use all of it.
+            client.rng.value = draws.choice([0.0, 0.999])
+            for url in [one.url for one in client.waits() if isinstance(one, OpenConnection)]:
+                if url != gone:
+                    assert client.at - missed_at <= KNOBS.returns_ms(missed_at - lost_at)
+                    missed_at = client.at
+                if silent_ones == "none" or (silent_ones == "the gone one" and url != gone):
+                    client.happens(ConnectFailed(url, "refused"))
+
+
+@pytest.mark.parametrize(("random", "order"), [(0.1, "abcabc"), (0.5, "abcbca"), (0.9, "abccab")])
+def test_the_second_round_begins_at_a_random_gateway(random: float, order: str) -> None:
+    """Otherwise the first gateway of the list would get most clients after an outage."""
+    client = Harness("ws://a", "ws://b", "ws://c", random=random)
+    for name in order:
+        assert client.waits() == [OpenConnection(f"ws://{name}")]
+        client.happens(ConnectFailed(f"ws://{name}", "refused"))
+
+
+def test_retry_after_holds_within_a_round() -> None:
+    """Otherwise a client that one busy gateway puts off would go straight to the next."""
+    client = Harness("ws://a", "ws://b")
+    for _ in range(5):
+        client.dials()
+        client.receives(Err(code=ErrorCode.RATE_LIMITED, message="busy", retry_after_ms=3_000))
+        assert (client.machine.deadline() or 0) >= client.at + 3_000
 
 
 def test_short_lived_connections_do_not_increase_the_waits() -> None:
@@ -392,9 +430,9 @@ def test_only_a_gateway_in_use_chooses_the_next_one() -> None:
     client.happens(ConnectionLost(1012, "drain"))
     assert client.waits() == [OpenConnection("ws://c/ws")]
     policy = ReconnectPolicy(["ws://a/ws", "ws://b/ws", "ws://c/ws"], Knobs(), Random(1))
-    policy.begin()
+    policy.begin(Instant(0))
     policy.goaway = Goaway(reason="end", gateways=["ws://c"])
-    policy.note_lost(drained=True)
+    policy.note_lost(Instant(0), drained=True)
     assert policy.url == "ws://b/ws"
 
 
