@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 _LINES_SHOWN: Final = 60
 _PERMISSIONS: Final = "permissions"
+#: The scenarios that report how often each of their rules applied.
+_JUDGED: Final = (_PERMISSIONS, "promise")
 _MS_PER_HOUR: Final = 3_600_000
 #: Maximum number of digits in a seed.
 _DIGITS_MAX: Final = 18
@@ -73,7 +75,10 @@ def sim(  # noqa: PLR0913  # each is an option
         Path | None, typer.Option(help="Run the seeds in this file: the first word of each line.")
     ] = None,
     scenario: Annotated[
-        str, typer.Option(help="One kind of fault, `swarm` for all, `permissions` or `changes`.")
+        str,
+        typer.Option(
+            help="One kind of fault, `swarm` for all, `promise`, `permissions` or `changes`."
+        ),
     ] = "swarm",
     swarm: Annotated[bool, typer.Option("--swarm", help="The same as --scenario swarm.")] = False,
     topology: Annotated[str | None, typer.Option(help="Use only this partition shape.")] = None,
@@ -185,7 +190,7 @@ def _report(summary: Summary, options: Options, *, file: Path | None, shrinks: b
     _out.print(str(summary))
     for line in tally_lines(summary.operations):
         _out.print(line)
-    for what, count in sorted(summary.looked.items()) if options.scenario == _PERMISSIONS else ():
+    for what, count in sorted(summary.looked.items()) if options.scenario in _JUDGED else ():
         _out.print(f"{count:>12,} {what}")
     if summary.failed:
         # A violated invariant takes precedence over a write error in the exit status.

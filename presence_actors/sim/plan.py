@@ -242,7 +242,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     lost: list[NodeName] = []
     changes: list[Change] = []
 
-    def config(self) -> ClusterConfig:
+    def config(self, *, has_webhook: bool = False) -> ClusterConfig:
         """Return the cluster configuration of one zone."""
         knobs, app = self.knobs, self.app
         if app is not None:
@@ -254,7 +254,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             gateways=self.gateways,
             shards=self.shards,
             replicas=self.replicas,
-            webhook="" if app is None else _WEBHOOK,
+            webhook=_WEBHOOK if has_webhook or app is not None else "",
             knobs=knobs,
         ).check()
 

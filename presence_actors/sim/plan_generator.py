@@ -38,6 +38,7 @@ from presence_actors.sim.population import (
     draw_personas,
     has_app_server,
 )
+from presence_actors.sim.promise.plans import KINDS, PROMISE, draw_promise
 from presence_actors.sim.topologies import TOPOLOGIES, cut_pairs
 
 __all__ = ["SCENARIOS", "SPAN_MS", "SPAN_MS_MIN", "Options", "draw_plan", "has_nodes"]
@@ -92,6 +93,7 @@ SCENARIOS: Final[dict[str, tuple[FaultKind, ...]]] = {
     "garbage": (FaultKind.GARBAGE,),
     PERMISSIONS: FAULT_KINDS,
     CHANGES: CHANGE_FAULTS,
+    PROMISE: KINDS,
 }
 
 
@@ -129,8 +131,8 @@ _AS_DRAWN: Final = Options()
 
 def has_nodes(seed: int, options: Options) -> bool:
     """Return whether a run consists of nodes. Otherwise workers and gateways are apart."""
-    if options.nodes is not None:
-        return options.nodes
+    if options.nodes is not None or options.scenario == PROMISE:
+        return options.nodes is not False
     return seed % 2 == 1 and options.gateways is None and options.scenario != _STILL
 
 
@@ -148,6 +150,8 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
         UsageError: The scenario or topology is unknown, or an option does not fit the cluster.
     """
     kinds, is_of_permissions = _kinds(options), options.scenario == PERMISSIONS
+    if options.scenario == PROMISE:
+        return _promise(seed, options)
     random = Random(seed)
     plan = _cluster(seed, options, random)
     plan = with_room_to_move(plan) if options.scenario == CHANGES else plan
@@ -179,6 +183,20 @@ def draw_plan(seed: int, options: Options = _AS_DRAWN) -> Plan:
     if options.topology is not None:
         cut_pairs(options.topology, plan.hosts, Random(0))
     return plan
+
+
+def _promise(seed: int, options: Options) -> Plan:
+    kept = Options(
+        PROMISE, faults=options.faults, people=options.people, nodes=options.nodes or None
+    )
+    if options != kept:
+        raise UsageError(
+            f"scenario {PROMISE!r} draws its own cluster, partitions and length",
+            remedy="narrow it only with --faults and --people",
+        )
+    plan = draw_promise(seed)
+    faults = [f for n, f in enumerate(plan.faults) if options.faults is None or n in options.faults]
+    return msgspec.structs.replace(plan, faults=faults, people=plan.people[: options.people])
 
 
 def _kinds(options: Options) -> tuple[FaultKind, ...]:

@@ -19,6 +19,8 @@ from presence_actors.sim.permissions.plans import PERMISSIONS
 from presence_actors.sim.permissions.run import PermissionsRun
 from presence_actors.sim.plan import Change, FaultKind, Plan
 from presence_actors.sim.plan_generator import Options, draw_plan
+from presence_actors.sim.promise.plans import PROMISE
+from presence_actors.sim.promise.run import PromiseRun
 from presence_actors.sim.scene import STEP_MS, Scene
 from presence_actors.sim.traffic_meter import TrafficMeter
 from presence_actors.sim.verdict import Outcome, Verdict, first_violation, verdict_of
@@ -54,7 +56,9 @@ class Run:
         if violation is not None:
             self._log(f"* {violation}")
         looked, operations = self.checkers.by_invariant, self.availability.tallies()
-        return verdict_of(self.plan, self.world, self.nemesis, violation, looked, operations)
+        return verdict_of(
+            self.plan, self.world, self.nemesis.injected, violation, looked, operations
+        )
 
     def _phases(self) -> Violation | None:
         self.workload.begin()
@@ -134,9 +138,11 @@ class Run:
         self.history.log(self.world.elapsed_ms, what)
 
 
-def new_run(seed: int, options: Options) -> Run | PermissionsRun:
+def new_run(seed: int, options: Options) -> Run | PermissionsRun | PromiseRun:
     """Draw the plan of a seed, and return its run."""
     plan = draw_plan(seed, options)
+    if options.scenario == PROMISE:
+        return PromiseRun(plan)
     return PermissionsRun(plan) if options.scenario == PERMISSIONS else Run(plan)
 
 

@@ -16,7 +16,7 @@ import msgspec
 from presence_actors.errors import InvariantBroken
 from presence_actors.sim.checks.availability import Tallies
 from presence_actors.sim.checks.checkers import COLUMNS, Violation
-from presence_actors.sim.nemesis import Nemesis
+from presence_actors.sim.nemesis import Injected
 from presence_actors.sim.plan import Plan, matrix_rows
 from presence_actors.sim.world import World
 
@@ -68,7 +68,7 @@ def first_violation(world: World, phases: Callable[[], Violation | None]) -> Vio
 def verdict_of(
     plan: Plan,
     world: World,
-    nemesis: Nemesis,
+    injected: list[Injected],
     violation: Violation | None,
     looked: dict[str, int],
     operations: Tallies | None = None,
@@ -76,7 +76,7 @@ def verdict_of(
     """Return the verdict of a run that has ended."""
     took_effect = [
         (one.fault.kind, (one.ended_ms or world.elapsed_ms) - one.began_ms)
-        for one in nemesis.injected
+        for one in injected
         if one.took_effect
     ]
     effective = [kind for kind, _ in took_effect]

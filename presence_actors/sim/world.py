@@ -144,8 +144,6 @@ class World(NetworkControls):
         self.acted: dict[RequestId, CommandResult] = {}
         #: Receives and answers the workers' webhooks. By default they are dropped.
         self.notified: Notified | None = None
-        #: Says whether a new directory reaches a process. By default it passes any partition.
-        self.hears_supervisor: Callable[[NodeName], bool] = lambda _: True
         self._requests = count(1)
         self.frames_carried = 0
         #: Events handled by all machines, including those of clients.
@@ -252,7 +250,9 @@ class World(NetworkControls):
             self.processes[seat] = Process(seat, node, machine, ticker)
             ticker.seats.insert(0, self.processes[seat])
             if self._has_disks and isinstance(machine, WorkerMachine):
-                self.disks.start(self.processes[seat], is_listed=self.is_listed)
+                self.disks_of(self.processes[seat]).start(
+                    self.processes[seat], is_listed=self.is_listed
+                )
 
     def _enlist(self, name: NodeName, machine: str) -> None:
         if isinstance(self.processes[name].machine, GatewayMachine):
@@ -262,6 +262,14 @@ class World(NetworkControls):
         for name, process in list(self.processes.items()):
             if zone in (None, zone_of(name)) and self.hears_supervisor(name):
                 self._post(process, self.directory(zone_of(name)))
+
+    def hears_supervisor(self, name: NodeName) -> bool:  # noqa: ARG002  # for subclasses
+        """Return whether a new directory reaches a process. Here it passes any partition."""
+        return True
+
+    def disks_of(self, process: Process) -> Disks:  # noqa: ARG002  # for subclasses
+        """Return the disk of a process. Here a file follows its worker to any machine."""
+        return self.disks
 
     def directory(self, zone: ZoneId) -> ClusterChanged:
         """Return the current directory of a zone."""
@@ -297,6 +305,10 @@ class World(NetworkControls):
         self.processes[name].ticker.catch_up()
         self._post(self.processes[name], event)
 
+    def submit(self, gateway: Process, event: GatewayEvent) -> None:
+        """Pass a client's event to an incarnation. Machines do not re-enter, so no effect may."""
+        self._post(gateway, event)
+
     def url_of(self, name: NodeName) -> str:
         """Return the simulated URL of a gateway."""
         return f"ws://{name.replace('/', '-')}/ws"
@@ -322,27 +334,33 @@ class World(NetworkControls):
                 self._lose(client, connection, _LOST, "the gateway died")
             process.clients.clear()
 
-    def start(self, name: NodeName, *, beside: NodeName | None = None, machine: str = "") -> None:
+    def start(self, name: NodeName, *, beside: NodeName | None = None) -> None:
         """Start a new, empty incarnation at a seat, unless the seat is taken or removed.
 
-        It runs on the previous incarnation's machine, on that of the worker `beside`, or on
-        `machine`. Only the first is evidence that its predecessor is dead; see `clear_machine`.
+        It runs on the previous incarnation's machine, or on the machine of the worker `beside`.
+        Only the first is evidence that its predecessor is dead; see `clear_machine`.
         """
         before, supervisors = self.processes.get(name), self.supervisors
         if name in supervisors.removed or (before is not None and before.alive):
             return
         first, host = not supervisors.has_run(name), beside or self.seats(name)[-1]
-        machine = machine or (supervisors.machine_of(host) if supervisors.has_run(host) else host)
+        machine = supervisors.machine_of(host) if supervisors.has_run(host) else host
         changed = [supervisors.start(seat, machine) for seat in self.seats(name)]
         self._restart(name, machine, first=first, is_news=any(changed))
 
     def clear_machine(self, machine: str) -> None:
-        """Tell the supervisors that a machine's earlier gateways are dead, as its return does."""
-        alive = [process.node for process in self.processes.values() if process.alive]
+        """Tell the supervisors that a machine is back, without the gateways that were replaced."""
+        kept = [process.node for process in self.processes.values()]
         for zone, roster in list(self.supervisors.rosters.items()):
-            if dead := [g for g, at in roster.running.items() if at == machine and g not in alive]:
+            if dead := [g for g, at in roster.running.items() if at == machine and g not in kept]:
                 self.supervisors.note_ended(dead)
                 self._publish_directory(zone)
+
+    def remove_machine(self, machine: str) -> None:
+        """Declare a machine, such as that of `a/w1`, gone for good, as an operator would."""
+        zone, rosters = zone_of(machine), self.supervisors.rosters
+        rosters[zone] = rosters[zone].without_machine(machine, self.now.wall)
+        self._publish_directory(zone)
 
     def open_shards(self) -> None:
         """Let all shards that wait for their records serve without them, as an operator would."""
@@ -461,7 +479,7 @@ class World(NetworkControls):
         if isinstance(effect, Send):  # Simulated peers need no dialling.
             self._send(process, effect.to, effect.messages)
         elif isinstance(effect, Save | Discard):
-            self.disks.carry_out(process, effect)
+            self.disks_of(process).carry_out(process, effect)
         elif isinstance(effect, Notify) and self.notified is not None:
             self._trace.note(self.elapsed_ms, process.name, effect.id)
             self.notified(process.node, effect, partial(self._post, process))
@@ -554,8 +572,7 @@ class World(NetworkControls):
             if client.dial != attempt or client.closed:
                 return
             client.is_dialling = False
-            named = (name for name in self.processes if self.url_of(name) == url)
-            process = self.processes.get(client.route or next(named, NodeName("")))
+            process = self.gateway_for(client, url)
             if process is None or not process.alive or not client.reachable:
                 client.post(ConnectFailed(url, "connection refused"))
                 return
@@ -568,6 +585,15 @@ class World(NetworkControls):
             client.post(ConnectionOpened(url))
 
         self.after(_LATENCY_MS, arrive)
+
+    def gateway_for(self, client: Client, url: str) -> Process | None:
+        """Return the incarnation at which a client's new connection arrives."""
+        named = (name for name in self.processes if self.url_of(name) == url)
+        return self.processes.get(client.route or next(named, NodeName("")))
+
+    def gateway_of(self, connection: ConnectionId) -> Process:
+        """Return the incarnation that accepted a client's connection."""
+        return self._serving[connection]
 
     def drop(self, client: Client) -> None:
         """Break the client's connection on both sides."""

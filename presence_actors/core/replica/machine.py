@@ -371,7 +371,7 @@ class ReplicaMachine:
         self._zones = {zone: self._zones.get(zone, due) for zone in sorted(event.zones)}
         self._retired, self._calm_until = event.retired, 0
         if self._notifications is not None:
-            self._notifications.others = list(self._zones)
+            self._notifications.note_cluster(event, self._now)
 
     def receive(
         self, sender: NodeId, message: PeerMessage, now: Now, stream: Stream | None = None

@@ -39,7 +39,7 @@ from crdt import Origin, Row, Stamp, VersionVector, epoch_resume, pack_epoch
 from crdt.hlc import stamp_wall
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Notify
-from presence_actors.core.events import NoticeAnswered
+from presence_actors.core.events import ClusterChanged, NoticeAnswered
 from presence_actors.core.ids import (
     NodeId,
     ShardId,
@@ -60,7 +60,7 @@ from presence_actors.core.limits import (
     NOTIFICATIONS_IN_FLIGHT_MAX,
 )
 from presence_actors.core.markers import STATE_BITS, Markers, generation_of
-from presence_actors.core.messages import DURABLE, Reach
+from presence_actors.core.messages import DURABLE, PRESENCE, Reach
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.rules import is_rule
 from presence_actors.core.shared.lease import LeaseTable
@@ -120,7 +120,9 @@ class Notifications:
     ) -> None:
         self._zone: str = zone
         #: The other zones, which may have receivers of their own.
-        self.others: list[str] = []
+        self._others: list[str] = []
+        #: Lower numbers may have been passed by a worker whose file is lost.
+        self._least = 0
         self._silence = Silence(linger_ms=knobs.peer_silence_ms)
         self._shard = shard
         self._store = store
@@ -199,6 +201,15 @@ class Notifications:
                     or notified.state == DISPUTED
                 ):
                     self._schedule_check((topic, user), now)
+
+    def note_cluster(self, event: ClusterChanged, now: Now) -> None:
+        """Set the other zones. Once a machine is removed, notify again of all recent users."""
+        self._others = sorted(event.zones)
+        removed_at = 0 if event.roster is None else event.roster.removed_at
+        if removed_at and (least := removed_at // _MS_PER_SECOND + 1) > self._least:
+            self._least = least
+            rows, _, _ = self._store.presence.missing(_NOTHING)
+            self.note(PRESENCE, rows, now)
 
     def note_answer(self, answer: NoticeAnswered, now: Now) -> None:
         """Record a receiver's answer, which may also pause or stop all notifications."""
@@ -336,8 +347,10 @@ class Notifications:
         return True
 
     def _is_delivered(self, key: _UserKey, status: UserStatus) -> bool:
-        notified, _ = self._last_notified(key)
+        notified, number = self._last_notified(key)
         if notified.status != status or notified.state == DISPUTED:
+            return False
+        if number < self._least and self._has_rows(key):
             return False
         if self._zone in notified.zones:
             return notified.zones[self._zone]
@@ -418,10 +431,14 @@ class Notifications:
         topic, user = key
         notified, number = self._last_notified(key)
         sent, _, _ = self._last_sent.get(key, _NOTHING_SENT)
-        if notified.state == DISPUTED or notified.status != status or number < max(sent, 1):
+        if (
+            notified.state == DISPUTED
+            or notified.status != status
+            or number < max(sent, self._least, 1)
+        ):
             at = self._changed_at(key)
-            number = max(number + 1, sent + 1, at // _MS_PER_SECOND)
-            zones = dict.fromkeys([self._zone, *self.others] if self.others else (), False)
+            number = max(number + 1, sent + 1, self._least, at // _MS_PER_SECOND)
+            zones = dict.fromkeys([self._zone, *self._others] if self._others else (), False)
             notified = NotifiedValue(status, ANNOUNCED, notified.status, at, zones)
             self._record(key, number, notified)
         self._last_sent[key] = (number, status, False)
@@ -489,7 +506,7 @@ class Notifications:
         self._record_accepted(key, notify.number, notified)
 
     def _record_accepted(self, key: _UserKey, number: int, notified: NotifiedValue) -> None:
-        zones = {**notified.zones, self._zone: True} if self.others or notified.zones else {}
+        zones = {**notified.zones, self._zone: True} if self._others or notified.zones else {}
         self._record(key, number, msgspec.structs.replace(notified, state=ACCEPTED, zones=zones))
 
     def _record(self, key: _UserKey, number: int, notified: NotifiedValue) -> None:

@@ -10,8 +10,10 @@ from __future__ import annotations
 from collections.abc import Collection
 
 import msgspec
+from msgspec.structs import replace
 
 from presence_actors.core.ids import NodeId, NodeName, is_newer, name_of
+from presence_actors.core.instants import WallMs
 
 __all__ = ["Roster"]
 
@@ -28,6 +30,8 @@ class Roster(msgspec.Struct, frozen=True, omit_defaults=True):
     running: dict[NodeId, str] = {}
     #: The incarnation of each gateway that ended last.
     ended: dict[NodeName, NodeId] = {}
+    #: When an operator last removed a machine, and with it the files of its workers.
+    removed_at: WallMs = WallMs(0)
 
     def started(self, gateway: NodeId, machine: str) -> Roster:
         """Add an incarnation. It has the port of any predecessor on its machine, which so ended."""
@@ -35,12 +39,19 @@ class Roster(msgspec.Struct, frozen=True, omit_defaults=True):
         if gateway in self.running or gateway == self.ended.get(name):
             return self
         before = [one for one, at in self.running.items() if at == machine and name_of(one) == name]
-        return Roster({**self.running, gateway: machine}, self.ended).without(before)
+        return replace(self, running={**self.running, gateway: machine}).without(before)
 
     def without(self, dead: Collection[NodeId]) -> Roster:
         """Record that these incarnations have ended."""
         running = {one: machine for one, machine in self.running.items() if one not in dead}
-        return Roster(running, self.ended | {name_of(one): one for one in dead})
+        return replace(
+            self, running=running, ended=self.ended | {name_of(one): one for one in dead}
+        )
+
+    def without_machine(self, machine: str, wall: WallMs) -> Roster:
+        """Record an operator's word that a machine is off, and will not return."""
+        dead = [one for one, at in self.running.items() if at == machine]
+        return replace(self, removed_at=wall).without(dead)
 
     def is_dead(self, gateway: NodeId) -> bool:
         """Return whether an incarnation has ended. One that is newer than the roster has not."""

@@ -41,7 +41,7 @@ class PermissionsRun:
         if violation is not None:
             self._log(f"* {violation}")
         return verdict_of(
-            self.plan, self.world, self.nemesis, violation, dict(self.oracle.coverage)
+            self.plan, self.world, self.nemesis.injected, violation, dict(self.oracle.coverage)
         )
 
     def _phases(self) -> Violation | None:

@@ -18,7 +18,6 @@ from presence_actors.core.effects import (
     Send,
     WorkerEffect,
 )
-from presence_actors.core.events import GatewayEvent
 from presence_actors.core.ids import ConnectionId, RequestId
 from presence_actors.core.messages import Said
 from presence_actors.core.vocabulary import ServerMessage
@@ -52,10 +51,6 @@ class TappedWorld(World):
         request = RequestId(next(self._requests))
         self.receivers[request] = receiver
         return request
-
-    def submit(self, gateway: Process, event: GatewayEvent) -> None:
-        """Pass an event to a gateway. Never call this from a receiver: machines do not re-enter."""
-        self._post(gateway, event)
 
     def _carry_out_for_worker(self, process: Process, effect: WorkerEffect) -> None:
         if self.before_output is not None:
