@@ -14,6 +14,8 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
+import msgspec
+
 from crdt import Key, Origin, Row, Rows, VersionVector, epoch_resume
 from presence_actors.core.epochs import attachment_of, entry_epoch
 from presence_actors.core.gateway.delayed_writes import DelayedWrites
@@ -74,7 +76,7 @@ class Upstream:
         self.reach = _NOT_READY
         #: Set once a synced replica has sent all records that go to every gateway.
         self.was_synced = False
-        #: Since when there is no replica with a current `Reach`, and the time of the last contact.
+        #: Since when no synced replica is attached, and the time of the last contact with one.
         self.lost_at: Instant | None = now.instant
         self.last_contact_wall: WallMs = now.wall
         #: How far the last replica's news of the other gateways reached.
@@ -116,7 +118,7 @@ class Upstream:
     @property
     def is_current(self) -> bool:
         """Whether the replica that is attached now has reported that it is synced."""
-        return self.lost_at is None and self.reach.ready
+        return self.lost_at is None
 
     def silences(self) -> list[tuple[str, WallMs]]:
         """Return the zones and servers that may hide sessions, each with the last contact."""
@@ -332,12 +334,17 @@ class Upstream:
     def note_reach(self, reach: Reach) -> None:
         """Record which nodes the replica cannot reach, and whether it is synced.
 
-        Only this clears `lost_at`. The previous replica's report does not apply to this replica,
-        which may have restarted with no state.
+        Only a synced replica ends a doubt. Another one may have restarted with no state.
         """
+        if reach.ready:
+            self.was_synced, self.lost_at = True, None
+        else:
+            origins, holders = (
+                self.reach.origins | reach.origins,
+                self.reach.holders | reach.holders,
+            )
+            reach = msgspec.structs.replace(reach, origins=origins, holders=holders)
         self.reach = reach
-        self.was_synced |= reach.ready
-        self.lost_at = None
         incarnations = (self.node or "", *self.progress.vectors[PRESENCE].origins())
         self.began = WallMs(min(map(started_wall, incarnations)))
 

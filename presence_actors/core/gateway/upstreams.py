@@ -322,7 +322,6 @@ class Upstreams:
         chosen: list[Upstream] = []
         for upstream in self.by_shard if self._is_unsettled else ():
             if upstream.worker is not None:
-                self._note_contact(upstream, now)
                 continue
             name = self._best(upstream, now)
             node = None if name is None else self._workers[name].node
@@ -436,14 +435,12 @@ class Upstreams:
 
     def _leave(self, name: NodeName, now: Now) -> None:
         """End the stream to a worker, and with it all attachments there."""
-        self._workers[name].stream, self._is_unsettled = None, True
+        state = self._workers[name]
+        state.stream, self._is_unsettled = None, True
         for upstream in self.by_shard:
-            if upstream.worker == name:
-                self._note_contact(upstream, now)
-                upstream.detach(now)
-
-    def _note_contact(self, upstream: Upstream, now: Now) -> None:
-        state = None if upstream.worker is None else self._workers.get(upstream.worker)
-        if state is not None and state.last_message_at is not None:
-            upstream.last_contact_wall = WallMs(now.wall - (now.instant - state.last_message_at))
-            upstream.news_at = Instant(state.last_message_at - state.lag_ms)
+            if upstream.worker != name:
+                continue
+            if upstream.is_current and state.last_message_at is not None:
+                upstream.last_contact_wall = WallMs(now.wall - now.instant + state.last_message_at)
+                upstream.news_at = Instant(state.last_message_at - state.lag_ms)
+            upstream.detach(now)

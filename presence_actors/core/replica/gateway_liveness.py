@@ -31,8 +31,8 @@ class _Contact:
     beat: int = 0
     #: The wall time of the last contact, once the gateway counts as silent.
     silent_since: WallMs | None = None
-    #: When this replica learnt that the gateway is dead.
-    died_at: Instant | None = None
+    #: Since when the gateway is known to be dead, and its clients could be seen if they returned.
+    awaited_from: Instant | None = None
 
 
 class GatewayLiveness:
@@ -114,22 +114,25 @@ class GatewayLiveness:
     def sweep(self, now: Now, has_entries: Callable[[NodeId], bool]) -> list[NodeId]:
         """Update `silent`, and return the gateways of our zone whose clients are overdue."""
         self.silent, overdue, knobs = {}, [], self._knobs
-        for gateway, contact in sorted(self._contacts.items()):
+        due = {
+            g: one for g, one in self._contacts.items() if now.instant - one.at >= self._after_ms
+        }
+        dead = [*filter(self.is_dead, due)]
+        for gateway, contact in sorted(due.items()):
             silent_ms = now.instant - contact.at
-            if silent_ms < self._after_ms:
-                continue
-            contact.silent_since = contact.silent_since or WallMs(now.wall - silent_ms)
-            is_dead = self.is_dead(gateway)
-            contact.died_at = (contact.died_at or now.instant) if is_dead else None
-            if contact.died_at is None:
-                is_overdue = silent_ms >= self._after_ms + knobs.unreachable_ms_max
+            is_overdue = silent_ms >= self._after_ms + knobs.unreachable_ms_max
+            # The clients of a dead gateway may have resumed at one that is only silent.
+            if gateway not in dead or (len(dead) < len(due) and not is_overdue):
+                contact.awaited_from = None
             else:
-                is_overdue = min(silent_ms, now.instant - contact.died_at) >= knobs.lost_grace_ms
+                contact.awaited_from = contact.awaited_from or now.instant
+                is_overdue = now.instant - contact.awaited_from >= knobs.lost_grace_ms
             # No evidence will come from a zone without a roster.
-            is_over = is_dead or (is_overdue and self._rosters[zone_of(gateway)] is None)
+            is_over = gateway in dead or (is_overdue and self._rosters[zone_of(gateway)] is None)
             if is_over and not has_entries(gateway):
                 del self._contacts[gateway]
                 continue
+            contact.silent_since = contact.silent_since or WallMs(now.wall - silent_ms)
             self.silent[gateway] = contact.silent_since
             if is_overdue and zone_of(gateway) == self._zone:
                 overdue.append(gateway)

@@ -171,7 +171,7 @@ class ReplicaMachine:
         self._stall_guard = StallGuard(
             now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms
         )
-        self._started = now
+        self._started = now.instant
         #: {key: tombstone value} for unannounced entries, to be ended once our clock is usable.
         self._deferred_ends: dict[Key, bytes] = {}
         #: The records written for intents before the sync, without the history of their users.
@@ -912,7 +912,7 @@ class ReplicaMachine:
 
     def _sweep(self) -> None:
         """Expire gateway leases, end orphaned entries, and update readiness and reachability."""
-        now, was_ready = self._now, self.is_ready or self._is_first
+        now = self._now
         self._attached.expire(now)
         self._orphans.note_holders(now)
         overdue = self._gateways.sweep(now, self._store.has_entries)
@@ -928,12 +928,9 @@ class ReplicaMachine:
             unmet=self._gossip.unmet(),
             zones=[zone for zone, due in self._zones.items() if due <= now.instant],
         )
-        if not was_ready:
-            # New sessions have waited for the sync, in the rooms of all shards.
-            hiding = {**reach.hiding, name_of(self._node): self._started.wall}
-            awaits = is_alone and not self.is_ready
-            reach = msgspec.structs.replace(reach, hiding=hiding, awaits_records=awaits)
-        has_trouble = reach.origins or self._zones or reach.holders or reach.hiding
+        if is_alone and not self.is_ready:
+            reach = msgspec.structs.replace(reach, awaits_records=True)
+        has_trouble = reach.origins or self._zones or reach.holders
         is_whole = reach.ready and may_stamp and not has_trouble
         self._calm_until = now.instant + (self._knobs.peer_silence_ms if is_whole else 0)
         self._set_reach(reach)
@@ -951,7 +948,7 @@ class ReplicaMachine:
         if not self._gossip.all_restarted():
             return False
         # The gateways' announcements are authoritative. A new cluster has nothing to announce.
-        old_enough = self._now.instant - self._started.instant >= self._knobs.startup_grace_ms
+        old_enough = self._now.instant - self._started >= self._knobs.startup_grace_ms
         return self._is_first or (old_enough and self._attached.all_announced)
 
     def _end_orphans(self, overdue: list[NodeId]) -> None:

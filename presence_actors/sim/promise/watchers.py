@@ -90,7 +90,10 @@ class Watcher:
     def _show(self, state: PresenceState | SessionMachine, rooms: Sequence[str]) -> None:
         now, statuses = self._world.elapsed_ms, state.statuses
         self._screen.show(now, STATUS, {u: look_of(s.status, s.as_of) for u, s in statuses.items()})
-        for room in rooms:
+        for room in ROOMS:
+            if room not in rooms:
+                self._screen.show(now, room, dict.fromkeys(self._users, Look.NOTHING))
+                continue
             is_marked = state.view(room).quality != Quality.COMPLETE
             self._screen.show_room(now, room, self._users, state.who(room), is_marked=is_marked)
 
@@ -104,7 +107,6 @@ class Native(Watcher):
         )
         self._client.ask(Sub(topics=[*ROOMS], users=[*self._users]))
         self._client.observer = self._note
-        self._loaded: dict[str, None] = {}
 
     def note_death(self) -> None:
         """Darken the screen, even if the client has yet to notice."""
@@ -116,8 +118,11 @@ class Native(Watcher):
             self._screen.darken(self._world.elapsed_ms)
         else:
             state = client.machine
-            self._loaded.update(dict.fromkeys(filter(state.is_synced, ROOMS)))
-            self._show(state, [*self._loaded])
+            # Until a room has its snapshot, the client has only its state from before.
+            rooms = [
+                r for r in ROOMS if state.is_synced(r) and state.view(r).quality != Quality.STARTING
+            ]
+            self._show(state, rooms)
 
 
 class _Tapped(Watcher):
