@@ -173,7 +173,7 @@ class LastSeenValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     reason: str | None = None
 
 
-class NotifiedValue(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
+class NotifiedValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The last webhook notification about a user (`core.replica.notifications`)."""
 
     status: str
@@ -182,7 +182,7 @@ class NotifiedValue(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     #: The remaining fields of the notification, so that another replica can resend it.
     previous: str
     at: WallMs
-    #: With several zones: whether the receiver of each has accepted the notification.
+    #: With several zones: whether the receiver of each has accepted it. Otherwise not encoded.
     zones: dict[str, bool] = {}
 
 
@@ -198,6 +198,8 @@ def encode_value(
     value: EntryValue | EndValue | IntentValue | LastSeenValue | NotifiedValue,
 ) -> bytes:
     """Encode a value. Equal values give equal bytes."""
+    if isinstance(value, NotifiedValue) and not value.zones:
+        return _ENCODER.encode(msgspec.structs.astuple(value)[:-1])
     return _ENCODER.encode(value)
 
 

@@ -127,9 +127,10 @@ class Notifications:
         self._shard = shard
         self._store = store
         self._markers = markers
+        self._knobs = knobs
         self._debounce_ms = knobs.webhook_debounce_ms
         self._returns_ms = knobs.returns_ms(knobs.reconnect_ms_max)
-        #: Until then, a user without any row may be reconnecting. Set by `note_all`.
+        #: Until then, a user without any row may be reconnecting, or behind a silent server.
         self._returns_until = Instant(0)
         #: When to check each user's status, after a change or while it is uncertain.
         self._checks: LeaseTable[_UserKey] = LeaseTable()
@@ -269,6 +270,11 @@ class Notifications:
             is_sender: Whether this replica is responsible for sending.
         """
         self._silence.note(reach.silences(), now.instant)
+        since, knobs = self._silence.since, self._knobs
+        if since is not None and now.wall - since < knobs.unreachable_ms_max:
+            self._returns_until = max(
+                self._returns_until, Instant(now.instant + knobs.lost_grace_ms)
+            )
         for key in self._take_expired_intents(now):
             self._schedule_check(key, now)
         is_sender = is_sender and not self._is_receiver_gone

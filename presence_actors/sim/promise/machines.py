@@ -65,6 +65,8 @@ class Machines(World):
         #: {(machine, file): the incarnation that has been sent it}.
         self._fetched: dict[tuple[NodeName, NodeName], Process] = {}
         self._uninformed: list[NodeName] = []
+        #: The nodes that Ray replaced while they ran, and how long that cut their machines off.
+        self.replaced: list[tuple[Process, Cut]] = []
         #: {connection without a native client: the receiver of its frames, and of None at its end}.
         self.taps: dict[ConnectionId, Callable[[ServerMessage | None], None]] = {}
         self._queries: dict[RequestId, Callable[[Answer], None]] = {}
@@ -214,6 +216,10 @@ class Machines(World):
         self._log(f"  {worker} starts on machine {machine}")
         for seat in self.seats(worker):
             self.supervisors.start(seat, machine)
+        if (old := self.processes[worker]).alive:
+            # Peers have one link for each name, which the successor takes.
+            others = [one for one in self._all if one != self.place_of(old)]
+            self.replaced.append((old, Cut([self.place_of(old)], others, self.elapsed_ms)))
         self._next_place = machine
         self._restart(worker, machine, first=False, is_news=True)
 
@@ -284,6 +290,8 @@ class Machines(World):
     def _end(self, processes: list[Process]) -> None:
         super()._end(processes)
         self.running = [one for one in self.running if one.alive]
+        for old, cut in self.replaced:
+            cut.end = cut.end if old.alive else min(cut.end, self.elapsed_ms)
         self.on_death()
 
     def _on(self, machine: NodeName) -> list[Process]:

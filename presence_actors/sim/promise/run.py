@@ -81,6 +81,7 @@ class PromiseRun:
             person.rests = True
         world.run(SETTLED_MS + FRESH_MS)
         record.end = world.elapsed_ms
+        record.cuts += [cut for _, cut in world.replaced]
         judge = Judge(record)
         breaches = judge.breaches()
         self._cases = dict(judge.cases)
