@@ -222,7 +222,7 @@ class PresenceState:
             self._statuses_published.pop(user, None)
 
     def note_disconnected(self) -> None:
-        """Record that the connection was lost. Each status keeps its mark until it is sent again."""
+        """Record that the connection was lost. A status keeps its mark until it is sent again."""
         self._statuses.update(self.statuses)
         self._doubt = self._stale_since = None
         for room in self._rooms.values():

@@ -162,7 +162,6 @@ class Requests:
         if refusal is not None:
             return [Resolve(request=request, answer=refusal)]
         flight = _InFlight(message, [request], at=at)
-        effects: list[SessionEffect] = []
         match message:
             case Set(topic=str(topic)) if topic not in self._rooms:
                 self._rooms[topic] = _Room(since=now)
@@ -182,9 +181,8 @@ class Requests:
             case _:
                 pass
         identifier = self._enqueue(flight)
-        if connected and not (self._awaits_retry or self.awaits_permits):
-            effects.append(self._send(identifier, flight))
-        return effects
+        is_held = self._awaits_retry or self.awaits_permits
+        return [self._send(identifier, flight)] if connected and not is_held else []
 
     def answer(
         self, answer: Ok | Err, presence: PresenceState
@@ -227,11 +225,7 @@ class Requests:
         """Drop the entry or the subscription that the gateway has ended."""
         if error.action is Action.JOIN and topic in self._rooms:
             # An unanswered `set` may still succeed, and its answer decides.
-            sets = [
-                one
-                for one in self._flights.values()
-                if isinstance(one.message, Set) and one.message.topic == topic
-            ]
+            sets = self._pending_sets(topic)
             if any(one.standing for one in sets):
                 return []
             if sets:
@@ -272,11 +266,7 @@ class Requests:
         match flight.message:
             case Set(topic=str(topic)) if topic in self._rooms:
                 room = self._rooms[topic]
-                message = Set(
-                    topic=topic,
-                    meta=self._desired_meta(topic, room, self._flights),
-                    since=room.since,
-                )
+                message = Set(topic=topic, meta=self.meta(topic), since=room.since)
                 again = _InFlight(message, [], standing=True)
                 return [self._send(self._enqueue(again), again)]
             case _:
@@ -402,13 +392,7 @@ class Requests:
                 room.meta = merge_patch(room.meta or {}, message.meta)
             room.since = answer.since or room.since
             return []
-        others = [
-            other
-            for other in self._flights.values()
-            if other is not flight
-            and isinstance(other.message, Set)
-            and other.message.topic == topic
-        ]
+        others = [other for other in self._pending_sets(topic) if other is not flight]
         if room.meta is None and not others:
             del self._rooms[topic]
         if not flight.standing:
@@ -557,6 +541,13 @@ class Requests:
                 )
             case _:
                 return None
+
+    def _pending_sets(self, topic: str) -> list[_InFlight]:
+        return [
+            flight
+            for flight in self._flights.values()
+            if isinstance(flight.message, Set) and flight.message.topic == topic
+        ]
 
     def _enqueue(self, flight: _InFlight) -> int:
         identifier, self._next_id = self._next_id, self._next_id + 1
