@@ -15,8 +15,9 @@ from presence_actors.wire.refusals import FrameRefused
 
 __all__ = ["BEAT", "EventAdapter", "close_event", "mark_event", "retry_event", "retry_later_stream"]
 
-#: A comment line. Readers skip it, but it shows proxies that the connection is alive.
-BEAT: Final = b": beat\n\n"
+#: The heartbeat. A comment would be hidden by `EventSource`, and an event without a name would
+#: reach every `onmessage`.
+BEAT: Final = b"event: beat\ndata: {}\n\n"
 
 _ENCODER: Final = msgspec.json.Encoder()
 

@@ -36,6 +36,8 @@ __all__ = ["EventConn", "EventStreams"]
 _RETRY_MS: Final = 2_000
 #: The reconnect delay if the gateway is full or draining.
 _BUSY_RETRY_MS: Final = 5_000
+#: The longest heartbeat interval. A reader that allows 5 s of silence tolerates one late heartbeat.
+_BEAT_MS_MAX: Final = 2_000
 _MEDIA_TYPE: Final = "text/event-stream"
 _HEADERS: Final = {
     "Cache-Control": "no-store",
@@ -95,7 +97,7 @@ class EventStreams:
         self._driver = driver
         self._authorizer = authorizer
         self._adapter = EventAdapter()
-        self._beat_ms = beat_ms
+        self._beat_ms = min(beat_ms, _BEAT_MS_MAX)
 
     async def serve(self, request: web.Request, identity: Identity) -> web.StreamResponse:
         """Serve one stream until either side ends it.

@@ -261,15 +261,19 @@ def test_the_kernel_waits_for_a_silent_client_as_long_as_its_lease(play: Play) -
     play(story)
 
 
-def test_an_idle_stream_gets_heartbeat_comments(play: Play) -> None:
-    """They keep proxies from closing the stream, and show the reader that it is alive."""
+@pytest.mark.slow
+def test_a_stream_gets_a_named_heartbeat_within_five_seconds(play: Play) -> None:
+    """A reader can then notice a cut network, however rarely sessions send their heartbeats."""
 
     async def story() -> None:
         async with (
-            Gateway(beat_ms=1_000) as gateway,
+            Gateway(beat_ms=25_000) as gateway,
             stream(gateway, "/v1/events?topics=lobby") as events,
         ):
-            assert await events.block() == ": beat"
+            clock = asyncio.get_running_loop().time
+            began = clock()
+            assert await events.event() == ("beat", {})
+            assert clock() - began < 5
 
     play(story)
 

@@ -23,7 +23,17 @@ Math.random = () => 0
 const tokens = {tokens}
 const token = async () => tokens.shift()
 {recipe}
-watch("{url}", ["lobby"], (frame) => console.log(JSON.stringify(frame)))
+watch("{url}", ["lobby"], (frame) => console.log(JSON.stringify(frame)), () => {{}})
+"""
+
+#: Time runs ten times as fast, and the first request for a token fails.
+DOUBTING = """
+import {{ EventSource }} from "eventsource"
+const setTimeout = (call, ms, ...more) => globalThis.setTimeout(call, ms / 10, ...more)
+let tokens = 0, last
+const token = () => (tokens++ ? Promise.resolve("dev:alice") : Promise.reject())
+{recipe}
+watch("{url}", ["lobby"], () => {{}}, (now) => now === last || console.log(String((last = now))))
 """
 
 
@@ -32,6 +42,14 @@ import {{ EventSource }} from "eventsource"
 const events = new EventSource("{url}/v1/events?topics=lobby")
 events.addEventListener("snap", (event) => console.log(event.data))
 """
+
+
+def recipe() -> str:
+    """Return the documented code."""
+    page = text_of(ROOT / "docs/http-api.md")
+    found = re.search(r"```js\n((?:(?!```).)*EventSource.*?)```", page, re.DOTALL)
+    assert found is not None
+    return found[1]
 
 
 async def started(gateway: Gateway, script: str) -> asyncio.subprocess.Process:
@@ -78,10 +96,6 @@ def test_a_page_goes_on_watching_whatever_ends_its_stream(
     node: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Covers a draining gateway, an expired token and an interrupted stream."""
-    recipe = re.search(
-        r"```js\n((?:(?!```).)*EventSource.*?)```", text_of(ROOT / "docs/http-api.md"), re.DOTALL
-    )
-    assert recipe is not None
     monkeypatch.setattr(event_streams, "_BUSY_RETRY_MS", 50)
     monkeypatch.setattr(event_streams, "_RETRY_MS", 50)
 
@@ -96,7 +110,7 @@ def test_a_page_goes_on_watching_whatever_ends_its_stream(
                 lambda now_ms: put_off.set() or give(now_ms),
             )
             tokens = [expired_token("alice"), mint("alice", key=KEY)]
-            script = AROUND.format(tokens=json.dumps(tokens), recipe=recipe[1], url=gateway.url)
+            script = AROUND.format(tokens=json.dumps(tokens), recipe=recipe(), url=gateway.url)
             process = await started(gateway, script)
             assert process.stdout is not None
             async with asyncio.timeout(STEP_SECONDS):
@@ -113,5 +127,32 @@ def test_a_page_goes_on_watching_whatever_ends_its_stream(
             assert (await gateway.machine.until(ClientSent, 2)).message == Sub(
                 topics=["room:lobby"], cursor="gQA"
             )
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.slow
+def test_a_page_shows_doubt_while_its_stream_is_silent_and_then_replaces_it(node: None) -> None:
+    """The connection stays open and carries nothing, as behind a cut."""
+
+    async def scenario() -> None:
+        async with Gateway(beat_ms=100) as gateway:
+            process = await started(gateway, DOUBTING.format(recipe=recipe(), url=gateway.url))
+
+            async def doubts(word: str) -> None:
+                assert process.stdout is not None
+                async with asyncio.timeout(STEP_SECONDS):
+                    while (line := await process.stdout.readline()).decode().strip() != word:
+                        assert line, "the script has ended"
+
+            first = await gateway.machine.until(ClientConnected)
+            gateway.perform(Mark(first.connection, "gQA"))
+            await doubts("false")
+            gateway.driver._clients[first.connection].conn.flush = lambda: None
+            await doubts("true")
+            assert len(gateway.machine.told(ClientConnected)) == 1
+            resumed = await gateway.machine.until(ClientSent, 2)
+            assert resumed.message == Sub(topics=["room:lobby"], cursor="gQA")
+            await doubts("false")
 
     asyncio.run(scenario())
