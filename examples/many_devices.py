@@ -15,10 +15,10 @@ from presence_actors import UserStatus, Watch, connect
 
 
 async def shown(watch: Watch, status: str, devices: int) -> None:
-    """Wait until dana has this status and number of devices, then print her status."""
+    """Wait until dana certainly has this status and number of devices, then print her status."""
     while True:
         dana = watch.statuses["dana"]
-        if dana.status == status and len(dana.devices) == devices:
+        if dana.certain and dana.status == status and len(dana.devices) == devices:
             print(f"dana is {dana.status:8} on {', '.join(dana.devices) or 'nothing'} {dana.text}")
             return
         await anext(watch.stream)

@@ -1,7 +1,7 @@
 """A simulated cluster is partitioned and healed, under a virtual clock.
 
-You will see a timeline: the partition makes no user appear offline, both sides accept a change, and
-after the heal every client sees both changes and all replicas agree.
+You will see a timeline: the partition makes no user appear offline, only absent dave's `offline`
+uncertain. Both sides accept a change, and after the heal all clients and replicas have both.
 
     python examples/survive_partition.py
 """
@@ -13,24 +13,24 @@ from presence_actors.core.vocabulary import Set, Sub
 from presence_actors.sim.world import Client, World
 
 world = World(ClusterConfig(shards=4), seed=7)
-told: dict[str, int] = {}
 
 
 def person(name: str, side: int, *, watches: str) -> Client:
-    """Return a client that is in the lobby and watches another user."""
+    """Return a client in the lobby that watches another user, and dave, who never connects."""
     client = world.client(name, gateways=[side])
     client.ask(Set(topic="room:lobby", meta={"side": "none"}))
-    client.ask(Sub(topics=["room:lobby"], users=[watches]))
+    client.ask(Sub(topics=["room:lobby"], users=[watches, "dave"]))
     return client
 
 
 def say(what: str) -> None:
     """Print the status changes that clients have received, then a line of the timeline."""
     for client in world.clients:
-        for at_ms, event in client.told[told.get(client.name, 0) :]:
+        for at_ms, event in client.told:
             if isinstance(news := translate(event), Status):
-                print(f"{at_ms:6} ms      {client.name} sees {news.user} {news.status}")
-        told[client.name] = len(client.told)
+                word = news.status if news.certain else f"{news.status} (uncertain)"
+                print(f"{at_ms:6} ms      {client.name} sees {news.user} {word}")
+        client.told.clear()
     print(f"{world.elapsed_ms:6} ms  {what}")
 
 

@@ -71,7 +71,8 @@ def line_of(event: Event) -> str | None:  # noqa: PLR0911  # one line for each k
 
 def event_fields(event: Event) -> dict[str, object]:
     """Return an event's kind, such as `status`, and its fields, for JSON output."""
-    return {"event": type(event).__name__.lower(), **msgspec.structs.asdict(event)}
+    derived = {"certain": event.certain} if isinstance(event, Status) else {}
+    return {"event": type(event).__name__.lower(), **msgspec.structs.asdict(event), **derived}
 
 
 def statuses_table(statuses: Mapping[str, Status]) -> Table:
@@ -124,7 +125,7 @@ def _status_parts(status: Status) -> list[str]:
     parts = [status.status.value]
     parts.extend([f'{status.emoji} "{status.text}"'.strip()] if status.text else [])
     parts.extend([status.emoji] if status.emoji and not status.text else [])
-    parts.extend([f"as of {clock(status.as_of)}"] if status.as_of is not None else [])
+    parts.extend([f"uncertain, as of {clock(status.as_of)}"] if status.as_of is not None else [])
     if status.last_seen is not None and not status.devices:
         parts.append(f"last seen {clock(status.last_seen)}")
     return parts

@@ -194,7 +194,8 @@ class Scene:
             return None
         text = f' "{event.text}"' if event.text and event.status is not UserStatus.OFFLINE else ""
         reason = f": {event.reason}" if event.reason else ""
-        return f"is {event.status.value}{text}{reason}", "status"
+        doubt = " (uncertain)" if event.as_of is not None else ""
+        return f"is {event.status.value}{text}{reason}{doubt}", "status"
 
 
 def _short(topic: str) -> str:

@@ -206,6 +206,8 @@ def _status_text(person: Person, *, with_text: bool) -> Text:
     if status is None:
         return Text("")
     text = Text(status.status.value, style=_STATUS_STYLES[status.status])
+    if status.status is UserStatus.OFFLINE and not status.certain:
+        text = Text("offline?", style=_STATUS_STYLES[UserStatus.UNREACHABLE])
     if status.text and with_text and status.status is not UserStatus.OFFLINE:
         text.append(f' "{status.text}"', style="italic")
     return text

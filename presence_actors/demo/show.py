@@ -246,8 +246,9 @@ class Show:
         match event:
             case Leave(entry=entry):
                 return self._crowd.owns_entry(entry.ref)
-            case Status(user=user, status=UserStatus.OFFLINE):
-                return self._crowd.is_here(user)
+            case Status(user=user, status=UserStatus.OFFLINE, previous=previous):
+                # A mark that comes or goes on a user who was offline already reports no leave.
+                return previous is not UserStatus.OFFLINE and self._crowd.is_here(user)
             case _:
                 return False
 

@@ -216,6 +216,14 @@ def test_a_partition_is_logged_once_and_not_per_room() -> None:
     assert scene.silent == []
 
 
+def test_an_uncertain_offline_is_logged_as_such_and_its_mark_alone_is_not() -> None:
+    """Otherwise a partition would add two lines for every user who is offline."""
+    scene = Scene(["alice"], "a")
+    marked = Status(user="alice", status=UserStatus.OFFLINE, as_of=WallMs(1))
+    assert scene.handle(marked, 1.0) == Line(1.0, "alice is offline (uncertain)", "status")
+    assert scene.handle(Status(user="alice", status=UserStatus.OFFLINE), 2.0) is None
+
+
 def test_after_unreachable_only_a_changed_status_is_logged() -> None:
     """After `unreachable`, a status is logged only if it differs from the one before."""
     scene = Scene(["alice"], "a")

@@ -5,6 +5,7 @@ import { connect } from "./presence.js"
 const EVENTS_MAX = 150
 const PEOPLE_MAX = 300
 const FACES_MAX = 12
+const OFFLINE_MAX = 12
 const STATS_MS = 1_000
 const CLOSED_BY_US = 1000
 const ORDER = ["dnd", "online", "away", "unreachable", "unknown", "offline"]
@@ -209,6 +210,23 @@ function fillRow(row, person) {
   setText(since, ago(person.since))
 }
 
+/** List the users who were in a room and are offline now, the latest first. */
+function drawOffline() {
+  const all = [...friends.statuses.values()].filter(({ status }) => status === "offline")
+  all.sort((left, right) => (right.last_seen ?? 0) - (left.last_seen ?? 0))
+  const items = all.slice(0, OFFLINE_MAX).map(({ user, certain, as_of: asOf, last_seen: seen }) => {
+    const pill = make("span", "pill", certain ? "offline" : "offline?")
+    pill.dataset.certain = certain
+    const note = certain ? seen && `last seen ${clock(seen)}` : `not confirmed since ${clock(asOf)}`
+    const item = make("li")
+    item.append(userText("b", user), pill, make("small", "", note))
+    return item
+  })
+  byId("offline").replaceChildren(...items)
+  byId("offline-part").hidden = !all.length
+  setText(byId("offline-count"), all.length > OFFLINE_MAX ? `and ${all.length - OFFLINE_MAX} more` : "")
+}
+
 function drawRooms() {
   const list = byId("rooms")
   const items = rooms.map((room) => {
@@ -279,6 +297,7 @@ function draw() {
   if (!dirty) return
   dirty = false
   drawPeople()
+  drawOffline()
   drawRooms()
   drawBanner()
 }
@@ -353,7 +372,7 @@ function listenTo(room) {
   })
 }
 
-function showStatusEvent({ user, status }) {
+function showStatusEvent({ user, status, certain }) {
   dirty = true
   const known = lastKnown.get(user)
   if (inDoubt(status.status)) return
@@ -361,7 +380,7 @@ function showStatusEvent({ user, status }) {
   // Log nothing if the status is the same as before it was unknown or unreachable.
   if (!known || known === status.status) return
   const why = status.reason ? `, ${LEAVE_WORDS[status.reason] ?? status.reason}` : ""
-  log("status", [[user], `: ${known} → ${status.status}${why}`])
+  log("status", [[user], `: ${known} → ${status.status}${certain ? "" : "?"}${why}`])
 }
 
 function changedMeta(before = {}, after = {}) {

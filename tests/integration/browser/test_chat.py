@@ -110,7 +110,7 @@ def test_private_rooms_friends_and_blocks(browser_program: str, tmp_path: Path) 
             await bob.reads("#messages", "alice<b>hello</b>")
 
             await alice.click("#friend-bob button")
-            await bob.has("#friend-alice[data-status=offline]")
+            await bob.has("#friend-alice[data-status=offline][data-certain=true]")
             await bob.reads("#here", "Here: bob")
             await carol.has("#friend-alice[data-status=online]")
             await alice.send("not for bob")

@@ -28,6 +28,9 @@ _ROWS: Final = """Object.fromEntries([...document.querySelectorAll("#people tr")
 }))"""
 _EVENTS: Final = """[...document.querySelectorAll("#events li")].reverse().map((line) =>
   [line.dataset.kind, line.querySelector("span").textContent])"""
+#: The list of offline users, as "user,status,...".
+_OFFLINE: Final = """[...document.querySelectorAll("#offline li")].map((line) =>
+  [line.querySelector("b").textContent, line.querySelector(".pill").textContent]).join()"""
 _BANNER: Final = 'document.querySelector("#banner:not([hidden])")?.innerText ?? ""'
 _WIDTHS: Final = "[document.scrollingElement.scrollWidth, innerWidth]"
 _LIVE: Final = "document.querySelector('#link[data-state=live]') !== null"
@@ -114,6 +117,10 @@ class People(NamedTuple):
 async def _sees_the_users(visit: Visit) -> People:
     """Check that the page shows users, devices, rooms, and the lag of zone b."""
     page = visit.page
+    otto = await visit.person("otto", "a", "web", "lobby")
+    await visit.shows(otto="online")
+    await otto.close()
+    await page.until("otto is offline", f"{_OFFLINE} === 'otto,offline'")
     await visit.person("alice", "a", "desktop", "lobby", "design")
     await visit.person("alice", "a", "mobile", "lobby")
     anna = await visit.person("anna", "a", "web", "lobby")
@@ -154,6 +161,7 @@ async def _sees_a_partition(visit: Visit, people: People) -> None:
     await visit.shows(alice="online", anna="online", bert="unreachable", bea="unreachable")
     assert (await page.look(_BANNER)).startswith("Zone b has not been heard here since ")
     assert (await visit.rows())["bert"]["note"].startswith("as of ")
+    await page.until("otto may be in zone b", f"{_OFFLINE} === 'otto,offline?'")
     silent = "document.querySelector('[data-zone=b][data-state=silent]') !== null"
     await page.until("zone b is silent", silent)
     assert (await visit.zone("b"))[1].startswith("not heard since ")
@@ -190,6 +198,7 @@ async def _sees_the_heal(visit: Visit) -> None:
     await asyncio.to_thread(visit.zones.a.heal)
     await visit.shows(alice="online", anna="away", bert="dnd", bea="online")
     await page.until("no banner any more", f"!({_BANNER})")
+    await page.until("otto is certainly offline", f"{_OFFLINE} === 'otto,offline'")
     await page.until("bea has moved", f"({_ROWS}).bea.rooms.join() === 'design,lobby'")
     heard = "document.querySelector('[data-zone=b][data-state=heard]') !== null"
     await page.until("zone b is heard", heard)

@@ -143,6 +143,9 @@ def test_the_page_of_the_tutorial_shows_friends_as_they_come_and_go(
             await page.until("ben goes", _shows("ben is offline", "cho is offline"))
             # Network errors are expected: /friends before the login, and the missing favicon.
             assert [one for one in page.complaints if "'source': 'network'" not in one] == []
+            for index in range(len(tutorial.cluster.urls)):
+                await tutorial.cluster.kill(index)
+            await page.until("nothing is certain", _shows("ben is offline?", "cho is offline?"))
 
     asyncio.run(scenario())
 
