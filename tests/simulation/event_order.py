@@ -84,7 +84,7 @@ class Watcher:
         before = self.texts.get(frame.user, 0)
         number = int(frame.text or before)
         self.texts[frame.user] = max(before, number)
-        shown = (frame.status, frame.devices, frame.text, frame.last_seen)
+        shown = (frame.status, frame.devices, frame.text, frame.last_seen, frame.as_of is None)
         if shown == self.statuses.get(frame.user):
             return "duplicate status"
         self.statuses[frame.user] = shown
