@@ -109,11 +109,14 @@ def read_status(frame: StatusFrame) -> tuple[Status, str]:
         return Status.DOUBT, "the replica or the gateway of the user's entry was silent"
     if frame.status is UserStatus.UNKNOWN:
         return Status.DOUBT, "no synced replica had answered the gateway"
-    if frame.as_of is not None:
-        return Status.DOUBT, "a silent part of the cluster might have had a newer entry"
     if frame.status is UserStatus.OFFLINE:
         other = f"the session had ended with the reason {frame.reason}"
-        return Status.OFFLINE, _WHY_OFFLINE.get(frame.reason, other)
+        why = _WHY_OFFLINE.get(frame.reason, other)
+        if frame.as_of is None:
+            return Status.OFFLINE, why
+        return Status.MARKED_OFFLINE, f"{why}, while a part of the cluster was silent"
+    if frame.as_of is not None:
+        return Status.DOUBT, "a silent part of the cluster might have had a newer entry"
     return _PRESENT[frame.status], "the newest entry that had reached the replica had this status"
 
 

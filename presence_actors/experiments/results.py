@@ -1,7 +1,8 @@
 """Describes the results of an experiment. `report.json` is a `Report`.
 
 A field can be added with a default. Any other change needs a new `REPORT_VERSION`, and reports of
-all earlier versions must still open.
+all earlier versions must still open. Version 1 has no strategy `gossip-marked`, no marked findings,
+and of `OFFLINE_COUNTS` only `false_offlines`.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from presence_actors.experiments.schedule import Fault, Layout
 
 __all__ = [
     "MEASURES",
+    "OFFLINE_COUNTS",
     "PHASES",
     "REPORT_VERSION",
     "Estimate",
@@ -31,7 +33,7 @@ __all__ = [
     "Verdict",
 ]
 
-REPORT_VERSION: Final = 1
+REPORT_VERSION: Final = 2
 
 #: The phases of a run, by the time of an action.
 PHASES: Final = ("before", "during", "after")
@@ -48,7 +50,7 @@ class Verdict(StrEnum):
 class Rule(StrEnum):
     """A way to be invalid. The rules are the same for all strategies."""
 
-    #: A site reported the leave of a user who had not left.
+    #: A site reported the leave of a user who had not left, without a mark.
     FALSE_OFFLINE = "false offline"
     #: A site showed a user who had left as present, for longer than the limit.
     GHOST = "ghost"
@@ -72,7 +74,21 @@ MEASURES: Final = {
         "Time to agree", "s", "From the heal until every site has shown every user's true status"
     ),
     "false_offlines": Measure(
-        "False offlines", "", "Leaves that a site reported for a user who had not left"
+        "False offlines",
+        "",
+        "Leaves that a site reported without a mark, for a user who had stayed",
+    ),
+    "marked_false_offlines": Measure(
+        "Marked false offlines", "", "Such leaves with a mark of doubt, which break no rule"
+    ),
+    "missed_arrivals": Measure(
+        "Missed arrivals",
+        "",
+        "Other times that a site showed a present user as offline without a mark, as after a "
+        "sign-in behind a cut",
+    ),
+    "marked_missed_arrivals": Measure(
+        "Marked missed arrivals", "", "Such times with a mark of doubt"
     ),
     "ghosts": Measure("Ghosts", "", "Times that a site kept showing a user who had left"),
     "longest_ghost_s": Measure("Longest ghost", "s", "The longest of those times"),
@@ -91,6 +107,12 @@ MEASURES: Final = {
     "repair_bytes": Measure("Repair", "B", "Bytes between sites from the heal until they agree"),
     "steady_bytes_per_s": Measure("Steady traffic", "B", "Bytes per second before the fault"),
 }
+
+#: The measures that count how often a present user was shown offline, as (unmarked, marked).
+OFFLINE_COUNTS: Final = (
+    ("false_offlines", "marked_false_offlines"),
+    ("missed_arrivals", "marked_missed_arrivals"),
+)
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
@@ -141,8 +163,11 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
     seed: int
     verdict: Verdict
     findings: list[Finding]
+    #: The false offlines with a mark, which leave the verdict alone. None in version 1.
+    marked_findings: list[Finding] | None = None
     fault_hits: int
-    #: By the keys of `MEASURES`. None if there is nothing to measure, as with no heal.
+    #: By the keys of `MEASURES`. None if there is nothing to measure, as with no heal. A key is
+    #: absent if the report's version did not record it.
     measures: dict[str, float | None]
     #: The difference to repair: the users who acted during the fault.
     changed_users: int

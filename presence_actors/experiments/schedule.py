@@ -37,8 +37,21 @@ class Status(IntEnum):
     AWAY = 2
     DND = 3
     #: Shown only: the site says that it cannot tell. Our service says so with `unreachable`,
-    #: `unknown` or `as_of`.
+    #: `unknown`, or `as_of` on a present user.
     DOUBT = 4
+    #: Shown only: offline, with a mark that says that the site may have missed the user. In our
+    #: service, it is `offline` with `as_of`.
+    MARKED_OFFLINE = 5
+
+    @property
+    def is_doubt(self) -> bool:
+        """Whether the site admits that it may be wrong."""
+        return self in (Status.DOUBT, Status.MARKED_OFFLINE)
+
+    @property
+    def is_offline(self) -> bool:
+        """Whether an app that ignores marks shows the user as offline."""
+        return self in (Status.OFFLINE, Status.MARKED_OFFLINE)
 
 
 class Form(StrEnum):

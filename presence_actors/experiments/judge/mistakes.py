@@ -22,7 +22,9 @@ class Kind(Enum):
     FALSE_OFFLINE = auto()
     #: The site shows a user who is offline as present.
     GHOST = auto()
-    #: The site has missed an arrival or a change of status.
+    #: The site shows a present user as offline in any other way, as after a sign-in behind a cut.
+    MISSED_ARRIVAL = auto()
+    #: The site has missed a change of status.
     STALE = auto()
 
 
@@ -42,25 +44,38 @@ class Mistake(NamedTuple):
 
 
 def mistakes_in(view: View, truth: Truth) -> Iterator[Mistake]:
-    """Yield the mistakes of a view in order of time. A doubt is never a mistake."""
-    # When the site began to show the user as present. A doubt does not end that.
+    """Yield the mistakes of a view in order of time.
+
+    An offline is tested in the same way with a mark and without one. No other doubt is a mistake.
+    """
+    # When the site last began to show the user as present. `DOUBT` does not end that.
     present_ms: int | None = None
+    # The forms of offline shown since then. Each reports the leave once, so a marked leave does
+    # not excuse the unmarked one that follows it.
+    reported: set[Status] = set()
     for belief, span in view.spans():
         if belief.shown is Status.DOUBT:
             continue
+        if belief.shown.is_offline:
+            since_ms = None if belief.shown in reported else present_ms
+            for wrong in without(span, truth.accepted(Status.OFFLINE)):
+                yield _of_offline(belief, wrong, truth, since_ms)
+            reported.add(belief.shown)
+            continue
         for wrong in without(span, truth.accepted(belief.shown)):
-            if belief.shown is not Status.OFFLINE:
-                yield from _of_present(belief, wrong, truth)
-                continue
-            is_leave = present_ms is not None and truth.stayed(present_ms, wrong.start_ms)
-            # A leave during a client cut is right, so only its correction can be late.
-            is_excused = any(start <= belief.at_ms < end for start, end in truth.cut_off)
-            kind = Kind.FALSE_OFFLINE if is_leave and not is_excused else Kind.STALE
-            yield Mistake(kind, belief, wrong, truth.periods[truth.index_at(wrong.start_ms)])
-        if belief.shown is Status.OFFLINE:
-            present_ms = None
-        elif present_ms is None:
+            yield from _of_present(belief, wrong, truth)
+        if present_ms is None or reported:
             present_ms = belief.at_ms
+            reported.clear()
+
+
+def _of_offline(belief: Belief, wrong: Span, truth: Truth, present_ms: int | None) -> Mistake:
+    """Classify a wrong offline. `present_ms` is None unless the belief reports a leave."""
+    is_invented = present_ms is not None and truth.stayed(present_ms, wrong.start_ms)
+    # A leave during a client cut is right, so only its correction can be late.
+    is_excused = any(start <= belief.at_ms < end for start, end in truth.cut_off)
+    kind = Kind.FALSE_OFFLINE if is_invented and not is_excused else Kind.MISSED_ARRIVAL
+    return Mistake(kind, belief, wrong, truth.periods[truth.index_at(wrong.start_ms)])
 
 
 def _of_present(belief: Belief, wrong: Span, truth: Truth) -> Iterator[Mistake]:

@@ -2,12 +2,12 @@
 
 No strategy can show the other side of a partition. So a site may be outdated during a fault, and
 may say at any time that it cannot tell. It may not invent a leave, keep a ghost for long, or stay
-wrong or in doubt once the network is whole.
+wrong or in doubt once the network is whole. An invented leave with a mark is reported, and allowed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from presence_actors.experiments.definition import Experiment
@@ -18,7 +18,7 @@ from presence_actors.experiments.judge.views import View
 from presence_actors.experiments.results import Finding, Rule
 from presence_actors.experiments.schedule import Schedule, Status, Verb, site_name, user_name
 
-__all__ = ["findings_of"]
+__all__ = ["findings_of", "marked_findings_of"]
 
 _DID: Final = {
     Verb.SIGN_IN: "signed in",
@@ -43,13 +43,7 @@ def findings_of(
     bulk_lost: int,
 ) -> list[Finding]:
     """Return the broken rules, the most frequent cause first."""
-    groups: dict[tuple[Rule, str], list[_Violation]] = {}
-    for violation in _violations(experiment, schedule, views, mistakes):
-        groups.setdefault((violation.rule, violation.belief.why), []).append(violation)
-    findings = [
-        Finding(rule=rule, count=len(group), cause=cause, example=_example(group, schedule))
-        for (rule, cause), group in groups.items()
-    ]
+    findings = _by_cause(_violations(experiment, schedule, views, mistakes), schedule)
     if bulk_lost and schedule.heal_ms is not None:
         findings.append(
             Finding(
@@ -60,6 +54,26 @@ def findings_of(
             )
         )
     return sorted(findings, key=lambda finding: -finding.count)
+
+
+def marked_findings_of(schedule: Schedule, marked: list[Mistake]) -> list[Finding]:
+    """Return the false offlines that only their mark excuses, the most frequent cause first."""
+    excused = (
+        _Violation(Rule.FALSE_OFFLINE, mistake.belief, mistake)
+        for mistake in marked
+        if mistake.kind is Kind.FALSE_OFFLINE
+    )
+    return sorted(_by_cause(excused, schedule), key=lambda finding: -finding.count)
+
+
+def _by_cause(violations: Iterable[_Violation], schedule: Schedule) -> list[Finding]:
+    groups: dict[tuple[Rule, str], list[_Violation]] = {}
+    for violation in violations:
+        groups.setdefault((violation.rule, violation.belief.why), []).append(violation)
+    return [
+        Finding(rule=rule, count=len(group), cause=cause, example=_example(group, schedule))
+        for (rule, cause), group in groups.items()
+    ]
 
 
 def _violations(
@@ -81,7 +95,7 @@ def _violations(
     if schedule.heal_ms is not None:
         last = [view.beliefs[-1] for sites in views for view in sites]
         for belief in last:
-            if belief.shown is Status.DOUBT:
+            if belief.shown.is_doubt:
                 yield _Violation(Rule.NO_AGREEMENT, belief, None)
 
 
@@ -111,7 +125,7 @@ def _fact(user: str, period: Period) -> str:
 
 
 def _word(status: Status) -> str:
-    return status.name.lower()
+    return "offline with a mark" if status is Status.MARKED_OFFLINE else status.name.lower()
 
 
 def _time(at_ms: int) -> str:

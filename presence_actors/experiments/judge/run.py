@@ -6,12 +6,12 @@ from presence_actors.experiments.definition import Experiment
 from presence_actors.experiments.history import History
 from presence_actors.experiments.judge.measures import agreement_of, bytes_until, latency_of
 from presence_actors.experiments.judge.mistakes import Kind, Mistake, mistakes_in
-from presence_actors.experiments.judge.rules import findings_of
+from presence_actors.experiments.judge.rules import findings_of, marked_findings_of
 from presence_actors.experiments.judge.series import series_of
 from presence_actors.experiments.judge.truth import Span, Truth, overlap_ms, truths_of
 from presence_actors.experiments.judge.views import View, views_of
 from presence_actors.experiments.results import Finding, Rule, Run, Verdict
-from presence_actors.experiments.schedule import Schedule, Status
+from presence_actors.experiments.schedule import Schedule
 
 __all__ = ["judge"]
 
@@ -21,18 +21,22 @@ _Measures = dict[str, float | None]
 def judge(experiment: Experiment, schedule: Schedule, history: History) -> Run:
     """Return the verdict and the measures of a run."""
     truths, views = truths_of(experiment, schedule), views_of(schedule, history)
-    mistakes = [
+    every = [
         mistake
         for truth, sites in zip(truths, views, strict=True)
         for view in sites
         for mistake in mistakes_in(view, truth)
     ]
+    # A marked mistake is counted. It breaks no rule, and its time is that of a doubt.
+    marked = [mistake for mistake in every if mistake.belief.shown.is_doubt]
+    mistakes = [mistake for mistake in every if not mistake.belief.shown.is_doubt]
     findings = findings_of(experiment, schedule, views, mistakes, history.bulk_lost)
     heal_ms = schedule.heal_ms
     agreement = [] if heal_ms is None else agreement_of(heal_ms, truths, views)
     during = Span(schedule.fault_ms, heal_ms or schedule.end_ms)
     measures = (
         _repair(schedule, history, agreement)
+        | _offlines(mistakes, marked)
         | _errors(mistakes, findings)
         | _shown(during, truths, views, mistakes)
     )
@@ -42,6 +46,7 @@ def judge(experiment: Experiment, schedule: Schedule, history: History) -> Run:
         seed=schedule.seed,
         verdict=Verdict.INVALID if findings else unbroken,
         findings=findings,
+        marked_findings=marked_findings_of(schedule, marked),
         fault_hits=history.fault_hits,
         measures={key: value and round(value, 3) for key, value in measures.items()},
         changed_users=len(acted),
@@ -64,10 +69,20 @@ def _repair(schedule: Schedule, history: History, agreement_ms: list[int]) -> _M
     return measures
 
 
+def _offlines(unmarked: list[Mistake], marked: list[Mistake]) -> _Measures:
+    return {
+        prefix + key: sum(mistake.kind is kind for mistake in mistakes)
+        for key, kind in (
+            ("false_offlines", Kind.FALSE_OFFLINE),
+            ("missed_arrivals", Kind.MISSED_ARRIVAL),
+        )
+        for prefix, mistakes in (("", unmarked), ("marked_", marked))
+    }
+
+
 def _errors(mistakes: list[Mistake], findings: list[Finding]) -> _Measures:
     ghosts = [mistake.age_ms for mistake in mistakes if mistake.kind is Kind.GHOST]
     return {
-        "false_offlines": sum(one.count for one in findings if one.rule is Rule.FALSE_OFFLINE),
         "ghosts": len(ghosts),
         "longest_ghost_s": max(ghosts, default=0) / 1_000,
         "lost_updates": sum(one.count for one in findings if one.rule is Rule.LOST_UPDATE),
@@ -78,7 +93,7 @@ def _shown(
     during: Span, truths: list[Truth], views: list[list[View]], mistakes: list[Mistake]
 ) -> _Measures:
     every = [view for sites in views for view in sites]
-    doubts = [span for view in every for one, span in view.spans() if one.shown is Status.DOUBT]
+    doubts = [span for view in every for one, span in view.spans() if one.shown.is_doubt]
     total_ms = len(every) * (during.end_ms - during.start_ms)
     events = sum(len(view.beliefs) - 1 for view in every) / len(views[0])
     changes = sum(len(truth.periods) - 1 for truth in truths)

@@ -19,6 +19,7 @@ __all__ = ["series_of"]
 
 _STEPS_MAX: Final = 500
 _PRESENT: Final = (Status.ONLINE, Status.AWAY, Status.DND)
+_DOUBTS: Final = tuple(status for status in Status if status.is_doubt)
 
 
 def series_of(
@@ -44,8 +45,8 @@ def series_of(
         spans = (pair for user in views for pair in user[site].spans())
         return covering([span for belief, span in spans if belief.shown in statuses])
 
-    def wrong(kind: Kind) -> list[int]:
-        return covering([mistake.span for mistake in mistakes if mistake.kind is kind])
+    def wrong(*kinds: Kind) -> list[int]:
+        return covering([mistake.span for mistake in mistakes if mistake.kind in kinds])
 
     def steps(totals: np.ndarray) -> list[int]:
         return [int(count) for count in np.diff(totals, prepend=0)]
@@ -58,10 +59,10 @@ def series_of(
             [Span(one.start_ms, one.end_ms) for one in periods if one.status in _PRESENT]
         ),
         present=[showing(site, _PRESENT) for site in sites],
-        doubted=[showing(site, (Status.DOUBT,)) for site in sites],
+        doubted=[showing(site, _DOUBTS) for site in sites],
         false_offline=wrong(Kind.FALSE_OFFLINE),
         ghosts=wrong(Kind.GHOST),
-        stale=wrong(Kind.STALE),
+        stale=wrong(Kind.MISSED_ARRIVAL, Kind.STALE),
         changes=steps(until(period.start_ms for period in periods if period.action is not None)),
         events=[round(count / len(sites), 2) for count in steps(until(events))],
         traffic=steps(bytes_until(history, times)),

@@ -1,7 +1,7 @@
 """Models a register per session, in which the last writer by wall clock wins.
 
 The rest follows our service. Sites exchange changes and relay them. A site to which no path leads
-is silent, and its users and all offline users are shown in doubt.
+is silent: its users are shown in doubt, and all offline users with a mark.
 
 No register has an epoch, so nothing but the clocks orders the writes of two sites. A site that
 finds the register of a connected device overwritten writes it again at the device's next heartbeat.
@@ -23,6 +23,7 @@ from presence_actors.experiments.strategies.channel import Channel, Frame
 from presence_actors.experiments.strategies.sessions import (
     End,
     Session,
+    belief_in_silence,
     deciding,
     initial_sessions,
     why_ended,
@@ -89,18 +90,15 @@ class _LwwSite(Site):
             self._write(session)
 
     def belief(self, user: int) -> tuple[Status, str]:
-        session = deciding(
-            register.session
-            for register in self._registers[user].values()
-            if register.site not in self._silent
-        )
+        registers = self._registers[user].values()
+        session = deciding(one.session for one in registers if one.site not in self._silent)
         if session is not None and session.end is None:
             return session.status, (
                 "the write with the latest wall-clock time wins, even over a later write from a "
                 "site whose clock is behind"
             )
         if self._silent:
-            return Status.DOUBT, "a site at which the user could be was silent"
+            return belief_in_silence((one.session for one in registers), self.world.knobs)
         if session is None:
             return Status.OFFLINE, "no write for the user had arrived"
         why = why_ended(session, self.world.knobs)

@@ -15,6 +15,7 @@ __all__ = [
     "End",
     "Session",
     "SessionKey",
+    "belief_in_silence",
     "bulk_users_at",
     "deciding",
     "encode_bulk",
@@ -65,6 +66,18 @@ class Session(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
 def deciding(sessions: Iterable[Session]) -> Session | None:
     """Return the session that gives a user's status: the highest status, then the newest."""
     return max(sessions, key=lambda session: (_RANK[session.status], session.number), default=None)
+
+
+def belief_in_silence(sessions: Iterable[Session], knobs: Knobs) -> tuple[Status, str]:
+    """Return what to show while a site is silent, for a user who is live at no other site.
+
+    It follows our service, which shows `unreachable`, or else `offline` with `as_of`.
+    """
+    session = deciding(sessions)
+    if session is not None and session.end is None:
+        return Status.DOUBT, "the user's site was silent"
+    why = "no session of the user had arrived" if session is None else why_ended(session, knobs)
+    return Status.MARKED_OFFLINE, f"{why}, while a site was silent"
 
 
 def initial_sessions(schedule: Schedule, site: int) -> list[Session]:

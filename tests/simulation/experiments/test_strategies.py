@@ -131,7 +131,7 @@ def test_a_cut_off_device_leaves_after_lease_and_grace_and_returns_at_the_heal(l
 
 def test_lww_shows_the_old_sites_end_from_the_heal_until_the_next_heartbeat():
     old, new = shown("lww", "halves", Action(20_000, 0, Verb.MOVE, 1, Status.ONLINE))
-    assert old[:2] == [(35, Status.DOUBT), (70, Status.OFFLINE)]
+    assert old[:2] == [(35, Status.MARKED_OFFLINE), (70, Status.OFFLINE)]
     assert new[-2] == (70, Status.OFFLINE)
     assert old[2:] == new[-1:]
     assert new[-1][1] is Status.ONLINE

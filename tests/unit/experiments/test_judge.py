@@ -6,11 +6,11 @@ import pytest
 from presence_actors.experiments.definition import Experiment
 from presence_actors.experiments.history import Belief, History
 from presence_actors.experiments.judge import judge
-from presence_actors.experiments.results import MEASURES, Latency, Rule, Verdict
+from presence_actors.experiments.results import MEASURES, OFFLINE_COUNTS, Latency, Rule, Verdict
 from presence_actors.experiments.schedule import Action, Status, Verb
 from presence_actors.experiments.workload import draw_schedule
 
-OFFLINE, ONLINE, AWAY, DND, DOUBT = Status
+OFFLINE, ONLINE, AWAY, DND, DOUBT, MARKED = Status
 A, B = 0, 1
 
 
@@ -34,6 +34,11 @@ def judged(actions, beliefs, *, topology="halves", initial=B, **observed):
 
 def broken(run):
     return [finding.rule for finding in run.findings]
+
+
+def offlines(run):
+    """Return [false offlines, missed arrivals], each as (unmarked, marked)."""
+    return [tuple(run.measures[key] for key in pair) for pair in OFFLINE_COUNTS]
 
 
 def test_doubt_during_a_fault_is_valid_and_is_measured():
@@ -65,6 +70,51 @@ def test_a_leave_of_a_user_who_stayed_is_a_false_offline_with_its_cause():
 def test_a_false_offline_counts_however_short_it_is_and_also_after_a_doubt():
     beliefs = [show(13, A, DOUBT), show(70.2, A, OFFLINE), show(70.2, A, ONLINE)]
     assert broken(judged([], beliefs)) == [Rule.FALSE_OFFLINE]
+
+
+def test_a_marked_false_offline_is_counted_with_its_cause_and_breaks_no_rule():
+    run = judged([], [show(13, A, DOUBT), show(40, A, MARKED, "it moved"), show(71, A, ONLINE)])
+    assert (run.verdict, offlines(run)) == (Verdict.VALID, [(0, 1), (0, 0)])
+    (finding,) = run.marked_findings
+    assert (finding.count, finding.cause) == (1, "it moved")
+    assert "as offline with a mark from 40.0 s until 71.0 s" in finding.example
+    assert (run.measures["wrong_share"], run.measures["doubt_share"]) == (0, 47.5)
+    assert run.series.doubted[A][50_000 // run.series.step_ms] == 1
+    assert max(run.series.false_offline) == 0
+
+
+@pytest.mark.parametrize(
+    ("case", "actions", "counts"),
+    [
+        ("stayed", [], [1, 0]),
+        ("left", [act(29, Verb.SIGN_OFF, OFFLINE)], [0, 0]),
+        ("just back", [act(29, Verb.SIGN_OFF, OFFLINE), act(56, Verb.SIGN_IN, ONLINE)], [0, 0]),
+        ("long back", [act(29, Verb.SIGN_OFF, OFFLINE), act(54, Verb.SIGN_IN, ONLINE)], [0, 1]),
+    ],
+)
+def test_an_offline_is_counted_alike_with_a_mark_and_without(case, actions, counts):
+    unmarked, marked = (
+        offlines(judged(actions, [show(30, A, shown), show(60, A, DOUBT)]))
+        for shown in (OFFLINE, MARKED)
+    )
+    assert unmarked == [(count, 0) for count in counts], case
+    assert marked == [(0, count) for count in counts], case
+
+
+@pytest.mark.parametrize(("first", "second"), [(MARKED, OFFLINE), (OFFLINE, MARKED)])
+def test_a_false_offline_that_gains_or_loses_its_mark_counts_as_both(first, second):
+    run = judged([], [show(30, A, first), show(40, A, second), show(71, A, ONLINE)])
+    assert (broken(run), offlines(run)) == ([Rule.FALSE_OFFLINE], [(1, 1), (0, 0)])
+
+
+def test_a_real_leave_with_a_mark_does_not_excuse_a_later_false_offline():
+    actions = [act(20, Verb.SIGN_OFF, OFFLINE), act(30, Verb.SIGN_IN, ONLINE)]
+    at_b = [show(20, B, MARKED), show(30, B, ONLINE), show(70, B, OFFLINE), show(71, B, ONLINE)]
+    assert broken(judged(actions, at_b)) == [Rule.FALSE_OFFLINE]
+
+
+def test_a_mark_on_an_offline_user_must_be_gone_at_the_end():
+    assert broken(judged([], [show(13, A, MARKED)], initial=None)) == [Rule.NO_AGREEMENT]
 
 
 def test_an_arrival_behind_a_cut_is_wrong_but_no_false_offline():

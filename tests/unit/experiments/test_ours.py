@@ -66,7 +66,7 @@ def test_a_gateway_cut_includes_the_worker_of_its_own_site_and_spares_gossip() -
         (_frame("offline"), Status.OFFLINE),
         (_frame("unknown"), Status.DOUBT),
         (_frame("unreachable", as_of=5), Status.DOUBT),
-        (_frame("offline", as_of=5), Status.DOUBT),
+        (_frame("offline", as_of=5), Status.MARKED_OFFLINE),
         (_frame("online", as_of=5), Status.DOUBT),
     ],
 )
