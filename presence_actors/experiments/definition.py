@@ -39,6 +39,7 @@ class Strategy(StrEnum):
 
     OURS = "ours"
     GOSSIP = "gossip"
+    GOSSIP_MARKED = "gossip-marked"
     TTL = "ttl"
     LWW = "lww"
 

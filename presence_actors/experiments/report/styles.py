@@ -38,6 +38,7 @@ class Style:
 _STYLES: Final = {
     Strategy.OURS: Style("#0072b2", "o"),
     Strategy.GOSSIP: Style("#009e73", "s", (5, 1.5)),
+    Strategy.GOSSIP_MARKED: Style("#00523c", "P", (1.2, 1.2)),
     Strategy.TTL: Style("#d55e00", "^", (3.5, 1.5)),
     Strategy.LWW: Style("#cc79a7", "D", (3, 1.2, 1.2, 1.2)),
 }

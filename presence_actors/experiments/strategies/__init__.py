@@ -1,7 +1,8 @@
 """Models three other ways to keep presence at several sites, for comparison with our service.
 
-Each of `gossip`, `ttl` and `lww` defines a site. The `world` gives the sites virtual time and a
-network, and `devices` gives all of them the same `sessions`, so only the replication differs.
+Each of `gossip`, `ttl` and `lww` defines a site, and `gossip` also one that marks. The `world`
+gives the sites virtual time and a network, and `devices` gives all of them the same `sessions`, so
+only the replication differs.
 `docs/internals/strategies.md` states the rules, and what the models leave out.
 """
 
@@ -60,6 +61,14 @@ def variants(experiment: Experiment) -> list[Variant]:
             f"Each site sends its whole state every {seconds(gossip.ROUND_MS)}, and drops the "
             f"users of a site that is silent for {seconds(down_after_ms)}.",
             partial(gossip.start, down_after_ms=down_after_ms),
+        ),
+        Variant(
+            "gossip-marked",
+            Strategy.GOSSIP_MARKED,
+            f"Each site sends its whole state every {seconds(gossip.ROUND_MS)}. While a site is "
+            f"silent for over {seconds(experiment.knobs.unreachable_after_ms)}, its users and all "
+            "offline users are marked as uncertain, and nobody is dropped.",
+            gossip.start_marking,
         ),
         *(
             Variant(

@@ -1,8 +1,9 @@
-"""Models whole-state gossip with a down period.
+"""Models whole-state gossip, with a down period or with marks.
 
 Each site owns the list of its sessions, and numbers the versions of that list. In each round it
 sends every list that it has to every other site, so news crosses a bridge. A site whose version
-stands still for the down period is declared down, and its list is dropped.
+stands still for the down period is declared down, and its list is dropped. The variant that marks
+keeps the list instead, and says what it cannot know, as our service does.
 
 After a move, two lists have the session, and the copy with more resumes counts.
 """
@@ -10,7 +11,8 @@ After a move, two lists have the session, and the copy with more resumes counts.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -19,6 +21,7 @@ from presence_actors.experiments.schedule import Status
 from presence_actors.experiments.strategies.sessions import (
     Session,
     SessionKey,
+    belief_in_silence,
     bulk_users_at,
     deciding,
     encode_bulk,
@@ -29,9 +32,11 @@ from presence_actors.experiments.strategies.sessions import (
 from presence_actors.experiments.strategies.site import Site
 from presence_actors.experiments.strategies.world import World
 
-__all__ = ["ROUND_MS", "start"]
+__all__ = ["ROUND_MS", "start", "start_marking"]
 
 ROUND_MS: Final = 1_000
+#: The variant that marks has no down period. It keeps an end for this long beyond the grace period.
+_END_KEPT_MS: Final = 30_000
 
 
 class _State(msgspec.Struct, frozen=True, array_like=True):
@@ -47,7 +52,18 @@ _DECODER: Final = msgspec.msgpack.Decoder(list[_State])
 
 
 def start(world: World, down_after_ms: int) -> list[_GossipSite]:
-    """Return the sites, each with the initial state of all."""
+    """Return sites that drop a silent site, each with the initial state of all."""
+    return _start(world, partial(_GossipSite, down_after_ms=down_after_ms))
+
+
+def start_marking(world: World) -> list[_GossipSite]:
+    """Return sites that mark while a site is silent, each with the initial state of all."""
+    return _start(world, _MarkingSite)
+
+
+def _start(
+    world: World, create: Callable[[World, int, list[_State]], _GossipSite]
+) -> list[_GossipSite]:
     schedule = world.schedule
     states = [
         _State(
@@ -55,7 +71,7 @@ def start(world: World, down_after_ms: int) -> list[_GossipSite]:
         )
         for site in world.sites
     ]
-    sites = [_GossipSite(world, site, states, down_after_ms) for site in world.sites]
+    sites = [create(world, site, states) for site in world.sites]
     for site in sites:
         site.peers = [peer for peer in sites if peer is not site]
     return sites
@@ -93,15 +109,10 @@ class _GossipSite(Site):
         self.publish(self._advance())
 
     def on_frame(self, data: bytes) -> None:
-        changed = []
-        for state in _DECODER.decode(data):
-            if state.version > self._versions[state.site]:
-                changed += self._replace(state.site, state)
-        self.publish(changed)
+        self.publish(self._merge(data))
 
     def belief(self, user: int) -> tuple[Status, str]:
-        copies = sorted(self._copies[user].values(), key=lambda copy: copy.resumes)
-        session = deciding({copy.number: copy for copy in copies}.values())
+        session = deciding(copy for _, copy in self._newest_copies(user))
         down_after = seconds(self._down_after_ms)
         if session is not None and session.end is None:
             return session.status, (
@@ -122,17 +133,35 @@ class _GossipSite(Site):
             if site not in self._states:
                 yield from bulk_users_at(self.world.schedule, site)
 
+    def _newest_copies(self, user: int) -> list[tuple[int, Session]]:
+        """Return the copy that counts for each session of a user, with the site that lists it."""
+        copies = sorted(self._copies[user].items(), key=lambda item: item[1].resumes)
+        return list({number: (site, copy) for (site, number), copy in copies}.values())
+
+    def _merge(self, data: bytes) -> list[int]:
+        """Store the newer states of a frame, and return the users that they change."""
+        changed = []
+        for state in _DECODER.decode(data):
+            if state.version > self._versions[state.site]:
+                changed += self._replace(state.site, state)
+        return changed
+
     def _gossip(self) -> None:
-        now = self.world.now
-        for key in [key for key, until_ms in self._ended.items() if until_ms <= now]:
-            del self._ended[key], self._own[key]
+        self._forget_ends()
         changed = self._advance()
         for site in list(self._states):
-            if now - self._advanced_ms[site] >= self._down_after_ms:
+            if self.world.now - self._advanced_ms[site] >= self._down_after_ms:
                 changed += self._replace(site, None)
         self.publish(changed)
+        self._send(list(self._states.values()))
+
+    def _forget_ends(self) -> None:
+        for key in [key for key, until_ms in self._ended.items() if until_ms <= self.world.now]:
+            del self._ended[key], self._own[key]
+
+    def _send(self, known: list[_State]) -> None:
         for peer in self.peers:
-            states = [state for site, state in self._states.items() if site != peer.number]
+            states = [state for state in known if state.site != peer.number]
             self.world.send(
                 (self.number, peer.number), msgspec.msgpack.encode(states), peer.on_frame
             )
@@ -164,3 +193,42 @@ class _GossipSite(Site):
             if last is None:
                 self._dropped = {user: at for user, at in self._dropped.items() if at != site}
         return [session.user for session in gone + added]
+
+
+class _MarkingSite(_GossipSite):
+    """Never declares a site down. It marks whatever a silent site could know better."""
+
+    def __init__(self, world: World, number: int, states: list[_State]) -> None:
+        super().__init__(world, number, states, down_after_ms=_END_KEPT_MS)
+        self._silent: list[int] = []
+        world.every(world.knobs.gossip_idle_ms, self._find_silent_sites)
+
+    def on_frame(self, data: bytes) -> None:
+        # The marks change after the merge, so none goes before the news that it waited for.
+        changed = self._merge(data)
+        self._find_silent_sites()
+        self.publish(changed)
+
+    def belief(self, user: int) -> tuple[Status, str]:
+        copies = self._newest_copies(user)
+        session = deciding(copy for site, copy in copies if site not in self._silent)
+        if session is not None and session.end is None:
+            return session.status, "the last state received from the user's site had this status"
+        if self._silent:
+            return belief_in_silence((copy for _, copy in copies), self.world.knobs)
+        return super().belief(user)
+
+    def _gossip(self) -> None:
+        # A silent site's list stays, so the ends that outrank its copies must stay too.
+        if not self._silent:
+            self._forget_ends()
+        self.publish(self._advance())
+        # A receiver that lacked a silent site's last version would take it for a sign of life.
+        self._send([state for site, state in self._states.items() if site not in self._silent])
+
+    def _find_silent_sites(self) -> None:
+        since_ms = self.world.now - self.world.knobs.unreachable_after_ms
+        silent = [peer.number for peer in self.peers if self._advanced_ms[peer.number] < since_ms]
+        if silent != self._silent:
+            self._silent = silent
+            self.publish(self.users)

@@ -2,6 +2,7 @@
 
 import re
 
+from presence_actors.experiments.definition import Strategy
 from presence_actors.experiments.topologies import TOPOLOGIES
 from tests.command_line import run_here
 
@@ -9,7 +10,7 @@ from tests.command_line import run_here
 def test_the_list_explains_every_topology_strategy_and_target():
     done = run_here("experiment", "list")
     assert done.returncode == 0, done.stderr
-    for name in (*TOPOLOGIES, "ours", "gossip", "ttl", "lww", "sim", "ray", "hosts"):
+    for name in (*TOPOLOGIES, *Strategy, "sim", "ray", "hosts"):
         assert re.search(rf"^│ {name} +│.*\w+ \w+ \w+", done.stdout, re.MULTILINE), name
     assert "Left out here: gateway-cut" in done.stdout
 

@@ -13,7 +13,7 @@ from presence_actors.experiments.definition import LIVE_USERS_MAX, Experiment, S
 from presence_actors.experiments.history import History
 from presence_actors.experiments.judge import judge
 from presence_actors.experiments.results import Rule, Run, Verdict
-from presence_actors.experiments.schedule import Action, Schedule, Status, Verb
+from presence_actors.experiments.schedule import Action, Fault, FaultKind, Schedule, Status, Verb
 from presence_actors.experiments.strategies import Variant, variants
 from presence_actors.experiments.workload import draw_schedule
 from tests.project_files import ROOT
@@ -89,6 +89,9 @@ def test_retries_outlast_a_long_fault_that_is_no_lasting_partition(label, topolo
         ("gossip", "halves", {"moves": 0}, [DOWN]),
         ("gossip", "bridge", {}, []),
         ("gossip", "slow", {"skew_ms": 2_000}, []),
+        ("gossip-marked", "halves", {}, []),
+        ("gossip-marked", "one-way", {}, []),
+        ("gossip-marked", "staged-heal", {"skew_ms": 2_000}, []),
         ("ttl 10s", "halves", {"moves": 0}, [EXPIRED]),
         ("ttl 30s", "one-way", {}, [EXPIRED, MOVED]),
         ("ttl 30s", "slow", {"skew_ms": 2_000}, []),
@@ -129,6 +132,42 @@ def test_a_cut_off_device_leaves_after_lease_and_grace_and_returns_at_the_heal(l
     assert changes[1] == [(80, Status.OFFLINE), (100, Status.ONLINE)]
 
 
+@pytest.mark.parametrize("label", ["gossip-marked", "lww"])
+def test_a_model_that_marks_doubts_a_silent_sites_user_and_marks_an_offline_one(label):
+    near, far = shown(label, "halves", Action(30_000, 0, Verb.SIGN_OFF, 0, Status.OFFLINE))
+    assert near == [(30, Status.MARKED_OFFLINE), (70, Status.OFFLINE)]
+    assert far in ([(at, Status.DOUBT), (70, Status.OFFLINE)] for at in (12, 13))
+
+
+def test_gossip_that_marks_corrects_a_move_across_a_cut_before_it_drops_the_mark():
+    old, _ = shown("gossip-marked", "halves", Action(20_000, 0, Verb.MOVE, 1, Status.ONLINE))
+    assert old == [(35, Status.MARKED_OFFLINE), (70, Status.ONLINE)]
+
+
+def test_gossip_that_marks_keeps_an_end_for_as_long_as_a_silent_site_lists_the_session():
+    move = Action(15_000, 0, Verb.MOVE, 1, Status.ONLINE)
+    leave = Action(16_000, 0, Verb.SIGN_OFF, 1, Status.OFFLINE)
+    _, new = shown("gossip-marked", "halves", move, leave)
+    assert new[-2:] == [(16, Status.MARKED_OFFLINE), (70, Status.OFFLINE)]
+
+
+def test_gossip_that_marks_doubts_nobody_across_a_bridge():
+    assert run("gossip-marked", "bridge").measures["doubt_share"] == 0
+
+
+def test_gossip_that_marks_takes_no_old_list_for_a_sign_of_life():
+    experiment = Experiment(topology="islands", users=1, actions=0)
+    # Site 1 hears site 2 for longer than site 0 does, and later reaches site 0 again.
+    faults = (
+        Fault(kind=FaultKind.CUT, start_ms=10_000, end_ms=None, links=((2, 0),)),
+        Fault(kind=FaultKind.CUT, start_ms=10_000, end_ms=40_000, links=((1, 0),)),
+        Fault(kind=FaultKind.CUT, start_ms=20_000, end_ms=None, links=((2, 1),)),
+    )
+    schedule = replace(draw_schedule(experiment, seed=7), initial=(2,), faults=faults)
+    beliefs = play(VARIANTS["gossip-marked"], experiment, schedule).beliefs
+    assert [one.shown for one in beliefs if one.site == 0] == [Status.ONLINE, Status.DOUBT]
+
+
 def test_lww_shows_the_old_sites_end_from_the_heal_until_the_next_heartbeat():
     old, new = shown("lww", "halves", Action(20_000, 0, Verb.MOVE, 1, Status.ONLINE))
     assert old[:2] == [(35, Status.MARKED_OFFLINE), (70, Status.OFFLINE)]
@@ -154,6 +193,7 @@ def test_lww_keeps_doubting_a_site_that_no_returning_link_leads_to(seed):
     [
         ("gossip", "halves", 0, 1, 1),
         ("gossip", "never-heal", 6_000, 1, 1),
+        ("gossip-marked", "never-heal", 0, 1, 1),
         # The far half is written again and the whole is read. The near half costs no traffic.
         ("ttl 30s", "halves", 0, 0.05, 1.55),
         ("ttl 30s", "never-heal", 3_000, 0.05, 0),

@@ -56,7 +56,7 @@ def test_values_are_read_as_people_write_them(name, texts, value):
         ("loss", "20", "such as 20%"),
         ("actions", "nan", "must be a rate"),
         ("seed", "-1", "whole number"),
-        ("strategies", ["redis"], "ours, gossip, ttl, lww"),
+        ("strategies", ["redis"], "ours, gossip, gossip-marked, ttl, lww"),
     ],
 )
 def test_a_bad_flag_is_named(name, text, message):
