@@ -6,10 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from presence_actors.errors import UsageError
+from presence_actors.experiments.definition import Strategy
 from presence_actors.experiments.report import read_report
 from presence_actors.experiments.report.files import encode_report, write_file
 from presence_actors.experiments.results import REPORT_VERSION, Rule, Verdict
-from tests.reports import GOLDEN
+from tests.reports import GOLDEN, GOLDEN_V2
 
 TEXT = (GOLDEN / "report.json").read_bytes()
 
@@ -37,6 +38,30 @@ def test_a_report_of_version_1_opens_for_ever(path):
     assert (ours.label, ours.verdict) == ("ours", Verdict.VALID)
     assert gossip.runs[0].findings[0].rule is Rule.FALSE_OFFLINE
     assert keeps(json.loads(encode_report(report)), json.loads(TEXT))
+
+
+def test_a_report_of_version_1_gets_no_counts_that_it_lacks():
+    report = read_report(GOLDEN)
+
+    assert report.version == 1
+    for outcome in report.outcomes:
+        assert "marked_false_offlines" not in outcome.estimates | outcome.runs[0].measures
+        assert outcome.runs[0].marked_findings is None
+
+
+def test_a_report_of_version_2_opens_for_ever():
+    report = read_report(GOLDEN_V2)
+
+    marking = next(one for one in report.outcomes if one.strategy is Strategy.GOSSIP_MARKED)
+    run = marking.runs[0]
+    assert (report.version, marking.verdict) == (2, Verdict.VALID)
+    assert run.measures["marked_false_offlines"] == run.marked_findings[0].count > 0
+    stored = json.loads((GOLDEN_V2 / "report.json").read_bytes())
+    assert keeps(json.loads(encode_report(report)), stored)
+
+
+def test_the_current_version_has_a_stored_report():
+    assert read_report(GOLDEN.with_name(f"report-v{REPORT_VERSION}")).version == REPORT_VERSION
 
 
 def test_the_json_has_a_series_on_one_line_and_leaves_text_alone(tmp_path):
