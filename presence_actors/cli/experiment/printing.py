@@ -12,12 +12,21 @@ from rich.text import Text
 from presence_actors.cli.terminal import clean, console, table
 from presence_actors.experiments import report as pages
 from presence_actors.experiments.definition import Target
-from presence_actors.experiments.results import MEASURES, Finding, Outcome, Report, Rule, Verdict
+from presence_actors.experiments.results import (
+    MEASURES,
+    OFFLINE_COUNTS,
+    Finding,
+    Outcome,
+    Report,
+    Rule,
+    Verdict,
+)
 
 __all__ = ["print_comparison", "print_matrix", "print_report", "steps_text"]
 
-#: The measures that fit a terminal. The report has all.
-_SHOWN: Final = ("agree_s", "false_offlines", "ghosts", "lost_updates", "doubt_share")
+#: The measures beside the verdict, and those of a second table. The report has all.
+_BESIDE: Final = tuple(key for pair in OFFLINE_COUNTS for key in pair)
+_BELOW: Final = ("agree_s", "ghosts", "lost_updates", "doubt_share")
 _STYLES: Final = {Verdict.VALID: "green", Verdict.INVALID: "red", Verdict.UNKNOWN: "yellow"}
 _LETTERS: Final = {
     Rule.FALSE_OFFLINE: "F",
@@ -27,6 +36,9 @@ _LETTERS: Final = {
 }
 _WIDTH_MAX: Final = 100
 
+#: The cells that name a row, and its outcome.
+_Row = tuple[list[str], Outcome]
+
 _out = console()
 
 
@@ -34,10 +46,7 @@ def print_report(report: Report) -> None:
     """Print the verdicts, the main measures, and the most frequent cause of each broken rule."""
     experiment = report.experiment
     _paragraph(f"{experiment.topology} on {experiment.on}: {report.description}")
-    results = table(None, "Strategy", "Verdict", *(MEASURES[key].title for key in _SHOWN))
-    for outcome in report.outcomes:
-        results.add_row(outcome.label, *_cells(outcome))
-    _out.print(results)
+    _print_results(["Strategy"], [[([one.label], one) for one in report.outcomes]])
     if experiment.repeat > 1:
         _paragraph(f"Medians of {experiment.repeat} runs, with their intervals.")
     if len({outcome.on for outcome in report.outcomes}) > 1:
@@ -45,17 +54,23 @@ def print_report(report: Report) -> None:
     for outcome in report.outcomes:
         for finding in _main_findings(outcome):
             _paragraph(f"{outcome.label}, {finding.rule}: {finding.cause}. {finding.example}")
+        marked = (finding for run in outcome.runs for finding in run.marked_findings or ())
+        if first := next(marked, None):
+            _paragraph(f"{outcome.label}, marked {first.rule} (allowed): {first.cause}.")
     _out.print(f"Repeat with: {report.provenance.command}")
 
 
 def print_matrix(reports: Sequence[Report], left_out: Mapping[str, str]) -> None:
     """Print the verdict of each strategy in each topology."""
     first = reports[0]
-    matrix = table(None, "Topology", *(outcome.label for outcome in first.outcomes))
+    # With a long label on two lines, the default strategies fit 80 columns.
+    matrix = table(None, "Topology", *(one.label.replace("-", "-\n") for one in first.outcomes))
     for report in reports:
         matrix.add_row(report.experiment.topology, *map(_brief, report.outcomes))
-    _out.print(matrix)
+    _out.print(matrix, soft_wrap=False)
     _paragraph("Invalid by " + ", ".join(f"{key}: {rule}" for rule, key in _LETTERS.items()) + ".")
+    _paragraph("Under each verdict: the false offlines of all runs, without a mark/with one.")
+    _out.print(pages.CAVEAT)
     if first.experiment.on is not Target.SIM:
         _paragraph(
             f"Only ours ran on {first.experiment.on}. The others are models in virtual time."
@@ -71,14 +86,11 @@ def print_comparison(reports: Mapping[str, Report]) -> None:
     for title, texts in differing.items():
         parameters.add_row(title, *map(clean, texts))
     _out.print(parameters if differing else "The reports have the same parameters.")
-    results = table(None, "Strategy", "Report", "Verdict", *(MEASURES[key].title for key in _SHOWN))
-    rows = [(one, name) for name, report in reports.items() for one in report.outcomes]
-    for label in dict.fromkeys(outcome.label for outcome, _ in rows):
-        for outcome, name in rows:
-            if outcome.label == label:
-                results.add_row(clean(label), clean(name), *_cells(outcome))
-        results.add_section()
-    _out.print(results)
+    by_label: dict[str, list[_Row]] = {}
+    for name, report in reports.items():
+        for one in report.outcomes:
+            by_label.setdefault(one.label, []).append(([clean(one.label), clean(name)], one))
+    _print_results(["Strategy", "Report"], list(by_label.values()))
 
 
 def steps_text(timings: Mapping[str, float]) -> str:
@@ -86,7 +98,25 @@ def steps_text(timings: Mapping[str, float]) -> str:
     return f" ({', '.join(f'{step} {seconds:.1f} s' for step, seconds in timings.items())})"
 
 
-def _cells(outcome: Outcome) -> list[Text | str]:
+def _print_results(heads: list[str], sections: list[list[_Row]]) -> None:
+    """Print the verdicts and the main measures, in two tables that each fit a terminal."""
+    verdicts = table(None, *heads, "Verdict", *(MEASURES[key].title for key in _BESIDE))
+    measures = table(None, *heads, *(MEASURES[key].title for key in _BELOW))
+    verdicts.columns[0].no_wrap = measures.columns[0].no_wrap = True
+    for rows in sections:
+        for names, outcome in rows:
+            verdicts.add_row(*names, _verdict(outcome), *(_cell(key, outcome) for key in _BESIDE))
+            measures.add_row(*names, *(_cell(key, outcome) for key in _BELOW))
+        verdicts.add_section()
+        measures.add_section()
+    _out.print(verdicts, measures, soft_wrap=False)
+    _paragraph(
+        "False offlines (invented leaves) and missed arrivals show a present user as offline."
+    )
+    _out.print(pages.CAVEAT)
+
+
+def _verdict(outcome: Outcome) -> Text:
     verdict = Text(outcome.verdict, _STYLES[outcome.verdict])
     if (
         0
@@ -94,14 +124,20 @@ def _cells(outcome: Outcome) -> list[Text | str]:
         < len(outcome.runs)
     ):
         verdict.append(f" in {same} of {len(outcome.runs)}")
-    estimates = (pages.format_estimate(key, outcome.estimates.get(key)) for key in _SHOWN)
-    return [verdict, *(text.replace(" (", "\n(", 1) for text in estimates)]
+    return verdict
+
+
+def _cell(key: str, outcome: Outcome) -> str:
+    if key not in outcome.estimates:
+        return pages.NOT_RECORDED
+    return pages.format_estimate(key, outcome.estimates[key]).replace(" (", "\n(", 1)
 
 
 def _brief(outcome: Outcome) -> Text:
     broken = {finding.rule for finding in _main_findings(outcome)}
     letters = " ".join(letter for rule, letter in _LETTERS.items() if rule in broken)
-    return Text(letters or outcome.verdict, _STYLES[outcome.verdict])
+    counts = "/".join(pages.format_total(key, outcome.runs) for key in OFFLINE_COUNTS[0])
+    return Text.assemble((letters or outcome.verdict, _STYLES[outcome.verdict]), "\n", counts)
 
 
 def _main_findings(outcome: Outcome) -> list[Finding]:

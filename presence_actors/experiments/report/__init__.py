@@ -10,12 +10,21 @@ from presence_actors.experiments.report.experiment_page import write_report
 from presence_actors.experiments.report.files import read_report
 from presence_actors.experiments.report.overview_page import write_overview
 from presence_actors.experiments.report.parameters import differing_parameters
-from presence_actors.experiments.report.wording import format_estimate, format_measure
+from presence_actors.experiments.report.wording import (
+    CAVEAT,
+    NOT_RECORDED,
+    format_estimate,
+    format_measure,
+    format_total,
+)
 
 __all__ = [
+    "CAVEAT",
+    "NOT_RECORDED",
     "differing_parameters",
     "format_estimate",
     "format_measure",
+    "format_total",
     "read_report",
     "write_comparison",
     "write_overview",

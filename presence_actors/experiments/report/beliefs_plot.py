@@ -16,7 +16,8 @@ from presence_actors.experiments.report import panels
 from presence_actors.experiments.report.entries import Entry
 from presence_actors.experiments.report.figures import Panel, Plot
 from presence_actors.experiments.report.styles import INK, TRUTH, mixed
-from presence_actors.experiments.report.wording import format_amount
+from presence_actors.experiments.report.wording import format_amount, format_total
+from presence_actors.experiments.results import OFFLINE_COUNTS
 from presence_actors.experiments.schedule import FaultKind, site_name
 
 __all__ = ["beliefs_plot"]
@@ -35,7 +36,8 @@ def beliefs_plot(entries: Sequence[Entry]) -> Plot:
     caption = (
         "The line counts the users who are present in truth, and the filled area those that a "
         "site shows as present. A gap under the line means that the site shows present users as "
-        "offline. Hatching marks the users for whom the site says that it cannot tell."
+        "offline. Hatching marks the users whom the site doubts, or shows as offline with a mark. "
+        "The counts are for all sites."
     )
     report, runs = entries[0].report, entries[0].outcome.runs
     if report.faults[0].kind is FaultKind.CLIENT_CUT:
@@ -96,10 +98,12 @@ def _panel(entry: Entry, sites: range, top: int) -> Panel:
         Patch(label="doubt", **doubt),
         panels.fault_key(entry.report),
     ]
-    title = f"{entry.label}: {entry.outcome.runs[0].verdict}"
+    run = entry.outcome.runs[0]
+    unmarked, marked = (format_total(key, [run]) for key in OFFLINE_COUNTS[0])
+    title = f"{entry.label}: {run.verdict}"
+    subtitle = f"False offlines: {unmarked}, plus marked: {marked}"
     height = max(_PANEL_INCHES_MIN, _STRIP_INCHES_MIN * len(sites))
-    which = "each site" if len(sites) > 1 else f"site {site_name(sites[0])}"
-    return Panel(title, f"Users, as {which} shows them", draw, legend, len(f"{top:,}") + 1, height)
+    return Panel(title, subtitle, draw, legend, len(f"{top:,}") + 1, height)
 
 
 def _fill(

@@ -45,7 +45,7 @@ def write_comparison(reports: Mapping[str, Report], folder: Path) -> Path:
     verdicts = (
         [
             blocks.strategy_name(label, styles[label]),
-            *(blocks.verdict_cell(one) if one else "not run" for one in row),
+            *(blocks.verdict_cell(one.verdict, one.runs) if one else "not run" for one in row),
         ]
         for label, row in outcomes.items()
     )
@@ -61,9 +61,16 @@ def write_comparison(reports: Mapping[str, Report], folder: Path) -> Path:
     ]
     sections = {
         "parameters": ("What differs", [_differences(names, differences)]),
-        "verdicts": ("Verdicts", [table(["Strategy", *names], verdicts, "words")]),
+        "verdicts": (
+            "Verdicts",
+            [
+                *blocks.verdicts_lead(reports.values()),
+                table(["Strategy", *names], verdicts, "words"),
+            ],
+        ),
         "measures": ("Measures", _measures(numbers, outcomes, styles)),
         "plots": ("Plots", [publish(plot, folder, sources) for plot in plots]),
+        "limits": blocks.limits(),
         "repeat": ("Repeat them", list(commands)),
     }
     topologies = listed(dict.fromkeys(one.experiment.topology for one in reports.values()))

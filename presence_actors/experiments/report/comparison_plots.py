@@ -21,6 +21,7 @@ _SCALES: Final = " Each panel has its own scale."
 _MEASURES: Final = (
     "agree_s",
     "false_offlines",
+    "marked_false_offlines",
     "ghosts",
     "lost_updates",
     "events_per_change",
@@ -67,7 +68,7 @@ def comparison_plots(reports: Mapping[str, Report], styles: Mapping[str, Style])
         Plot(
             "compare-false-offlines",
             "False offlines",
-            "A site shows a user as offline who has not left." + _SCALES,
+            "A site shows a user as offline who has not left, without a mark." + _SCALES,
             curves(lambda one: one.false_offline),
         ),
         Plot(

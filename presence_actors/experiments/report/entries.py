@@ -40,7 +40,8 @@ NO_HEAL: Final = "Nothing to measure:\nthe fault never ends."
 #: The meaning of each plotted measure, short enough for a panel.
 _SUBTITLES: Final = {
     "agree_s": "From the heal until the last user",
-    "false_offlines": "Leaves reported in the whole run",
+    "false_offlines": "Leaves without a mark, in the whole run",
+    "marked_false_offlines": "Leaves with a mark, in the whole run",
     "ghosts": "Of any length, in the whole run",
     "longest_ghost_s": "From the leave until the site showed it",
     "lost_updates": "Outdated while the network was whole",

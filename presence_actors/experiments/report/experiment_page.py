@@ -33,12 +33,20 @@ from presence_actors.experiments.report.wording import (
     format_measure,
     format_median,
     format_span,
+    format_total,
     listed,
     seeds_of,
     setting_of,
     source_of,
 )
-from presence_actors.experiments.results import MEASURES, Finding, Outcome, Report, Rule, Verdict
+from presence_actors.experiments.results import (
+    MEASURES,
+    OFFLINE_COUNTS,
+    Finding,
+    Outcome,
+    Report,
+    Verdict,
+)
 from presence_actors.experiments.schedule import Form, site_name
 
 __all__ = ["write_report"]
@@ -68,6 +76,7 @@ def write_report(report: Report, folder: Path, timings: Mapping[str, float]) -> 
         "measures": ("Measures", _measures(report, styles)),
         "schedule": ("Schedule", [schedule, _schedule(report)]),
         "rules": ("Rules of the judge", [blocks.judge_rules(report)]),
+        "limits": blocks.limits(),
         "repeat": ("Repeat it", _repetition(report, timings)),
     }
     sections = {anchor: part for anchor, part in sections.items() if part[1]}
@@ -92,13 +101,22 @@ def _verdicts(report: Report, styles: Mapping[str, Style]) -> list[Html]:
                 "h3", blocks.strategy_name(one.label, styles[one.label]), blocks.badge(one.verdict)
             ),
             tag("p", _summary(one), *_doubt(one), class_="summary"),
+            _offline_counts(one),
             note(one.description),
             tag("small", f"Ran {PLACES[one.on]}", class_="place"),
             class_="card",
         )
         for one in report.outcomes
     )
-    return [tag("div", *cards, class_="cards")]
+    return [*blocks.verdicts_lead([report]), tag("div", *cards, class_="cards")]
+
+
+def _offline_counts(outcome: Outcome) -> Html:
+    rows = (
+        [MEASURES[keys[0]].title, *(format_total(key, outcome.runs) for key in keys)]
+        for keys in OFFLINE_COUNTS
+    )
+    return table(["Present, shown offline", "Unmarked", "Marked"], rows, "narrow")
 
 
 def _summary(outcome: Outcome) -> str:
@@ -106,7 +124,8 @@ def _summary(outcome: Outcome) -> str:
     if outcome.verdict is not Verdict.INVALID:
         text = "No rule broken" + (f" in {runs:,} runs" if runs > 1 else "")
         return text if outcome.verdict is Verdict.VALID else f"{text}, but the fault hit nothing"
-    counts = [f"{RULE_TITLES[rule]}: {count:,}" for rule, count in broken_rules(outcome).items()]
+    broken = broken_rules(outcome.runs)
+    counts = [f"{RULE_TITLES[rule]}: {count:,}" for rule, count in broken.items()]
     invalid = sum(run.verdict is Verdict.INVALID for run in outcome.runs)
     if runs > 1:
         return f"Invalid in {invalid:,} of {runs:,} runs. In total, {', '.join(counts)}"
@@ -136,17 +155,19 @@ def _causes(report: Report, styles: Mapping[str, Style]) -> list[Html]:
 
 def _findings(outcome: Outcome) -> list[Html]:
     """Return one item for each rule and cause, with the example of the first run that has one."""
-    groups: dict[tuple[Rule, str], list[tuple[int, Finding]]] = {}
+    groups: dict[tuple[str, str], list[tuple[int, Finding]]] = {}
     for run in outcome.runs:
-        for finding in run.findings:
-            groups.setdefault((finding.rule, finding.cause), []).append((run.seed, finding))
+        named = [(RULE_TITLES[finding.rule], finding) for finding in run.findings]
+        named += [("marked false offlines (allowed)", one) for one in run.marked_findings or ()]
+        for name, finding in named:
+            groups.setdefault((name, finding.cause), []).append((run.seed, finding))
     items = []
     is_repeated = len(outcome.runs) > 1
-    for (rule, cause), group in groups.items():
+    for (name, cause), group in groups.items():
         seed, first = group[0]
         count = sum(finding.count for _, finding in group)
         runs = f", in {len(group):,} of {len(outcome.runs):,} runs" if is_repeated else ""
-        title = tag("strong", f"{RULE_TITLES[rule].capitalize()}: {count:,}{runs}.")
+        title = tag("strong", f"{name.capitalize()}: {count:,}{runs}.")
         example = f"Example{f' from seed {seed}' if is_repeated else ''}: {first.example}"
         items.append(tag("li", title, f" Cause: {cause}.", note(example)))
     return items
@@ -176,8 +197,8 @@ def _measures(report: Report, styles: Mapping[str, Style]) -> list[Html]:
             *(
                 tag(
                     "div",
-                    blocks.badge(run.verdict),
-                    note(format_measure("agree_s", run.measures.get("agree_s"))),
+                    blocks.verdict_cell(run.verdict, [run]),
+                    note(f"to agree: {format_measure('agree_s', run.measures.get('agree_s'))}"),
                 )
                 for run in same_seed
             ),
@@ -187,7 +208,7 @@ def _measures(report: Report, styles: Mapping[str, Style]) -> list[Html]:
     each_run = tag(
         "details",
         tag("summary", "The verdict and the time to agree of each run"),
-        table(["Run", *names], by_seed, "numbers"),
+        table(["Run", *names], by_seed, "words"),
         **({"open": ""} if runs <= _OPEN_RUNS_MAX else {}),
     )
     return [tag("p", text), measures, each_run]

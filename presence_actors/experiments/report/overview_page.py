@@ -22,6 +22,7 @@ from presence_actors.experiments.report.markup import (
 from presence_actors.experiments.report.overview_plot import overview_plot
 from presence_actors.experiments.report.styles import styles_of
 from presence_actors.experiments.report.wording import (
+    CAVEAT,
     code_of,
     counted,
     format_span,
@@ -57,6 +58,7 @@ def write_overview(reports: Sequence[Report], left_out: Mapping[str, str], folde
     if reports:
         sections["strategies"] = ("Strategies", [_strategies(reports)])
         sections["rules"] = ("Rules of the judge", [blocks.judge_rules(reports[0])])
+        sections["limits"] = blocks.limits()
     title = "1 topology" if len(reports) == 1 else f"{len(reports)} topologies"
     links = {anchor: heading for anchor, (heading, _) in sections.items()}
     page = document(
@@ -84,14 +86,19 @@ def _matrix(
     for report, *outcomes in zip(reports, *columns.values(), strict=True):
         topology = report.experiment.topology
         link = tag("a", topology, href=f"{quote(topology)}/report.html")
-        cells = (blocks.verdict_cell(one) if one else "not run" for one in outcomes)
+        cells = (
+            blocks.verdict_cell(one.verdict, one.runs) if one else "not run" for one in outcomes
+        )
         rows.append([tag("div", link, note(report.description)), *cells])
     names = [blocks.strategy_name(label, style) for label, style in styles.items()]
-    caption = _LEAD + (f" Left out: {listed(left_out)}." if left_out else "")
+    caption = f"{_LEAD} {CAVEAT}" + (f" Left out: {listed(left_out)}." if left_out else "")
     plot = overview_plot([report.experiment.topology for report in reports], columns, caption)
     publish(plot, folder, [" · ".join([*facts, code_of(reports[0])])])
-    advice = "Open a topology for the causes, the plots and the line that repeats it. "
+    advice = (
+        "Open a topology for its missed arrivals, causes and plots, and the line that repeats it. "
+    )
     return [
+        *blocks.verdicts_lead(reports),
         tag("p", advice, tag("a", "This table as PNG", href=f"{plot.name}.png")),
         table(["Topology", *names], rows, "words"),
     ]

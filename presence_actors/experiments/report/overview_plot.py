@@ -10,7 +10,7 @@ from matplotlib.patches import Rectangle
 
 from presence_actors.experiments.report.figures import Panel, Plot
 from presence_actors.experiments.report.styles import INK
-from presence_actors.experiments.report.wording import RULE_TITLES, broken_rules
+from presence_actors.experiments.report.wording import verdict_counts
 from presence_actors.experiments.results import Outcome, Verdict
 
 __all__ = ["overview_plot"]
@@ -30,7 +30,7 @@ def overview_plot(
 ) -> Plot:
     """Return the matrix for {strategy: its outcome in each topology}."""
     rows = list(zip(*columns.values(), strict=True))
-    heights = [1.8 + max(len(broken_rules(one)) for one in row if one) for row in rows]
+    heights = [1.8 + max(len(verdict_counts(one.runs)) for one in row if one) for row in rows]
     tops = [sum(heights[:index]) for index in range(len(rows))]
 
     def draw(axes: Axes) -> None:
@@ -45,7 +45,7 @@ def overview_plot(
 
     length = max(map(len, topologies)) + 1
     height = _LINE_INCHES * (sum(heights) + 1.6)
-    subtitle = "With the violations of each broken rule"
+    subtitle = "With the false offlines without a mark and with one, and any other broken rule"
     panel = Panel("Verdicts", subtitle, draw, (), length, height, has_x_axis=False)
     width = 1.3 + _COLUMN_INCHES * len(columns)
     return Plot("overview", "Strategies under partitions", caption, [panel], width)
@@ -55,7 +55,5 @@ def _cell(axes: Axes, outcome: Outcome, x: int, top: float, height: float) -> No
     fill, colour, sign = _LOOKS[outcome.verdict]
     axes.add_patch(Rectangle((x, top), 1, height, facecolor=fill, edgecolor="white", linewidth=2))
     axes.text(x + 0.05, top + 1.2, f"{sign} {outcome.verdict}", color=colour, weight="bold")
-    for line, (rule, count) in enumerate(broken_rules(outcome).items()):
-        axes.text(
-            x + 0.05, top + 2.2 + line, f"{RULE_TITLES[rule]}: {count:,}", color=colour, size=8
-        )
+    for line, (title, count) in enumerate(verdict_counts(outcome.runs).items()):
+        axes.text(x + 0.05, top + 2.2 + line, f"{title}: {count}", color=colour, size=8)

@@ -63,11 +63,15 @@ def _false_offlines(entries: Sequence[Entry]) -> Plot:
     return Plot(
         "false-offlines",
         "False offlines",
-        "A site reports the leave of a user who has not left. That makes a run invalid.",
+        "A site reports the leave of a user who has not left. Without a mark, that makes a run "
+        "invalid.",
         [
-            series("Falsely offline", PAIRS, entries, lambda one: one.false_offline),
+            series("Falsely offline, unmarked", PAIRS, entries, lambda one: one.false_offline),
             measure("false_offlines", entries),
-            summary("Time falsely offline", "Sum over all sites and users", entries, _false_s, "s"),
+            measure("marked_false_offlines", entries),
+            summary(
+                "Time falsely offline", "Unmarked, over all sites and users", entries, _false_s, "s"
+            ),
         ],
     )
 
@@ -91,7 +95,7 @@ def _doubt(entries: Sequence[Entry]) -> Plot:
         "wrong-or-in-doubt",
         "Wrong or in doubt",
         "No site can see across a cut. It can show an outdated status, or say that it cannot "
-        "tell. Doubt is never wrong, but tells a watcher less than a right status.",
+        "tell. Doubt breaks no rule, but tells a watcher less than a right status.",
         [
             series("Outdated statuses", PAIRS, entries, lambda one: one.stale),
             measure("wrong_share", entries),

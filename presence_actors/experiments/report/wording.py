@@ -8,11 +8,22 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from presence_actors.experiments.definition import Target
-from presence_actors.experiments.results import MEASURES, Estimate, Outcome, Report, Rule
+from presence_actors.experiments.results import (
+    MEASURES,
+    OFFLINE_COUNTS,
+    Estimate,
+    Outcome,
+    Report,
+    Rule,
+    Run,
+)
 from presence_actors.experiments.schedule import Fault, FaultKind
 
 __all__ = [
+    "CAVEAT",
+    "LIMITS",
     "NEED_AGREEMENT",
+    "NOT_RECORDED",
     "NO_VALUE",
     "PLACES",
     "RULE_TITLES",
@@ -27,15 +38,19 @@ __all__ = [
     "format_median",
     "format_range",
     "format_span",
+    "format_total",
     "listed",
     "place_of",
     "runs_with",
     "seeds_of",
     "setting_of",
     "source_of",
+    "verdict_counts",
 ]
 
 NO_VALUE: Final = "–"
+#: Stands for a measure that the version of a stored report lacks.
+NOT_RECORDED: Final = "not recorded"
 #: The measures that a run has only if the network healed and the sites agreed.
 NEED_AGREEMENT: Final = ("agree_s", "repair_bytes")
 
@@ -49,6 +64,30 @@ RULE_TITLES: Final = {
     Rule.GHOST: "ghosts over the limit",
     Rule.LOST_UPDATE: "lost updates",
     Rule.NO_AGREEMENT: "doubt at the end",
+}
+
+#: The `LIMITS` in one line, for the terminal and the plots.
+CAVEAT: Final = (
+    "All but ours are models, not products. "
+    "The judge sees only statuses, and accepts any marked one."
+)
+LIMITS: Final = {
+    "The rivals are models": "Only ours is the real service. The others are short models of ideas, "
+    "and come from the same project as the service, the workload and the rules. No "
+    "result is a measurement of Phoenix, Redis or any other product. A model takes no time to "
+    "compute, and its frames carry less than ours.",
+    "A mark excuses an error": "The judge accepts any status with a mark of doubt, and our "
+    "service was designed around such marks. An app that ignores the mark shows each marked "
+    "false offline as a real leave.",
+    "Doubt costs no verdict": "A site that doubted every user until the heal would be valid, and "
+    "would show nobody as offline. Read the counts together with the share in doubt.",
+    "Valid does not mean right": "During a fault, a missed arrival, an outdated status and a "
+    "short ghost are allowed, even without a mark. The limits for freshness and ghosts are "
+    "choices, and their defaults suit our settings.",
+    "The judge sees statuses only": "Each site has one watcher, and each user one device. There "
+    "are no rooms, intents or crashes of servers. A leave from one of our rooms has no mark.",
+    "A run is a sample": "A verdict holds for these faults, this workload and these seeds. It "
+    "proves nothing about others.",
 }
 
 _DIGITS: Final = 3
@@ -103,11 +142,19 @@ def format_estimate(key: str, estimate: Estimate | None) -> str:
 
 
 def format_median(key: str, outcome: Outcome) -> str:
-    """Format the median of a measure, or say that the sites never agreed."""
-    if estimate := outcome.estimates.get(key):
+    """Format the median of a measure, or say why there is none."""
+    if key not in outcome.estimates:
+        return NOT_RECORDED
+    if estimate := outcome.estimates[key]:
         return format_measure(key, estimate.median)
     is_healed = bool(outcome.runs[0].agreement_ms)
     return "never agreed" if key in NEED_AGREEMENT and is_healed else NO_VALUE
+
+
+def format_total(key: str, runs: Sequence[Run]) -> str:
+    """Format the sum of a count over some runs, or say that the report lacks the count."""
+    counts = [count for run in runs if (count := run.measures.get(key)) is not None]
+    return f"{sum(counts):,.0f}" if len(counts) == len(runs) else NOT_RECORDED
 
 
 def runs_with(key: str, outcome: Outcome) -> str:
@@ -137,13 +184,20 @@ def listed(items: Iterable[str]) -> str:
     return f"{', '.join(most)} and {last}" if most else last
 
 
-def broken_rules(outcome: Outcome) -> dict[Rule, int]:
-    """Return the violations of each broken rule, summed over all runs."""
+def broken_rules(runs: Sequence[Run]) -> dict[Rule, int]:
+    """Return the violations of each broken rule, summed over some runs."""
     counts: Counter[Rule] = Counter()
-    for run in outcome.runs:
+    for run in runs:
         for finding in run.findings:
             counts[finding.rule] += finding.count
     return {rule: counts[rule] for rule in Rule if rule in counts}
+
+
+def verdict_counts(runs: Sequence[Run]) -> dict[str, str]:
+    """Return {title: total} for a verdict: both kinds of false offline, and other broken rules."""
+    unmarked, marked = (format_total(key, runs) for key in OFFLINE_COUNTS[0])
+    broken = {RULE_TITLES[rule]: f"{count:,}" for rule, count in broken_rules(runs).items()}
+    return {RULE_TITLES[Rule.FALSE_OFFLINE]: unmarked, "plus marked": marked} | broken
 
 
 def fault_name(fault: Fault) -> str:

@@ -9,6 +9,7 @@ from typing import Final
 
 import pytest
 
+from presence_actors.experiments.definition import Strategy
 from presence_actors.experiments.report import (
     read_report,
     write_comparison,
@@ -16,7 +17,7 @@ from presence_actors.experiments.report import (
     write_report,
 )
 from tests.integration.browser.chromium import Chromium
-from tests.reports import GOLDEN, PLOTS, quick_report
+from tests.reports import GOLDEN, GOLDEN_V2, PLOTS, quick_report
 
 pytestmark = pytest.mark.browser
 
@@ -28,7 +29,8 @@ _LOADED: Final = """[
 ].filter((address) => !address.startsWith("data:"))"""
 #: Elements that overflow horizontally.
 _BURST: Final = """[document.scrollingElement, ...document.querySelectorAll(
-  ".sheet, .card, figure, pre, td, th")].filter((one) => one.scrollWidth > one.clientWidth + 1)
+  ".sheet, .card, figure, pre, td, th, h3")]
+  .filter((one) => one.scrollWidth > one.clientWidth + 1)
   .map((one) => one.outerHTML.slice(0, 200))"""
 #: {plot: the width of each panel on the screen, as a multiple of its own width}
 _SCALES: Final = """Object.fromEntries([...document.querySelectorAll("figure")].map((figure) => [
@@ -73,10 +75,12 @@ async def check(browser: Chromium, page: Path) -> list[str]:
 
 
 def test_each_page_shows_its_plots_without_any_other_file(browser_program, tmp_path):
-    report, other = read_report(GOLDEN), quick_report("never-heal", sites=3)
+    report = read_report(GOLDEN_V2)
+    models = (Strategy.GOSSIP_MARKED, Strategy.TTL)
+    other = quick_report("never-heal", sites=3, strategies=models, ttl_ms=(10_000,))
     written = [
         write_report(report, tmp_path / "out", {"playing": 7.0}),
-        write_comparison({"first": report, LONG_NAME: other}, tmp_path / "out"),
+        write_comparison({"first": read_report(GOLDEN), LONG_NAME: other}, tmp_path / "out"),
         write_overview([report, other], {"zone-cut": "it needs four hosts"}, tmp_path / "out"),
     ]
     single, comparison, overview = (Path(shutil.copy(page, tmp_path)) for page in written)

@@ -7,10 +7,14 @@ import subprocess
 import sys
 
 import pytest
+from rich.console import Console
 
+from presence_actors.cli.experiment import printing
+from presence_actors.experiments.report import CAVEAT, read_report
 from presence_actors.experiments.topologies import TOPOLOGIES
 from tests.command_line import run_here
 from tests.project_files import ROOT
+from tests.reports import GOLDEN, GOLDEN_V2
 
 pytestmark = pytest.mark.simulation
 
@@ -31,6 +35,36 @@ def experiment(*words, cwd, hash_seed=0):
 def row(output, first):
     rows = ([cell.strip() for cell in line.split("│")[1:-1]] for line in output.splitlines())
     return next(cells for cells in rows if cells and cells[0] == first)
+
+
+@pytest.fixture
+def printed(capsys, monkeypatch):
+    """Return a function that returns what was printed, in a terminal of 80 columns."""
+    monkeypatch.setattr(printing, "_out", Console(width=80, soft_wrap=True, color_system=None))
+    return lambda: capsys.readouterr().out
+
+
+def test_a_verdict_is_printed_with_the_offline_counts_and_the_caveat(printed):
+    printing.print_report(read_report(GOLDEN_V2))
+    output = printed()
+    assert row(output, "ours") == ["ours", "valid", "0", "1.5", "0", "3.5"]
+    assert row(output, "gossip-marked")[1:4] == ["valid", "0", "2"]
+    assert "ours, marked false offline (allowed): a gateway ended the session" in output
+    assert output.splitlines().count(CAVEAT) == 1
+
+
+def test_the_matrix_has_both_counts_under_each_verdict(printed):
+    printing.print_matrix([read_report(GOLDEN_V2)], {})
+    output = printed()
+    assert row(output, "")[1:4] == ["0/3", "24/0", "0/4"]
+    assert CAVEAT in output
+
+
+def test_a_comparison_prints_no_count_that_version_1_lacks(printed):
+    printing.print_comparison({"old": read_report(GOLDEN), "new": read_report(GOLDEN_V2)})
+    output = printed()
+    assert row(output, "ours") == ["ours", "old", "valid", "0", "not", "not", "not"]
+    assert CAVEAT in output
 
 
 @pytest.mark.slow

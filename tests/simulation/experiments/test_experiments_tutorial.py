@@ -1,6 +1,7 @@
 """Runs the commands above the tables of docs/experiments.md, and compares the tables."""
 
 import re
+from itertools import pairwise
 
 import pytest
 
@@ -17,12 +18,16 @@ def write_json(report, folder, _timings):
 
 
 def table_in(text, border):
-    """Return each row as {heading: cell}. Further lines of a row are left out."""
+    """Return each row as {heading: cell}, joined over the tables. Only its first line counts."""
     lines = [re.split(border, line)[1:-1] for line in text.splitlines() if re.match(border, line)]
     rows = [[cell.strip() for cell in cells] for cells in lines]
-    start = max(index for index, cells in enumerate(rows) if cells[0] == "Strategy")
-    body = [cells for cells in rows[start + 1 :] if cells[0] not in ("", "---")]
-    return [dict(zip(rows[start], cells, strict=True)) for cells in body]
+    starts = [index for index, cells in enumerate(rows) if cells[0] == "Strategy"]
+    joined = {}
+    for start, end in pairwise([*starts, len(rows)]):
+        body = [cells for cells in rows[start + 1 : end] if cells[0] not in ("", "---")]
+        for index, cells in enumerate(body):
+            joined.setdefault(index, {}).update(zip(rows[start], cells, strict=True))
+    return list(joined.values())
 
 
 @pytest.mark.parametrize("step", ["1", "6"])

@@ -7,10 +7,19 @@ import pytest
 from matplotlib.image import imread
 from msgspec.structs import replace
 
-from presence_actors.experiments.report import read_report, write_overview, write_report
+from presence_actors.experiments.report import (
+    comparison_page,
+    experiment_page,
+    overview_page,
+    read_report,
+    write_comparison,
+    write_overview,
+    write_report,
+)
 from presence_actors.experiments.report.files import encode_report
+from presence_actors.experiments.report.wording import LIMITS
 from presence_actors.experiments.results import MEASURES
-from tests.reports import GOLDEN, PLOTS, quick_report
+from tests.reports import GOLDEN, GOLDEN_V2, PLOTS, quick_report
 
 #: Markup for a browser, and a formula that matplotlib cannot parse.
 AWKWARD = '<b title="x">R&D</b> $\\frac$'
@@ -27,6 +36,13 @@ def text_of(path, anchor=None):
 @pytest.fixture(scope="module")
 def page(tmp_path_factory):
     return write_report(REPORT, tmp_path_factory.mktemp("report") / "new", {"playing": 12.345})
+
+
+@pytest.fixture
+def undrawn(monkeypatch):
+    """Leave out the plots, which take most of a page's time."""
+    for module in (comparison_page, experiment_page, overview_page):
+        monkeypatch.setattr(module, "publish", lambda *_: "")
 
 
 def test_the_json_and_a_picture_of_each_plot_are_beside_the_page(page):
@@ -52,7 +68,46 @@ def test_a_verdict_has_the_share_of_doubt_beside_it(page):
     assert re.search(
         r"ours valid No rule broken in 2 runs In doubt during the fault: [\d.]+ %", text
     )
-    assert f"false offlines: 27 {REPORT.outcomes[1].description}" in text
+    assert "In total, false offlines: 27 Present, shown offline" in text
+
+
+def test_a_report_of_version_1_says_which_counts_it_lacks(page):
+    lacking = "Marked not recorded Missed arrivals Unmarked not recorded Marked not recorded"
+
+    assert f"False offlines Unmarked 27 {lacking}" in text_of(page, "verdicts")
+    assert "which break no rule ours not recorded gossip not recorded" in text_of(page, "measures")
+
+
+def test_each_verdict_has_the_present_users_shown_offline_beside_it(tmp_path, undrawn):
+    page = write_report(read_report(GOLDEN_V2), tmp_path, {})
+
+    ours, gossip, *_ = text_of(page, "verdicts").split("Ran in virtual time")
+    assert "False offlines Unmarked 0 Marked 3 Missed arrivals Unmarked 0 Marked 7" in ours
+    assert "False offlines Unmarked 24 Marked 0 Missed arrivals Unmarked 7 Marked 0" in gossip
+    assert "ours Marked false offlines (allowed): 3, in 2 of 2 runs. Cause: a gateway" in text_of(
+        page, "causes"
+    )
+    assert "Seed 7 ours valid false offlines: 0 plus marked: 2" in text_of(page, "measures")
+
+
+def test_a_comparison_of_two_versions_invents_no_count(tmp_path, undrawn):
+    page = write_comparison({"old": REPORT, "new": read_report(GOLDEN_V2)}, tmp_path)
+
+    assert (
+        "ours #1 old valid false offlines: 0 plus marked: not recorded "
+        "#2 new valid false offlines: 0 plus marked: 3"
+    ) in text_of(page, "verdicts")
+
+
+def test_every_page_says_that_the_rivals_are_models_and_what_the_judge_misses(
+    page, tmp_path, undrawn
+):
+    overview = write_overview([REPORT], {}, tmp_path)
+    comparison = write_comparison({"a": REPORT, "b": REPORT}, tmp_path)
+
+    for one in (page, overview, comparison):
+        assert "models, not products" in text_of(one, "verdicts")
+        assert all(limit in text_of(one, "limits") for limit in LIMITS.values())
 
 
 def test_each_finding_has_its_cause_and_an_example(page):
@@ -94,8 +149,8 @@ def test_the_overview_links_each_topology_and_names_those_left_out(tmp_path):
 
     verdicts = text_of(page, "verdicts")
     assert "Valid in ours 1 of 1 gossip 1 of 2 ttl 5s 0 of 1" in verdicts
-    assert "ours valid gossip invalid false offlines: 27" in verdicts
-    assert "ours not run gossip valid" in verdicts
+    assert "gossip invalid false offlines: 27 plus marked: not recorded" in verdicts
+    assert "ours not run gossip valid false offlines: 0 plus marked: 0" in verdicts
     assert re.findall(r'href="([^"]*)/report.html"', page.read_text()) == ["halves", "slow"]
     assert f"zone-cut {AWKWARD}" in text_of(page, "left-out")
     assert page.with_name("overview.png").exists()

@@ -12,7 +12,7 @@ from presence_actors.experiments.report.entries import NO_HEAL
 from presence_actors.experiments.report.plots import plots_of
 from presence_actors.experiments.report.schedule_plot import schedule_plot
 from presence_actors.experiments.report.styles import styles_of
-from tests.reports import GOLDEN, quick_report
+from tests.reports import GOLDEN, GOLDEN_V2, quick_report
 
 REPORT = read_report(GOLDEN)
 PLOTS = {plot.name: plot for plot in plots_of(REPORT)}
@@ -72,6 +72,15 @@ def test_a_bar_has_the_median_and_the_colour_of_its_strategy():
     colours = [bar.get_facecolor() for bar in axes.patches]
     assert len(set(colours)) == len(colours)
     assert colours == [bar.get_facecolor() for bar in drawn(PLOTS["repair"].panels[1]).patches]
+
+
+def test_the_plots_have_the_marked_false_offlines_or_say_that_a_report_lacks_them():
+    plots = {plot.name: plot for plot in plots_of(read_report(GOLDEN_V2))}
+
+    assert plots["beliefs"].panels[0].subtitle == "False offlines: 0, plus marked: 2"
+    assert texts(drawn(plots["false-offlines"].panels[2]))[:3] == ["1.5", "0", "2"]
+    assert PLOTS["beliefs"].panels[0].subtitle.endswith("plus marked: not recorded")
+    assert set(texts(drawn(PLOTS["false-offlines"].panels[2]))) == {"not recorded"}
 
 
 def test_many_variants_of_a_strategy_all_look_different():
