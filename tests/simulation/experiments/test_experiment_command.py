@@ -96,6 +96,8 @@ def test_the_line_of_a_report_repeats_it_in_other_processes_and_two_reports_comp
 @pytest.mark.slow
 def test_all_names_what_it_leaves_out_and_fails_unless_ours_is_valid(tmp_path, monkeypatch):
     two = {name: TOPOLOGIES[name] for name in ("bridge", "lossy")}
+    # First, or the command would import this module with two topologies for all later tests.
+    monkeypatch.setattr("presence_actors.cli.experiment.catalogue.TOPOLOGIES", two)
     monkeypatch.setattr("presence_actors.experiments.topologies.TOPOLOGIES", two)
     options = ["--sites", "2", "--loss", "0", "--strategy", "ours", "--jobs", "1"]
     done = run_here("experiment", "all", *SHORT, *options, "--out", str(tmp_path))
