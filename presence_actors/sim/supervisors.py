@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from itertools import count
 
+from msgspec.structs import replace
+
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, zone_of
 from presence_actors.core.messages import Layout, Worker, ZoneReport
@@ -53,6 +55,12 @@ class Supervisors:
         """Put a gateway on its zone's roster."""
         zone = zone_of(gateway)
         self.rosters[zone] = self.rosters.get(zone, Roster()).started(gateway, machine)
+
+    def note_elsewhere(self, node: NodeId) -> None:
+        """Record that an incarnation does not share a machine with its successor."""
+        roster = self.rosters[zone_of(node)]
+        if node in roster.running:
+            self.rosters[zone_of(node)] = replace(roster, running={**roster.running, node: ""})
 
     def note_ended(self, gateways: Iterable[NodeId]) -> None:
         """Record evidence that these gateways have ended."""

@@ -393,7 +393,8 @@ class World(NetworkControls):
         self._end_zombie(name)
         for process in self.processes[name].ticker.seats:
             self._zombies.add(process, list(self.processes), self.random)
-        self._restart(name, f"beside {self.processes[name].node}", first=False, is_news=False)
+            self.supervisors.note_elsewhere(process.node)
+        self._restart(name, self.supervisors.machine_of(name), first=False, is_news=False)
 
     def end_zombie(self, name: NodeName) -> None:
         """Kill the old incarnation, and link its peers to the current one."""

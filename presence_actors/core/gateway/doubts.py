@@ -3,10 +3,16 @@
 Published statuses have no mark. A client with `DOUBT_CAP` gets one `Doubt` frame when the mark
 comes or goes. For the others, each `offline` frame gets `as_of`, and is sent again when that
 changes. Hidden users take the same path as absent ones.
+
+Stock clients have no marks, so a timeout during a silence leaves a room a moment late. The session
+may have resumed at a gateway that had no replica either, and that is about to announce it.
 """
 
 from __future__ import annotations
 
+import msgspec
+
+from crdt import Row
 from presence_actors.core.effects import Deliver
 from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.subscriptions import Subscriptions
@@ -15,6 +21,8 @@ from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import DOUBTS_AT_ONCE
+from presence_actors.core.messages import Changed
+from presence_actors.core.values import LeaveReason, decode_end
 from presence_actors.core.vocabulary import Doubt, StatusFrame, UserStatus
 
 __all__ = ["Doubts"]
@@ -24,7 +32,12 @@ class Doubts:
     """Follows `Upstreams.silence`, and passes its changes to all topics in slices."""
 
     def __init__(
-        self, context: EventContext, upstreams: Upstreams, subscriptions: Subscriptions
+        self,
+        context: EventContext,
+        upstreams: Upstreams,
+        subscriptions: Subscriptions,
+        *,
+        hold_ms: int,
     ) -> None:
         self._context = context
         self._upstreams = upstreams
@@ -36,6 +49,9 @@ class Doubts:
         #: The rooms and the users whose subscribers have yet to learn of a change.
         self._rooms: list[Topic] = []
         self._users: list[Topic] = []
+        self._hold_ms = hold_ms
+        #: The tombstones that are held back, each with when it is due.
+        self._held: dict[Row, Instant] = {}
 
     def add(self, connection: ConnectionId) -> None:
         """Send `Doubt` frames to a connection, beginning with the present doubt."""
@@ -52,14 +68,38 @@ class Doubts:
         is_due = self._rooms or self._users
         return self._context.now.instant if is_due else self._upstreams.silence.ends_at
 
+    def screen(self, changed: Changed) -> Changed:
+        """Return changes without the timeouts that are held back."""
+        if self._upstreams.silence.since is None:
+            return changed
+        held = dict.fromkeys(
+            filter(self._is_timeout, changed.rows), self._context.after(self._hold_ms)
+        )
+        self._held |= held
+        return msgspec.structs.replace(changed, rows=[r for r in changed.rows if r not in held])
+
+    def _is_timeout(self, row: Row) -> bool:
+        view = None if row.live else self._subscriptions.get(Topic(row.key[0]))
+        is_shown = view is not None and row.key in view.published.entries
+        return is_shown and decode_end(row.value).reason in (
+            LeaveReason.TIMEOUT,
+            LeaveReason.REPLACED,
+        )
+
     def update(self) -> None:
         """Find out whether the silence has changed, and if so, begin to tell the subscribers."""
-        silence = self._upstreams.silence
-        if not self.is_outdated and silence.ends_at is None:
+        silence, now = self._upstreams.silence, self._context.now
+        if not (self.is_outdated or self._held or silence.ends_at):
             return
-        since, names, self.is_outdated = silence.since, silence.names, False
-        self._upstreams.note_silences(self._context.now)
-        if (since, names) != (silence.since, silence.names):
+        since, before, self.is_outdated = silence.since, (silence.names, silence.ends_at), False
+        self._upstreams.note_silences(now)
+        for row, due in [*self._held.items()]:
+            if self._upstreams.of(Topic(row.key[0])).cut_off:
+                self._held[row] = self._context.after(self._hold_ms)
+            elif due <= now.instant or silence.since is None:
+                self._subscriptions.merge_late(row, now)
+                del self._held[row]
+        if (since, before) != (silence.since, (silence.names, silence.ends_at)):
             self._rooms = [view.topic for view in self._subscriptions.views() if view.user is None]
         if since != silence.since:
             self._users = [view.topic for view in self._subscriptions.views() if view.user]

@@ -147,7 +147,7 @@ class GatewayMachine:
         self._broadcaster = Broadcaster(
             upstreams, subscriptions, self._slow_readers, watchers, quotas, knobs
         )
-        self._doubts = Doubts(context, upstreams, subscriptions)
+        self._doubts = Doubts(context, upstreams, subscriptions, hold_ms=knobs.unreachable_after_ms)
         self._heartbeats = Heartbeats(context, lease_ms=knobs.client_lease_ms)
         self._build_connections()
         self._build_requests(rng)
@@ -421,7 +421,7 @@ class GatewayMachine:
 
     def _on_changed(self, upstream: Upstream, changed: Changed) -> None:
         upstream.progress.take(changed)
-        changed = self._forgotten.screen(changed)
+        changed = self._doubts.screen(self._forgotten.screen(changed))
         self._forgetting.note_reports(upstream.shard, changed.erasures, self._context.now)
         if changed.reach is not None:
             upstream.reach_received_at = upstream.reach_received_at or self._context.now.instant

@@ -188,7 +188,7 @@ class ResumedSubscribers:
         """
         covers: dict[VersionVector, bool] = {}
         for connection, (until, _, theirs) in list(self._ahead.items()):
-            if until > complete_at:
+            if until > complete_at and not any(theirs[one] > ours[one] for one in given_up):
                 continue
             covered = covers.get(theirs)
             if covered is None:

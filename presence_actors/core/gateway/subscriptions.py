@@ -46,6 +46,7 @@ from presence_actors.core.markers import Markers
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
 from presence_actors.core.shared.cursors import (
     is_stale,
+    replaced_origins,
     with_forgotten,
     write_shard_cursor,
 )
@@ -350,6 +351,12 @@ class Subscriptions:
         for view in affected:
             self._touch(view, now, upstream.progress.before)
 
+    def merge_late(self, row: Row, now: Now) -> None:
+        """Merge a row of the presence map that was held back, and publish the result."""
+        view = self._views.get(Topic(row.key[0]))
+        if view is not None and view.merge(PRESENCE, row):
+            self._touch(view, now)
+
     def drop_rows(self, view: TopicView, which: int, rows: list[Row], now: Now) -> None:
         """Remove stored rows of a topic without tombstones, and publish the result."""
         for row in rows:
@@ -495,10 +502,7 @@ class Subscriptions:
         for group, theirs, part in [] if diff is None else diffs_by_cursor(view, live, diff, ours):
             cursor = self.reporter.cursor(view, theirs, view.subscribers.ranges.get(group[0]))
             yield Deliver(group, msgspec.structs.replace(part, cursor=cursor))
-        is_calm, knobs = self._upstreams.silence.since is None, self._knobs
-        wait_ms = min(
-            knobs.unreachable_ms_max, knobs.lost_grace_ms if is_calm else knobs.horizon_ms
-        )
+        wait_ms = self._knobs.unreachable_ms_max if self._upstreams.silence.lasts else 0
         yield from frames_for_resumed(view, upstream, now, wait_ms)
         if view.reach_changed or diff is not None or view.published.view is None:
             frame = self.reporter.view_frame(view)
@@ -590,6 +594,9 @@ class Subscriptions:
         theirs = with_forgotten(theirs, ours, WallMs(now.wall - span_ms))
         if is_stale(theirs, ours, wall=now.wall, horizon_ms=span_ms, checked=checked):
             return None
+        lost = replaced_origins(ours, now.wall) if not self._upstreams.silence.lasts else ()
+        if any(theirs[origin] > ours[origin] for origin in lost):
+            return None  # The client has rows that died with a replica, and no diff undoes them.
         return view.resumption(theirs, ours=ours)
 
     def _take_pending(

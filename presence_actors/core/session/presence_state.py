@@ -111,6 +111,10 @@ class PresenceState:
         """The statuses of the watched users, where known."""
         return {user: self._marked(frame) for user, frame in self._statuses.items() if frame}
 
+    def status(self, user: str) -> StatusFrame | None:
+        """Return the status of one watched user, if it is known."""
+        return (frame := self._statuses.get(user)) and self._marked(frame)
+
     def _marked(self, frame: StatusFrame) -> StatusFrame:
         doubt = self._doubt if frame.status is UserStatus.OFFLINE else None
         as_of = frame.as_of or doubt or self._stale_since

@@ -36,6 +36,10 @@ class PublicState:
         """The statuses of the watched users, where known."""
         return self._presence.statuses
 
+    def status(self, user: str) -> StatusFrame | None:
+        """Return the status of one watched user, if it is known."""
+        return self._presence.status(user)
+
     def view(self, topic: str) -> ViewFrame:
         """Return how complete a watched room is and, if it is stale, since when."""
         return self._presence.view(topic)

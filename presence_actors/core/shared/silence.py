@@ -24,6 +24,11 @@ class Silence:
         self.since: WallMs | None = None
         self.names: list[str] = []
 
+    @property
+    def lasts(self) -> bool:
+        """Whether a server has yet to return."""
+        return self.since is not None and self.ends_at is None
+
     def note(self, contacts: Iterable[tuple[str, WallMs]], now: Instant) -> None:
         """Set the silent servers, each with its last contact."""
         if silent := sorted(contacts):

@@ -118,7 +118,7 @@ def _observe(
     watcher: Client, site: int, recorder: Recorder, now_ms: Callable[[], int], event: SessionEvent
 ) -> None:
     if isinstance(event, ServerSent) and isinstance(event.message, StatusFrame):
-        recorder.note(now_ms(), site, event.message)
+        recorder.note(now_ms(), site, watcher.machine.status(event.message.user) or event.message)
     else:
         # A session that loses its gateway adds `as_of` to every status by itself.
         recorder.note_all(now_ms(), site, watcher.machine.statuses)

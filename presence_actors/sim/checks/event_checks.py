@@ -205,6 +205,8 @@ def i7_leaves_are_justified(scene: Scene, state: EventCheckState) -> Iterator[st
                         f"({reason or 'no reason'}), but it has been up since {device.up_since_ms}"
                     )
             case StatusHappened(status=frame, previous=previous) if previous is not None:
+                if _only_gets_a_mark(event):
+                    continue
                 received_ms = state.shown_ms.get((watcher.number, frame.user), -1)
                 since = scene.earliest_change_ms(received_ms, at_ms=at_ms)
                 scene.evaluated += frame.status == UserStatus.OFFLINE
@@ -218,6 +220,11 @@ def i7_leaves_are_justified(scene: Scene, state: EventCheckState) -> Iterator[st
                     yield f"{watcher.name} saw at {at_ms} that {frame.user} is offline: {frame}"
             case _:
                 pass
+
+
+def _only_gets_a_mark(event: StatusHappened) -> bool:
+    """Return whether an event casts doubt on an `offline` that the watcher had, and was checked."""
+    return event.previous is event.status.status is UserStatus.OFFLINE and not event.status.certain
 
 
 def device_of(
@@ -341,6 +348,8 @@ def i13_no_offline_from_unsynced_replicas(scene: Scene, state: EventCheckState) 
     """Check that no `offline` comes from an unsynced replica, where absence proves nothing."""
     for watcher, at_ms, event in state.events:
         if not isinstance(event, StatusHappened) or event.status.status != UserStatus.OFFLINE:
+            continue
+        if _only_gets_a_mark(event):
             continue
         gateway = scene.gateway_of(watcher)
         user = event.status.user

@@ -215,7 +215,7 @@ class Judge:
         allowed_ms = self._vanish_ms if stay.has_died else self._record.grace_ms
         return following.begin - stay.end < allowed_ms and not any(
             cut.separates(stay.machine, following.machine)
-            and cut.begin < following.begin + FRESH_MS
+            and cut.begin < self._news_by(following.begin)
             and stay.end < cut.end
             for cut in self._record.cuts
         )
