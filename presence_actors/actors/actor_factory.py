@@ -21,6 +21,8 @@ _CPUS: Final = 0.01
 _TASK_SECONDS: Final = 120.0
 #: The label with which `deploy/ray-node` identifies a machine's Ray across restarts.
 _MACHINE_LABEL: Final = "presence-machine"
+#: Ray's `EXPECTED_TERMINATION`: the machine has signed off itself.
+_SHUT_DOWN: Final = 1
 
 
 def create_actor(
@@ -96,6 +98,13 @@ def machine_addresses() -> dict[str, str]:
     The order is by address, which outlives a restart of Ray. A worker thus returns to its file.
     """
     return {address: node["NodeID"] for address, node in _usable_nodes().items()}
+
+
+def stopped_machines() -> list[str]:
+    """Return the addresses at which Ray has always shut down in order, and so ended its actors."""
+    nodes: list[dict[str, Any]] = ray.nodes()  # type: ignore[no-untyped-call]  # ships no types
+    others = {one["NodeManagerAddress"] for one in nodes if one.get("DeathReason") != _SHUT_DOWN}
+    return sorted({one["NodeManagerAddress"] for one in nodes} - others)
 
 
 def run_on(

@@ -142,6 +142,20 @@ class ClusterFaults(ClusterCalls):
         unreached: list[str] = self._ask_supervisor("retire_zone", zone)
         return unreached
 
+    def remove_machine(self, machine: str) -> list[str]:
+        """Declare a lost machine switched off for good. Return the same as `inject`.
+
+        Raises:
+            UsageError: The zone has no machine with this address, or Ray still has it.
+        """
+        unreached: list[str] = self._ask_supervisor("remove_machine", machine)
+        return unreached
+
+    def open_shards(self) -> list[int]:
+        """Let the shards that lack their records serve without them, and return those."""
+        workers = [seat for seat in seats_of(self.config) if seat.role == "worker"]
+        return sorted({shard for seat in workers for shard in self.ask(seat, "open_shards")})
+
     def restore_zone(self, zone: str) -> list[str]:
         """Undo `retire_zone`. Returns and raises the same."""
         self._require_known(zone)

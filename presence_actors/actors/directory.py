@@ -18,10 +18,11 @@ from presence_actors.actors.signals import Signals
 from presence_actors.actors.usage import Usage
 from presence_actors.config import ClusterConfig
 from presence_actors.core.events import ClusterChanged
-from presence_actors.core.ids import NodeId, NodeName, ZoneId, zone_of
+from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Layout, Worker, ZoneReport
 from presence_actors.core.shared.moves import Progress
+from presence_actors.core.shared.roster import Roster
 from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.errors import UsageError
 from presence_actors.links.certificates import CertificateInfo
@@ -204,6 +205,17 @@ class Directory(Portable, frozen=True):
     layout: Layout | None = None
     #: None unless a change is under way.
     change: Change | None = None
+    #: The gateways that may be running. None from an earlier release.
+    roster: Roster | None = None
+    #: The same for workers: those whose files no successor has taken over.
+    files: Roster = Roster()
+
+    def replaced(self, roster: Roster | None) -> dict[NodeId, str]:
+        """Return the incarnations on a roster that have a successor or no seat, by machine."""
+        running = {} if roster is None else roster.running
+        seats = {entry.name for entry in self.workers} | {entry.name for entry in self.gateways}
+        current = {name_of(node): node for node in running if name_of(node) in seats}
+        return {node: at for node, at in running.items() if node not in current.values()}
 
     def with_version(self, version: int) -> Self:
         """Return a copy with a different version."""
@@ -295,6 +307,7 @@ def cluster_changed(directory: Directory) -> ClusterChanged:
         retired=[ZoneId(zone) for zone in directory.retired],
         reports=list(directory.zones),
         layout=directory.layout,
+        roster=directory.roster,
     )
 
 

@@ -4,7 +4,7 @@ The supervisor persists nothing. After a restart it collects the actors' descrip
 the layout, the faults and the progress of a change from the newest directory that any actor has.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 import msgspec
 
@@ -30,6 +30,8 @@ from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import Layout, ZoneReport
 from presence_actors.core.shared.moves import Progress, Wish, next_layout, workers_of
 from presence_actors.core.shared.placement import machines_at_start
+from presence_actors.core.shared.roster import Roster
+from presence_actors.errors import UsageError
 
 #: How long the first directory waits for a missing worker. After that, the worker's shards are
 #: served by their other replicas, or keep waiting if they have none.
@@ -238,6 +240,48 @@ class Supervision:
             self._directory, version=self._directory.version + 1, retired=tuple(sorted(zones))
         )
 
+    def note_ended(self, nodes: Collection[NodeId]) -> None:
+        """Record that these gateways are dead, and that these workers have left no file behind."""
+        roster, files = (
+            one.without([node for node in nodes if node in one.running])
+            for one in (self._directory.roster or Roster(), self._directory.files)
+        )
+        self._set_rosters(roster, files)
+
+    def remove_machine(self, machine: str, wall: WallMs) -> None:
+        """Record that a machine is off, and will not return.
+
+        Raises:
+            UsageError: Nothing of this zone has run there.
+        """
+        roster, files = self._directory.roster or Roster(), self._directory.files
+        known = sorted({*roster.running.values(), *files.running.values()})
+        if machine not in known:
+            raise UsageError(
+                f"zone {self._config.zone} has no machine {machine}",
+                remedy=f"give one of {', '.join(known)}",
+            )
+        self._set_rosters(
+            roster.without_machine(machine, wall), files.without_machine(machine, wall)
+        )
+
+    def _set_rosters(self, roster: Roster, files: Roster) -> None:
+        before = self._directory
+        if before.roster is not None and (roster, files) != (before.roster, before.files):
+            self._directory = msgspec.structs.replace(
+                before, version=before.version + 1, roster=roster, files=files
+            )
+
+    def _enlisted(self, roster: Roster, role: Role) -> Roster:
+        """Return a roster with the incarnations that listen."""
+        for one in self._of_role(role):
+            if one.link_address if role == "worker" else one.url:
+                if not self._directory.version and one.home not in ("", one.host):
+                    # All processes have restarted, except perhaps on the machine that is missing.
+                    roster = roster.started(NodeId(f"{one.name}/0"), one.home)
+                roster = roster.started(one.node, one.host)
+        return roster
+
     def renew_directory(self, *, instant: Instant, wall: WallMs) -> bool:
         """Rebuild the directory from the latest descriptions. Return whether it changed.
 
@@ -260,6 +304,8 @@ class Supervision:
             zones=self._zones(),
             layout=layout,
             change=self.change,
+            roster=self._enlisted(before.roster or Roster(), "gateway"),
+            files=self._enlisted(before.files, "worker"),
         )
         if renewed == before:
             return False

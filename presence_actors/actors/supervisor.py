@@ -13,7 +13,8 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Collection
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -39,6 +40,7 @@ from presence_actors.actors.ray_node import is_restarted
 from presence_actors.actors.settings import Settings
 from presence_actors.actors.state_folder import command_for
 from presence_actors.actors.supervision import Supervision
+from presence_actors.core.ids import NodeId, NodeName, name_of
 from presence_actors.core.rollout import Drain, Start, Step, Stop, Undrain, Wait
 from presence_actors.errors import UsageError
 from presence_actors.runtime.clock import SystemClock
@@ -65,6 +67,8 @@ _CLOSE_SECONDS: Final = 10.0
 _TAKEOVER_SECONDS: Final = 8.0
 #: How often the machines are listed, once a cluster has had more than one.
 _MACHINES_SECONDS: Final = 2.0
+#: After this many failures, a file stays on its machine until a worker starts there.
+_FETCHES_MAX: Final = 10
 
 
 class SupervisorActor:
@@ -85,6 +89,8 @@ class SupervisorActor:
         self._is_first = not (settings.order.number or is_restarted())
         #: Actors that have never run, so the next incarnation is their first.
         self._never_run: set[str] = set(self._supervision.actors) if self._is_first else set()
+        #: {replaced worker: the attempts to fetch its file}.
+        self._fetches: Counter[NodeId] = Counter()
         self._round_done = asyncio.Event()
         #: Set when the reconciler has work while the rounds are pausing.
         self._has_work = asyncio.Event()
@@ -160,6 +166,22 @@ class SupervisorActor:
         self._supervision.restore(zone)
         return await self._publish_directory()
 
+    async def remove_machine(self, machine: str) -> list[str]:
+        """Declare a machine gone. Return the names of the seats that could not be reached yet.
+
+        Raises:
+            UsageError: The zone has no such machine, or Ray still has it.
+        """
+        await self._round_done.wait()
+        if machine in await _in_thread(actor_factory.machine_addresses):
+            raise UsageError(
+                f"Ray still counts machine {machine} as alive",
+                remedy="switch it off, and repeat this once Ray has given it up",
+            )
+        self._supervision.remove_machine(machine, self._clock.now().wall)
+        _log.warning("MachineRemoved machine=%s", machine)
+        return await self._publish_directory()
+
     async def stop(self) -> None:
         """Stop re-creating actors, and have them close their connections and files cleanly."""
         _log.info("ClusterStopping")
@@ -211,16 +233,48 @@ class SupervisorActor:
             await asyncio.sleep(_CHECK_SECONDS)
 
     async def _watch_machines(self) -> None:
-        """Tell the reconciler which machines are alive. The rounds never wait for this call."""
+        """Find out which machines are alive. The rounds never wait for these calls."""
         seen: set[str] = set()
         while True:
             await asyncio.sleep(_SETTLED_SECONDS if len(seen) == 1 else _MACHINES_SECONDS)
-            with contextlib.suppress(RayError):
+            # Read before the list, which then cannot have a machine that Ray has given up since.
+            directory = self._supervision.directory
+            with contextlib.suppress(TimeoutError, RayError):
                 machines = await asyncio.to_thread(actor_factory.machine_addresses)
-                seen.update(machines)
+                seen.update(machines, directory.files.running.values())
+                await self._clear_machines(directory, machines)
                 self._reconciler.note_machines(machines)
                 if self._reconciler.is_changing:
                     self._has_work.set()
+
+    async def _clear_machines(self, directory: Directory, machines: Collection[str]) -> None:
+        """Take replaced processes off the rosters once their machines are back, or shut down."""
+        if gateways := directory.replaced(directory.roster):
+            clear = [*machines, *await _in_thread(actor_factory.stopped_machines)]
+            self._supervision.note_ended([one for one, at in gateways.items() if at in clear])
+            await self._publish_directory()
+        workers = directory.replaced(directory.files)
+        await asyncio.gather(
+            *(self._fetch_file(*one) for one in workers.items() if one[1] in machines)
+        )
+
+    async def _fetch_file(self, worker: NodeId, machine: str) -> None:
+        """Pass the file that a replaced worker has left on a machine to its successor."""
+        running = [one for one in self._supervision.describe() if one.role == "worker"]
+        heir = min(running, key=lambda one: one.name != name_of(worker), default=None)
+        if (
+            heir is None
+            or self._supervision.silent_ms(heir.actor, self._clock.now().instant) is not None
+        ):
+            return
+        self._fetches[worker] += 1
+        if await _in_thread(_carry_file, self._settings, name_of(worker), machine, heir.host):
+            await self._ask(self._supervision.actors[heir.actor][0], "read_arrived_files")
+        elif self._fetches[worker] < _FETCHES_MAX:
+            return  # The worker may still be exiting.
+        del self._fetches[worker]
+        self._supervision.note_ended([worker])
+        await self._publish_directory()
 
     async def _plan(self) -> Step | None:
         if not self._supervision.is_informed(self._clock.now().instant):
@@ -252,17 +306,21 @@ class SupervisorActor:
 
     async def _end(self, name: str) -> None:
         seat = self._supervision.actors[name][0]
-        hosts = {one.name: one.host for one in self._supervision.describe()}
-        for method in ("stop", "save_and_close"):
+        described = [one for one in self._supervision.describe() if one.actor == name]
+        hosts = {one.name: one.host for one in described}
+        for method, role in (("stop", "gateway"), ("save_and_close", "worker")):
             with contextlib.suppress(TimeoutError, RayError, KeyError):
                 await self._call(self._handles[name], method, timeout_s=_CLOSE_SECONDS)
+                # Published before the process falls silent, which then causes no doubt.
+                self._supervision.note_ended([one.node for one in described if one.role == role])
+        await self._publish_directory()
         with contextlib.suppress(TimeoutError, RayError):
             await _in_thread(actor_factory.end_actor, name, self._settings.config.zone)
             self._handles.pop(name, None)
             self._supervision.remove(name)
             source, target = hosts.get(seat.node_name), self._reconciler.machine_for(seat)
             if seat.role == "worker" and source and target and source != target:
-                await _in_thread(_carry_file, self._settings, seat, source, target)
+                await _in_thread(_carry_file, self._settings, seat.node_name, source, target)
 
     async def _ask(self, seat: Seat, method: str, *arguments: object) -> Any:  # noqa: ANN401
         """Call a method of a seat. Return None if its actor does not answer."""
@@ -399,17 +457,20 @@ async def _in_thread(function: Callable[..., Any], *arguments: object) -> Any:  
         return await asyncio.to_thread(function, *arguments)
 
 
-def _carry_file(settings: Settings, seat: Seat, source: str, target: str) -> None:
-    """Move a stopped worker's file to its next machine. Otherwise forgotten users stay in it."""
+def _carry_file(settings: Settings, worker: NodeName, source: str, target: str) -> bool:
+    """Move a stopped worker's file, if it has one, to another machine. Return False on failure."""
     if settings.data_folder is None:
-        return
-    path = path_of(Path(settings.data_folder), seat.node_name)
+        return True
+    path = path_of(Path(settings.data_folder), worker)
     try:
         nodes = actor_factory.machine_addresses()
         run_on = partial(actor_factory.run_on, settings=settings)
-        move_file(path, nodes[source], nodes[target], run_on)
+        if run_on(nodes[source], os.path.exists, path):
+            move_file(path, nodes[source], nodes[target], run_on)
     except (DiskError, RayError, KeyError) as error:
         _log.warning("FileLeftBehind path=%s machine=%s reason=%r", path, source, repr(error))
+        return False
+    return True
 
 
 def _log_progress(before: Change | None, after: Change | None, step: Step | None) -> None:

@@ -31,6 +31,7 @@ from presence_actors.core.effects import (
 from presence_actors.core.events import (
     DeadlineReached,
     FlushRequested,
+    OpenRequested,
     RestoreRequested,
     WorkerEvent,
 )
@@ -125,6 +126,19 @@ class HostedWorker(HostedSeat):
             self._has_read, here = True, self.process.describe().host
             self._disk.read([entry.name for entry in directory.workers if entry.host == here])
         return super().set_directory(directory)
+
+    def read_arrived_files(self) -> None:
+        """Take over the files that the supervisor has brought from other machines."""
+        if self._disk is not None and self._has_read:
+            self._disk.read_arrived()
+
+    def open_shards(self) -> list[ShardId]:
+        """Let the shards that wait for their records serve without them, and return those."""
+        waiting = [
+            one.shard for one in self._machine.inspect(digests=False).replicas if one.awaits_records
+        ]
+        self._host.post(OpenRequested())
+        return waiting
 
     def inspect(self) -> Inspection:
         """Return the inspection, with the state of the worker's file."""

@@ -24,6 +24,7 @@ from presence_actors.cli import (
     explain,
     faults,
     logs,
+    machines,
     plan,
     pseudonyms,
     secret,
@@ -59,6 +60,7 @@ client_commands.register(app)
 explain.register(app)
 tokens.register(app)
 zones.register(app)
+machines.register(app)
 pseudonyms.register(app)
 cert.register(app)
 secret.register(app)

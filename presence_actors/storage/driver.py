@@ -99,6 +99,10 @@ class DiskDriver:
         self._owes_read = True
         self._run(partial(self._disk.read, neighbours), self._on_read)
 
+    def read_arrived(self) -> None:
+        """Read the files that have come from other machines since `read`."""
+        self._run(self._disk.read_arrived, self._post)
+
     def carry_out(self, effect: Save | Discard) -> None:
         """Start an effect of the machine."""
         if isinstance(effect, Save):

@@ -104,6 +104,14 @@ class WorkerDisk:
                 found.strays.extend(self._take(path))
         return DiskRead(found.own, found.strays, [*self._taken])
 
+    def read_arrived(self) -> DiskRead:
+        """Read the files that `storage.moving` has added, and that no worker has taken."""
+        paths = sorted(self.path.parent.glob(f"{self._zone}.w*.*{_SUFFIX}"))
+        new = [path for path in paths if path.name not in self._taken]
+        strays = [shard for path in new for shard in self._take(path)]
+        names = [path.name for path in new if path.name in self._taken]
+        return DiskRead(strays=strays, files=names, is_own_read=False)
+
     def save(self, save: Save) -> DiskRead | None:
         """Write changes, and set `trouble` if that fails.
 

@@ -67,6 +67,7 @@ def diagnose(survey: Survey) -> list[Trouble]:
         *rules.ray(),
         *rules.change(),
         *rules.silence(),
+        *rules.lost_machines(),
         *rules.clocks(),
         *rules.disks(),
         *rules.certificates(),
@@ -187,11 +188,29 @@ class _Rules:
                     TroubleKind.MACHINE_SILENT,
                     machine,
                     f"machine {machine} is silent, with {listed(processes)}: it is down or cut "
-                    "off, and Ray restarts its processes elsewhere; check the machine, and start "
-                    "Ray on it again (deploy/ray-node)",
+                    f"off, and Ray restarts its processes elsewhere; {self._about(machine)}",
                 )
             else:
                 yield from (self._process_silent(*one) for one in processes.items())
+
+    def lost_machines(self) -> Iterator[Trouble]:
+        """Report the machines whose processes Ray has replaced, until they are back or removed."""
+        directory = self._survey.directory
+        serving = {*directory.replaced(directory.roster).values()}
+        for machine in sorted({*serving, *directory.replaced(directory.files).values()}):
+            effect = (
+                "may still serve clients, so no offline is certain"
+                if machine in serving
+                else "may have records that no other machine has"
+            )
+            text = f"machine {machine} was lost and {effect}; {self._about(machine)}"
+            yield Trouble(TroubleKind.MACHINE_SILENT, machine, text)
+
+    def _about(self, machine: str) -> str:
+        return (
+            "start Ray on it again (deploy/ray-node), or if it is off for good, run: "
+            + self._command(f"remove-machine {machine}")
+        )
 
     def _process_silent(self, process: str, names: list[NodeName]) -> Trouble:
         links, reading = self._links_to(names), self._reading_of(names[0])
@@ -361,6 +380,13 @@ class _Rules:
             view, start_error = inspection.view, inspection.description.trouble
             if start_error is not None:
                 cause = f"{start_error}; it keeps trying"
+            elif isinstance(view, WorkerView) and any(one.awaits_records for one in view.replicas):
+                count = sum(one.awaits_records for one in view.replicas)
+                cause = (
+                    f"{count} shards lack their records, and hide their users; bring back a "
+                    "machine with their file, or to serve "
+                    f"without intents and blocks, run: {self._command('open-shards')}"
+                )
             elif isinstance(view, WorkerView) and not view.ready:
                 ready = sum(replica.ready for replica in view.replicas)
                 cause = f"{ready} of {len(view.replicas)} shards are; it syncs from its peers"

@@ -28,7 +28,7 @@ class Roster(msgspec.Struct, frozen=True, omit_defaults=True):
 
     #: {incarnation that may be running: its machine}.
     running: dict[NodeId, str] = {}
-    #: The incarnation of each gateway that ended last.
+    #: The incarnation of each gateway that is the newest among the dead.
     ended: dict[NodeName, NodeId] = {}
     #: When an operator last removed a machine, and with it the files of its workers.
     removed_at: WallMs = WallMs(0)
@@ -44,9 +44,8 @@ class Roster(msgspec.Struct, frozen=True, omit_defaults=True):
     def without(self, dead: Collection[NodeId]) -> Roster:
         """Record that these incarnations have ended."""
         running = {one: machine for one, machine in self.running.items() if one not in dead}
-        return replace(
-            self, running=running, ended=self.ended | {name_of(one): one for one in dead}
-        )
+        ended = {name_of(one): one for one in sorted([*self.ended.values(), *dead])}
+        return replace(self, running=running, ended=ended)
 
     def without_machine(self, machine: str, wall: WallMs) -> Roster:
         """Record an operator's word that a machine is off, and will not return."""
