@@ -5,13 +5,16 @@ The exit status is 1 if a mutant survives, or cannot be inserted because the sou
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor, as_completed
+from importlib.util import cache_from_source
 from pathlib import Path
+from queue import SimpleQueue
 
 from rich.console import Console
 from rich.progress import track
@@ -25,35 +28,47 @@ _COPIED = ("crdt", "presence_actors", "tests", "pyproject.toml")
 _CHANGING = shutil.ignore_patterns("node_modules", "*.pyc.*")
 #: The exit status of pytest for failed tests. Other nonzero values mean that it could not run them.
 _FAILED = 1
+#: Each mutant starts a pytest, so it loads no plugin and formats no source that it does not need.
+_OPTIONS = ("-qx", "--tb=short", "-pno:cacheprovider", "-pno:xdist", "-pno:pytest_cov")
+_JOBS = 2
 
 
-def _insert(mutant: Mutant, at: Path) -> bool:
-    """Copy the project, insert the bug, and return whether its text was found exactly once."""
+def _copy_project(to: Path) -> Path:
+    """Copy the project with its bytecode, and return the copy."""
     for name in _COPIED:
         source = ROOT / name
         if source.is_dir():
-            # Copy the bytecode too. It stays valid for every file except the mutated one.
-            shutil.copytree(source, at / name, ignore=_CHANGING)
+            shutil.copytree(source, to / name, ignore=_CHANGING)
         else:
-            shutil.copy(source, at / name)
-    file = at / mutant.file
+            shutil.copy(source, to / name)
+    return to
+
+
+def _write(file: Path, text: str) -> None:
+    file.write_text(text, "utf-8")
+    # Python would use the old bytecode for a text of the same size, written in the same second.
+    Path(cache_from_source(file)).unlink(missing_ok=True)
+
+
+def _run_mutant(mutant: Mutant, copy: Path) -> tuple[bool, str]:
+    """Return whether the bug is caught, and either the failing test or the reason why not."""
+    file = copy / mutant.file
     text = file.read_text("utf-8")
     if text.count(mutant.old) != 1:
-        return False
-    file.write_text(text.replace(mutant.old, mutant.new), "utf-8")
-    return True
-
-
-def _run_mutant(mutant: Mutant) -> tuple[bool, str]:
-    """Return whether the bug is caught, and either the failing test or the reason why not."""
-    with tempfile.TemporaryDirectory() as folder:
-        if not _insert(mutant, Path(folder)):
-            return False, f"not inserted: its text must occur exactly once in {mutant.file}"
-        only = ["-k", mutant.only] if mutant.only else []
-        command = [sys.executable, "-m", "pytest", "-qx", "-p", "no:cacheprovider"]
+        return False, f"not inserted: its text must occur exactly once in {mutant.file}"
+    only = ["-k", mutant.only] if mutant.only else []
+    _write(file, text.replace(mutant.old, mutant.new))
+    try:
         ran = subprocess.run(
-            [*command, mutant.tests, *only], cwd=folder, capture_output=True, text=True, check=False
+            [sys.executable, "-m", "pytest", *_OPTIONS, mutant.tests, *only],
+            cwd=copy,
+            env={**os.environ, "HYPOTHESIS_PROFILE": "mutants"},
+            capture_output=True,
+            text=True,
+            check=False,
         )
+    finally:
+        _write(file, text)
     found = re.search(r"^FAILED \S+::([\w\[\]-]+)", ran.stdout, re.MULTILINE)
     if stale := re.search(r"^E +(NameError|AttributeError: '(?!None)).*", ran.stdout, re.MULTILINE):
         return False, f"uses a name that the source lacks: {stale[0]}"
@@ -65,10 +80,21 @@ def _run_mutant(mutant: Mutant) -> tuple[bool, str]:
 
 
 def main() -> int:
-    """Run all mutants, two at a time."""
+    """Run all mutants, two at a time. Each job has one copy of the project."""
     found: dict[str, tuple[bool, str]] = {}
-    with ThreadPoolExecutor(2) as pool:
-        futures = {pool.submit(_run_mutant, mutant): mutant.name for mutant in MUTANTS}
+    copies: SimpleQueue[Path] = SimpleQueue()
+
+    def run(mutant: Mutant) -> tuple[bool, str]:
+        copy = copies.get()
+        try:
+            return _run_mutant(mutant, copy)
+        finally:
+            copies.put(copy)
+
+    with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(_JOBS) as pool:
+        for job in range(_JOBS):
+            copies.put(_copy_project(Path(folder, str(job))))
+        futures = {pool.submit(run, mutant): mutant.name for mutant in MUTANTS}
         for future in track(as_completed(futures), "mutants", total=len(futures)):
             found[futures[future]] = future.result()
     table = Table("mutant", "caught by")
