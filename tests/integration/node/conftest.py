@@ -64,9 +64,12 @@ def js_package() -> None:
     _require(JS_FOLDER)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def zones(node: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoZones]:
-    """Two local Ray clusters, shared by the whole test run because they are slow to start."""
+    """Two local Ray clusters, shared by this folder because they are slow to start.
+
+    They must end with the folder, since a process can be connected to only one Ray at a time.
+    """
     with two_zones(tmp_path_factory.mktemp("zones"), token_key=TOKEN_KEY, apart=True) as zones:
         yield zones
 

@@ -1,0 +1,1 @@
+"""A package, so that the fixture `zones` ends with the last test of this folder."""
