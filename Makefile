@@ -16,9 +16,13 @@ PIP_OPTIONS := -qq --disable-pip-version-check
 PYTEST := $(BIN)/python -m pytest
 # For tests without Ray. More processes than this cost more to start than they save.
 PARALLEL := -n auto --maxprocesses=4
-# HERE selects the tests that need no Node, browser or soak run; QUICK is the part for `make test`.
+# For tests that start a Ray; see tests/integration/conftest.py.
+GROUPED := --dist loadgroup --no-loadscope-reorder
+# HERE selects the tests that need no Node, browser or soak run. QUICK is the part for `make test`,
+# and SLOW is the rest of what CI runs. No test is in both.
 HERE := not node and not browser and not soak
-QUICK := $(HERE) and not slow
+QUICK := $(HERE) and not slow and not extra
+SLOW := (slow or node or browser) and not extra and not soak
 DECIDES := tests/unit tests/test_tidy.py tests/test_documents.py crdt presence_actors/core
 
 # Otherwise each of the many subprocesses would compile the source again.
@@ -28,7 +32,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .NOTPARALLEL:
 .DELETE_ON_ERROR:
 .PHONY: help venv demo test test-all check format lint types imports unit property simulation integration \
-	test-node test-browser test-lowest test-newest coverage compiled soak mutants bench bench-gateway bench-store bench-storage bench-blocks bench-changes bench-sim lock clean
+	slow-virtual slow-real node-packages test-node test-browser test-lowest test-newest coverage compiled soak mutants bench bench-gateway bench-store bench-storage bench-blocks bench-changes bench-sim lock clean
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -60,13 +64,20 @@ $(STAMP): requirements.lock pyproject.toml
 demo: $(STAMP)  ## run a live demo of two zones with simulated users (ARGS="--for 20s" sets a time limit)
 	$(BIN)/presence demo $(ARGS)
 
-# One process runs the tests that start Ray, which mostly wait; the others run the rest.
-test: $(STAMP)  ## run the quick tests (minutes); use before a commit
-	@echo "Running the quick tests, and the scenarios on one real cluster. make test-all adds: more seeds," \
-	  "the second event loop, each command and each fault on real Ray, stock clients, the browser, and mutants."
-	$(PYTEST) -n 4 --dist loadgroup -m "$(QUICK)" $(ARGS)
+# One process runs the stories on Ray, which mostly wait; two run the rest. A file stays in one
+# process, so that its fixtures are built once.
+test: $(STAMP)  ## run the quick tests (about two minutes); use before a commit
+	@echo "Running the unit tests, the short scenarios, and some stories on one real cluster. make test-all adds:" \
+	  "long scenarios, more seeds, each command and each fault on real Ray, stock clients, the browser, and mutants."
+	$(PYTEST) -n 3 --dist loadfile --no-loadscope-reorder -m "$(QUICK)" $(ARGS)
 
-test-all: unit property simulation integration sim mutants test-node test-browser  ## run all tests except the soak tests
+slow-virtual: $(STAMP)  ## run the properties and scenarios that CI adds to make test
+	$(PYTEST) $(PARALLEL) --dist worksteal -m "$(SLOW)" --ignore tests/integration $(ARGS)
+
+slow-real: $(STAMP) node-packages  ## run the tests with real processes that CI adds to make test
+	$(PYTEST) -n 3 $(GROUPED) -m "$(SLOW)" tests/integration $(ARGS)
+
+test-all: unit property simulation integration sim mutants test-node test-browser  ## run all tests except the soak tests, with the seeds and variants that CI omits
 
 check: format lint types imports  ## check formatting, lint, types and import rules
 
@@ -92,10 +103,10 @@ simulation: $(STAMP)  ## run scenarios under a virtual clock, and the model of t
 	$(PYTEST) $(PARALLEL) tests/simulation tests/model $(ARGS)
 
 integration: $(STAMP)  ## run tests with real processes, sockets and Ray
-	$(PYTEST) -n 2 --dist loadgroup -m "$(HERE)" tests/integration $(ARGS)
+	$(PYTEST) -n 3 $(GROUPED) -m "$(HERE)" tests/integration $(ARGS)
 
 # Without npm the tests are skipped with a message.
-test-node: $(STAMP)  ## test the JavaScript client and stock Phoenix clients against a real cluster
+node-packages:
 	@if command -v npm >/dev/null; then \
 	  for folder in tests/node js; do \
 	    (cd $$folder && npm ci --loglevel=error --no-audit --no-fund) || exit 1; \
@@ -104,6 +115,8 @@ test-node: $(STAMP)  ## test the JavaScript client and stock Phoenix clients aga
 	  echo "npm was not found, so the stock clients cannot be installed: install Node.js 20" \
 	    "or newer." >&2; \
 	fi
+
+test-node: $(STAMP) node-packages  ## test the JavaScript client and stock Phoenix clients against a real cluster
 	$(PYTEST) -m node tests/integration/node $(ARGS)
 
 # Without Chromium the tests are skipped with a message.
@@ -117,14 +130,14 @@ $(LOWEST)/.installed: requirements-lowest.lock
 	touch $@
 
 test-lowest: $(STAMP) $(LOWEST)/.installed  ## test codecs, gateways and clients with the lowest versions in pyproject.toml
-	$(LOWEST)/bin/python -m pytest $(PARALLEL) -m "$(QUICK) and not ray" $(addprefix tests/unit/,crdt edge links wire) \
+	$(LOWEST)/bin/python -m pytest -n 3 -m "$(HERE) and not extra and not ray" $(addprefix tests/unit/,crdt edge links wire) \
 	  $(addprefix tests/integration/,client edge links) $(ARGS)
 
 # Not run in CI, which must be reproducible.
 test-newest:  ## run the Ray tests with the newest release of Ray
 	@$(MAKE) --no-print-directory venv VENV=build/newest
 	build/newest/bin/python -m pip install $(PIP_OPTIONS) --upgrade ray
-	build/newest/bin/python -m pytest -n 2 --dist loadgroup -m "ray and $(HERE)" tests/integration $(ARGS)
+	build/newest/bin/python -m pytest -n 3 $(GROUPED) -m "ray and $(HERE)" tests/integration $(ARGS)
 
 coverage: $(STAMP)  ## run unit tests with coverage; fails below the threshold in pyproject.toml
 	$(PYTEST) $(PARALLEL) --cov --cov-report=term:skip-covered $(DECIDES) $(ARGS)
@@ -140,7 +153,7 @@ compiled: $(STAMP)  ## compile the simulator to C in build/compiled, for long ru
 	$(BIN)/python -m tests.compiled
 
 # Sized to finish within about two hours on two cores.
-soak: compiled  ## run what CI omits: 20 times the examples, long scenarios, 4,000 seeds, 400 kills on Ray
+soak: compiled  ## run for hours: 20 times the examples, long scenarios, 4,000 seeds, 400 kills on Ray
 	HYPOTHESIS_PROFILE=soak $(PYTEST) $(PARALLEL) --timeout=3600 tests/property $(ARGS)
 	$(PYTEST) $(PARALLEL) -m soak --timeout=3600 tests/simulation tests/model $(ARGS)
 	PYTHONPATH=build/compiled $(BIN)/presence sim --jobs 2 --seeds 4000 --journal soaked-seeds.jsonl

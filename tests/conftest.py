@@ -1,4 +1,4 @@
-"""Setup shared by all tests: I/O guards for the pure folders, and the Hypothesis profiles.
+"""Setup shared by all tests: I/O guards for the pure folders, tiers, and Hypothesis profiles.
 
 A test in ``unit/``, ``property/`` or ``simulation/`` that starts Ray, opens a socket or sleeps
 would be slow and flaky. The guards fail such a test at once, and name the folder where it belongs.
@@ -17,6 +17,8 @@ from typing import Any, NoReturn
 
 import pytest
 from hypothesis import HealthCheck, Phase, settings
+
+from tests.tiers import mark_tiers
 
 # A shell starts background jobs with SIGINT ignored, and child processes inherit that. Some tests
 # send SIGINT to their children, so restore the handler.
@@ -72,13 +74,8 @@ settings.load_profile(_profile_name())
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark all seeds of a test but the first as slow, leaving them to `make test-all`."""
-    first: dict[object, object] = {}
-    for item in items:
-        if isinstance(item, pytest.Function) and hasattr(item, "callspec"):
-            seed = item.callspec.params.get("seed")
-            if first.setdefault(item.function, seed) != seed:
-                item.add_marker(pytest.mark.slow)
+    """Mark the tiers before `-m` selects by them."""
+    mark_tiers(items)
 
 
 def _refuse(call: str, belongs: str) -> NoReturn:

@@ -1,7 +1,7 @@
-"""Selects which integration tests run in parallel, and which only run in `make test-all`.
+"""Groups the tests that start a Ray. One pytest worker runs a group, in order.
 
-The tests that start a Ray mostly wait. They run in two groups of about equal length, each in order
-on one pytest worker. More at once would slow each other enough to fail scenarios with a time bound.
+These tests mostly wait, so three workers share two cores. More would slow each other enough to fail
+scenarios with a time bound.
 """
 
 from pathlib import Path
@@ -9,18 +9,19 @@ from pathlib import Path
 import pytest
 
 _HERE = Path(__file__).parent
-#: The only file that `make test` runs on real Ray. Its scenarios share one cluster.
-_QUICK = _HERE / "ray" / "test_stories.py"
-#: The folders of the first group.
-_FIRST = (_HERE / "ray", _HERE / "machines")
+#: Each file of these folders is a group. Any other folder is one group, because its files share a
+#: cluster or the host's network namespaces.
+_BY_FILE = (_HERE / "cli", _HERE / "ray")
+
+
+def _starts_ray(item: pytest.Item) -> bool:
+    return item.path.is_relative_to(_HERE) and item.get_closest_marker("ray") is not None
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Group and mark the tests that start a Ray."""
-    for item in items:
-        if not item.path.is_relative_to(_HERE) or not item.get_closest_marker("ray"):
-            continue
-        item.add_marker(pytest.mark.xdist_group("ray" if item.path.parent in _FIRST else "more"))
-        if item.path != _QUICK:
-            item.add_marker(pytest.mark.slow)
+    """Group these tests and put them first, so that short tests fill the end of a run."""
+    for item in filter(_starts_ray, items):
+        group = item.path.stem if item.path.parent in _BY_FILE else item.path.parent.name
+        item.add_marker(pytest.mark.xdist_group(group))
+    items.sort(key=lambda item: not _starts_ray(item))

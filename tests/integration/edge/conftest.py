@@ -1,7 +1,12 @@
-"""Runs the edge's tests with both socket libraries and both event loops."""
+"""Runs the edge's tests with both socket libraries and both event loops.
+
+`make test` uses what actors use by default: picows on uvloop. CI adds the other variants where they
+matter, and `make integration` runs all four everywhere.
+"""
 
 import asyncio
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 import uvloop
@@ -9,6 +14,25 @@ import uvloop
 from presence_actors.config import SocketLibrary
 from presence_actors.core.shared.rate_limit import RateLimiter
 from tests.integration.edge.scripted import SOCKETS, Play, Story
+
+_HERE = Path(__file__).parent
+#: These use plain HTTP, which aiohttp serves whichever library serves the WebSockets.
+_ONLY_HTTP = ("commands", "event_streams", "longpoll", "openapi", "pages", "rest", "webhooks")
+#: These depend on how the event loop reads, buffers and closes.
+_ON_BOTH_LOOPS = ("conformance", "connections", "upgrades")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Mark each variant but the default one as slow where it matters, and as extra elsewhere."""
+    for item in items:
+        if item.path.parent != _HERE or not hasattr(item, "callspec"):
+            continue
+        subject = item.path.stem.removeprefix("test_")
+        if item.callspec.params.get("sockets") is SocketLibrary.AIOHTTP:
+            item.add_marker("extra" if subject in _ONLY_HTTP else "slow")
+        if item.callspec.params.get("play") == "asyncio":
+            item.add_marker("slow" if subject in _ON_BOTH_LOOPS else "extra")
 
 
 @pytest.fixture(params=list(SocketLibrary))
@@ -31,7 +55,7 @@ def no_refill(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
-@pytest.fixture(params=[pytest.param("asyncio", marks=pytest.mark.slow), "uvloop"])
+@pytest.fixture(params=["asyncio", "uvloop"])
 def play(request: pytest.FixtureRequest, sockets: SocketLibrary) -> Play:
     """Return a function that runs a scenario on asyncio or uvloop. Actors use uvloop."""
 

@@ -8,7 +8,7 @@ import uvloop
 from tests.integration.links.nodes import Play, Scenario
 
 
-@pytest.fixture(params=["asyncio", "uvloop"])
+@pytest.fixture(params=[pytest.param("asyncio", marks=pytest.mark.slow), "uvloop"])
 def play(request: pytest.FixtureRequest) -> Play:
     """Return a function that runs a scenario on one of the two event loops."""
 
