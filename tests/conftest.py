@@ -78,6 +78,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     mark_tiers(items)
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    """With a plain `--cov`, limit the measurement to the tests that count."""
+    if config.getoption("cov_source", None) == [True]:
+        from tests.unit_coverage import UnitCoverage  # noqa: PLC0415  # only `--cov` needs it
+
+        config.pluginmanager.register(UnitCoverage())
+
+
 def _refuse(call: str, belongs: str) -> NoReturn:
     # pytest.fail raises a BaseException: no `except Exception` on the way can swallow it.
     pytest.fail(f"{call} in a test of {'/, '.join(PURE_FOLDERS)}/: {belongs}", pytrace=True)
