@@ -37,6 +37,9 @@ _DIGITS_MAX: Final = 18
 #: Keeps the progress line within 80 columns, even for 10,000 seeds.
 _BAR_COLUMNS: Final = 8
 
+_SCENARIO: Final = typer.Option(
+    help="One kind of fault, `swarm` for all, `promise`, `permissions` or `changes`."
+)
 _NODES: Final = typer.Option(
     "--nodes/--apart", help="Pair each worker with a gateway in one process. Default: by seed."
 )
@@ -74,12 +77,7 @@ def sim(  # noqa: PLR0913  # each is an option
     seeds_from: Annotated[
         Path | None, typer.Option(help="Run the seeds in this file: the first word of each line.")
     ] = None,
-    scenario: Annotated[
-        str,
-        typer.Option(
-            help="One kind of fault, `swarm` for all, `promise`, `permissions` or `changes`."
-        ),
-    ] = "swarm",
+    scenario: Annotated[str, _SCENARIO] = "swarm",
     swarm: Annotated[bool, typer.Option("--swarm", help="The same as --scenario swarm.")] = False,
     topology: Annotated[str | None, typer.Option(help="Use only this partition shape.")] = None,
     span: Annotated[str | None, _SPAN] = None,

@@ -19,7 +19,6 @@ from collections.abc import Callable, Collection
 from functools import partial
 from itertools import count, product
 from random import Random
-from typing import Final
 
 from presence_actors.config import ClusterConfig
 from presence_actors.core.commands import Command
@@ -37,13 +36,7 @@ from presence_actors.core.effects import (
 )
 from presence_actors.core.events import (
     ActRequested,
-    ClientConnected,
-    ClientDisconnected,
-    ClientRefused,
-    ClientSent,
     ClusterChanged,
-    ConnectFailed,
-    ConnectionOpened,
     DeadlineReached,
     DiskEvent,
     DrainRequested,
@@ -54,12 +47,10 @@ from presence_actors.core.events import (
     PeerLinked,
     QueryReceived,
     RestoreRequested,
-    ServerSent,
     WorkerEvent,
 )
 from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import (
-    ConnectionId,
     Namespace,
     NodeId,
     NodeName,
@@ -74,31 +65,24 @@ from presence_actors.core.messages import PeerMessage
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.session import SessionMachine
 from presence_actors.core.shared.ticks import TickSchedule
-from presence_actors.core.vocabulary import Identity, ServerMessage
 from presence_actors.errors import RemoteProtocolError
 from presence_actors.sim.client import Client
+from presence_actors.sim.client_links import LOST, ClientLinks
 from presence_actors.sim.clocks import INSTANT_START, WallClocks
 from presence_actors.sim.disks import Disks
-from presence_actors.sim.link_faults import NetworkControls
 from presence_actors.sim.network import Frame, Network
 from presence_actors.sim.plan import is_worker
 from presence_actors.sim.process import Process, Ticker, Zombies, new_machine, seats_of
 from presence_actors.sim.rollouts import Rollout
 from presence_actors.sim.supervisors import Supervisors
-from presence_actors.sim.trace import Trace
-from presence_actors.wire.native import decode_client, decode_server, encode_server
-from presence_actors.wire.refusals import FrameRefused
 
 __all__ = ["Client", "World"]
 
 #: A webhook receiver. It takes the worker, the notification, and a function for the response.
 Notified = Callable[[NodeId, Notify, Callable[[NoticeAnswered], None]], None]
 
-_LATENCY_MS: Final = 1
-_LOST: Final = 1006
 
-
-class World(NetworkControls):
+class World(ClientLinks):
     """Simulates the processes, network and clients of one or more zones.
 
     Args:
@@ -124,6 +108,7 @@ class World(NetworkControls):
         encode_every: int = 10,
         disks: bool = False,
     ) -> None:
+        super().__init__()
         self.config = config.check()
         self.check_every = check_every
         self.encode_every = encode_every
@@ -132,14 +117,9 @@ class World(NetworkControls):
         self.instant = Instant(INSTANT_START)
         self._heap: list[tuple[Instant, int, Callable[[], None]]] = []
         self._order = count()
-        self._connections = count(1)
         self.network = Network(self.random)
         self._clocks = WallClocks()
-        self._trace = Trace()
-        self.processes: dict[NodeName, Process] = {}
         self.clients: list[Client] = []
-        #: {connection: the gateway incarnation that accepted it}, including dead incarnations.
-        self._serving: dict[ConnectionId, Process] = {}
         self.answers: dict[RequestId, Answer] = {}
         self.acted: dict[RequestId, CommandResult] = {}
         #: Receives and answers the workers' webhooks. By default they are dropped.
@@ -309,10 +289,6 @@ class World(NetworkControls):
         """Pass a client's event to an incarnation. Machines do not re-enter, so no effect may."""
         self._post(gateway, event)
 
-    def url_of(self, name: NodeName) -> str:
-        """Return the simulated URL of a gateway."""
-        return f"ws://{name.replace('/', '-')}/ws"
-
     def worker(self, index: int, zone: str = "a") -> WorkerMachine:
         """Return the machine of a worker."""
         return self.processes[NodeName(f"{zone}/w{index}")].worker
@@ -331,7 +307,7 @@ class World(NetworkControls):
         for process in processes:
             process.alive = False
             for connection, client in process.clients.items():
-                self._lose(client, connection, _LOST, "the gateway died")
+                self._lose(client, connection, LOST, "the gateway died")
             process.clients.clear()
 
     def start(self, name: NodeName, *, beside: NodeName | None = None) -> None:
@@ -563,129 +539,6 @@ class World(NetworkControls):
         self.clients.append(client)
         client.post(DeadlineReached())
         return client
-
-    def dial(self, client: Client, url: str) -> None:
-        """Open a connection for the client."""
-        attempt = client.dial = client.dial + 1
-        client.is_dialling = True
-
-        def arrive() -> None:
-            if client.dial != attempt or client.closed:
-                return
-            client.is_dialling = False
-            process = self.gateway_for(client, url)
-            if process is None or not process.alive or not client.reachable:
-                client.post(ConnectFailed(url, "connection refused"))
-                return
-            connection = ConnectionId(next(self._connections))
-            process.clients[connection] = client
-            client.open((process.name, connection))
-            self._serving[connection] = process
-            identity = Identity(Namespace("default"), UserId(client.name))
-            self._post(process, ClientConnected(connection, identity))
-            client.post(ConnectionOpened(url))
-
-        self.after(_LATENCY_MS, arrive)
-
-    def gateway_for(self, client: Client, url: str) -> Process | None:
-        """Return the incarnation at which a client's new connection arrives."""
-        named = (name for name in self.processes if self.url_of(name) == url)
-        return self.processes.get(client.route or next(named, NodeName("")))
-
-    def gateway_of(self, connection: ConnectionId) -> Process:
-        """Return the incarnation that accepted a client's connection."""
-        return self._serving[connection]
-
-    def drop(self, client: Client) -> None:
-        """Break the client's connection on both sides."""
-        if client.link is not None:
-            _, connection = client.link
-            self._lose(client, connection, _LOST, "the connection broke")
-            self._disconnect(connection)
-
-    def _disconnect(self, connection: ConnectionId) -> None:
-        process = self._serving[connection]
-        process.ticker.catch_up()
-        if process.clients.pop(connection, None) is not None:
-            self._post(process, ClientDisconnected(connection))
-
-    def tear(self, client: Client, *, noticed_after_ms: int) -> None:
-        """Break the client's connection, losing frames in flight. The gateway notices later."""
-        connection = client.tear()
-        if connection is not None:
-            process = self._serving[connection]
-            process.clients.pop(connection, None)
-            self.after(
-                noticed_after_ms, lambda: self._post(process, ClientDisconnected(connection))
-            )
-
-    def hang_up(self, client: Client, *, fallback: bool = False) -> None:
-        """Close the client's side of its newest connection, or of its fallback."""
-        connection = client.close(fallback=fallback)
-        if connection is not None:
-            arrive = partial(self._disconnect, connection)
-            self.after(_LATENCY_MS, partial(client.carry, arrive))
-
-    def say(self, client: Client, frame: str, *, bye: bool) -> None:
-        """Send a frame from the client to its gateway. A busy gateway reads it with a batch."""
-        if client.link is None:
-            return
-        _, connection = client.link
-        process = self._serving[connection]
-
-        def arrive() -> None:
-            ticker, now = process.ticker, self.now_at(process.name)
-            if process.inbox is None and ticker.schedule.holds(read, now):
-                self._rewake(ticker)
-            else:
-                read()
-
-        def read() -> None:
-            if connection not in process.clients:
-                return
-            try:
-                message = decode_client(frame)
-            except FrameRefused:
-                self._post(process, ClientRefused(connection))
-                return
-            if message is not None:
-                self._post(process, ClientSent(connection, message))
-            if bye:
-                process.clients.pop(connection, None)
-                self._post(process, ClientDisconnected(connection, orderly=True))
-
-        self.after(_LATENCY_MS, partial(client.carry, arrive))
-
-    def _deliver(
-        self, process: Process, connections: list[ConnectionId], message: ServerMessage
-    ) -> None:
-        recipients = [(client, one) for one in connections if (client := process.clients.get(one))]
-        if not recipients:
-            return
-        frame = encode_server(message)
-        decoded = decode_server(frame)
-        if decoded is not None:
-            # One action serves all clients: with equal latency, nothing could run in between.
-            self.after(_LATENCY_MS, lambda: self._arrive(recipients, frame, decoded))
-
-    def _arrive(
-        self, recipients: list[tuple[Client, ConnectionId]], frame: str, message: ServerMessage
-    ) -> None:
-        for client, connection in recipients:
-            deliver = partial(self._deliver_frame, client, connection, frame, message)
-            client.carry(partial(client.meet, deliver))
-
-    def _deliver_frame(
-        self, client: Client, connection: ConnectionId, frame: str, message: ServerMessage
-    ) -> None:
-        if client.has(connection) and not client.closed:
-            self._trace.note(self.elapsed_ms, client.name, frame)
-            is_fallback = client.link is None or client.link[1] != connection
-            client.post(ServerSent(message, fallback=is_fallback))
-
-    def _lose(self, client: Client, connection: ConnectionId, code: int, reason: str) -> None:
-        lose = partial(client.meet, partial(client.lose, connection, code, reason))
-        self.after(_LATENCY_MS, partial(client.carry, lose))
 
     # HTTP commands and queries.
 

@@ -8,6 +8,7 @@ __all__ = ["MUTANTS", "Mutant"]
 
 _MAP: Final = "crdt/lww_map.py"
 _ATTACHED: Final = "presence_actors/core/replica/attached_gateways.py"
+_LIVENESS: Final = "presence_actors/core/replica/gateway_liveness.py"
 _TRANSFER: Final = "presence_actors/core/replica/repair.py"
 _REPLICA: Final = "presence_actors/core/replica/machine.py"
 _ROUNDS: Final = "presence_actors/core/replica/gossip_rounds.py"
@@ -268,10 +269,10 @@ MUTANTS: Final = (
     ),
     Mutant(
         "skip the grace period when a gateway dies",
-        _ATTACHED,
-        "span = self._knobs.grace_gateway_ms if dead else",
-        "span = 0 if dead else",
-        "tests/unit/core/replica/test_attached_gateways.py",
+        _LIVENESS,
+        "contact.awaited_from >= knobs.lost_grace_ms",
+        "contact.awaited_from >= 0",
+        "tests/unit/core/replica/test_gateway_liveness.py",
     ),
     Mutant(
         "leave the send window unbounded",
@@ -358,9 +359,9 @@ MUTANTS: Final = (
     ),
     Mutant(
         "resume from before the horizon",
-        "presence_actors/core/gateway/subscriptions.py",
-        "if is_stale(theirs, ours",
-        "if False and is_stale(theirs, ours",
+        "presence_actors/core/gateway/resumed_topics.py",
+        "is_stale(theirs, ours",
+        "False and is_stale(theirs, ours",
         "tests/unit/core/gateway/test_subscriptions.py",
         "horizon",
     ),

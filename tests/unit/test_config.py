@@ -104,7 +104,7 @@ def test_free_link_ports_are_the_default() -> None:
 
 def test_the_minimum_horizon_matches_that_of_the_crdt() -> None:
     """`Knobs.check` and `crdt.horizon` both accept the minimum, and both refuse 1 ms less."""
-    knobs = Knobs()
+    knobs = Knobs(unreachable_ms_max=120_000)
     least = (
         knobs.client_lease_ms
         + knobs.gateway_lease_ms
@@ -113,10 +113,30 @@ def test_the_minimum_horizon_matches_that_of_the_crdt() -> None:
         + 2 * knobs.drift_ms_max
         + knobs.margin_ms
     )
-    horizon = Knobs(horizon_ms=least).check().horizon
+    horizon = Knobs(horizon_ms=least, unreachable_ms_max=120_000).check().horizon
     assert horizon.retention_ms == 2 * least - knobs.gateway_lease_ms
-    short = Knobs(horizon_ms=least - 1)
+    short = Knobs(horizon_ms=least - 1, unreachable_ms_max=120_000)
     with pytest.raises(ConfigError, match=rf"horizon_ms.*{least - 1}.*= {least}"):
         short.check()
     with pytest.raises(CrdtError, match=f"{least - 1} ms is less"):
         _ = short.horizon
+
+
+@pytest.mark.parametrize(
+    ("settings", "doubt_ms"),
+    [
+        ({}, 1_800_000),
+        ({"horizon_ms": 7_200_000}, 3_600_000),
+        ({"horizon_ms": 235_500}, 117_750),
+        ({"client_lease_ms": 3_000_000}, 544_500),
+        ({"unreachable_ms_max": 120_000}, 120_000),
+    ],
+)
+def test_a_doubt_lasts_half_the_horizon_or_what_the_other_settings_leave(settings, doubt_ms):
+    assert Knobs(**settings).check().unreachable_ms_max == doubt_ms
+
+
+def test_a_copy_of_the_default_settings_may_have_a_short_horizon():
+    assert (
+        msgspec.structs.replace(Knobs(), horizon_ms=600_000).check().unreachable_ms_max == 300_000
+    )

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from crdt import VersionVector
 from presence_actors.config import Knobs
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.ids import ShardId, Topic
-from presence_actors.core.instants import Instant, Now
+from presence_actors.core.instants import Instant, Now, WallMs
+from presence_actors.core.shared.cursors import is_stale, replaced_origins, with_forgotten
 
 __all__ = ["ResumedTopics"]
 
@@ -24,6 +26,18 @@ class ResumedTopics:
         self.topics: dict[Topic, None] = {}
         #: The time of the next poll.
         self.due: Instant | None = None
+
+    def usable(
+        self, theirs: VersionVector | None, ours: VersionVector, now: Now, *, checked: bool
+    ) -> VersionVector | None:
+        """Return a client's cursor, unless it is too old or has rows that died with a replica."""
+        if theirs is None:
+            return None
+        span_ms = self._knobs.horizon_ms
+        theirs = with_forgotten(theirs, ours, WallMs(now.wall - span_ms))
+        lost = () if self._upstreams.silence.lasts else replaced_origins(ours, now.wall)
+        is_old = is_stale(theirs, ours, wall=now.wall, horizon_ms=span_ms, checked=checked)
+        return None if is_old or any(theirs[one] > ours[one] for one in lost) else theirs
 
     def note(self, topic: Topic, now: Now) -> None:
         """Record that a subscriber of the topic has resumed."""

@@ -45,9 +45,6 @@ from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.markers import Markers
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
 from presence_actors.core.shared.cursors import (
-    is_stale,
-    replaced_origins,
-    with_forgotten,
     write_shard_cursor,
 )
 from presence_actors.core.shared.end_requests import is_end_request
@@ -588,27 +585,16 @@ class Subscriptions:
 
         Return None if the client has no cursor, or the cursor is too old.
         """
-        if theirs is None:
-            return None
-        ours, span_ms = self.published_vector(view), self._knobs.horizon_ms
-        theirs = with_forgotten(theirs, ours, WallMs(now.wall - span_ms))
-        if is_stale(theirs, ours, wall=now.wall, horizon_ms=span_ms, checked=checked):
-            return None
-        lost = replaced_origins(ours, now.wall) if not self._upstreams.silence.lasts else ()
-        if any(theirs[origin] > ours[origin] for origin in lost):
-            return None  # The client has rows that died with a replica, and no diff undoes them.
-        return view.resumption(theirs, ours=ours)
+        ours = self.published_vector(view)
+        theirs = self._resumed.usable(theirs, ours, now, checked=checked)
+        return None if theirs is None else view.resumption(theirs, ours=ours)
 
     def _take_pending(
         self, view: TopicView, *, all_of_them: bool, now: Now
     ) -> dict[ConnectionId, PendingSubscriber]:
         """Remove and return pending subscribers: all, or those that have waited long enough."""
         taken = take_pending(view.subscribers.pending, None if all_of_them else now.instant)
-        ends = [
-            pending.until
-            for pending in view.subscribers.pending.values()
-            if pending.until is not None
-        ]
+        ends = [one.until for one in view.subscribers.pending.values() if one.until is not None]
         if ends:
             self._loading.renew(view.topic, min(ends))
         else:

@@ -954,7 +954,7 @@ class ReplicaMachine:
     def _end_orphans(self, overdue: list[NodeId]) -> None:
         """End the entries of overdue gateways and of retired zones, and the deferred ones."""
         is_leader = self._gossip.is_zone_leader(self._now)
-        for gateway in overdue:
+        for gateway in overdue if self.is_ready else ():
             rows = self._orphans.of_gateway(gateway, self._now, is_leader=is_leader)
             self._end(rows, _GATEWAY_LOST)
         self._end_deferred()

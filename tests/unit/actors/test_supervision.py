@@ -1,6 +1,7 @@
 """The supervisor's logic: seats, incarnations and directories."""
 
 import msgspec
+import pytest
 
 from presence_actors.actors.directory import (
     Description,
@@ -18,6 +19,8 @@ from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import Layout, Worker, ZoneReport
+from presence_actors.core.shared.roster import Roster
+from presence_actors.errors import UsageError
 
 CONFIG = ClusterConfig(workers=2, gateways=1)
 CUT = Fault("cut", NodeName("a/w0"), NodeName("a/w1"))
@@ -238,7 +241,7 @@ def test_of_two_workers_the_smaller_name_dials_and_gateways_dial_all() -> None:
     assert targets(directory, name=NodeName("a/g0"), role="gateway") == all_workers
 
 
-def test_machines_receive_names_and_addresses_but_no_incarnations() -> None:
+def test_machines_receive_names_and_addresses_but_no_incarnations_of_workers() -> None:
     """A restart changes nothing in the placement."""
     supervision = supervision_of(*ALL_ACTORS)
     supervision.retire("b")
@@ -251,7 +254,48 @@ def test_machines_receive_names_and_addresses_but_no_incarnations() -> None:
         version=supervision.directory.version,
         retired=[ZoneId("b")],
         layout=Layout({"a/w0": "ray-node", "a/w1": "ray-node"}, 2),
+        roster=Roster({NodeId("a/g0/01"): "ray-node"}),
     )
+
+
+def replaced_on(host: str) -> Supervision:
+    """Return a supervision whose gateway and second worker have restarted on this machine."""
+    supervision = supervision_of(*ALL_ACTORS)
+    for name in ("a/w1", "a/g0"):
+        supervision.learn(description_of(name, incarnation="02", host=host))
+    supervision.renew_directory(instant=Instant(2), wall=WallMs(2_000))
+    return supervision
+
+
+def replaced(supervision: Supervision) -> list[str]:
+    directory = supervision.directory
+    return [*directory.replaced(directory.roster), *directory.replaced(directory.files)]
+
+
+def test_a_process_that_is_replaced_on_another_machine_stays_on_the_roster() -> None:
+    assert replaced(replaced_on("ray-node")) == []
+    supervision = replaced_on("other")
+    assert replaced(supervision) == ["a/g0/01", "a/w1/01"]
+    successor = Supervision(CONFIG, started=Instant(0))
+    successor.recover(supervision.directory)
+    successor.note_ended([NodeId("a/g0/01")])
+    assert replaced(successor) == ["a/w1/01"]
+    assert successor.directory.version > supervision.directory.version
+
+
+def test_an_operator_removes_a_machine_that_the_zone_knows() -> None:
+    supervision = replaced_on("other")
+    with pytest.raises(UsageError, match="no machine typo") as refusal:
+        supervision.remove_machine("typo", WallMs(3_000))
+    assert "other, ray-node" in refusal.value.remedy
+    supervision.remove_machine("ray-node", WallMs(3_000))
+    assert (replaced(supervision), supervision.directory.roster.removed_at) == ([], 3_000)
+
+
+def test_after_a_restart_of_all_processes_a_missing_machine_may_still_serve() -> None:
+    away = msgspec.structs.replace(description_of("a/g0"), home="missing")
+    directory = supervision_of(*ALL_ACTORS[:2], away).directory
+    assert [*directory.replaced(directory.roster).values()] == ["missing"]
 
 
 def test_zones_stay_retired_until_they_are_restored() -> None:

@@ -258,7 +258,7 @@ def test_a_key_that_is_removed_from_the_file_is_unset_and_a_flag_stays():
 
 def test_the_shipped_file_is_valid_with_and_without_its_examples():
     shipped = (ROOT / "deploy/presence.toml").read_text()
-    expected = ClusterConfig(nodes=3, host="0.0.0.0", knobs=Knobs(grace_gateway_ms=75_000))  # noqa: S104
+    expected = ClusterConfig(nodes=3, host="0.0.0.0")  # noqa: S104
     assert given(shipped).settings().config == expected
     FILE.write_text(re.sub(r"^#(?=\w)", "", shipped, flags=re.MULTILINE))
     result = run_here("config", "check", "--config", str(FILE), "--data", "data")

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
-from presence_actors.core.effects import GatewayEffect
-from presence_actors.core.ids import ConnectionId
+import pytest
+
+from presence_actors.core.commands import Hide, ShareLastSeen
+from presence_actors.core.effects import Deliver, GatewayEffect
+from presence_actors.core.events import DeadlineReached
+from presence_actors.core.gateway import doubts
+from presence_actors.core.ids import ConnectionId, ZoneId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.messages import BeatAck, Reach
-from presence_actors.core.vocabulary import Set, StatusFrame, Sub
-from tests.unit.core.builders import SHARD, W1, WALL, last_seen
-from tests.unit.core.gateway.gateway_stage import KNOBS, Stage, told
+from presence_actors.core.messages import Reach
+from presence_actors.core.vocabulary import DOUBT_CAP, Doubt, Hello, Intent, Set, StatusFrame, Sub
+from tests.unit.core.builders import G1, LOBBY, W1, WALL, end, entry, name
+from tests.unit.core.gateway.access_stage import AccessStage, token
+from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE, KNOBS, Stage, told
 
 SILENT = WallMs(WALL + 7)
+GATEWAY_SILENT = Reach(True, {}, {G1: SILENT}, {}, hiding={name(G1): SILENT})
 
 
 def _watcher(stage: Stage) -> ConnectionId:
@@ -26,25 +33,96 @@ def _shown(effects: list[GatewayEffect], watcher: ConnectionId) -> list[tuple[st
     return [(one.user, one.status, one.as_of is not None) for one in frames]
 
 
-def test_a_silent_replica_sends_no_frame_for_an_earlier_timeout() -> None:
-    """Only a timeout after the last contact can hide a move."""
+def _frames(effects: list[GatewayEffect], watcher: ConnectionId) -> list[tuple[str, int | None]]:
+    """Return the user, or `doubt`, and the `as_of` of each frame."""
+    return [(getattr(one, "user", "doubt"), one.as_of) for one in told(effects, watcher)]
+
+
+def _reports(stage: Stage, reach: Reach) -> list[GatewayEffect]:
+    return stage.hears(stage.replica.says(reach=reach)) + stage.ticks()
+
+
+@pytest.mark.parametrize(
+    "reach",
+    [
+        Reach(True, {W1: SILENT}, {}, {}),
+        Reach(True, {}, {}, {ZoneId("b"): SILENT}),
+        GATEWAY_SILENT,
+    ],
+    ids=["worker", "zone", "gateway"],
+)
+def test_every_offline_has_a_mark_until_a_moment_after_a_silence(reach: Reach) -> None:
+    """A gateway that returns has `peer_silence_ms` to announce its users."""
     stage = Stage()
     carol = _watcher(stage)
-    stage.hears(stage.replica.says(durable=[last_seen("alice", when=6, reason="timeout")]))
+    assert sorted(_frames(_reports(stage, reach), carol)) == [("alice", SILENT), ("bob", SILENT)]
+    assert _reports(stage, ALL_REACHABLE) == []
+    ended = stage.passes(KNOBS.peer_silence_ms)
+    assert sorted(_frames(ended, carol)) == [("alice", None), ("bob", None)]
+
+
+def test_a_dead_gateway_causes_no_mark() -> None:
+    stage = Stage()
+    _watcher(stage)
+    assert _reports(stage, Reach(True, {}, {G1: SILENT}, {})) == []
+
+
+def test_a_client_with_the_capability_gets_one_frame_for_all_its_friends() -> None:
+    stage = Stage()
+    early, late = stage.connects("carol"), stage.connects("dave")
+    stage.says(early, Hello(caps=[DOUBT_CAP]))
+    stage.says(early, Sub(users=["alice", "bob"]))
     stage.ticks()
-    stage.hears(stage.replica.says(reach=Reach(True, {W1: SILENT}, {}, {})))
-    stage.hears(stage.replica.says(durable=[last_seen("bob", when=7, reason="timeout")]))
-    assert _shown(stage.ticks(), carol) == [("bob", "offline", True)]
+    assert _frames(_reports(stage, GATEWAY_SILENT), early) == [("doubt", SILENT)]
+    assert told(stage.says(late, Hello(caps=[DOUBT_CAP])), late)[1:] == [Doubt(as_of=SILENT)]
+    stage.loses(late)
+    ended = _reports(stage, ALL_REACHABLE) + stage.passes(KNOBS.peer_silence_ms)
+    assert ended == [Deliver([early], Doubt())]
 
 
-def test_the_doubt_from_a_silent_gateway_outlasts_its_last_report() -> None:
-    """The gateway has `peer_silence_ms` to announce the users that have moved to it."""
+def test_released_clients_get_their_marks_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(doubts, "DOUBTS_AT_ONCE", 20)
     stage = Stage()
-    carol = _watcher(stage)
-    stage.hears(BeatAck(stage.replica.node, [SHARD], silent_gateway_since=SILENT))
-    stage.hears(stage.replica.says(durable=[last_seen("bob", when=9, reason="timeout")]))
-    assert _shown(stage.passes(KNOBS.peer_silence_ms - 1), carol) == [("bob", "offline", True)]
-    assert _shown(stage.passes(KNOBS.peer_silence_ms), carol) == [("bob", "offline", False)]
+    carol, friends = stage.enters("carol"), [f"friend{n}" for n in range(35)]
+    stage.says(carol, Sub(users=friends))
+    stage.ticks()
+    stage.hears(stage.replica.says(reach=GATEWAY_SILENT))
+    slices = [_frames(stage.happens(DeadlineReached()), carol) for _ in range(5)]
+    assert [len(one) for one in slices] == [10, 10, 10, 5, 0]
+    assert {frame for one in slices for frame in one} == {(user, SILENT) for user in friends}
+
+
+def test_hidden_users_get_the_same_frames_as_an_absent_one() -> None:
+    """Ann has blocked the watcher, ben is invisible, and cat keeps her last seen private."""
+    stage = AccessStage()
+    clients = {user: stage.opens(token(user)) for user in ("ann", "ben", "cat", "eve")}
+    stage.commands(Hide("ann", ["eve"]))
+    stage.says(clients["ben"], Intent(status="invisible"))
+    stage.commands(ShareLastSeen("cat", shared=False))
+    stage.loses(clients["cat"], orderly=True)
+    users = ["ann", "ben", "cat", "nobody"]
+    stage.says(clients["eve"], Sub(users=users))
+    stage.passes(2_000)
+    for reach, as_of in ((GATEWAY_SILENT, SILENT), (ALL_REACHABLE, None)):
+        effects = _reports(stage, reach) + stage.passes(KNOBS.peer_silence_ms)
+        assert sorted(_frames(effects, clients["eve"])) == [(user, as_of) for user in users]
+        assert {one.as_of for one in stage.queries(token("eve"), [], users).users} == {as_of}
+
+
+@pytest.mark.parametrize(("reason", "is_held"), [("timeout", True), ("left", False)])
+def test_a_timeout_during_a_silence_leaves_a_room_a_moment_late(reason, is_held) -> None:
+    stage = Stage()
+    carol, bob = stage.enters("carol"), entry("bob", topic=LOBBY, holder=G1)
+    stage.says(carol, Sub(topics=["room:lobby"]))
+    stage.ticks()
+    stage.hears(stage.replica.says(bob))
+    _reports(stage, GATEWAY_SILENT)
+    stage.hears(stage.replica.says(end(bob, reason=reason, written=9)))
+    leaves = [
+        [leave.key for one in told(effects, carol) for leave in getattr(one, "leaves", ())]
+        for effects in (stage.ticks(), stage.passes(KNOBS.unreachable_after_ms + 1_000))
+    ]
+    assert leaves == ([[], ["bob"]] if is_held else [["bob"], []])
 
 
 def test_an_own_user_is_unreachable_while_a_change_of_status_cannot_reach_a_replica() -> None:
@@ -55,7 +133,7 @@ def test_an_own_user_is_unreachable_while_a_change_of_status_cannot_reach_a_repl
     for replica in stage.replicas.values():
         replica.is_there = False
     cut_off = stage.passes(KNOBS.peer_silence_ms + KNOBS.unreachable_after_ms + 1_000)
-    assert _shown(cut_off, carol) == [("bob", "unknown", False)]
+    assert _shown(cut_off, carol)[-1:] == [("bob", "unknown", False)]
     stage.says(alice, Set(status="dnd"))
     assert _shown(stage.ticks(), carol) == [("alice", "unreachable", True)]
     stage.says(alice, Set(status="online"))

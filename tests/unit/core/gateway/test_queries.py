@@ -243,7 +243,7 @@ def test_a_change_of_reachability_answers_a_long_poll() -> None:
     assert read_mark(room.cursor) != read_mark(cursor)
     assert asks_for_lobby(stage, request=2, cursor=room.cursor, wait_ms=20_000) is None
     stage.hears(stage.replica.says(reach=ALL_REACHABLE))
-    (healed,) = answers(stage.ticks())
+    (healed,) = answers(stage.passes(2 * KNOBS.peer_silence_ms))
     assert (healed.topics[0].quality, healed.topics[0].silent) == (Quality.COMPLETE, [])
 
 
@@ -339,7 +339,7 @@ def test_an_answer_older_than_max_staleness_is_stale(age_ms: int, *, stale: bool
 
 
 def test_an_offline_status_has_as_of_while_a_worker_is_silent() -> None:
-    """Queries get the time and can limit its age. Subscribers get no frame."""
+    """Queries get the time and can limit its age. The cursor changes, which ends a long poll."""
     stage = Stage()
     (before,) = answers(asks(stage, "bob") + stage.ticks())
     reach = Reach(ready=True, origins={incarnation("a/w1"): WallMs(WALL)}, holders={}, zones={})
@@ -349,7 +349,7 @@ def test_an_offline_status_has_as_of_while_a_worker_is_silent() -> None:
         [StatusFrame(user=UserId("bob"), status=UserStatus.OFFLINE, as_of=as_of)]
         for as_of in (None, WallMs(WALL))
     ]
-    assert (before.cursor, before.stale) == (after.cursor, False)
+    assert (before.cursor != after.cursor, after.stale) == (True, False)
     stage.passes(5_000)
     query = QueryReceived(RequestId(3), "default", [], [UserId("bob")], max_staleness_ms=4_000)
     (refused,) = answers(stage.happens(query))
@@ -384,6 +384,7 @@ def test_the_cursor_of_a_difference_does_not_fall_behind_what_was_seen_elsewhere
 def test_a_long_poll_for_a_starting_room_waits() -> None:
     """Otherwise a correct client would poll in a tight loop."""
     stage = Stage(ready=False)
+    stage.passes(KNOBS.unreachable_after_ms)
     query = QueryReceived(RequestId(1), "default", ["room:lobby"], [])
     (first,) = answers(stage.happens(query) + stage.passes(1_500))
     assert first.topics[0].quality == Quality.STARTING

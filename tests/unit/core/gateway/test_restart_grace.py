@@ -6,6 +6,7 @@ import pytest
 
 from presence_actors.config import Knobs
 from presence_actors.core.gateway.restart_grace import RestartGrace
+from presence_actors.core.gateway.sessions import session_start
 from presence_actors.core.ids import SessionId
 from presence_actors.core.instants import Instant, Now, WallMs
 
@@ -40,6 +41,6 @@ def test_clients_are_expected_that_are_older_than_the_memory_of_replicas(
         KNOBS,
         ended=None if ended is None else WallMs(START + ended),
     )
-    grace.note_session(session)
+    grace.note_start(session_start(session or ""))
     now = Now(Instant(after_ms), WallMs(START + after_ms))
     assert grace.are_expected(WallMs(START + began), now) is expected

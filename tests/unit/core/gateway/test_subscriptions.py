@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from crdt import Origin, Row, VersionVector
 from presence_actors.config import Knobs
@@ -394,7 +395,8 @@ def test_a_view_is_partial_while_an_origin_is_silent() -> None:
     assert first == doubted
     assert isinstance(second, Snap)
     stage.hears(stage.replica.says(reach=ALL_REACHABLE))
-    assert stage.ticks() == [Deliver([carol, dave], view(Quality.COMPLETE))]
+    assert stage.ticks() == [Deliver([carol, dave], replace(doubted, unreachable=[]))]
+    assert stage.passes(KNOBS.peer_silence_ms) == [Deliver([carol, dave], view(Quality.COMPLETE))]
 
 
 def test_two_silent_incarnations_of_a_worker_are_listed_once() -> None:
@@ -452,16 +454,15 @@ def test_a_partitioned_gateway_reports_the_entries_of_others_as_unreachable() ->
         replica.is_there = False
     effects = stage.passes(KNOBS.peer_silence_ms + KNOBS.unreachable_after_ms + 1_000)
     messages = told(effects, carol)
-    partial = messages[0]
-    assert isinstance(partial, ViewFrame)
+    (partial,) = [one for one in messages if isinstance(one, ViewFrame)]
     assert (partial.quality, partial.silent) == (Quality.PARTIAL, [name(W0), name(W1)])
     assert partial.unreachable == [ref("bob")]
     assert partial.as_of is not None
     assert partial.as_of <= WALL + stage.at - KNOBS.unreachable_after_ms
-    assert [type(message) for message in messages] == [ViewFrame, StatusFrame]
+    assert [one.status for one in messages if isinstance(one, StatusFrame)][-1] == "unknown"
     for replica in stage.replicas.values():
         replica.is_there = True
-    back = told(stage.passes(2 * KNOBS.gateway_beat_ms), carol)
+    back = told(stage.passes(2 * KNOBS.gateway_beat_ms + KNOBS.peer_silence_ms), carol)
     assert view(Quality.COMPLETE) in back
 
 

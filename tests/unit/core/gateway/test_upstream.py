@@ -22,7 +22,7 @@ from tests.unit.core.builders import (
     name,
     unstamped,
 )
-from tests.unit.core.gateway.gateway_stage import NOT_READY
+from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE, NOT_READY
 from tests.unit.core.gateway.upstream_stage import (
     RESEND,
     Trial,
@@ -361,7 +361,7 @@ def test_an_upstream_is_lost_since_its_first_failure() -> None:
     """A failed attempt does not reset the time."""
     trial = standing()
     upstream = trial.upstream
-    upstream.note_reach(NOT_READY)
+    upstream.note_reach(ALL_REACHABLE)
     for instant in (10, 900):
         trial.at = instant
         trial.ends_stream()
@@ -371,17 +371,18 @@ def test_an_upstream_is_lost_since_its_first_failure() -> None:
     assert upstream.lost_at == 10
 
 
-def test_an_upstream_is_lost_until_its_replica_has_sent_its_reach() -> None:
-    """The previous replica's report does not apply to this one."""
+def test_only_a_synced_replica_ends_a_doubt() -> None:
+    """Another one may have restarted, and know nothing of a silent server."""
     trial = standing()
-    upstream = trial.upstream
-    upstream.note_reach(NOT_READY)
+    upstream, silent = trial.upstream, {W0: WallMs(7)}
+    upstream.note_reach(Reach(ready=True, origins=silent, holders={}, zones={}))
     trial.at = 10
     trial.moves()
     trial.attached()
-    assert (upstream.attached, upstream.lost_at) == (True, 10)
     upstream.note_reach(NOT_READY)
-    assert (upstream.reach, upstream.lost_at) == (NOT_READY, None)
+    assert (upstream.reach.ready, upstream.reach.origins, upstream.lost_at) == (False, silent, 10)
+    upstream.note_reach(ALL_REACHABLE)
+    assert (upstream.reach, upstream.lost_at) == (ALL_REACHABLE, None)
 
 
 def test_silent_lists_zones_replicas_and_all_candidates_while_cut_off() -> None:
@@ -391,9 +392,9 @@ def test_silent_lists_zones_replicas_and_all_candidates_while_cut_off() -> None:
     silent = WallMs(7)
     origins = {far: silent, near: silent}
     upstream.note_reach(Reach(ready=True, origins=origins, holders={}, zones={ZoneId("b"): silent}))
-    assert upstream.silent() == ["b", "a/w9"]
+    assert upstream.silences() == [("b", silent), ("a/w9", silent)]
     upstream.candidates, upstream.cut_off = [name(W1), name(W0)], True
-    assert upstream.silent() == ["a/w0", "a/w1", "a/w9", "b"]
+    assert [name for name, _ in upstream.silences()] == ["b", "a/w9", "a/w1", "a/w0"]
 
 
 def test_a_row_is_unreachable_since_the_last_contact_with_its_origin_holder_or_replica() -> None:

@@ -381,7 +381,7 @@ def test_an_upstream_is_cut_off_when_it_has_been_lost_for_too_long() -> None:
     trial.at = BEAT
     trial.acks(W0)
     trial.looks_twice(BEAT + SILENCE)
-    lost = trial.at
+    lost = BEAT + SILENCE
     assert trial.chosen() is None
     after = KNOBS.unreachable_after_ms
     assert trial.upstreams.take_reach_changes(at(lost + after - 1)) == []
@@ -396,6 +396,8 @@ def test_an_upstream_is_cut_off_when_it_has_been_lost_for_too_long() -> None:
     trial.attached()
     assert trial.upstreams.take_reach_changes(at(trial.at)) == []
     trial.upstream.note_reach(NOT_READY)
+    assert trial.upstreams.take_reach_changes(at(trial.at)) == []
+    trial.upstream.note_reach(ALL_REACHABLE)
     assert trial.upstreams.take_reach_changes(at(trial.at)) == [trial.upstream]
     assert not trial.upstream.cut_off
 
@@ -403,9 +405,11 @@ def test_an_upstream_is_cut_off_when_it_has_been_lost_for_too_long() -> None:
 def test_the_last_contact_with_a_replica_is_kept_in_wall_time() -> None:
     """Clients receive it once the replica is silent."""
     trial = standing()
+    trial.upstream.note_reach(ALL_REACHABLE)
     trial.at = 300
     trial.acks(W0)
     trial.runs(BEAT)
+    trial.looks_twice(BEAT + SILENCE)
     assert trial.upstream.last_contact_wall == WALL + 300
 
 

@@ -58,7 +58,8 @@ __all__ = [
     "promise",
 ]
 
-KNOBS: Final = Knobs()
+#: With a short doubt, since tests tick through all of it.
+KNOBS: Final = Knobs(unreachable_ms_max=120_000)
 BEAT: Final = Beat(1, [SHARD])
 #: The messages that a replica sends, each with its destination.
 Said = list[tuple[NodeName, PeerMessage]]

@@ -6,7 +6,7 @@ import pytest
 
 from crdt import Row, VersionVector
 from presence_actors.config import Knobs
-from presence_actors.core.ids import NodeId, Topic, user_topic
+from presence_actors.core.ids import Topic, user_topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import PARTS_UNACKNOWLEDGED_MAX, SEGMENTS_UNACKNOWLEDGED_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed, GatewayReport, Reach
@@ -26,7 +26,6 @@ from tests.unit.core.builders import (
     at,
     end,
     entry,
-    incarnation,
     intent,
     map_of,
     stamp,
@@ -203,31 +202,6 @@ def test_only_the_rest_of_a_large_update_waits_for_the_window_of_parts() -> None
     assert not attached.may_send
 
 
-# --- one attachment: its lease
-
-
-def test_the_expiry_of_a_lease_does_not_depend_on_when_it_is_detected() -> None:
-    """`silent_since` is the wall time of the gateway's last message."""
-    attached = attachment()
-    attached.renew(at(100))
-    attached.note_silence(at(100 + LEASE_MS - 1), lease_ms=LEASE_MS)
-    before = attached.silent_at
-    attached.note_silence(at(9_000), lease_ms=LEASE_MS)
-    attached.note_silence(at(9_999), lease_ms=LEASE_MS)
-    assert (before, attached.silent_at, attached.silent_since) == (None, 100 + LEASE_MS, WALL + 100)
-
-
-def test_a_message_from_a_silent_gateway_renews_its_lease() -> None:
-    attached = attachment()
-    attached.note_silence(at(LEASE_MS), lease_ms=LEASE_MS)
-    attached.renew(at(LEASE_MS))
-    assert (attached.silent_at, attached.silent_since, attached.last_message_at) == (
-        None,
-        None,
-        LEASE_MS,
-    )
-
-
 # --- interest
 
 
@@ -296,67 +270,28 @@ def test_reports_give_the_start_of_silence_for_each_gateway() -> None:
     attached = AttachedGateways(KNOBS)
     attached.add(G1, 1, None, at(LEASE_MS))
     attached.add(G0, 1, None, at(0))
-    attached.take_timed_out(at(LEASE_MS), has_moved=_gone)
+    attached.expire(at(LEASE_MS))
     assert attached.reports() == [GatewayReport(G0, at(0).wall), GatewayReport(G1, None)]
 
 
-def _gone(_gateway: NodeId) -> bool:
-    """Report that the gateway beats at no other replica."""
-    return False
+def test_a_lease_expires_as_of_the_last_message_and_the_next_one_renews_it() -> None:
+    attached = AttachedGateways(KNOBS)
+    gateway, seen = attached.add(G0, 1, None, at(100)), []
+    for now in (100 + LEASE_MS - 1, 9_000, 9_999):
+        attached.expire(at(now))
+        seen.append(gateway.silent_since)
+    gateway.renew(at(9_999))
+    assert [*seen, gateway.silent_since] == [None, WALL + 100, WALL + 100, None]
 
 
-def test_the_timeout_restarts_for_a_silent_gateway_that_beats_elsewhere() -> None:
-    """It does not restart once a newer incarnation is seen, since the report is then outdated."""
+def test_a_silent_gateway_is_detached_after_its_grace_period() -> None:
+    """That frees its buffers, and ends no entry."""
     attached = AttachedGateways(KNOBS)
     attached.add(G0, 1, None, at(0))
-    span, elsewhere = KNOBS.unreachable_ms_max, {G0}
-    lives = elsewhere.__contains__
-    for now in (LEASE_MS, LEASE_MS + span, LEASE_MS + 2 * span - 1):
-        assert attached.take_timed_out(at(now), has_moved=lives) == []
-    elsewhere.clear()
-    assert attached.take_timed_out(at(LEASE_MS + 2 * span - 1), has_moved=lives) == []
-    elsewhere.add(G0)
-    attached.note_incarnation(incarnation("a/g0", 2), at(0))
-    assert attached.take_timed_out(at(LEASE_MS + 2 * span), has_moved=lives) == [G0]
-
-
-def test_a_silent_gateway_is_detached_after_the_unreachable_timeout() -> None:
-    """The timeout starts when the lease expires, and the gateway is returned only once."""
-    attached = AttachedGateways(KNOBS)
-    attached.add(G0, 1, None, at(0))
-    until = LEASE_MS + KNOBS.unreachable_ms_max
-    given_up = [
-        attached.take_timed_out(at(now), has_moved=_gone)
-        for now in (LEASE_MS, until - 1, until, until + 1)
-    ]
-    assert given_up == [[], [], [G0], []]
+    attached.expire(at(LEASE_MS + KNOBS.grace_gateway_ms - 1))
+    assert attached.get(G0) is not None
+    attached.expire(at(LEASE_MS + KNOBS.grace_gateway_ms))
     assert attached.get(G0) is None
-
-
-def test_a_gateway_with_a_newer_incarnation_is_detached_after_its_grace_period() -> None:
-    attached = AttachedGateways(KNOBS)
-    attached.add(G0, 1, None, at(0))
-    attached.note_incarnation(G0, at(0))
-    attached.note_incarnation(incarnation("a/g0", 2), at(0))
-    until = LEASE_MS + KNOBS.grace_gateway_ms
-    assert attached.is_dead(G0, at(0))
-    assert [
-        attached.take_timed_out(at(now), has_moved=_gone) for now in (LEASE_MS, until - 1, until)
-    ] == [
-        [],
-        [],
-        [G0],
-    ]
-
-
-def test_a_beating_gateway_stays_attached_despite_a_newer_incarnation() -> None:
-    """Its clock may be behind, so its beats outweigh the order of incarnations."""
-    attached = AttachedGateways(KNOBS)
-    beating = attached.add(G0, 1, None, at(0))
-    attached.note_incarnation(incarnation("a/g0", 2), at(0))
-    for now in range(0, 200_000, LEASE_MS - 1):
-        beating.renew(at(now))
-        assert attached.take_timed_out(at(now), has_moved=_gone) == []
 
 
 def test_an_intent_for_all_gateways_is_sent_once_with_a_requested_topic() -> None:

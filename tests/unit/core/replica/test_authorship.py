@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from crdt import Origin, Row, Rows, Stamp, VersionVector
 from crdt.hlc import STAMP_MAX
@@ -11,6 +12,7 @@ from presence_actors.config import Knobs
 from presence_actors.core.effects import Report
 from presence_actors.core.events import ClusterChanged, DeadlineReached, MessagesReceived
 from presence_actors.core.ids import NodeId, ZoneId, name_of
+from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import GOSSIP_ROWS_MAX, WORKERS_REPORTED_MAX, ZONES_MAX
 from presence_actors.core.messages import (
     DURABLE,
@@ -29,6 +31,7 @@ from presence_actors.core.messages import (
 )
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.rules import REVOKED, revocation, rule_key
+from presence_actors.core.shared.roster import Roster
 from tests.unit.core.builders import (
     G0,
     G1,
@@ -182,7 +185,9 @@ def test_a_relay_that_overtook_the_direct_path_passes_when_it_is_repeated() -> N
         (Beat(1, [SHARD]), "sent a Beat"),
         (Handover(SHARD, 1, [intent()]), "sent a Handover"),
         (promise(holders=[GatewayReport(incarnation("a/g0", 9), None)]), "gateway of another zone"),
-        (report("c", "a/w7"), "not the worker's own"),
+        (replace(promise(), relayed=[GatewayReport(G0, WallMs(1))]), "as silent"),
+        (report("c", "a/w7"), "not its own"),
+        (replace(report("c", "c/w0"), roster=Roster({G0: "x"})), "not its own"),
     ],
 )
 def test_s_fed_id_a_zone_sends_nothing_that_only_a_member_may(

@@ -15,7 +15,6 @@ from presence_actors.core.messages import (
     GossipDelta,
     GossipPromise,
 )
-from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.gossip_rounds import Gossip
 from presence_actors.core.replica.store import ShardStore
 from tests.unit.core.builders import (
@@ -55,14 +54,10 @@ def hear(gossip: Gossip, peer: str, ms: int, *bridges: str, greets: bool = False
 
 
 def idle_round(
-    gossip: Gossip,
-    ms: int,
-    *,
-    holders: Sequence[GatewayReport] = (),
-    reports: GatewayReports | None = None,
+    gossip: Gossip, ms: int, reports: Sequence[GatewayReport] = ()
 ) -> list[tuple[NodeName, GossipDelta | GossipPromise]]:
     """Return the messages of an idle round."""
-    return gossip.promises(list(holders), reports or GatewayReports(), at(ms), ready=True)
+    return gossip.promises(list(reports), at(ms), ready=True)
 
 
 def recipients(gossip: Gossip, ms: int = 0) -> list[str]:
@@ -71,22 +66,14 @@ def recipients(gossip: Gossip, ms: int = 0) -> list[str]:
 
 
 def test_a_bridge_relays_gateway_reports_in_both_directions() -> None:
-    """A gateway that is silent here may beat at a local peer, which other zones do not see.
-
-    Likewise, local peers get the other zone's reports only from the bridge.
-    """
+    """Between zones, only a gateway's own zone may call it silent."""
     gossip = between_zones("a/w0", "a/w1", "a/w2", "b/w0", "c/w0")
-    ours = [GatewayReport(G0, WallMs(10))]
-    reports = GatewayReports()
-    reports.note(NodeName("a/w0"), ours)
-    reports.note(NodeName("a/w1"), [GatewayReport(G0, None), GatewayReport(G1, WallMs(20))])
-    theirs = [GatewayReport(NodeId("b/g0/01"), None)]
-    reports.note(NodeName("b/w0"), theirs)
-    said = {
-        str(to): one.holders for to, one in idle_round(gossip, 0, holders=ours, reports=reports)
-    }
-    assert said["a/w1"] == said["a/w2"] == [*ours, *theirs]
-    assert said["b/w0"] == said["c/w0"] == [GatewayReport(G0, None), GatewayReport(G1, WallMs(20))]
+    ours = [GatewayReport(G0, None, 5), GatewayReport(G1, WallMs(20), 3)]
+    alive = GatewayReport(NodeId("b/g0/01"), None, 4)
+    reports = [*ours, alive, GatewayReport(NodeId("b/g1/01"), WallMs(10), 2)]
+    said = {str(to): (one.holders, one.relayed) for to, one in idle_round(gossip, 0, reports)}
+    assert said["a/w1"] == said["a/w2"] == (reports, [])
+    assert said["b/w0"] == said["c/w0"] == (ours, [alive])
 
 
 def test_a_delta_refused_by_another_zone_is_rebuilt_immediately() -> None:
@@ -176,7 +163,7 @@ def test_an_acknowledgement_does_not_request_gossip() -> None:
         seen=NOTHING,
     )
     gossip.note_ack(NodeId("b/w1/01"), answer, at(later))
-    assert "b/w1" not in gossip.silent_peers(at(later))
+    assert not dict(gossip)["b/w1"].is_silent(at(later).instant, KNOBS.peer_silence_ms)
     assert recipients(gossip, later) == ["a/w0", "a/w2"]
 
 

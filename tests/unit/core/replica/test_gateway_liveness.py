@@ -1,116 +1,152 @@
-"""Tests how the reports of replicas determine which gateways are alive."""
+"""Tests which gateways a replica counts as silent, as dead and as overdue."""
 
 from __future__ import annotations
 
-from presence_actors.core.ids import NodeId, NodeName, ZoneId
+import pytest
+
+from presence_actors.config import Knobs
+from presence_actors.core.events import ClusterChanged
+from presence_actors.core.ids import NodeId, ZoneId
 from presence_actors.core.instants import Instant, WallMs
+from presence_actors.core.limits import GATEWAYS_TRACKED_MAX
 from presence_actors.core.messages import GatewayReport
-from presence_actors.core.replica.gateway_liveness import GatewayIncarnations, GatewayReports
-from tests.unit.core.builders import G0, G1, W0, W1, W2, incarnation, name
+from presence_actors.core.replica.attached_gateways import AttachedGateway
+from presence_actors.core.replica.gateway_liveness import GatewayLiveness
+from presence_actors.core.shared.roster import Roster
+from tests.unit.core.builders import G0, G1, LOBBY, WALL, at, incarnation
+
+KNOBS = Knobs()
+SILENT = KNOBS.unreachable_after_ms
+G0_LATER, FAR = incarnation("a/g0", 2), incarnation("b/g0")
+BOTH = Roster({G0: "x", G1: "y"})
 
 
-def silent(gateway: NodeId, since: int) -> GatewayReport:
-    """Return a report that the gateway has been silent since this time."""
-    return GatewayReport(gateway, WallMs(since))
+def liveness(roster: Roster | None = BOTH, far: Roster | None = None) -> GatewayLiveness:
+    """Return the tracker of a replica in zone a, which has had these rosters since instant 0."""
+    found, zone = GatewayLiveness(ZoneId("a"), KNOBS), ZoneId("b")
+    found.note_cluster(
+        ClusterChanged([], zones={zone: []}, roster=roster, rosters={zone: far}), at(0)
+    )
+    return found
 
 
-def test_a_gateway_is_silent_only_if_it_beats_at_no_replica() -> None:
-    """It may have moved. The latest contact at any replica counts."""
-    reports = GatewayReports()
-    reports.note(name(W0), [silent(G0, 10), GatewayReport(G1, None)])
-    reports.note(name(W1), [silent(G0, 30), silent(G1, 5)])
-    assert reports.silent() == {G0: 30}
-    assert reports.is_beating(G1)
-    assert not reports.is_beating(G0)
-    assert reports.gateways() == [G0, G1]
+def hears(found: GatewayLiveness, now: int, *gateways: NodeId, is_level: bool = True) -> None:
+    """Deliver a peer's report of beats at this instant."""
+    reports = [GatewayReport(gateway, None, now) for gateway in gateways]
+    found.note_reports(reports, at(now), is_level=is_level)
 
 
-def test_a_report_replaces_the_previous_one_of_the_same_replica() -> None:
-    """A gateway that the new report omits is removed."""
-    reports = GatewayReports()
-    reports.note(name(W0), [silent(G0, 10)])
-    reports.note(name(W0), [GatewayReport(G1, None)])
-    assert reports.silent() == {}
-    assert reports.gateways() == [G1]
+def overdue(found: GatewayLiveness, now: int, *beating: NodeId) -> list[NodeId]:
+    hears(found, now, *beating)
+    return found.sweep(at(now), lambda _: True)
 
 
-def test_a_summary_merges_the_reports_of_several_replicas() -> None:
-    """A gateway beats if it beats at any of them. Otherwise its latest contact counts."""
-    reports = GatewayReports()
-    reports.note(name(W0), [silent(G0, 10), silent(G1, 40)])
-    reports.note(name(W1), [silent(G0, 30), GatewayReport(G1, None)])
-    reports.note(name(W2), [GatewayReport(G0, None)])
-    assert reports.summary([name(W0), name(W1)]) == [silent(G0, 30), GatewayReport(G1, None)]
-    assert reports.summary([name(W1), name(W0)]) == reports.summary([name(W0), name(W1)])
-    assert reports.summary([name(W0)]) == [silent(G0, 10), silent(G1, 40)]
-    assert reports.summary([]) == []
+def silent(found: GatewayLiveness, now: int, *beating: NodeId) -> dict[NodeId, int]:
+    """Return the silent gateways, each with the instant of its last contact."""
+    overdue(found, now, *beating)
+    return {gateway: wall - WALL for gateway, wall in found.silent.items()}
 
 
-def test_note_returns_whether_a_report_changed() -> None:
-    """An identical report counts as changed once the previous one was discarded."""
-    reports = GatewayReports()
-    assert reports.note(name(W0), [silent(G0, 10)])
-    assert not reports.note(name(W0), [silent(G0, 10)])
-    assert reports.note(name(W0), [silent(G0, 20)])
-    reports.forget(name(W0))
-    assert reports.note(name(W0), [silent(G0, 20)])
-    assert reports.silent() == {G0: 20}
+def test_a_listed_gateway_is_expected_even_if_it_was_never_heard() -> None:
+    found = liveness()
+    assert silent(found, SILENT - 1, G0) == {}
+    assert silent(found, SILENT, G0) == {G1: 0}
+    assert silent(found, SILENT + 1, G0, G1) == {}
 
 
-def test_the_report_of_a_silent_replica_is_discarded() -> None:
-    """Its gateways count as neither beating nor silent."""
-    reports = GatewayReports()
-    reports.note(name(W0), [GatewayReport(G0, None), silent(G1, 5)])
-    reports.forget(name(W0))
-    reports.forget(name(W1))
-    assert not reports.is_beating(G0)
-    assert reports.silent() == {}
+def test_an_echo_of_the_last_beat_keeps_no_gateway_alive() -> None:
+    found = liveness()
+    for now in range(100, SILENT + 200, 100):
+        found.note_reports([GatewayReport(G0, None, 7)], at(now), is_level=True)
+    assert silent(found, SILENT + 100, G1) == {G0: 100}
 
 
-def test_the_report_of_a_former_replica_is_discarded() -> None:
-    """A worker that left the cluster cannot keep a gateway alive by its last report."""
-    reports = GatewayReports()
-    reports.note(name(W0), [GatewayReport(G0, None)])
-    reports.note(name(W1), [silent(G0, 5)])
-    reports.keep_only([name(W1), name(W2)])
-    assert reports.silent() == {G0: 5}
+def test_a_report_ends_a_silence_only_together_with_the_rows_of_its_sender() -> None:
+    """Otherwise a user who has signed in there would be offline for certain."""
+    found = liveness()
+    assert G0 in silent(found, SILENT)
+    hears(found, SILENT + 1, G0, is_level=False)
+    assert G0 in silent(found, SILENT + 1)
+    assert G0 not in silent(found, SILENT + 2, G0)
 
 
-def test_an_older_incarnation_of_a_gateway_is_dead() -> None:
-    """The newest incarnation and other gateways are not."""
-    lives = GatewayIncarnations()
-    old, new = incarnation("a/g0", 1), incarnation("a/g0", 2)
-    for gateway, now, died in ((old, 3, None), (new, 5, 5), (old, 7, 5), (new, 9, 5)):
-        lives.note(gateway, Instant(now))
-        assert lives.died(old) == died
-    assert lives.died(new) is None
-    assert lives.died(G1) is None
+def test_a_new_replica_takes_over_a_silence_unless_it_has_later_news() -> None:
+    found, since = liveness(), WallMs(WALL - 60_000)
+    hears(found, 10, G1)
+    reports = [GatewayReport(G0, since, 5), GatewayReport(G1, since, 5)]
+    found.note_reports(reports, at(20), is_level=True)
+    assert silent(found, 20) == {G0: -60_000}
 
 
-def test_no_gateway_is_silent_until_every_live_replica_has_reported() -> None:
-    """The gateway may beat at a replica that is reachable only through others."""
-    reports, far = GatewayReports(), incarnation("b/g0")
-    reports.note(name(W0), [silent(G0, 10), GatewayReport(G1, None)])
-    reports.note(NodeName("b/w0"), [silent(far, 30)])
-    reports.expect([name(W0)], unbridged=[])
-    assert reports.silent() == {G0: 10, far: 30}
-    reports.expect([name(W0), name(W1)], unbridged=[])
-    assert reports.silent() == {far: 30}
-    assert reports.summary([name(W0)]) == [GatewayReport(G1, None)]
-    reports.note(name(W1), [])
-    assert reports.silent() == {G0: 10, far: 30}
-    reports.expect([name(W0)], unbridged=[ZoneId("b")])
-    assert reports.silent() == {G0: 10}
+def test_a_report_of_an_earlier_release_counts_as_a_beat() -> None:
+    found = liveness()
+    found.note_reports([GatewayReport(G0, None)], at(SILENT), is_level=True)
+    assert silent(found, SILENT) == {G1: 0}
 
 
-def test_only_the_report_of_the_bridge_counts_for_gateways_of_another_zone() -> None:
-    """A direct report from that zone may be outdated. Relayed reports are not forwarded."""
-    reports, far, other = GatewayReports(), incarnation("b/g0"), incarnation("b/g1")
-    reports.note(NodeName("b/w0"), [GatewayReport(far, None), silent(other, 5)])
-    reports.note(name(W1), [silent(far, 30), GatewayReport(other, None)])
-    reports.expect([], unbridged=[])
-    assert (reports.silent(), reports.is_beating(far)) == ({other: 5}, True)
-    assert reports.relayed([ZoneId("b")]) == [GatewayReport(far, None), silent(other, 5)]
-    reports.expect([], unbridged=[], relays={ZoneId("b"): name(W1)})
-    assert (reports.silent(), reports.is_beating(far)) == ({far: 30}, False)
-    assert reports.summary([name(W1)]) == []
+def test_an_impossible_counter_silences_no_gateway() -> None:
+    found = liveness()
+    found.note_reports([GatewayReport(G0, None, 1 << 60)], at(1), is_level=True)
+    assert silent(found, 2 * SILENT, G0, G1) == {}
+
+
+@pytest.mark.parametrize(("is_synced", "vouches"), [(True, True), (False, False)])
+def test_only_a_synced_replica_vouches_for_a_gateway_with_topics(is_synced, vouches) -> None:
+    found, attachment = liveness(), AttachedGateway(G0, 1, None, Instant(100))
+    attachment.whole, attachment.beat, attachment.topics[LOBBY] = True, 90, None
+    found.note_attached(attachment, is_synced=is_synced)
+    assert found.reports()[0] == GatewayReport(G0, None, 90 if vouches else 0)
+
+
+def test_without_evidence_a_gateway_is_overdue_only_after_the_longest_doubt() -> None:
+    """A successor on another machine is no evidence."""
+    found, most = liveness(BOTH.started(G0_LATER, "y")), SILENT + KNOBS.unreachable_ms_max
+    assert overdue(found, SILENT, G0_LATER, G1) == []
+    assert overdue(found, most - 1, G0_LATER, G1) == []
+    assert overdue(found, most, G0_LATER, G1) == [G0]
+    found.sweep(at(most), lambda _: False)
+    assert list(found.silent) == [G0], "it may still have sessions, so the marks stay"
+
+
+def restarted() -> GatewayLiveness:
+    found = liveness()
+    found.note_cluster(ClusterChanged([], roster=BOTH.started(G0_LATER, "x")), at(0))
+    return found
+
+
+def test_the_clients_of_a_dead_gateway_have_their_lease_and_grace() -> None:
+    found, due = restarted(), SILENT + KNOBS.client_lease_ms + KNOBS.grace_connection_ms
+    assert [overdue(found, now, G0_LATER, G1) for now in (SILENT, due - 1, due)] == [[], [], [G0]]
+    found.sweep(at(due), lambda _: False)
+    assert (found.silent, G0 in found) == ({}, False)
+
+
+def test_that_time_counts_only_while_no_other_gateway_is_silent() -> None:
+    """The clients may have resumed there."""
+    found, back = restarted(), 10 * KNOBS.lost_grace_ms
+    assert [overdue(found, now, G0_LATER) for now in (SILENT, back - 1)] == [[], []]
+    times = (back, back + KNOBS.lost_grace_ms - 1, back + KNOBS.lost_grace_ms)
+    assert [overdue(found, now, G0_LATER, G1) for now in times] == [[], [], [G0]]
+
+
+def test_a_gateway_of_another_zone_is_silent_but_never_overdue() -> None:
+    found = liveness(far=Roster({FAR: "z"}))
+    assert overdue(found, 2 * KNOBS.unreachable_ms_max, G0, G1) == []
+    assert list(found.silent) == [FAR]
+    found.note_cluster(ClusterChanged([], roster=BOTH), at(0))
+    assert FAR not in found, "its zone is retired"
+
+
+def test_in_a_zone_of_an_earlier_release_a_successor_is_evidence() -> None:
+    found = liveness()
+    hears(found, 1, FAR)
+    assert not found.is_dead(FAR)
+    hears(found, 2, incarnation("b/g0", 2))
+    assert found.is_dead(FAR)
+
+
+def test_reports_on_unknown_gateways_take_bounded_memory() -> None:
+    found = liveness()
+    hears(found, 1, incarnation("c/g0"), *(incarnation("b/g0", n) for n in range(5_000)))
+    assert len(found.reports()) == GATEWAYS_TRACKED_MAX
+    assert incarnation("c/g0") not in found

@@ -20,7 +20,6 @@ from presence_actors.core.messages import (
     PeerMessage,
     Position,
 )
-from presence_actors.core.replica.gateway_liveness import GatewayReports
 from presence_actors.core.replica.gossip_rounds import Gossip, Peer
 from presence_actors.core.replica.store import ShardStore
 from tests.unit.core.builders import (
@@ -55,7 +54,7 @@ class Replica:
     def round(self, now: int, *, idle: bool = False) -> list[tuple[str, PeerMessage]]:
         """Run one round and return its messages."""
         if idle:
-            return [*self.gossip.promises([], GatewayReports(), at(now), ready=True)]
+            return [*self.gossip.promises([], at(now), ready=True)]
         return [*self.gossip.deltas(at(now), ready=True)]
 
     def delta(self, now: int) -> GossipDelta:
@@ -274,10 +273,3 @@ def test_a_peer_that_does_not_receive_from_us_cannot_be_our_zone_leader() -> Non
         rounds.note_message(W0, promise(receiver=receiver), at(0))
         speaks.append(rounds.is_zone_leader(at(0)))
     assert speaks == [True, False, True]
-
-
-def test_silent_peers_include_those_never_seen() -> None:
-    replica = Replica()
-    replica.hear(W1, 0)
-    assert replica.gossip.silent_peers(at(10)) == [name(W2)]
-    assert replica.gossip.silent_peers(at(KNOBS.peer_silence_ms)) == [name(W1), name(W2)]

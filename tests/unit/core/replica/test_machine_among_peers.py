@@ -411,9 +411,16 @@ def left_behind(*, first: bool = True, origin: NodeId = W0) -> Stage:
     return stage
 
 
-def hear_of(stage: Stage, instant: int, *, silent_since: int | None = None) -> None:
-    """Advance the clock while W1 reports every 500 ms that G0 is beating or silent."""
-    report = GatewayReport(G0, None if silent_since is None else at(silent_since).wall)
+#: When the clients of a gateway are overdue that is dead, or only silent, since instant 0.
+GRACE_ENDS = KNOBS.unreachable_after_ms + KNOBS.lost_grace_ms
+DOUBT_ENDS = KNOBS.unreachable_after_ms + KNOBS.unreachable_ms_max
+
+
+def hear_of(
+    stage: Stage, instant: int, *, gateway: NodeId = G0, silent_since: int | None = None
+) -> None:
+    """Advance the clock while W1 reports every 500 ms that a gateway beats or is silent."""
+    report = GatewayReport(gateway, None if silent_since is None else at(silent_since).wall)
     while stage.at < instant:
         stage.hears(W1, promise(receiver=W0_LATER, holders=[report]))
         stage.passes(min(stage.at + 500, instant))
@@ -423,9 +430,9 @@ def test_an_orphan_ends_after_the_grace_period_if_its_gateway_restarted() -> Non
     """Its client has had time to resume."""
     stage = left_behind()
     stage.hears(G0_LATER, attach(gateway=G0_LATER))
-    stage.passes(KNOBS.grace_gateway_ms - 1)
+    stage.passes(GRACE_ENDS - 1, beating=[G0_LATER])
     assert not stage.ended(HOME)
-    stage.passes(KNOBS.grace_gateway_ms + KNOBS.gossip_idle_ms)
+    stage.passes(GRACE_ENDS + 2 * KNOBS.gossip_idle_ms, beating=[G0_LATER])
     assert stage.ended(HOME)
     held = stage.entry(HOME)
     assert held is not None
@@ -434,18 +441,16 @@ def test_an_orphan_ends_after_the_grace_period_if_its_gateway_restarted() -> Non
 
 def test_a_newer_gateway_incarnation_counts_if_only_a_peer_reports_it() -> None:
     stage = left_behind()
-    report = GatewayReport(G0_LATER, None)
-    stage.hears(W1, promise(receiver=W0_LATER, holders=[report]))
-    stage.passes(KNOBS.grace_gateway_ms + KNOBS.gossip_idle_ms)
+    hear_of(stage, GRACE_ENDS + 2 * KNOBS.gossip_idle_ms, gateway=G0_LATER)
     assert stage.ended(HOME)
 
 
 def test_an_orphan_ends_after_the_unreachable_timeout_if_its_gateway_is_silent() -> None:
     """The grace period is not enough, because the gateway may be partitioned."""
     stage = left_behind()
-    hear_of(stage, KNOBS.unreachable_ms_max - 1, silent_since=0)
+    hear_of(stage, DOUBT_ENDS - 1, silent_since=0)
     assert not stage.ended(HOME)
-    hear_of(stage, KNOBS.unreachable_ms_max + KNOBS.gossip_idle_ms, silent_since=0)
+    hear_of(stage, DOUBT_ENDS + KNOBS.gossip_idle_ms, silent_since=0)
     assert stage.ended(HOME)
 
 
@@ -459,7 +464,7 @@ def test_an_orphan_stays_while_its_gateway_beats_at_any_replica() -> None:
 def test_an_old_incarnation_with_a_fast_clock_is_recognised_by_its_silence() -> None:
     """Its incarnation compares greater than ours."""
     stage = left_behind(origin=incarnation("a/w0", 9))
-    hear_of(stage, KNOBS.unreachable_ms_max + KNOBS.gossip_idle_ms, silent_since=0)
+    hear_of(stage, DOUBT_ENDS + KNOBS.gossip_idle_ms, silent_since=0)
     assert stage.ended(HOME)
 
 
@@ -474,7 +479,7 @@ def test_an_unsynced_replica_ends_no_orphans() -> None:
     """It does not know yet what was announced elsewhere."""
     stage = left_behind(first=False)
     stage.hears(G0_LATER, attach(gateway=G0_LATER))
-    stage.passes(KNOBS.grace_gateway_ms + 5_000)
+    stage.passes(GRACE_ENDS + 5_000, beating=[G0_LATER])
     assert not stage.machine.is_ready
     assert not stage.ended(HOME)
 
@@ -482,7 +487,7 @@ def test_an_unsynced_replica_ends_no_orphans() -> None:
 # --- a restarted node
 
 
-def test_a_user_of_a_restarted_node_is_never_unreachable_and_last_seen_at_its_death() -> None:
+def test_a_restarted_node_hides_no_session_and_its_user_was_last_seen_at_its_death() -> None:
     """The worker and its gateway died together at 1,000, and the client never returned."""
     stage = Stage(node=W0_LATER, peers=[W1])
     stage.passes(2_000)
@@ -490,10 +495,10 @@ def test_a_user_of_a_restarted_node_is_never_unreachable_and_last_seen_at_its_de
         W1, gossip(HOME, receiver=W0_LATER, seen=VersionVector({HOME.origin: stamp(1_000)}))
     )
     stage.hears(G0_LATER, attach(gateway=G0_LATER))
-    said = stage.passes(2_000 + KNOBS.grace_gateway_ms - 1, beating=[G0_LATER])
+    said = stage.passes(1_000 + GRACE_ENDS - 1, beating=[G0_LATER])
     assert not stage.ended(HOME)
     assert {one for body in bodies(said) if body.reach for one in body.reach.origins} == {W1}
-    stage.passes(stage.at + KNOBS.gossip_idle_ms + 1, beating=[G0_LATER])
+    stage.passes(stage.at + 1_500, beating=[G0_LATER])
     assert stage.ended(HOME)
     record = stage.record(last_seen(when=0))
     assert record is not None
@@ -515,13 +520,13 @@ def test_gateways_are_notified_when_a_peer_falls_silent_and_returns() -> None:
     assert [reach.origins for reach in found] == [{}, silent, {}]
 
 
-def test_gateways_are_notified_of_a_silent_gateway_after_lease_and_grace_period() -> None:
+def test_gateways_are_notified_of_a_silent_gateway_after_its_lease() -> None:
     """A short silence has no effect."""
     stage = Stage(node=W0_LATER, peers=[W1])
     stage.hears(G0, attach(gateway=G0))
     other = incarnation("a/g1")
     stage.hears(other, attach(gateway=other))
-    until = KNOBS.gateway_lease_ms + KNOBS.grace_gateway_ms
+    until = KNOBS.gateway_lease_ms
     early = reaches(stage, until - 1)
     late = reaches(stage, until + 2 * KNOBS.gossip_idle_ms)
     assert [reach.holders for reach in early if reach.holders] == []

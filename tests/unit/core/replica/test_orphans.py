@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import pytest
+
 from crdt import Origin, Row, Rows, VersionVector
 from presence_actors.config import Knobs
+from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, ZoneId, name_of
 from presence_actors.core.instants import WallMs
-from presence_actors.core.messages import PRESENCE, GatewayReport
-from presence_actors.core.replica.attached_gateways import AttachedGateways
-from presence_actors.core.replica.gateway_liveness import GatewayReports
+from presence_actors.core.messages import PRESENCE
+from presence_actors.core.replica.gateway_liveness import GatewayLiveness
 from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.replica.store import ShardStore
+from presence_actors.core.shared.roster import Roster
 from tests.unit.core.builders import G0, G1, HASHER, W0, W1, WALL, at, entry, incarnation, stamp
 from tests.unit.core.replica.replica_stage import gossip, merge
 
@@ -30,78 +33,48 @@ class Scene:
     def __init__(self) -> None:
         self.store = ShardStore(LATER, horizon=KNOBS.horizon, hasher=HASHER)
         merge(self.store, gossip(OURS, OLD, THEIRS, ABROAD), at(10))
-        self.attached, self.holders = AttachedGateways(KNOBS), GatewayReports()
+        self.gateways = GatewayLiveness(ZoneId("a"), KNOBS)
+        self.lists(Roster({G0: "x", G1: "y"}))
         self.orphans = Orphans(
-            LATER,
-            self.store,
-            attached=self.attached,
-            reports=self.holders,
-            knobs=KNOBS,
-            started=WallMs(WALL),
+            LATER, self.store, gateways=self.gateways, knobs=KNOBS, started=WallMs(WALL)
         )
 
-    def old(self, ready_for_ms: int) -> list[Row]:
-        """Return the orphans of old incarnations after being ready for this long."""
-        return self.orphans.of_old_incarnations(at(10), ready_for_ms=ready_for_ms)
+    def lists(self, roster: Roster) -> None:
+        self.gateways.note_cluster(ClusterChanged([], roster=roster), at(10))
+
+    def g0_dies(self) -> None:
+        self.lists(Roster({G1: "y"}))
+
+    def ended(self, now: int = 10, *, is_leader: bool = False) -> set[Row]:
+        """Return the entries that this replica ends once G0 is overdue."""
+        return set(self.orphans.of_gateway(G0, at(now), is_leader=is_leader))
 
 
-def test_only_entries_with_our_origin_are_ended_for_a_lost_gateway() -> None:
-    """Other replicas are responsible for the rest."""
+def test_only_entries_of_this_worker_are_ended_for_a_silent_gateway() -> None:
+    """Otherwise a replica that was cut off alone would end the entries of the whole zone."""
     scene = Scene()
-    assert scene.orphans.of_gateway(G0) == [OURS]
-    assert scene.orphans.of_gateway(G1) == []
+    assert scene.ended() == scene.ended(is_leader=True) == {OURS, OLD}
+    assert scene.orphans.of_gateway(G1, at(10), is_leader=True) == []
 
 
-def test_an_orphan_of_a_dead_gateway_ends_after_the_grace_period() -> None:
-    """If the gateway is merely silent, the orphan ends after `unreachable_ms_max`."""
+def test_the_leader_ends_all_entries_of_a_dead_gateway() -> None:
     scene = Scene()
-    assert scene.old(KNOBS.unreachable_ms_max - 1) == []
-    assert scene.old(KNOBS.unreachable_ms_max) == [OLD]
-    scene.attached.note_incarnation(NodeId(incarnation("a/g0", 2)), at(10 - KNOBS.grace_gateway_ms))
-    assert scene.old(KNOBS.grace_gateway_ms - 1) == []
-    assert scene.old(KNOBS.grace_gateway_ms) == [OLD]
+    scene.g0_dies()
+    assert scene.ended() == {OURS, OLD}
+    assert scene.ended(is_leader=True) == {OURS, OLD, THEIRS, ABROAD}
 
 
-def test_clients_of_a_gateway_that_has_just_died_have_their_grace() -> None:
-    """An old incarnation of the worker may have served the gateway until then, unseen by us."""
-    scene = Scene()
-    scene.attached.note_incarnation(NodeId(incarnation("a/g0", 2)), at(11 - KNOBS.grace_gateway_ms))
-    assert scene.old(KNOBS.unreachable_ms_max - 1) == []
-
-
-def test_timeouts_for_a_later_incarnation_start_at_its_last_activity() -> None:
-    """An old incarnation that keeps running has long been ready, so readiness is no measure."""
+@pytest.mark.parametrize("is_forwarded", [False, True])
+def test_entries_of_a_later_incarnation_are_ours_only_once_it_is_silent(is_forwarded) -> None:
+    """It may have replaced us while we run."""
     scene = Scene()
     later = entry("erin", origin=incarnation("a/w0", 3), holder=G0, written=9)
-    merge(scene.store, gossip(later), at(10))
-
-    def ended(now: int) -> list[Row]:
-        return scene.orphans.of_old_incarnations(at(now), ready_for_ms=KNOBS.horizon_ms)
-
-    most_ms = KNOBS.unreachable_ms_max
-    assert [ended(now) for now in (10, 9 + most_ms, 10 + most_ms)] == [[OLD], [OLD], [OLD, later]]
-    scene.attached.note_incarnation(NodeId(incarnation("a/g0", 2)), at(0))
-    grace_ms = KNOBS.grace_gateway_ms
-    assert [ended(now) for now in (9 + grace_ms, 10 + grace_ms)] == [[OLD], [OLD, later]]
-
-
-def test_a_later_incarnation_seen_only_in_forwarded_rows_is_not_ended_early() -> None:
-    """Its gateway has attached to the old incarnation, which still runs, and forwards the rows."""
-    scene = Scene()
-    later = entry("erin", origin=incarnation("a/w0", 3), holder=G0, written=9)
-    scene.store.merge_forwarded(PRESENCE, Rows.of([later]), at(10))
-
-    def ended(now: int) -> list[Row]:
-        return scene.orphans.of_old_incarnations(at(now), ready_for_ms=KNOBS.horizon_ms)
-
-    most_ms = KNOBS.unreachable_ms_max
-    assert [ended(now) for now in (10, 8 + most_ms, 9 + most_ms)] == [[OLD], [OLD], [OLD, later]]
-
-
-def test_an_orphan_stays_while_its_gateway_beats_elsewhere() -> None:
-    scene = Scene()
-    scene.holders.note(name_of(W1), [GatewayReport(G0, None)])
-    assert scene.old(KNOBS.unreachable_ms_max) == []
+    if is_forwarded:
+        scene.store.merge_forwarded(PRESENCE, Rows.of([later]), at(10))
+    else:
+        merge(scene.store, gossip(later), at(10))
+    times = (10, 8 + KNOBS.grace_gateway_ms, 10 + KNOBS.grace_gateway_ms)
+    assert [later in scene.ended(now) for now in times] == [False, False, True]
 
 
 def test_entries_of_retired_zones_are_found_by_their_origin() -> None:
@@ -114,20 +87,17 @@ def test_entries_of_retired_zones_are_found_by_their_origin() -> None:
 
 
 def test_reach_lists_silent_origins_holders_and_zones() -> None:
-    """Each kind has its own timeout."""
     scene = Scene()
-    assert scene.orphans.living([W1, FAR], at(10)) == [name_of(W1)]
     first = scene.orphans.reach(at(10), ready=True, peers=[W1], zones=[ZoneId("b")])
     assert (first.ready, first.origins, first.holders, first.zones) == (True, {}, {}, {})
-    scene.holders.note(name_of(W1), [GatewayReport(G1, WallMs(WALL))])
-    silent = at(
-        10 + max(KNOBS.unreachable_after_ms, KNOBS.gateway_lease_ms + KNOBS.grace_gateway_ms)
-    )
-    assert scene.orphans.living([W1, FAR], silent) == []
+    silent = at(10 + KNOBS.unreachable_after_ms)
+    scene.lists(Roster({G0: "x"}))
+    scene.gateways.sweep(silent, lambda _: True)
     found = scene.orphans.reach(silent, ready=False, peers=[W1], zones=[ZoneId("b")])
     assert not found.ready
     assert set(found.origins) == {W0, W1, FAR}
-    assert set(found.holders) == {G1}
+    assert set(found.holders) == {G0, G1}
+    assert set(found.hiding) == {name_of(G0)}, "a dead gateway has no sessions that we lack"
     assert set(found.zones) == {ZoneId("b")}
 
 
@@ -147,7 +117,7 @@ def unreachable(scene: Scene, *active: NodeId) -> set[NodeId]:
 def test_an_origin_that_restarted_with_all_its_holders_is_not_unreachable() -> None:
     """The rule covers our own predecessor and that of a peer, but no origin without a successor."""
     scene = Scene()
-    scene.attached.note_incarnation(incarnation("a/g0", 2), at(10))
+    scene.g0_dies()
     assert unreachable(scene, LATER, W1_LATER) == {FAR}
 
 
@@ -156,13 +126,13 @@ def test_a_restarted_origin_is_unreachable_while_one_of_its_holders_may_live() -
     scene = Scene()
     merge(scene.store, gossip(entry("erin", origin=W1, holder=G1, written=9)), at(10))
     assert unreachable(scene, LATER, W1_LATER) == {W0, W1, FAR}
-    scene.attached.note_incarnation(incarnation("a/g0", 2), at(10))
+    scene.g0_dies()
     assert unreachable(scene) == {W1, FAR}
 
 
 def test_a_restarted_origin_is_unreachable_while_its_successor_is_silent() -> None:
     """Its clients may have resumed at the successor, behind a partition."""
     scene = Scene()
-    scene.attached.note_incarnation(incarnation("a/g0", 2), at(10))
+    scene.g0_dies()
     merge(scene.store, gossip(seen=VersionVector({Origin(W1_LATER): stamp(10)})), at(10))
     assert unreachable(scene, LATER) == {W1, W1_LATER, FAR}

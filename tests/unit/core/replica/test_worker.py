@@ -433,7 +433,9 @@ def test_a_change_costs_one_delta_and_its_shard_soon_shares_the_promise_again() 
     hear(pair.workers[W0], G0, segment(1, *map(attach, ALL)), now=1_000)
     pair.passes(1_000, 1_100)
     hear(pair.workers[W0], G0, segment(2, write(ALL[2], entry())), now=1_100)
-    frames = pair.passes(1_100, 3_000)
+    frames = pair.passes(1_100, 1_500)
+    hear(pair.workers[W0], G0, Beat(1, ALL, at(1_500).instant), now=1_500)
+    frames += pair.passes(1_500, 3_000)
     assert entries(pair.workers[W1]) == [0, 0, 1, 0]
     others = [one for frame in frames for one in frame if not isinstance(one, GossipPromise)]
     assert [type(one) for one in others] == [GossipDelta]
