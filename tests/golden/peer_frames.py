@@ -29,6 +29,7 @@ from presence_actors.core.messages import (
     ZoneReport,
 )
 from presence_actors.core.shared.end_requests import end_request_row
+from presence_actors.core.shared.roster import Roster
 from presence_actors.core.values import LeaveReason
 
 WORKER: Final = NodeId("a/w0/019abc0000000123456789abcdef")
@@ -256,6 +257,48 @@ PEER: Final[dict[str, list[PeerMessage]]] = {
                 Worker(name_of(OTHER), "ray-node"),
             ],
         )
+    ],
+    "silence": [
+        ZoneReport(
+            zone=ZoneId("a"),
+            version=1,
+            workers=[],
+            roster=Roster({GATEWAY: "ray-node"}, {name_of(OTHER): OTHER}, WallMs(7)),
+        ),
+        GossipPromise(
+            receiver=OTHER,
+            clock=SEEN[ORIGIN],
+            bases=(SEEN, SEEN),
+            seen=(SEEN, SEEN),
+            ready=False,
+            holders=[GatewayReport(GATEWAY, WallMs(7), beat=5)],
+            bridges=(),
+            shards={SHARD: (Position(0), Position(0))},
+            relayed=[GatewayReport(NodeId("b/g0/00"), None, beat=6)],
+            lacks_records=True,
+        ),
+        BeatAck(worker=WORKER, ready=[], lag_ms=750),
+        Handover(SHARD, 4, completes=True),
+        Segment(
+            receiver=GATEWAY,
+            stream=2,
+            sequence=9,
+            ack=6,
+            bodies=[
+                Changed(
+                    SHARD,
+                    (SEEN, SEEN),
+                    reach=Reach(
+                        ready=False,
+                        origins={},
+                        holders={GATEWAY: WallMs(7)},
+                        zones={},
+                        hiding={name_of(GATEWAY): WallMs(7)},
+                        awaits_records=True,
+                    ),
+                )
+            ],
+        ),
     ],
     "several": [
         BeatAck(worker=WORKER, ready=[]),

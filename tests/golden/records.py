@@ -80,6 +80,16 @@ CHANGES_V2 = [
     ),
     CHANGES[1],
 ]
+#: The same version with two zones. Readers of the first four fields skip the fifth.
+TOLD_IN_ZONES = NotifiedValue("online", 1, "offline", AT, {"a": True, "b": False})
+CHANGES_IN_ZONES = [
+    ShardChanges(
+        KEY,
+        [record("007", "told", 7 << 32 | 1, TOLD_IN_ZONES)],
+        VersionVector({W0: (AT << 16) + 1}),
+        Sessions([], {}),
+    )
+]
 
 
 def as_changes(shards):

@@ -21,6 +21,7 @@ _RESUME: Final = "tests/simulation/test_resume_anywhere.py"
 _PIPELINE: Final = "tests/property/test_pipelined_gossip.py"
 _PERMISSIONS: Final = "tests/simulation/test_permissions.py"
 _CHANGES: Final = "tests/simulation/test_changes.py"
+_PROMISE: Final = "tests/simulation/test_promise.py"
 _MACHINE: Final = "tests/unit/core/replica/test_machine.py"
 
 
@@ -514,5 +515,29 @@ MUTANTS: Final = (
         "pass",
         "tests/simulation/test_explanations.py",
         "forgetting",
+    ),
+    Mutant(
+        "leave an offline without its mark during a silence",
+        "presence_actors/core/gateway/topic_reporter.py",
+        "return msgspec.structs.replace(status, as_of=since)",
+        "return status",
+        _PROMISE,
+        "no_breach and 11",
+    ),
+    Mutant(
+        "take the silence of a gateway for its death",
+        _LIVENESS,
+        "is_overdue = silent_ms >= self._after_ms + knobs.unreachable_ms_max",
+        "is_overdue = silent_ms >= self._after_ms",
+        _PROMISE,
+        "no_breach and 11",
+    ),
+    Mutant(
+        "let a repeated invisible only fill a gap",
+        "presence_actors/core/gateway/intents.py",
+        "if restated and intent.status == IntentStatus.INVISIBLE and intent.made is not None:",
+        "if False:",
+        _PROMISE,
+        "no_breach and 11",
     ),
 )

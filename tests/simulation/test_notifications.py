@@ -315,6 +315,61 @@ def test_all_zones_send_the_same_notification_under_the_same_id() -> None:
     assert world.receiver.distinct() == [("bob", "online")]
 
 
+def test_the_receiver_of_each_zone_hears_of_every_user() -> None:
+    world = WebhookWorld(workers=1, gateways=1, zones=("a", "b"))
+    world.run(2_000)
+    names = [f"user{number}" for number in range(10)]
+    clients = [arrive(world, name, [0]) for name in names]
+    world.run(DEBOUNCE_MS + 2_000)
+    for client in clients:
+        client.ask(Bye())
+    world.run(DEBOUNCE_MS + 2_000)
+    for sender in ("a/w0", "b/w0"):
+        heard = [(one.user, one.status) for name, one in world.receiver.accepted if name == sender]
+        assert sorted(heard) == [(name, one) for name in names for one in ("offline", "online")]
+
+
+def test_an_offline_has_a_mark_during_a_silence_and_the_mark_alone_is_not_sent() -> None:
+    world = WebhookWorld(workers=1, gateways=1, zones=("a", "b"))
+    world.run(2_000)
+    alice, bob = arrive(world, "alice", [0]), arrive(world, "bob", [0])
+    world.run(DEBOUNCE_MS + 1_000)
+    alice.ask(Bye())
+    world.run(DEBOUNCE_MS + 1_000)
+    world.cut([W[0], G[0]], [NodeName("b/w0"), NodeName("b/g0")])
+    world.run(KNOBS.unreachable_after_ms + 1_000)
+    bob.ask(Bye())
+    world.run(DEBOUNCE_MS + 1_000)
+    world.heal()
+    world.run(10_000)
+    sent = [one for name, one in world.receiver.accepted if name == W[0]]
+    assert [(one.user, one.as_of is None) for one in sent[2:]] == [("alice", True), ("bob", False)]
+
+
+def test_a_retry_gets_a_greater_number_than_what_another_sender_delivered_meanwhile() -> None:
+    """Otherwise the receiver drops it as old.
+
+    ```
+    w0   dnd --refused--------X (cut)-------- heal -- dnd again
+    w1                          away --> delivered
+    ```
+    """
+    world = WebhookWorld()
+    place(world, {0: 0, 1: 1})
+    alice = arrive(world, "alice", [1])
+    world.run(DEBOUNCE_MS + 300)
+    world.receiver.refused_once += [W[0]] * 3
+    asks(world, alice, Intent(status="dnd"))
+    world.run(DEBOUNCE_MS + 300)
+    world.cut([W[0], G[0]], [W[1], G[1]])
+    asks(world, alice, Intent(status="away"))
+    assert world.run_until(lambda: world.receiver.statuses() == {"alice": "away"}, 5_000)
+    world.heal()
+    asks(world, alice, Intent(status="dnd"))
+    world.run(60_000)
+    assert world.receiver.statuses() == {"alice": "dnd"}
+
+
 def test_an_app_server_catches_up_after_an_outage() -> None:
     """The app server receives the current statuses, not every change that it missed."""
     world = WebhookWorld()

@@ -210,7 +210,9 @@ class SubscriptionRequests:
             connection.held = connection.held or {}
             connection.held[topic] = cursor, is_new
             self._subscriptions.pause(topic, connection_id)
-            if connection_id not in self._warn_at:
+            if cursor and self._watchers.is_held_for_long(connection_id):
+                self._warn_at.renew(connection_id, self._context.now.instant)
+            elif connection_id not in self._warn_at:
                 self._warn_at.renew(connection_id, self._context.after(self._wait_ms))
             return
         counts = subscription.counts or self._slow_readers.is_counting(connection_id)

@@ -179,7 +179,11 @@ class Subscriptions:
         if cursor:
             upstream, grace = self._upstream(view), self._upstreams.restart_grace
             grace.note_start(WallMs(min(map(started_wall, cursor.origins()))))
-            if not upstream.reach.ready or grace.are_expected(upstream.began, now):
+            if (
+                upstream.cut_off
+                or not upstream.reach.ready
+                or grace.are_expected(upstream.began, now)
+            ):
                 until = now.instant  # The client takes its room as complete until it is warned.
         pending = PendingSubscriber(cursor, until, counts=counts, once=once, is_new=is_new)
         pending.warned = is_warned(view, connection)

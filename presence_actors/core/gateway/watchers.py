@@ -77,6 +77,11 @@ class Watchers:
         hidden = self._subscriptions.blocks.get(connection, NO_BLOCKS).hidden
         return connection not in self._shard_of_held and sender not in hidden
 
+    def is_held_for_long(self, connection: ConnectionId) -> bool:
+        """Return whether a held connection waits for more than a round trip."""
+        upstream = self._upstreams.by_shard[self._shard_of_held[connection]]
+        return upstream.cut_off or not upstream.was_synced
+
     def blocks_of(self, identity: Identity) -> Blocks | None:
         """Return the blocks of a user with a pinned topic, or None while the user must be held."""
         if not identity.user:

@@ -85,12 +85,14 @@ class _Truth(NamedTuple):
 
 
 class Judge:
-    """Finds the breaches in one record."""
+    """Finds the breaches in one record. A short run may demand that all settles sooner."""
 
-    def __init__(self, record: Record) -> None:
+    def __init__(self, record: Record, *, settled_ms: int = SETTLED_MS) -> None:
         self._record = record
         self._vanish_ms = record.lease_ms + record.grace_ms
-        self._unsettled = [(begin, end + SETTLED_MS) for begin, end in record.faults]
+        self._unsettled = [
+            (begin, end + min(settled_ms, SETTLED_MS)) for begin, end in record.faults
+        ]
         self._truth = cache(self._truth_of)
         #: {rule and interface: the number of looks that it applied to}.
         self.cases: Counter[str] = Counter()

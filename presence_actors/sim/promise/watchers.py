@@ -20,18 +20,13 @@ from presence_actors.core.events import (
     SessionEvent,
 )
 from presence_actors.core.ids import ConnectionId, Namespace, NodeName, UserId
-from presence_actors.core.session import SessionMachine
 from presence_actors.core.session.presence_state import PresenceState
 from presence_actors.core.vocabulary import (
-    Diff,
     Identity,
     Ping,
     Quality,
     ServerMessage,
-    Snap,
-    StatusFrame,
     Sub,
-    ViewFrame,
 )
 from presence_actors.sim.plan import is_gateway
 from presence_actors.sim.process import Process
@@ -39,6 +34,7 @@ from presence_actors.sim.promise.machines import Machines
 from presence_actors.sim.promise.people import gateway_of
 from presence_actors.sim.promise.plans import ROOMS
 from presence_actors.sim.promise.record import STATUS, Interface, Look, Record, Screen, look_of
+from presence_actors.sim.promise.screens import StockMembers, show_client, show_frame
 from presence_actors.wire.dialog_output import Turn
 from presence_actors.wire.phoenix import PhoenixDialog
 from presence_actors.wire.phoenix_frames import Version
@@ -87,16 +83,6 @@ class Watcher:
         preferred = [one for one in live if one.name == self._preferred]
         return self._random.choice(preferred[:1] or live) if live else None
 
-    def _show(self, state: PresenceState | SessionMachine, rooms: Sequence[str]) -> None:
-        now, statuses = self._world.elapsed_ms, state.statuses
-        self._screen.show(now, STATUS, {u: look_of(s.status, s.as_of) for u, s in statuses.items()})
-        for room in ROOMS:
-            if room not in rooms:
-                self._screen.show(now, room, dict.fromkeys(self._users, Look.NOTHING))
-                continue
-            is_marked = state.view(room).quality != Quality.COMPLETE
-            self._screen.show_room(now, room, self._users, state.who(room), is_marked=is_marked)
-
 
 class Native(Watcher):
     """Our own client, which keeps its state when it reconnects."""
@@ -117,12 +103,7 @@ class Native(Watcher):
         if gateway_of(self._world, client) is None:
             self._screen.darken(self._world.elapsed_ms)
         else:
-            state = client.machine
-            # Until a room has its snapshot, the client has only its state from before.
-            rooms = [
-                r for r in ROOMS if state.is_synced(r) and state.view(r).quality != Quality.STARTING
-            ]
-            self._show(state, rooms)
+            show_client(self._screen, self._world.elapsed_ms, client.machine, self._users)
 
 
 class _Tapped(Watcher):
@@ -179,9 +160,7 @@ class Stream(_Tapped):
         self._submit(ClientSent(self._connection, sub))
 
     def _take(self, message: ServerMessage) -> None:
-        if isinstance(message, Snap | Diff | StatusFrame | ViewFrame):
-            self._state.take(message)
-            self._show(self._state, [*filter(self._state.is_synced, ROOMS)])
+        show_frame(self._screen, self._world.elapsed_ms, self._state, message, self._users)
 
 
 class Stock(_Tapped):
@@ -193,8 +172,7 @@ class Stock(_Tapped):
         self._dialog = PhoenixDialog(
             version=Version.V2, namespace=_NAMESPACE, params={}, rooms=Rooms()
         )
-        #: {room: {ref: user}}.
-        self._members: dict[str, dict[str, str]] = {}
+        self._members = StockMembers(self._screen, self._users)
         for room in ROOMS:
             self._say([room, room, room, "phx_join", {"track": False}])
         self._beat(self._screen)
@@ -216,19 +194,8 @@ class Stock(_Tapped):
             self._submit(GuestConnected(self._connection, self._identity, *guest))
         for message in turn.messages:
             self._submit(ClientSent(self._connection, message))
-        for _, _, room, event, payload in map(msgspec.json.decode, turn.frames):
-            if event == "presence_state":
-                self._members[room] = _by_ref(payload)
-            elif event == "presence_diff" and room in self._members:
-                members, leaves = self._members[room] | _by_ref(payload["joins"]), payload["leaves"]
-                self._members[room] = {r: u for r, u in members.items() if r not in _by_ref(leaves)}
-            if room in self._members:
-                listed, now = {*self._members[room].values()}, self._world.elapsed_ms
-                self._screen.show_room(now, room, self._users, listed, is_marked=False)
-
-
-def _by_ref(presences: dict[str, dict[str, list[dict[str, str]]]]) -> dict[str, str]:
-    return {meta["phx_ref"]: user for user, found in presences.items() for meta in found["metas"]}
+        for frame in turn.frames:
+            self._members.take(self._world.elapsed_ms, frame)
 
 
 class Poller(Watcher):

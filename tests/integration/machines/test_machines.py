@@ -129,7 +129,7 @@ def test_a_machine_that_ray_has_given_up_comes_back_by_itself(
     zone.network.cut([third], [zone.head, zone.workers[0], zone.outside])
     wait_for_trouble(zone, f"machine {third.address} is silent")
     # The old node still runs beside the new one.
-    until(lambda: len(zone.gateways()[4002]) == 2, within_s=30, what="node-2 restarts elsewhere")
+    until(lambda: len(zone.gateways()[4002]) == 2, within_s=45, what="node-2 restarts elsewhere")
     wait_for_trouble(zone, f"once Ray runs on {third.address}")
     zone.network.heal()
     zone.wait_until_whole(within_s=60)

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 
 import yaml
 
@@ -19,6 +20,7 @@ from tests.integration.polling import until
 from tests.project_files import ROOT, text_of
 
 LAUNCHER = yaml.safe_load(text_of(ROOT / "cluster.yaml"))
+WEBHOOK_PORT = 8080
 PAGE = text_of(ROOT / "docs/machines.md")
 
 
@@ -31,7 +33,8 @@ def commands_under(heading: str) -> list[str]:
 class Zone:
     """Acts as Ray's launcher, without SSH, and as the operator."""
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: Network, *, has_webhook: bool = False) -> None:
+        self._has_webhook = has_webhook
         self.network = network
         self.head, *self.workers = self.servers = [
             network.add(name, {"COLUMNS": "300"}) for name in ("head", "second", "third")
@@ -77,6 +80,15 @@ class Zone:
             shutil.copy(ROOT / "deploy/presence.toml", machine.disk)
             (machine.disk / "jwt.key").touch(0o600)
             (machine.disk / "jwt.key").write_bytes(self.key)
+            if self._has_webhook:
+                self._add_webhook(machine.disk)
+
+    def _add_webhook(self, home: Path) -> None:
+        url = f"http://{self.outside.address}:{WEBHOOK_PORT}/"
+        settings = (home / "presence.toml").read_text().replace("#webhook_key", "webhook_key")
+        (home / "presence.toml").write_text(f'webhook = "{url}"\n{settings}')
+        (home / "webhook.key").touch(0o600)
+        (home / "webhook.key").write_text(f"whsec_{secrets.token_hex(16)}")
 
     def run(
         self, machine: Machine, command: str, *, check: bool = True

@@ -25,11 +25,13 @@ from presence_actors.storage.record_file import (
 from presence_actors.storage.tables import write_changes
 from tests.golden.records import (
     CHANGES,
+    CHANGES_IN_ZONES,
     CHANGES_V2,
     G0,
     KEY,
     OTHER_KEY,
     RULES,
+    TOLD_IN_ZONES,
     VALUES,
     W0,
     as_changes,
@@ -78,6 +80,12 @@ def test_a_file_of_version_2_opens_for_ever(tmp_path: Path) -> None:
     assert as_changes(read_only(path).shards) == CHANGES_V2
     with RecordFile(path) as file:
         assert as_changes(file.read().shards) == CHANGES_V2
+
+
+def test_a_file_with_the_deliveries_of_two_zones_opens_for_ever(tmp_path: Path) -> None:
+    path = Path(shutil.copy(GOLDEN.with_name("records-v2") / "zones.sqlite", tmp_path))
+    (shard,) = as_changes(read_only(path).shards)
+    assert ([shard], decode_notified(shard.records[0].value)) == (CHANGES_IN_ZONES, TOLD_IN_ZONES)
 
 
 def test_s_pii_a_purge_leaves_no_byte_of_dropped_records(tmp_path: Path) -> None:

@@ -60,7 +60,8 @@ def with_unknown_fields(value: object) -> object:
             config, unknown = value.__struct_config__, {"of a later release": [1, b"2", None]}
             if config.array_like:
                 return [*fields.values(), unknown]
-            return {config.tag_field: config.tag, "first": unknown, **fields, "last": 7}
+            tag = {} if config.tag is None else {config.tag_field: config.tag}
+            return {**tag, "first": unknown, **fields, "last": 7}
         case VersionVector() | PackedRows():
             return value.to_wire()
         case list() | tuple() | Rows():

@@ -1,0 +1,110 @@
+"""The judge of the promise watches three machines with default settings, and real clients.
+
+The clients reach every machine that has power. The tests share the zone, and each leaves it whole.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+
+import pytest
+
+from presence_actors.experiments.real.network import Machine, Network, why_unavailable
+from presence_actors.sim.promise.judge import FRESH_MS, SETTLED_MS, Judge
+from presence_actors.sim.promise.record import Cut, Interface
+from tests.integration.machines.audience import Audience
+from tests.integration.machines.conftest import require, require_programs
+from tests.integration.machines.zone import Zone
+
+pytestmark = [pytest.mark.ray, pytest.mark.timeout(900)]
+
+Fault = Callable[[Audience], Awaitable[None]]
+
+
+@pytest.fixture(scope="module")
+def zone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Zone]:
+    require(why_unavailable())
+    require_programs("redis-server", "pgrep")
+    with Network(tmp_path_factory.mktemp("machines")) as network:
+        zone = Zone(network, has_webhook=True)
+        zone.type_section("Set up")
+        yield zone
+
+
+def judge(zone: Zone, fault: Fault, *, settled_ms: int = SETTLED_MS) -> None:
+    """Run a fault before an audience, wait until the zone is whole, and judge the record."""
+    audience = Audience(zone)
+
+    async def run() -> None:
+        async with audience.present():
+            await asyncio.sleep(FRESH_MS / 1_000 + 1)
+            began = audience.now
+            await fault(audience)
+            await asyncio.to_thread(zone.wait_until_whole, within_s=120)
+            audience.record.faults.append((began, audience.now))
+            await asyncio.sleep(settled_ms / 1_000)
+            await audience.rest()
+
+    with zone.outside.entered():
+        asyncio.run(run())
+    found = Judge(audience.record, settled_ms=settled_ms)
+    assert found.breaches() == [], f"faults at {audience.record.faults} ms"
+    assert {case.split(", ")[1] for case in found.cases} == {*Interface}
+
+
+@contextlib.asynccontextmanager
+async def cut_off(
+    zone: Zone, audience: Audience, machine: Machine, seconds: int
+) -> AsyncIterator[None]:
+    """Cut a machine from the other two. Meanwhile, one more user at each gateway hides."""
+    others = [one for one in zone.servers if one is not machine]
+    cut = Cut([machine.address], [one.address for one in others], audience.now)
+    audience.record.cuts.append(cut)
+    await asyncio.to_thread(zone.network.cut, [machine], others)
+    try:
+        async with asyncio.TaskGroup() as meanwhile:
+            meanwhile.create_task(asyncio.sleep(seconds))
+            await asyncio.sleep(4)
+            for one in zone.servers:
+                meanwhile.create_task(audience.hide(audience.name("hider", one)))
+            yield
+    finally:
+        await asyncio.to_thread(zone.network.heal)
+    cut.end = audience.now
+
+
+def cuts(zone: Zone, machine: Machine, seconds: int) -> Fault:
+    async def fault(audience: Audience) -> None:
+        async with cut_off(zone, audience, machine, seconds):
+            pass
+
+    return fault
+
+
+def test_a_cut_of_ten_seconds_ends_nothing(zone: Zone) -> None:
+    before = zone.incarnations()
+    judge(zone, cuts(zone, zone.workers[-1], 10), settled_ms=10_000)
+    assert zone.incarnations() == before
+
+
+@pytest.mark.soak
+def test_a_machine_is_cut_off_for_three_minutes(zone: Zone) -> None:
+    judge(zone, cuts(zone, zone.workers[-1], 180))
+
+
+@pytest.mark.soak
+def test_the_head_is_cut_off_for_a_minute(zone: Zone) -> None:
+    judge(zone, cuts(zone, zone.head, 60))
+
+
+@pytest.mark.soak
+def test_a_machine_loses_power(zone: Zone) -> None:
+    async def fault(audience: Audience) -> None:
+        machine = zone.workers[-1]
+        audience.note_power_off(machine)
+        await asyncio.to_thread(machine.power_off)
+        await asyncio.sleep(90)
+        await asyncio.to_thread(machine.power_on)
+        await asyncio.to_thread(zone.launch)
+
+    judge(zone, fault)

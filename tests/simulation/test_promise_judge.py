@@ -1,0 +1,100 @@
+"""Each rule of the promise's judge finds its breach in a hand-made record, and no sooner."""
+
+from __future__ import annotations
+
+import pytest
+
+from presence_actors.sim.promise.judge import Judge
+from presence_actors.sim.promise.record import (
+    STATUS,
+    Cut,
+    Device,
+    Hiding,
+    Interface,
+    Look,
+    Record,
+    Screen,
+    Stay,
+)
+
+ABSENT, PRESENT, MAYBE_ABSENT, MAYBE_PRESENT = [*Look][1:]
+NATIVE, STOCK, HTTP, STREAM, WEBHOOK = Interface
+S = 1_000
+
+
+def record_of(*stays: Stay, faults: tuple[tuple[int, int], ...] = ()) -> Record:
+    """Return ten minutes in which ann has one device, with a lease of 60 s and a grace of 15 s."""
+    return Record(60 * S, 15 * S, [Device("ann", [*stays])], faults=[*faults], end=600 * S)
+
+
+def broken(record: Record, interface: Interface, ann: dict[int, Look], **others: dict) -> list:
+    """Return the rules that a watcher with these looks breaks, each with its second."""
+    screen = Screen("the watcher", interface)
+    for user, looks in {"ann": ann, **others}.items():
+        for second, look in looks.items():
+            screen.show(second * S, STATUS, {user: look})
+    record.screens = [screen]
+    return [(breach.rule, breach.at // S) for breach in Judge(record).breaches()]
+
+
+@pytest.mark.parametrize("interface", [NATIVE, STREAM])
+def test_a_connected_user_needs_a_mark_to_be_absent_even_during_a_fault(interface) -> None:
+    record = record_of(Stay("x", 10 * S), faults=((0, 100 * S),))
+    assert broken(record, interface, {0: ABSENT, 15: MAYBE_ABSENT, 219: PRESENT}) == []
+    assert broken(record, interface, {0: ABSENT, 16: PRESENT}) == [("false offline", 15)]
+    assert broken(record, interface, {0: MAYBE_ABSENT, 221: PRESENT}) == [("lasting mark", 220)]
+
+
+@pytest.mark.parametrize("interface", [HTTP, WEBHOOK])
+def test_a_response_or_a_webhook_is_judged_at_its_moment(interface) -> None:
+    record = record_of(Stay("x", 10 * S))
+    assert broken(record, interface, {0: ABSENT, 90: PRESENT}) == []
+    assert broken(record, interface, {20: ABSENT, 90: PRESENT}) == [("false offline", 20)]
+
+
+@pytest.mark.parametrize(("has_left", "gone"), [(True, 25), (False, 100)])
+def test_a_user_who_has_gone_is_not_present_for_long(has_left: bool, gone: int) -> None:
+    record = record_of(Stay("x", 0, 20 * S, has_left=has_left), faults=((0, 200 * S),))
+    assert broken(record, NATIVE, {0: PRESENT, gone: MAYBE_PRESENT, 300: ABSENT}) == []
+    assert broken(record, NATIVE, {0: PRESENT, gone + 1: ABSENT}) == [("stale", gone)]
+
+
+def test_an_invisible_user_vanishes_once_the_news_can_arrive() -> None:
+    record = record_of(Stay("x", 0), faults=((10 * S, 50 * S),))
+    record.hidings = [Hiding(record.devices[0], 20 * S)]
+    assert broken(record, STOCK, {0: PRESENT, 55: ABSENT}) == []
+    assert broken(record, STOCK, {0: PRESENT, 56: ABSENT}) == [("revealed", 55)]
+    assert broken(record, NATIVE, {0: PRESENT, 26: MAYBE_PRESENT, 55: ABSENT}) == [("stale", 25)]
+
+
+def test_a_device_that_is_invisible_from_the_start_never_shows_even_with_a_mark() -> None:
+    record = record_of(Stay("x", 20 * S), faults=((10 * S, 50 * S),))
+    record.hidings = [Hiding(record.devices[0], 19 * S)]
+    assert broken(record, NATIVE, {0: ABSENT, 30: MAYBE_PRESENT, 31: ABSENT}) == [("revealed", 30)]
+
+
+def test_a_hidden_user_has_a_mark_whenever_an_absent_one_has() -> None:
+    record = record_of(Stay("x", 0), faults=((20 * S, 50 * S),))
+    record.hidings = [Hiding(record.devices[0], 0)]
+    absent = {0: ABSENT, 23: MAYBE_ABSENT, 51: ABSENT}
+    assert broken(record, NATIVE, absent, nobody=absent) == []
+    assert broken(record, NATIVE, {0: ABSENT}, nobody=absent) == [("unlike the absent", 24)]
+
+
+@pytest.mark.parametrize(("interface", "gone"), [(STOCK, ABSENT), (WEBHOOK, MAYBE_ABSENT)])
+def test_only_a_roam_across_a_cut_explains_the_leave_of_a_connected_user(interface, gone) -> None:
+    record = record_of(Stay("x", 0, 30 * S), Stay("y", 31 * S), faults=((20 * S, 90 * S),))
+    looks = {0: PRESENT, 50: gone, 95: PRESENT}
+    assert broken(record, interface, looks) == [("false leave", 50)]
+    record.cuts = [Cut(["x"], ["z"], 20 * S, 90 * S)]
+    assert broken(record, interface, looks) == [("false leave", 50)]
+    record.cuts = [Cut(["x"], ["y"], 20 * S, 90 * S)]
+    assert broken(record, interface, looks) == []
+
+
+@pytest.mark.parametrize("interface", [STOCK, WEBHOOK])
+def test_a_watcher_without_marks_ends_with_the_truth(interface) -> None:
+    gone = record_of(Stay("x", 0, 20 * S, has_left=True))
+    assert broken(gone, interface, {0: PRESENT, 500: ABSENT}) == []
+    assert broken(gone, interface, {0: PRESENT}) == [("final state", 599)]
+    assert broken(record_of(Stay("x", 10 * S)), interface, {0: ABSENT}) == [("final state", 599)]
