@@ -23,7 +23,7 @@ from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Instant, Now
 from presence_actors.core.messages import PRESENCE, Reach
 from presence_actors.core.replica import ReplicaMachine
-from presence_actors.core.replica.attached_gateways import AttachedGateways
+from presence_actors.core.replica.gateway_liveness import GatewayLiveness
 from presence_actors.core.replica.gossip_rounds import Gossip
 from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.session import presence_state
@@ -235,13 +235,13 @@ def test_i7_reports_leaves_of_present_users(run: Run, monkeypatch: pytest.Monkey
 
     Neither is a device's early arrival, or an earlier downtime.
     """
-    original = AttachedGateways.take_timed_out
+    original = GatewayLiveness.sweep
 
-    def hasty(attached: AttachedGateways, now: Now, **others: Any) -> list[NodeId]:
-        return [*original(attached, now, **others), *(one.gateway for one in attached)]
+    def hasty(liveness: GatewayLiveness, *arguments: Any) -> list[NodeId]:
+        return [*original(liveness, *arguments), *(one.gateway for one in liveness.reports())]
 
     assert pass_time(run, 10_000) == []
-    monkeypatch.setattr(AttachedGateways, "take_timed_out", hasty)
+    monkeypatch.setattr(GatewayLiveness, "sweep", hasty)
     # Otherwise the gateway's refutation would arrive before a leave is published.
     monkeypatch.setattr(
         PublishSchedule, "add", lambda own, view, now, **_: own.hurry(view.topic, now)

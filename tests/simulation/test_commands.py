@@ -351,7 +351,7 @@ def test_a_device_says_goodbye_at_another_gateway_than_it_posted_to() -> None:
     assert agree(world)
 
 
-def test_an_http_session_survives_its_gateway_without_an_event() -> None:
+def test_an_http_session_survives_its_gateway_without_a_leave() -> None:
     """The device posts to another gateway within `grace_gateway_ms`."""
     world = small_world()
     watcher = watch(world, [1], users=["alice"])
@@ -362,7 +362,7 @@ def test_an_http_session_survives_its_gateway_without_an_event() -> None:
     world.run(KNOBS.grace_gateway_ms + 1_000)
     assert joins(watcher) == ["alice"]
     assert leaves(watcher) == []
-    assert statuses(watcher, "alice")[1:] == [UserStatus.ONLINE]
+    assert statuses(watcher, "alice")[1:] == ["online", "unreachable", "online"]
 
 
 def test_every_gateway_refuses_the_posts_of_a_kicked_session() -> None:

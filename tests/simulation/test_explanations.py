@@ -11,7 +11,7 @@ from presence_actors.core.explanation import Explanation
 from presence_actors.core.ids import user_topic, zone_of
 from presence_actors.core.shared.explaining import explain
 from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, Sub
-from presence_actors.sim import world as world_module
+from presence_actors.sim import client_links
 from presence_actors.sim.world import Client, World
 
 pytestmark = pytest.mark.simulation
@@ -89,7 +89,7 @@ def issued(monkeypatch) -> dict[str, int]:
     """Date all tokens long ago. A test can set a later time for a user's further connections."""
     times: dict[str, int] = {}
     monkeypatch.setattr(
-        world_module, "Identity", lambda ns, user: Identity(ns, user, issued=times.get(user, 1_000))
+        client_links, "Identity", lambda ns, user: Identity(ns, user, issued=times.get(user, 1_000))
     )
     return times
 
@@ -222,7 +222,7 @@ def test_the_history_outlives_the_node_of_the_user():
     assert scene.reasons() == ["connected", "status_set", "unreachable"]
 
     scene.world.run(5_000)
-    assert scene.verdict() == ("away", "gateway_grace")
+    assert scene.verdict() == ("unreachable", "unreachable")
     assert [one.state for one in scene.explain().entries] == ["gateway_restarted"]
 
     scene.world.run(15_000)

@@ -18,6 +18,7 @@ from presence_actors.core.replica.handover import batches_by_shard
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.rules import is_revocation
 from presence_actors.core.vocabulary import Bye, Identity, Intent, Set, StatusFrame
+from presence_actors.sim import client_links
 from presence_actors.sim import world as world_module
 from presence_actors.sim.disks import Disks
 from presence_actors.sim.network import Faults
@@ -40,7 +41,7 @@ def issued(monkeypatch) -> dict[str, int]:
     """Date all tokens long ago. A test can set a later time for a user's further connections."""
     times: dict[str, int] = {}
     monkeypatch.setattr(
-        world_module,
+        client_links,
         "Identity",
         lambda namespace, user: Identity(namespace, user, issued=times.get(user, 1_000)),
     )

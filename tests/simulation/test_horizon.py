@@ -243,7 +243,7 @@ def test_a_gateway_drops_rows_of_an_incarnation_that_its_next_replica_has_forgot
     assert in_room(watcher) == ["alice"]
     world.cut([W[0], G[0]], [W[1], W[2], G[1]])
     alice.vanish()
-    world.kill(G[1], restart_after_ms=300)
+    world.kill(G[1], restart_after_ms=None)
     world.kill(W[1], restart_after_ms=300)
     world.run(RETENTION_MS + HORIZON_MS)
     assert (users(world, 0), users(world, 2)) == (["alice"], [])

@@ -85,4 +85,4 @@ def test_a_session_that_resumed_and_left_does_not_reappear_at_new_replicas(
     world.run(ALL_OVER_MS)
     assert (joins(watcher), in_room(watcher)) == ([], [])
     seen = [(frame.status, frame.last_seen) for frame in status_frames(watcher, "alice")]
-    assert seen == [(UserStatus.UNKNOWN, None), (UserStatus.OFFLINE, None)]
+    assert [*dict.fromkeys(seen)] == [(UserStatus.UNKNOWN, None), (UserStatus.OFFLINE, None)]

@@ -52,8 +52,8 @@ def test_a_timeout_during_a_silence_has_as_of_until_the_user_is_back(cut: str) -
 
 
 @pytest.mark.parametrize("cut", CUTS)
-def test_only_timeouts_during_the_silence_have_as_of_and_the_heal_removes_it(cut: str) -> None:
-    """An earlier timeout and a sign-off are certain."""
+def test_every_offline_has_as_of_during_a_silence_and_the_heal_removes_it(cut: str) -> None:
+    """Whatever ended the last session, the user may have begun another one behind the cut."""
     world = _world()
     names = ["earlier", "crashed", "signed-off"]
     watcher = watch(world, [0], users=names)
@@ -65,12 +65,10 @@ def test_only_timeouts_during_the_silence_have_as_of_and_the_heal_removes_it(cut
     world.run(CUT_OFF_MS)
     signed_off.ask(Bye())
     world.run(ENDED_MS - CUT_OFF_MS)
-    assert [_shown(watcher, name) for name in names] == [
-        (UserStatus.OFFLINE, is_marked) for is_marked in (False, True, False)
-    ]
+    assert [_shown(watcher, name) for name in names] == [(UserStatus.OFFLINE, True)] * 3
     world.heal()
     world.run(1_000)
-    assert _shown(watcher, "crashed") == (UserStatus.OFFLINE, False)
+    assert [_shown(watcher, name) for name in names] == [(UserStatus.OFFLINE, False)] * 3
 
 
 def test_a_gateway_that_has_restarted_puts_no_timeout_in_doubt() -> None:
@@ -100,8 +98,8 @@ def test_an_isolated_gateway_reports_its_own_users_as_unreachable_once_they_chan
     world.heal()
     world.run(1_000)
     assert [statuses(watcher, name) for name in names] == [
-        ["offline", "online", "unreachable", "offline"],
-        ["offline", "online", "unreachable", "offline"],
+        ["offline", "online", "unreachable", "offline", "offline"],
+        ["offline", "online", "unreachable", "offline", "offline"],
         ["offline", "online", "unreachable", "dnd"],
         ["offline", "online"],
     ]
@@ -121,4 +119,4 @@ def test_a_user_who_left_at_an_isolated_gateway_stays_in_doubt_during_a_long_ann
     world.run(CUT_OFF_MS)
     world.heal()
     world.run(2_000)
-    assert statuses(watcher, "alice") == ["offline", "online", "unreachable", "offline"]
+    assert statuses(watcher, "alice") == ["offline", "online", "unreachable", "offline", "offline"]

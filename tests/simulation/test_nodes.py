@@ -96,10 +96,10 @@ def test_users_of_a_silent_node_are_unreachable_until_it_restarts() -> None:
         client.vanish()
     world.run(KNOBS.unreachable_after_ms + 500)
     assert len(watcher.machine.view(ROOM).unreachable) == len(USERS)
-    world.run(KNOBS.gateway_lease_ms + KNOBS.unreachable_ms_max + 5_000)
+    world.run(KNOBS.lost_grace_ms + 5_000)
     assert (in_room(watcher), statuses(friend, USERS[0])[-1]) == (USERS, UserStatus.UNREACHABLE)
     world.start(W[0])
-    world.run(KNOBS.grace_gateway_ms + 2_000)
+    world.run(KNOBS.lost_grace_ms + 2_000)
     assert sorted(leaves(watcher)) == [(user, "gateway_lost") for user in USERS]
     assert statuses(friend, USERS[0])[-1] == UserStatus.OFFLINE
     assert watcher.machine.view(ROOM).quality == Quality.COMPLETE
@@ -175,15 +175,14 @@ def test_a_watcher_is_corrected_if_it_saw_a_leave_that_was_lost_with_its_node() 
     for one, other in combinations(range(3), 2):
         world.cut([W[one], G[one]], [W[other], G[other]])
     world.drop(alice)
-    world.run(KNOBS.grace_connection_ms + 2_000)
+    world.run(KNOBS.grace_connection_ms + 5_000)
     world.kill(W[0], restart_after_ms=None)
     world.run(KNOBS.reconnect_jitter_ms + 2_000)
     world.heal()
     world.start(W[0])
     world.run(10_000)
-    assert (in_room(watcher), watcher.machine.view(ROOM).quality) == ([], Quality.COMPLETE)
-    world.run(KNOBS.unreachable_ms_max)
-    assert in_room(watcher) == ["alice"]
+    assert [user for user, _ in leaves(watcher)] == ["alice"]
+    assert (in_room(watcher), watcher.machine.view(ROOM).quality) == (["alice"], Quality.COMPLETE)
 
 
 def test_the_clients_of_a_zombie_node_move_when_it_ends() -> None:

@@ -196,7 +196,7 @@ def test_the_silence_of_a_replica_without_known_users_is_reported() -> None:
     arrive(world, "bob", [1])
     view = watcher.machine.view(ROOM)
     assert view.quality == Quality.PARTIAL
-    assert view.silent == [W[1]]
+    assert view.silent == [G[1], W[1]]
     world.heal()
     world.run(1_000)
     assert watcher.machine.view(ROOM).quality == Quality.COMPLETE
@@ -401,7 +401,8 @@ def test_a_worker_that_wakes_up_reads_its_input_before_marking_peers_silent() ->
     world.resume(W[0])
     world.run(1_000)
     assert home(world, 0) == W[0]
-    assert [event for _, event in watcher.told[count:]] == []
+    # The gateway itself had no replica for that long, which makes the room partial.
+    assert [event.unreachable for _, event in watcher.told[count:]] == [[], []]
 
 
 @pytest.mark.parametrize("beats", range(8))

@@ -35,7 +35,7 @@ def gateway_of(client: Client) -> str | None:
 
 
 def test_clients_of_a_hung_gateway_move_to_another_one_without_a_leave(world):
-    """Their views are partial until they have moved.
+    """Their views are partial, at first for want of a gateway and then because that one is silent.
 
     ```
     g0  p0 ... p9 --(hangs for 40 s)--------------
@@ -54,7 +54,7 @@ def test_clients_of_a_hung_gateway_move_to_another_one_without_a_leave(world):
         assert view.as_of <= since
     world.run(TURN_MS + SOON_MS)
     assert {gateway_of(person) for person in people} == {G[1]}
-    assert not any(person.machine.view(ROOM).silent for person in people)
+    assert {tuple(person.machine.view(ROOM).silent) for person in people} == {(G[0],)}
     world.resume(G[0])
     world.run(200_000)
     assert {gateway_of(person) for person in people} == {G[1]}

@@ -155,7 +155,7 @@ def test_a_restarted_worker_reports_a_peer_that_it_has_never_reached_as_silent()
     watcher = watch(world, [1])
     world.run(500)
     view = watcher.machine.view(ROOM)
-    assert (view.quality, view.silent) == (Quality.PARTIAL, [W[2]])
+    assert (view.quality, view.silent) == (Quality.PARTIAL, [G[0], W[2]])
     assert view.as_of is not None
     world.heal()
     world.run(2_000)

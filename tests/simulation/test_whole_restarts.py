@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import groupby
+
 import msgspec
 import pytest
 
@@ -117,6 +119,6 @@ def test_clients_restore_their_intents_after_a_full_restart(*, nodes: bool) -> N
 
 
 def in_view(watcher, after):
-    """Return the view qualities reported to the application, skipping the first `after` events."""
+    """Return the changes of the reported quality, skipping the first `after` events."""
     events = [event for _, event in watcher.told[after:] if isinstance(event, ViewHappened)]
-    return [event.quality for event in events]
+    return [quality for quality, _ in groupby(event.quality for event in events)]

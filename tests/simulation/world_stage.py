@@ -109,6 +109,8 @@ class WorldStage:
         gateways = [self.world.gateway(index, zone) for zone in zones for index in (0, 1)]
         assert self.world.run_until(lambda: all(one.ready for one in gateways), 10_000)
         assert self.world.run_until(self._has_met, 10_000)
+        if zones[1:]:
+            self.world.run(knobs.unreachable_after_ms)  # The marks from before they met go.
         if nodes:
             # A gateway may use the other worker for one beat, if that reported its sync first.
             self.world.run(2 * knobs.gateway_beat_ms)

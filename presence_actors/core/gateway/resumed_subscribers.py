@@ -166,10 +166,10 @@ class ResumedSubscribers:
         self._unknown_leaves = []
         departed = departed_in(ours, members)
         running = ours.without(departed)
-        self._settle(ours, (), complete_until(running), members)
+        self._settle(ours, (), complete_until(running), members, before)
         if given_up or departed:
             complete_at = min(complete_until(running.without(given_up)), before)
-            self._settle(ours, [*given_up, *departed], complete_at, members)
+            self._settle(ours, [*given_up, *departed], complete_at, members, before)
         if not (recipients and leaves):
             return None
         self._ended.update(dict.fromkeys(leave.ref for leave in leaves if self._ahead))
@@ -181,6 +181,7 @@ class ResumedSubscribers:
         given_up: Collection[Origin],
         complete_at: WallMs,
         members: Collection[NodeName],
+        before: WallMs,
     ) -> None:
         """Stop counting subscribers as ahead once `ours` covers their cursors.
 
@@ -188,7 +189,8 @@ class ResumedSubscribers:
         """
         covers: dict[VersionVector, bool] = {}
         for connection, (until, _, theirs) in list(self._ahead.items()):
-            if until > complete_at and not any(theirs[one] > ours[one] for one in given_up):
+            is_lost = until <= before and any(theirs[one] > ours[one] for one in given_up)
+            if until > complete_at and not is_lost:
                 continue
             covered = covers.get(theirs)
             if covered is None:

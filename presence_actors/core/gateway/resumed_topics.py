@@ -27,6 +27,12 @@ class ResumedTopics:
         #: The time of the next poll.
         self.due: Instant | None = None
 
+    @property
+    def wait_ms(self) -> int:
+        """How long lost rows are awaited. Without a silence not at all, whatever a clock says."""
+        knobs = self._knobs
+        return knobs.unreachable_ms_max if self._upstreams.silence.lasts else -knobs.drift_ms_max
+
     def usable(
         self, theirs: VersionVector | None, ours: VersionVector, now: Now, *, checked: bool
     ) -> VersionVector | None:

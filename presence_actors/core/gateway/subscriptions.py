@@ -503,8 +503,7 @@ class Subscriptions:
         for group, theirs, part in [] if diff is None else diffs_by_cursor(view, live, diff, ours):
             cursor = self.reporter.cursor(view, theirs, view.subscribers.ranges.get(group[0]))
             yield Deliver(group, msgspec.structs.replace(part, cursor=cursor))
-        wait_ms = self._knobs.unreachable_ms_max if self._upstreams.silence.lasts else 0
-        yield from frames_for_resumed(view, upstream, now, wait_ms)
+        yield from frames_for_resumed(view, upstream, now, self._resumed.wait_ms)
         if view.reach_changed or diff is not None or view.published.view is None:
             frame = self.reporter.view_frame(view)
             if frame != view.published.view:

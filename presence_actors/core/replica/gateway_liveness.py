@@ -100,10 +100,11 @@ class GatewayLiveness:
     def __contains__(self, gateway: NodeId) -> bool:
         return gateway in self._contacts
 
-    def lag_ms(self, now: Now) -> int:
-        """Return the age of the oldest contact with a gateway that is not yet in `silent`."""
-        heard = (one.at for gateway, one in self._contacts.items() if gateway not in self.silent)
-        return now.instant - min(heard, default=now.instant)
+    def lag_ms(self, now: Now, has_entries: Callable[[NodeId], bool]) -> int:
+        """Return the age of the oldest contact that matters, and is not yet in `silent`."""
+        heard = (g for g in self._contacts if g not in self.silent)
+        times = (self._contacts[g].at for g in heard if not self.is_dead(g) or has_entries(g))
+        return now.instant - min(times, default=now.instant)
 
     def is_dead(self, gateway: NodeId) -> bool:
         """Return whether there is evidence of a gateway's end. Without a roster, a successor is."""

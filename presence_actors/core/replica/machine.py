@@ -894,7 +894,7 @@ class ReplicaMachine:
         self.departure.advance(self._gateways.silent, now)
         for attachment in self._attached:
             self._gateways.note_attached(attachment, is_synced=self.is_ready)
-        self.lag_ms = self._gateways.lag_ms(now)
+        self.lag_ms = self._gateways.lag_ms(now, self._store.has_entries)
         if not self._stall_guard.is_active(now.instant) and not self._is_calm:
             self._sweep()
         for name, message in gossip.promises(self._gateways.reports(), now, ready=self.is_ready):

@@ -95,8 +95,10 @@ class Persistence:
         if replica.departure.is_released(now):
             self.writer.clear(key, now)
             return
-        records, _, _ = replica.maps()[DURABLE].missing(VersionVector())
-        self._strays.append(StoredShard(key, records, VersionVector(), Sessions([], {})))
+        durable = replica.maps()[DURABLE]
+        records, _, _ = durable.missing(VersionVector())
+        vector = VersionVector() if replica.lacks_records else durable.vector
+        self._strays.append(StoredShard(key, records, vector, Sessions([], {})))
         self._unreleased.append(key)
 
     def note_read(self, event: DiskRead, now: Now) -> None:

@@ -9,7 +9,7 @@ from presence_actors.core.effects import Presence, StatusHappened, ViewHappened
 from presence_actors.core.ids import ShardId, zone_of
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.core.shared.placement import placed_on
-from presence_actors.core.vocabulary import Quality, UserStatus
+from presence_actors.core.vocabulary import Quality
 from presence_actors.sim.population import WARM_UP_MS
 from presence_actors.sim.scene import STEP_MS, Scene
 
@@ -19,7 +19,7 @@ __all__ = ["is_doubt"]
 def is_doubt(event: Presence) -> bool:
     """Return whether an event says that a room or a status is uncertain."""
     if isinstance(event, StatusHappened):
-        return event.status.status in (UserStatus.UNREACHABLE, UserStatus.UNKNOWN)
+        return not event.status.certain
     return isinstance(event, ViewHappened) and event.quality != Quality.COMPLETE
 
 

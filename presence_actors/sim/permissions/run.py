@@ -62,6 +62,8 @@ class PermissionsRun:
         """Advance in steps, and return whether there is no violation so far."""
         for _ in range(span_ms // _STEP_MS):
             if self.oracle.violation is None:
+                if self.workload.is_calm:
+                    self.world.open_shards()
                 self.world.run(_STEP_MS)
                 self._step()
         return self.oracle.violation is None

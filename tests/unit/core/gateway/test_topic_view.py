@@ -386,7 +386,7 @@ def test_a_subscriber_is_settled_once_the_gateway_has_caught_up() -> None:
 
 
 def test_a_subscriber_stops_waiting_for_a_replica_that_is_given_up() -> None:
-    """Both its covered rows and its later stamps are waived."""
+    """Both its covered rows and its later stamps are waived, but only after the full wait."""
     found = view()
     mine, lost = entry().origin, entry(origin=W1).origin
     seen = VersionVector({mine: stamp(50), lost: stamp(70)})
@@ -395,6 +395,8 @@ def test_a_subscriber_stops_waiting_for_a_replica_that_is_given_up() -> None:
     found.resumed.take_unknown_leaves(ours)
     assert found.resumed.is_ahead
     found.resumed.take_unknown_leaves(ours, [lost], WallMs(WALL + 99))
+    assert found.resumed.is_ahead
+    found.resumed.take_unknown_leaves(ours, [lost], WallMs(WALL + 100))
     assert found.resumed.take_settled() == [CLIENT]
     assert not found.resumed.is_ahead
 
