@@ -152,12 +152,12 @@ mutants: $(STAMP)  ## insert known bugs and show which test catches each; fails 
 compiled: $(STAMP)  ## compile the simulator to C in build/compiled, for long runs
 	$(BIN)/python -m tests.compiled
 
-# Sized to finish within about two hours on two cores.
 soak: compiled  ## run for hours: 20 times the examples, long scenarios, 4,000 seeds, 400 kills on Ray
 	HYPOTHESIS_PROFILE=soak $(PYTEST) $(PARALLEL) --timeout=3600 tests/property $(ARGS)
 	$(PYTEST) $(PARALLEL) -m soak --timeout=3600 tests/simulation tests/model $(ARGS)
 	PYTHONPATH=build/compiled $(BIN)/presence sim --jobs 2 --seeds 4000 --journal soaked-seeds.jsonl
 	PYTHONPATH=build/compiled $(BIN)/presence sim --jobs 2 --scenario changes --seeds 200
+	PYTHONPATH=build/compiled $(BIN)/presence sim --jobs 2 --scenario promise --seeds 1000
 	$(PYTEST) -m soak tests/integration $(ARGS)
 
 bench: $(STAMP)  ## measure latency and cost on this machine, against Node with Redis (ARGS="--quick --json FILE")

@@ -221,15 +221,6 @@ class Scene:
             for one in self.nemesis.injected
         )
 
-    def zombie_since_ms(self, device: Device) -> int | None:
-        """Return since when a device's gateway is the zombie of a node; None if it is not."""
-        gateway, up_ms = self.gateway_of(device), device.up_since_ms or self.now_ms
-        for one in self.nemesis.active:
-            is_split = one.fault.kind is FaultKind.ZOMBIE and one.took_effect
-            if is_split and gateway in one.fault.where and up_ms <= one.began_ms + _WELCOME_MS:
-                return one.began_ms
-        return None
-
     def recently_separated(self, gateway: NodeName) -> list[NodeName]:
         """Return the workers separated from a gateway or its homes too recently to be detected."""
         near = {gateway, *self.homes_of(gateway)}

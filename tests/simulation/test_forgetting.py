@@ -168,7 +168,7 @@ def test_a_zone_that_was_cut_off_forgets_what_the_user_did_there_meanwhile(seed:
     world.cut(near, far)
     at = act(world, Forget(ALICE)).at
     world.run(2 * SAVED_MS)
-    assert act(world, Forget(ALICE)).awaited == ["b/w0", "b/w1"]
+    assert act(world, Forget(ALICE)).awaited == ["b/g0", "b/g1", "b/w0", "b/w1"]
     laptop = world.client(ALICE, gateways=[1], zone="b")
     laptop.ask(Set(topic=ROOM))
     for status in ("invisible", "away"):

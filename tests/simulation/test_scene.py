@@ -9,7 +9,7 @@ from presence_actors.core.gateway import GatewayMachine
 from presence_actors.core.ids import NodeName, name_of
 from presence_actors.core.replica.worker import WorkerMachine
 from presence_actors.sim.checks.justified_leaves import reaches_all_workers
-from presence_actors.sim.plan import Fault, FaultKind, is_worker
+from presence_actors.sim.plan import is_worker
 from presence_actors.sim.plan_generator import Options, draw_plan
 from presence_actors.sim.run import Run
 
@@ -204,18 +204,6 @@ def test_a_node_detects_a_separation_only_while_it_runs() -> None:
     assert far in run.scene.recently_separated(gateway)
     _pass(run, detection_ms)
     assert far not in run.scene.recently_separated(gateway)
-
-
-def test_only_devices_that_a_node_had_before_it_split_are_at_its_zombie() -> None:
-    run = _two_nodes()
-    where = [NodeName("a/g0"), NodeName("a/w0")]
-    run.nemesis.schedule([Fault(kind=FaultKind.ZOMBIE, at_ms=0, span_ms=30_000, where=where)])
-    _pass(run, 500)
-    at_zombie = [one for one in run.history.devices if run.scene.zombie_since_ms(one) == 10_000]
-    assert {run.scene.gateway_of(device) for device in at_zombie} == {where[0]}
-    run.world.drop(at_zombie[0].client)
-    _pass(run, 6_000)
-    assert run.scene.zombie_since_ms(at_zombie[0]) is None
 
 
 def test_a_zone_has_a_blackout_if_it_loses_its_nodes_but_not_while_it_joins() -> None:

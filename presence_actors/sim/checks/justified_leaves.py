@@ -2,12 +2,13 @@
 
 A leave is justified in these cases:
 
-- The device was out of contact for a grace period. A zombie gateway is no contact: the cluster
-  treats it as dead.
+- The device was out of contact for a grace period.
 - Its gateway was separated from a former home for `unreachable_ms_max`.
 - A shard lost all of its replicas, or no reachable replica has the user's intent.
 - The reader's zone lost all its nodes, and reports a remote user as `offline` with `as_of`. It may
   report the user's leave only if it cannot sync from the other zone.
+
+No fault justifies an `offline` without `as_of` for a device that has long been connected.
 
 The decision rests on the actual state of the network and the processes. A justification expires
 once the resulting leave cannot be in flight any more.
@@ -101,7 +102,11 @@ class JustifiedLeaves:
         user = frame.user
         devices = scene.history.of_user(user)
         if any(
-            _both_up_in_calm(scene, reader, device, at_ms) and not may_be_kicked(scene, device)
+            (
+                _both_up_in_calm(scene, reader, device, at_ms)
+                or _needs_mark(scene, frame, device, at_ms)
+            )
+            and not may_be_kicked(scene, device)
             for device in devices
         ):
             return False
@@ -126,9 +131,7 @@ class JustifiedLeaves:
         gateway = scene.gateway_of(device)
         if gateway is None:
             return
-        if (zombie_ms := scene.zombie_since_ms(device)) is not None:
-            self._unannounced_since_ms.setdefault(device.number, zombie_ms)
-        elif device.number not in self._unannounced_since_ms:
+        if device.number not in self._unannounced_since_ms:
             self._announced_by[device.number] = gateway
         elif now - up_ms >= SETTLES_MS and reaches_all_workers(scene, gateway):
             del self._unannounced_since_ms[device.number]
@@ -253,6 +256,13 @@ def _was_lost_with_zone(scene: Scene, reader: Device, device: Device) -> bool:
     return (
         here != there and lost_ms is not None and not scene.was_calm_between(lost_ms, scene.now_ms)
     )
+
+
+def _needs_mark(scene: Scene, frame: StatusFrame, device: Device, at_ms: int) -> bool:
+    """Return whether an `offline` lacks its mark, although a device has long been connected."""
+    knobs, up_ms = scene.plan.knobs, device.up_since_ms or at_ms
+    least_ms = knobs.unreachable_after_ms + knobs.gateway_lease_ms + SETTLES_MS
+    return frame.as_of is None and device.is_up and at_ms - up_ms >= least_ms
 
 
 def _both_up_in_calm(scene: Scene, reader: Device, device: Device, at_ms: int) -> bool:

@@ -75,9 +75,7 @@ def i8_partitions_are_reported(scene: Scene, state: ReachabilityCheckState) -> I
     A room must also not appear complete while one of its replicas is across the partition.
     """
     knobs, now = scene.plan.knobs, scene.now_ms
-    # If only the gateway is silent, its lease and grace period must expire first.
-    silence = max(knobs.unreachable_after_ms, knobs.grace_gateway_ms)
-    least = knobs.unreachable_after_ms + silence + knobs.gateway_lease_ms + SPREAD_MS
+    least = knobs.unreachable_after_ms + knobs.gateway_lease_ms + SPREAD_MS
     if state.shape is None or now - state.since_ms < least or scene.healed_ms is not None:
         return
     # A link that works in one direction counts as a path.

@@ -133,7 +133,8 @@ def _catches_up_ms(scene: Scene, watcher: Device) -> int:
     """Return how long a watcher may keep what was lost with its node, or wait for a snapshot."""
     died_ms, lost_ms = scene.periods.isolated_death_ms, watcher.lost_ms
     plan, knobs = scene.plan, scene.plan.knobs
-    if plan.has_joint_deaths and lost_ms is not None and 0 <= died_ms - lost_ms <= SETTLES_MS:
+    is_silent = plan.dead or plan.lost
+    if is_silent and lost_ms is not None and 0 <= died_ms - lost_ms <= SETTLES_MS:
         return knobs.unreachable_ms_max
     # After a restart of all replicas, rooms are `starting` while other clients may reconnect.
     returns_ms = knobs.returns_ms(knobs.reconnect_ms_max)
