@@ -34,8 +34,6 @@ __all__ = ["STEP_MS", "Scene"]
 
 #: Virtual time between two observations.
 STEP_MS: Final = 500
-#: A client gets its welcome within this time after it connects.
-_WELCOME_MS: Final = 10
 #: The faults that lose a disk, or keep an incarnation from using it.
 _DISK_LOSSES: Final = (FaultKind.CRASH, FaultKind.MOVE, FaultKind.OLD_DISK, FaultKind.ZOMBIE)
 

@@ -119,7 +119,9 @@ class Audience:
     # Users.
 
     async def _open(self, user: str, machine: Machine) -> PresenceClient:
-        servers = sorted((one for one in self._zone.servers if one.is_on), key=machine.__ne__)
+        servers = sorted(
+            (one for one in self._zone.servers if one.is_on), key=lambda one: one is not machine
+        )
         token = mint(user, key=self._zone.key)
         self.clients[user] = await connect([self.url(one, "ws") for one in servers], token).open()
         return self.clients[user]

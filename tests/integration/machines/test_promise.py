@@ -5,16 +5,21 @@ The clients reach every machine that has power. The tests share the zone, and ea
 
 import asyncio
 import contextlib
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from urllib.request import Request, urlopen
 
 import pytest
 
+from presence_actors.core.vocabulary import Scope
+from presence_actors.edge.auth.minting import mint
 from presence_actors.experiments.real.network import Machine, Network, why_unavailable
 from presence_actors.sim.promise.judge import FRESH_MS, SETTLED_MS, Judge
 from presence_actors.sim.promise.record import Cut, Interface
 from tests.integration.machines.audience import Audience
 from tests.integration.machines.conftest import require, require_programs
 from tests.integration.machines.zone import Zone
+from tests.integration.polling import until
 
 pytestmark = [pytest.mark.ray, pytest.mark.timeout(900)]
 
@@ -108,3 +113,65 @@ def test_a_machine_loses_power(zone: Zone) -> None:
         await asyncio.to_thread(zone.launch)
 
     judge(zone, fault)
+
+
+@pytest.mark.soak
+def test_a_block_behind_a_cut_holds_ten_seconds_after_its_machine_is_back(
+    zone: Zone, record_property: Callable[[str, object], None]
+) -> None:
+    """Until then, the status reports a trouble."""
+    third = zone.workers[-1]
+    token = mint("backend", key=zone.key, scopes=[Scope.PRIVACY])
+    block = Request(f"http://{third.address}:4002/v1/users/ann/hidden-from/eve", method="PUT")
+    block.add_header("Authorization", f"Bearer {token}")
+    with zone.user("ann", zone.head), zone.user("eve", zone.head) as eve:
+        eve.meet("hall", ["ann"])
+        raylet = third.run("pgrep -x raylet").stdout
+        zone.network.cut([third], [zone.head, zone.workers[0]])
+        time.sleep(15)
+        with zone.outside.entered(), urlopen(block, timeout=5) as response:  # noqa: S310
+            assert response.status == 200
+        time.sleep(25)
+        zone.network.heal()
+        until(
+            lambda: third.run("pgrep -x raylet", check=False).stdout not in ("", raylet),
+            within_s=60,
+            what="the machine joins Ray again",
+        )
+        back = time.monotonic()
+        is_well = zone.on_head("presence status", check=False).returncode == 0
+        assert not is_well or eve.watch.statuses["ann"].status == "offline"
+        until(lambda: eve.watch.statuses["ann"].status == "offline", within_s=10, what="the block")
+        record_property("seconds_until_in_force", round(time.monotonic() - back, 1))
+    zone.wait_until_whole(within_s=90)
+
+
+@pytest.mark.soak
+def test_an_operator_opens_the_shards_of_lost_machines_and_ends_the_doubt(zone: Zone) -> None:
+    names = [f"user{number}" for number in range(60)]
+
+    def advice(command: str) -> bool:
+        time.sleep(1)
+        return f"presence {command}" in zone.on_head("presence status", check=False).stdout
+
+    for machine in zone.workers:
+        machine.power_off()
+    until(lambda: advice("open-shards"), within_s=90, what="the status names the command")
+    assert "opened without their records" in zone.on_head("presence open-shards").stdout
+    with zone.user("eve", zone.head) as eve:
+        eve.meet("hall", names)
+
+        def looks() -> set[tuple[str, bool]]:
+            return {(one.status, one.certain) for one in eve.watch.statuses.values()}
+
+        until(lambda: looks() == {("offline", False)}, within_s=90, what="all shards serve")
+        assert zone.on_head(f"presence remove-machine {zone.head.address}", check=False).returncode
+        for machine in zone.workers:
+            assert advice(f"remove-machine {machine.address}")
+            zone.on_head(f"presence remove-machine {machine.address}")
+        until(lambda: looks() == {("offline", True)}, within_s=10, what="the marks go")
+    for machine in zone.workers:
+        machine.erase_disk()
+        machine.power_on()
+    zone.launch()
+    zone.wait_until_whole(within_s=120)
