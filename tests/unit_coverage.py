@@ -38,7 +38,10 @@ class UnitCoverage:
         for name in self._coverage.get_option("run:source"):
             for module in pkgutil.walk_packages(importlib.import_module(name).__path__, f"{name}."):
                 importlib.import_module(module.name)
-        self._coverage.stop()
+        # In a worker of pytest-xdist, pytest-cov starts two measurements and saves only the second.
+        # Stopping that one alone would resume the first.
+        while (running := Coverage.current()) is not None:
+            running.stop()
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
