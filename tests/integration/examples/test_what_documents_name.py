@@ -21,7 +21,7 @@ TABLE_ROW = re.compile(r"^\|(.+)\|$", re.MULTILINE)
 COMMAND = re.compile(
     r"(?:^\$ |`)presence ((?:(?:fault|config|secret) )?[a-z]+(?:-[a-z]+)*)([^`#\n]*)", re.MULTILINE
 )
-TARGET = re.compile(r"(?:^\$ |`)make ([a-z]+)", re.MULTILINE)
+TARGET = re.compile(r"(?:^\$ |`)make ([a-z-]+)", re.MULTILINE)
 
 
 @cache
@@ -104,7 +104,7 @@ def test_the_map_of_the_code_names_each_package() -> None:
 def test_the_commands_of_the_documents_exist() -> None:
     """Each `make` target exists, and each `presence` command takes the options that are shown."""
     texts = {name_of(path): text_of(path) for path in markdown_files()}
-    targets = set(re.findall(r"^([a-z]+):", text_of(ROOT / "Makefile"), re.MULTILINE))
+    targets = set(re.findall(r"^([a-z-]+):", text_of(ROOT / "Makefile"), re.MULTILINE))
     broken = [
         f"{name}: make {target}"
         for name, text in texts.items()
