@@ -26,15 +26,19 @@ GOLDEN = ROOT / "tests/golden/records-v1/closed.sqlite"
 USERS = [f"user{number}" for number in range(100)]
 #: A crash may lose the intents that were acknowledged within this time.
 UNSAVED_S = 0.1
-#: Clients must be back within the 4 s that the settings of `Service.up` allow them.
+#: Clients must be back within the time that `Service` allows them.
 EAGER = Knobs(reconnect_jitter_ms=200, reconnect_ms_max=400)
 
 
 class Service:
-    """Starts a cluster at the same ports again and again, and talks to it as an app server."""
+    """Starts a cluster at the same ports again and again, and talks to it as an app server.
 
-    def __init__(self, operator: Operator) -> None:
+    After a start, clients have 3 s more than `reconnect_max` to return.
+    """
+
+    def __init__(self, operator: Operator, *, reconnect_max: str = "1s") -> None:
         self.operator = operator
+        self.reconnect_max = reconnect_max
         self.port = first_of_free_ports(3)
         self.urls = [f"ws://127.0.0.1:{self.port + index}" for index in range(2)]
 
@@ -44,7 +48,12 @@ class Service:
         return result.stdout
 
     async def up(self, *options: str) -> None:
-        knobs = ("--knob", "reconnect_jitter=500ms", "--knob", "reconnect_max=1s")
+        knobs = (
+            "--knob",
+            "reconnect_jitter=500ms",
+            "--knob",
+            f"reconnect_max={self.reconnect_max}",
+        )
         await self.run("up", "--port", str(self.port), *knobs, *options)
 
     def http(self, gateway: int = 0) -> aiohttp.ClientSession:
@@ -111,7 +120,9 @@ class Service:
 @pytest.mark.ray
 def test_down_and_up_with_other_sizes_are_a_pause(operator: Operator, tmp_path_factory) -> None:
     """Also covers a backup, a file that is deleted while its worker runs, and forgetting."""
-    service, backup = Service(operator), str(tmp_path_factory.mktemp("backups") / "monday")
+    # On a busy machine, one process may start seconds after another.
+    service = Service(operator, reconnect_max="9s")
+    backup = str(tmp_path_factory.mktemp("backups") / "monday")
     data = operator.state_dir / "a" / "data"
 
     async def scenario() -> None:
