@@ -10,6 +10,8 @@ STAMP := $(VENV)/.installed
 ARGS ?=
 # The environment with the lowest versions that pyproject.toml allows.
 LOWEST ?= build/lowest
+# The regression seeds for `make sim`.
+REGRESSIONS ?= tests/simulation/regressions.txt
 
 # Print only errors.
 PIP_OPTIONS := -qq --disable-pip-version-check
@@ -144,7 +146,7 @@ coverage: $(STAMP)  ## run unit tests with coverage; fails below the threshold i
 
 sim: $(STAMP)  ## simulate clusters with random faults, then the regression seeds (ARGS="--seeds 200")
 	$(BIN)/presence sim --jobs 2 $(ARGS)
-	$(BIN)/presence sim --jobs 2 --scenario still --seeds-from tests/simulation/regressions.txt
+	$(BIN)/presence sim --jobs 2 --scenario still --seeds-from $(REGRESSIONS)
 
 mutants: $(STAMP)  ## insert known bugs and show which test catches each; fails if one survives
 	$(BIN)/python -m tests.mutants
