@@ -7,6 +7,9 @@ from presence_actors.runtime.gc_tuning import tune_collector
 
 def test_existing_objects_are_frozen_and_the_threshold_is_raised() -> None:
     """A collection still finds cycles that are created later."""
+    # An earlier test may have run a command in this process, which tunes the collector too.
+    gc.unfreeze()
+    gc.set_threshold(700, 10, 10)
     before = gc.get_threshold()
     try:
         tune_collector()
