@@ -70,7 +70,7 @@ def guest_session(family: str, slot: int) -> SessionId:
 
 def slots(family: str) -> Iterable[SessionId]:
     """Return the endless sequence of a family's session ids, lowest slot first."""
-    return (guest_session(family, slot) for slot in count())
+    return map(lambda slot: guest_session(family, slot), count())  # noqa: C417  # lazy under mypyc
 
 
 def guest_resume(wall: WallMs, *, previous: int | None) -> int:
@@ -122,7 +122,7 @@ def free_slot(
         if decode_entry(row.value).meta == meta:
             return name
         found = found or name
-    return found or next(name for name in slots(family) if is_free(name))
+    return found or next(filter(is_free, slots(family)))
 
 
 def row_in(view: TopicView | None, user: UserId, name: SessionId) -> Row | None:

@@ -117,7 +117,7 @@ class Orphans:
         return Reach(
             ready=ready,
             origins={
-                one: self._started if one in unmet else at
+                one: at or self._started
                 for one, at in silent.items()
                 if not self._died_with_its_gateways(one, peers, now)
             },

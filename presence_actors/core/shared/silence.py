@@ -32,7 +32,7 @@ class Silence:
     def note(self, contacts: Iterable[tuple[str, WallMs]], now: Instant) -> None:
         """Set the silent servers, each with its last contact."""
         if silent := sorted(contacts):
-            oldest = min(at for _, at in silent)
+            oldest = min(at for _, at in silent) or WallMs(1)  # Clients take 0 for no mark.
             self.names = list(dict.fromkeys(name for name, _ in silent))
             self.since, self.ends_at = min(oldest, self.since or oldest), None
         elif self.since is not None:

@@ -101,6 +101,13 @@ def test_reach_lists_silent_origins_holders_and_zones() -> None:
     assert set(found.zones) == {ZoneId("b")}
 
 
+def test_a_peer_without_any_activity_is_silent_since_our_start() -> None:
+    scene, peer = Scene(), incarnation("a/w2")
+    for now in (10, 10 + KNOBS.unreachable_after_ms):
+        found = scene.orphans.reach(at(now), ready=True, peers=[peer], zones=[])
+    assert found.origins[peer] == WALL
+
+
 # --- a restarted node
 
 W1_LATER = incarnation("a/w1", 2)
