@@ -27,6 +27,8 @@ from presence_actors.core.vocabulary import Doubt, StatusFrame, UserStatus
 
 __all__ = ["Doubts"]
 
+_TIMEOUTS = (LeaveReason.TIMEOUT, LeaveReason.REPLACED)
+
 
 class Doubts:
     """Follows `Upstreams.silence`, and passes its changes to all topics in slices."""
@@ -72,19 +74,15 @@ class Doubts:
         """Return changes without the timeouts that are held back."""
         if self._upstreams.silence.since is None:
             return changed
-        held = dict.fromkeys(
-            filter(self._is_timeout, changed.rows), self._context.after(self._hold_ms)
-        )
+        due = self._context.after(self._hold_ms)
+        held = {row: due for row in changed.rows if self._is_timeout(row)}
         self._held |= held
         return msgspec.structs.replace(changed, rows=[r for r in changed.rows if r not in held])
 
     def _is_timeout(self, row: Row) -> bool:
         view = None if row.live else self._subscriptions.get(Topic(row.key[0]))
         is_shown = view is not None and row.key in view.published.entries
-        return is_shown and decode_end(row.value).reason in (
-            LeaveReason.TIMEOUT,
-            LeaveReason.REPLACED,
-        )
+        return is_shown and decode_end(row.value).reason in _TIMEOUTS
 
     def update(self) -> None:
         """Find out whether the silence has changed, and if so, begin to tell the subscribers."""
@@ -135,11 +133,9 @@ class Doubts:
         """Repeat an `offline` for clients that take no `Doubt`. Return the count of subscribers."""
         subscribers = view.subscribers
         self._subscriptions.wake_queries(view.topic)
-        others = [one for one in subscribers.live if one not in self._capable]
-        groups = [([one for one in others if one not in subscribers.masks], view.published.status)]
-        groups += [
-            ([one], subscribers.masks[one].status) for one in others if one in subscribers.masks
-        ]
+        others, masks = [c for c in subscribers.live if c not in self._capable], subscribers.masks
+        groups = [([one for one in others if one not in masks], view.published.status)]
+        groups += [([one], masks[one].status) for one in others if one in masks]
         for group, status in groups:
             if group and status is not None and status.status == UserStatus.OFFLINE:
                 self._deliver_marked(Deliver(group, status))

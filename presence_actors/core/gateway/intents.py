@@ -77,11 +77,7 @@ class Intents:
         if restated and intent.status == IntentStatus.INVISIBLE and intent.made is not None:
             restated, wall = False, min(wall, intent.made)
             is_hidden = self.status(topic, user, now) == IntentStatus.INVISIBLE
-            if (
-                current is not None
-                and is_hidden
-                and made_at(current) + self._knobs.drift_ms_max >= wall
-            ):
+            if is_hidden and current and made_at(current) + self._knobs.drift_ms_max >= wall:
                 return  # A repetition would take another turn, and so undo a later intent.
         elif current is not None and made >= now.instant:
             # A new intent follows all that arrived before it, regardless of clock skew.

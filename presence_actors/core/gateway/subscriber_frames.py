@@ -158,13 +158,10 @@ def leaves_for_waiting(view: TopicView, diff: Diff | None) -> Iterator[Deliver]:
 
     Otherwise they would keep showing a user who has signed off or turned invisible.
     """
-    waiting = {
-        one: its for one, its in view.subscribers.pending.items() if its.cursor and its.warned
-    }
-    new = [one for one, its in waiting.items() if not its.has_leaves]
-    old = [one for one, its in waiting.items() if its.has_leaves]
-    for connection in new:
-        waiting[connection].has_leaves = True
+    waiting = [(c, its) for c, its in view.subscribers.pending.items() if its.cursor and its.warned]
+    new, old = ([c for c, its in waiting if its.has_leaves is has] for has in (False, True))
+    for _, pending in waiting:
+        pending.has_leaves = True
     for group, leaves in (
         (new, view.all_leaves() if new else []),
         (old, diff.leaves if diff else []),

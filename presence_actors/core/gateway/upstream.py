@@ -120,11 +120,6 @@ class Upstream:
         """Whether the replica that is attached now has reported that it is synced."""
         return self.lost_at is None
 
-    def silences(self) -> list[tuple[str, WallMs]]:
-        """Return the zones and servers that may hide sessions, each with the last contact."""
-        lost = self.candidates if self.cut_off else ()
-        return [*self.reach.silences(), *((name, self.last_contact_wall) for name in lost)]
-
     def given_up(self, before: WallMs) -> list[Origin]:
         """Return the origins to stop waiting for, because they have been silent since `before`.
 
@@ -339,10 +334,8 @@ class Upstream:
         if reach.ready:
             self.was_synced, self.lost_at = True, None
         else:
-            origins, holders = (
-                self.reach.origins | reach.origins,
-                self.reach.holders | reach.holders,
-            )
+            origins = self.reach.origins | reach.origins
+            holders = self.reach.holders | reach.holders
             reach = msgspec.structs.replace(reach, origins=origins, holders=holders)
         self.reach = reach
         incarnations = (self.node or "", *self.progress.vectors[PRESENCE].origins())

@@ -354,8 +354,11 @@ class Upstreams:
         return changed
 
     def note_silences(self, now: Now) -> None:
-        """Update `silence`."""
-        silences = (one for upstream in self.by_shard for one in upstream.silences())
+        """Update `silence`. It does not end while any shard lacks a synced replica."""
+        silences = [one for upstream in self.by_shard for one in upstream.reach.silences()]
+        for upstream in self.by_shard:
+            if upstream.cut_off or (self.silence.since and not upstream.is_current):
+                silences += [(name, upstream.last_contact_wall) for name in upstream.candidates]
         self.silence.note(silences, now.instant)
 
     def take_outdated(self) -> Iterator[Topic]:

@@ -313,11 +313,8 @@ class Gossip:
         messages: list[tuple[NodeName, GossipDelta | GossipPromise]] = []
         bridges = self.bridges(now)
         ours = [one for one in reports if zone_of(one.gateway) == self._zone]
-        relayed = [
-            one
-            for one in reports
-            if one.silent_since is None and zone_of(one.gateway) != self._zone
-        ]
+        alive = (one for one in reports if one.silent_since is None)
+        relayed = [one for one in alive if zone_of(one.gateway) != self._zone]
         seen = (self._store.trusted(PRESENCE, now), self._store.trusted(DURABLE, now))
         for name, peer in self._recipients(bridges, now):
             peer.is_eager = False

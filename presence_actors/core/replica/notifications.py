@@ -196,11 +196,9 @@ class Notifications:
                 self._note_intent((topic, user), value, now)
             elif kind == NOTIFIED_KEY:
                 notified = decode_notified(value)
-                if (
-                    notified.status != UserStatus.OFFLINE
-                    or not notified.zones.get(self._zone, notified.state == ACCEPTED)
-                    or notified.state == DISPUTED
-                ):
+                is_accepted = notified.zones.get(self._zone, notified.state == ACCEPTED)
+                is_settled = is_accepted and notified.state != DISPUTED
+                if notified.status != UserStatus.OFFLINE or not is_settled:
                     self._schedule_check((topic, user), now)
 
     def note_cluster(self, event: ClusterChanged, now: Now) -> None:
@@ -272,9 +270,8 @@ class Notifications:
         self._silence.note(reach.silences(), now.instant)
         since, knobs = self._silence.since, self._knobs
         if since is not None and now.wall - since < knobs.unreachable_ms_max:
-            self._returns_until = max(
-                self._returns_until, Instant(now.instant + knobs.lost_grace_ms)
-            )
+            until = Instant(now.instant + knobs.lost_grace_ms)
+            self._returns_until = max(self._returns_until, until)
         for key in self._take_expired_intents(now):
             self._schedule_check(key, now)
         is_sender = is_sender and not self._is_receiver_gone
@@ -437,11 +434,8 @@ class Notifications:
         topic, user = key
         notified, number = self._last_notified(key)
         sent, _, _ = self._last_sent.get(key, _NOTHING_SENT)
-        if (
-            notified.state == DISPUTED
-            or notified.status != status
-            or number < max(sent, self._least, 1)
-        ):
+        is_outdated = notified.status != status or number < max(sent, self._least, 1)
+        if is_outdated or notified.state == DISPUTED:
             at = self._changed_at(key)
             number = max(number + 1, sent + 1, self._least, at // _MS_PER_SECOND)
             zones = dict.fromkeys([self._zone, *self._others] if self._others else (), False)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from itertools import filterfalse
 from typing import Final
 
 from crdt import Origin, Row
@@ -76,9 +75,8 @@ class Orphans:
             if origin == self._origin or is_newer(self._node, origin):
                 return True
             # An origin that sorts after ours had a wrong clock, or has replaced us while we run.
-            is_heir = name_of(origin) == name_of(self._node) or (
-                is_leader and self._is_departed(origin)
-            )
+            is_left = is_leader and is_departed(origin, self._store.members)
+            is_heir = is_left or name_of(origin) == name_of(self._node)
             return is_heir and self._store.is_over(origin, now, after_ms=after_ms)
 
         return [row for row in rows if is_ours(row.origin)]
@@ -129,15 +127,11 @@ class Orphans:
 
     def note_holders(self, now: Now) -> None:
         """Count the holders of a silent origin's entries as silent, if no replica knows of them."""
-        for origin in self._store.origins():
-            if self._store.is_silent(origin, now, after_ms=self._knobs.unreachable_after_ms):
-                for holder in filterfalse(
-                    self._gateways.__contains__, self._store.holders_of(origin)
-                ):
-                    self._gateways.note_silent(holder, self._store.last_activity(origin, now), now)
-
-    def _is_departed(self, origin: str) -> bool:
-        return is_departed(origin, self._store.members)
+        store, gateways = self._store, self._gateways
+        for origin in store.origins():
+            if store.is_silent(origin, now, after_ms=self._knobs.unreachable_after_ms):
+                for holder in [one for one in store.holders_of(origin) if one not in gateways]:
+                    gateways.note_silent(holder, store.last_activity(origin, now), now)
 
     def _died_with_its_gateways(self, origin: NodeId, peers: Collection[NodeId], now: Now) -> bool:
         """Return whether an origin and all holders of its entries have ended, as in a node.
@@ -145,7 +139,7 @@ class Orphans:
         Such an origin hides no session. Its entries wait for their clients.
         """
         after_ms = self._knobs.unreachable_after_ms
-        is_replaced = self._is_departed(origin) or any(
+        is_replaced = is_departed(origin, self._store.members) or any(
             is_newer(node, origin)
             and not self._store.is_silent(Origin(node), now, after_ms=after_ms)
             for node in (self._node, *peers)

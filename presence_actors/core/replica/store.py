@@ -336,28 +336,8 @@ class ShardStore:
         # Ignore a peer's old incarnation if a new one is active, even if only seen through others.
         expected = [Origin(node) for node in peers if name_of(node) not in active]
         candidates = sorted({*self.origins(), *expected} - {self._origin})
-        instants = {
-            zone: self._evaluated_at(zone, now, after_ms)
-            for zone in dict.fromkeys(map(zone_of, candidates))
-        }
-        return {
-            NodeId(origin): self.last_activity(origin, now)
-            for origin in candidates
-            if self._liveness.is_silent(
-                origin, instant_ms=instants[zone_of(origin)], after_ms=after_ms
-            )
-        }
-
-    def _evaluated_at(self, zone: ZoneId, now: Now, after_ms: int) -> int:
-        """Return the instant at which to evaluate the silence of a zone's origins.
-
-        When another zone is partitioned, its origins were last active at slightly different times.
-        So none becomes silent until the zone is active again or the whole zone has timed out.
-        """
-        if zone == zone_of(self._origin):
-            return now.instant
-        last = self._liveness.last(o for o in self.presence.vector.origins() if zone_of(o) == zone)
-        return now.instant if last is None or now.instant - last >= after_ms else last
+        silent = (one for one in candidates if self.is_silent(one, now, after_ms=after_ms))
+        return {NodeId(origin): self.last_activity(origin, now) for origin in silent}
 
     def last_activity(self, origin: Origin, now: Now) -> WallMs:
         """Return the wall time at which an origin last wrote or promised."""

@@ -155,7 +155,7 @@ class SessionMachine(PublicState):
         self._heartbeat = Heartbeat(knobs.heartbeat_ms, knobs.client_lease_ms, rng)
         #: When the application last made a change. Only the client can track this use.
         self._used_at: Instant | None = None
-        #: When to report stale state, unless a gateway confirms them first.
+        #: When to report stale state, unless a gateway confirms it first.
         self._report_stale_at: Instant | None = None
 
     # --- machine interface ------------------------------------------------------------------------

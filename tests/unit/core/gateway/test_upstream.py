@@ -5,7 +5,7 @@ from __future__ import annotations
 from crdt import Origin, Rows, Stamp, VersionVector
 from presence_actors.core.epochs import attachment_of, refuting_epoch
 from presence_actors.core.gateway.upstream import Upstream
-from presence_actors.core.ids import NodeId, RequestId, Topic, ZoneId
+from presence_actors.core.ids import NodeId, RequestId, Topic
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import ROWS_PER_SEGMENT_MAX, SEGMENTS_UNACKNOWLEDGED_MAX
 from presence_actors.core.messages import Attach, Operations, Reach, Segment
@@ -383,18 +383,6 @@ def test_only_a_synced_replica_ends_a_doubt() -> None:
     assert (upstream.reach.ready, upstream.reach.origins, upstream.lost_at) == (False, silent, 10)
     upstream.note_reach(ALL_REACHABLE)
     assert (upstream.reach, upstream.lost_at) == (ALL_REACHABLE, None)
-
-
-def test_silent_lists_zones_replicas_and_all_candidates_while_cut_off() -> None:
-    """The replicas of a silent zone are not listed separately."""
-    upstream = standing().upstream
-    far, near = NodeId("b/w0/1"), NodeId("a/w9/1")
-    silent = WallMs(7)
-    origins = {far: silent, near: silent}
-    upstream.note_reach(Reach(ready=True, origins=origins, holders={}, zones={ZoneId("b"): silent}))
-    assert upstream.silences() == [("b", silent), ("a/w9", silent)]
-    upstream.candidates, upstream.cut_off = [name(W1), name(W0)], True
-    assert [name for name, _ in upstream.silences()] == ["b", "a/w9", "a/w1", "a/w0"]
 
 
 def test_a_row_is_unreachable_since_the_last_contact_with_its_origin_holder_or_replica() -> None:

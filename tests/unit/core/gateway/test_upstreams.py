@@ -6,7 +6,7 @@ import pytest
 
 from presence_actors.core.ids import NodeId, ShardId, Topic, ZoneId
 from presence_actors.core.instants import WallMs
-from presence_actors.core.messages import Beat, BeatAck, Segment
+from presence_actors.core.messages import Beat, BeatAck, Reach, Segment
 from presence_actors.core.shared.placement import shard_of
 from presence_actors.core.views import AttachmentView, ZoneView
 from tests.unit.core.builders import (
@@ -400,6 +400,20 @@ def test_an_upstream_is_cut_off_when_it_has_been_lost_for_too_long() -> None:
     trial.upstream.note_reach(ALL_REACHABLE)
     assert trial.upstreams.take_reach_changes(at(trial.at)) == [trial.upstream]
     assert not trial.upstream.cut_off
+
+
+def test_a_silence_ends_only_when_every_shard_has_a_synced_replica() -> None:
+    """The replicas of a silent zone are not listed separately."""
+    trial, silent = standing(), WallMs(7)
+    upstreams, origins = trial.upstreams, {NodeId("b/w0/1"): silent, NodeId("a/w9/1"): silent}
+    trial.upstream.note_reach(Reach(True, origins, {}, {ZoneId("b"): silent}))
+    upstreams.note_silences(at(0))
+    assert upstreams.silence.names == ["a/w9", "b"]
+    trial.upstream.note_reach(ALL_REACHABLE)
+    upstreams.note_silences(at(1))
+    trial.moves()
+    upstreams.note_silences(at(1 + KNOBS.peer_silence_ms))
+    assert (upstreams.silence.names, upstreams.silence.since) == (["a/w0", "a/w1"], silent)
 
 
 def test_the_last_contact_with_a_replica_is_kept_in_wall_time() -> None:
