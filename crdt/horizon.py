@@ -160,12 +160,6 @@ class OriginLiveness:
         active_ms = self._active_ms.get(origin)
         return active_ms is None or instant_ms - active_ms >= after_ms
 
-    def last(self, origins: Iterable[Origin]) -> int | None:
-        """Return when any of these origins was last active, or None if none ever was."""
-        return max(
-            (self._active_ms[one] for one in origins if one in self._active_ms), default=None
-        )
-
     def first(self, origins: Iterable[Origin], *, default: int) -> int:
         """Return the earliest last activity of these origins, or ``default`` if none has one."""
         return min((self._active_ms.get(one, default) for one in origins), default=default)

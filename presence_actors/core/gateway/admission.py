@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver
-from presence_actors.core.events import (
-    ClientConnected,
-    GuestConnected,
-)
+from presence_actors.core.events import ClientConnected, GuestConnected
 from presence_actors.core.gateway.connection_state import Connection
 from presence_actors.core.gateway.connections import Connections
 from presence_actors.core.gateway.credentials import Credentials

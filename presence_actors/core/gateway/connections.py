@@ -19,10 +19,7 @@ from presence_actors.core.gateway.user_quotas import UserQuotas
 from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant
-from presence_actors.core.limits import (
-    BAD_FRAMES_MAX,
-    DUE_AT_ONCE,
-)
+from presence_actors.core.limits import BAD_FRAMES_MAX, DUE_AT_ONCE
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.transitions import Cause
 from presence_actors.core.values import LeaveReason

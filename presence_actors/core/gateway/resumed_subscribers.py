@@ -21,10 +21,7 @@ from presence_actors.core.shared.cursors import (
     superseded_since,
     without_dead,
 )
-from presence_actors.core.vocabulary import (
-    Diff,
-    Leave,
-)
+from presence_actors.core.vocabulary import Diff, Leave
 
 __all__ = ["ResumedSubscribers"]
 

@@ -27,11 +27,12 @@ class ResumedTopics:
         #: The time of the next poll.
         self.due: Instant | None = None
 
-    @property
-    def wait_ms(self) -> int:
-        """How long lost rows are awaited. Without a silence not at all, whatever a clock says."""
+    def waits_ms(self) -> tuple[int, int]:
+        """Return how long a replica must be silent, and a subscriber wait, to give up its rows."""
         knobs = self._knobs
-        return knobs.unreachable_ms_max if self._upstreams.silence.lasts else -knobs.drift_ms_max
+        if self._upstreams.silence.lasts:
+            return knobs.unreachable_ms_max, knobs.unreachable_ms_max
+        return knobs.unreachable_after_ms, -knobs.drift_ms_max
 
     def usable(
         self, theirs: VersionVector | None, ours: VersionVector, now: Now, *, checked: bool
@@ -41,7 +42,8 @@ class ResumedTopics:
             return None
         span_ms = self._knobs.horizon_ms
         theirs = with_forgotten(theirs, ours, WallMs(now.wall - span_ms))
-        lost = () if self._upstreams.silence.lasts else replaced_origins(ours, now.wall)
+        before = WallMs(now.wall - self._knobs.unreachable_after_ms)
+        lost = () if self._upstreams.silence.lasts else replaced_origins(ours, before)
         is_old = is_stale(theirs, ours, wall=now.wall, horizon_ms=span_ms, checked=checked)
         return None if is_old or any(theirs[one] > ours[one] for one in lost) else theirs
 

@@ -136,17 +136,17 @@ def first_counts(
 
 
 def frames_for_resumed(
-    view: TopicView, upstream: Upstream, now: Now, wait_ms: int
+    view: TopicView, upstream: Upstream, now: Now, silent_ms: int, wait_ms: int
 ) -> Iterator[Deliver]:
     """Yield missing leaves for subscribers that are ahead, and checksums for settled ones.
 
-    After `wait_ms`, a subscriber stops waiting for replicas that were silent for all that time.
+    After `wait_ms`, a subscriber stops waiting for replicas that were silent for `silent_ms`.
     """
     if view.resumed.is_ahead:
-        before = WallMs(now.wall - wait_ms)
-        progress = upstream.progress
+        before, progress = WallMs(now.wall - wait_ms), upstream.progress
+        given_up = upstream.given_up(WallMs(now.wall - silent_ms))
         ahead = view.resumed.take_unknown_leaves(
-            progress.vectors[PRESENCE], upstream.given_up(before), before, members=progress.members
+            progress.vectors[PRESENCE], given_up, before, members=progress.members
         )
         if ahead is not None:
             yield from (Deliver(group, part) for group, part in diffs_by_range(view, *ahead))

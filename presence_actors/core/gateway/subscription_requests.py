@@ -19,9 +19,7 @@ from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.gateway.watchers import Watchers
 from presence_actors.core.ids import ConnectionId, Topic
 from presence_actors.core.instants import Instant
-from presence_actors.core.limits import (
-    SUBSCRIPTIONS_PER_CONNECTION_MAX,
-)
+from presence_actors.core.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
 from presence_actors.core.shared.cursors import read_cursor
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.vocabulary import (

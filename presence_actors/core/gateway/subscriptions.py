@@ -44,9 +44,7 @@ from presence_actors.core.ids import ConnectionId, NodeId, ShardId, Topic, start
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.markers import Markers
 from presence_actors.core.messages import DURABLE, PRESENCE, Changed, Reach
-from presence_actors.core.shared.cursors import (
-    write_shard_cursor,
-)
+from presence_actors.core.shared.cursors import write_shard_cursor
 from presence_actors.core.shared.end_requests import is_end_request
 from presence_actors.core.shared.lease import LeaseTable, earliest_deadline
 from presence_actors.core.vocabulary import Count, Diff, KeyRange, Quality, ViewFrame
@@ -503,7 +501,7 @@ class Subscriptions:
         for group, theirs, part in [] if diff is None else diffs_by_cursor(view, live, diff, ours):
             cursor = self.reporter.cursor(view, theirs, view.subscribers.ranges.get(group[0]))
             yield Deliver(group, msgspec.structs.replace(part, cursor=cursor))
-        yield from frames_for_resumed(view, upstream, now, self._resumed.wait_ms)
+        yield from frames_for_resumed(view, upstream, now, *self._resumed.waits_ms())
         if view.reach_changed or diff is not None or view.published.view is None:
             frame = self.reporter.view_frame(view)
             if frame != view.published.view:

@@ -300,14 +300,3 @@ def test_the_silence_of_a_new_origin_counts_from_the_first_meet() -> None:
     found.meet(H, instant_ms=900)
     assert not found.is_silent(H, instant_ms=1_099, after_ms=1_000)
     assert found.is_silent(H, instant_ms=1_100, after_ms=1_000)
-
-
-def test_last_returns_the_latest_activity_of_several_origins() -> None:
-    """`last` returns None if none of them was ever active."""
-    found = OriginLiveness(HORIZON)
-    other = Origin("b/w1.1")
-    assert found.last([H, other]) is None
-    found.meet(H, instant_ms=100)
-    assert found.last([H, other]) == 100
-    found.meet(other, instant_ms=900)
-    assert found.last([other, H]) == 900

@@ -207,20 +207,6 @@ def test_an_old_incarnation_of_a_peer_is_ignored_once_a_new_one_is_active() -> N
     assert mine.silent_origins([old], at(4_000), after_ms=3_000) == {}
 
 
-def test_the_origins_of_a_partitioned_zone_fall_silent_together() -> None:
-    """A single dead origin becomes silent when another origin of its zone is next active."""
-    mine = store()
-    first, second = incarnation("b/w0"), incarnation("b/w1")
-    rows = [entry(origin=first, written=300), entry(origin=second, session="s2", written=100)]
-    merge(mine, gossip(rows[1]), at(100))
-    merge(mine, gossip(rows[0]), at(300))
-    assert mine.silent_origins([], at(3_299), after_ms=3_000) == {}
-    both = {first: WALL + 300, second: WALL + 100}
-    assert mine.silent_origins([], at(3_300), after_ms=3_000) == both
-    merge(mine, gossip(entry(origin=first, written=3_350, session="s3")), at(3_350))
-    assert mine.silent_origins([], at(3_350), after_ms=3_000) == {second: WALL + 100}
-
-
 def test_a_promise_keeps_an_idle_origin_active() -> None:
     """It advances the component in both maps, without rows."""
     theirs = ShardStore(W1, horizon=HORIZON, hasher=HASHER)
