@@ -171,7 +171,7 @@ class Behaviour(enum.StrEnum):
     CROWD = "crowd"
     #: One of many permanent members of a large room.
     MEMBER = "member"
-    #: Moves to another gateway, possibly across a partition, and sends `bye` there.
+    #: Moves to another gateway, possibly across a partition, and sends `bye` there or is invisible.
     FUGITIVE = "fugitive"
     #: One of two devices of a user that write at different gateways.
     TWIN = "twin"

@@ -530,7 +530,7 @@ MUTANTS: Final = (
         "is_overdue = silent_ms >= self._after_ms + knobs.unreachable_ms_max",
         "is_overdue = silent_ms >= self._after_ms",
         _PROMISE,
-        "no_breach and 11",
+        "no_breach and 10",
     ),
     Mutant(
         "let a repeated invisible only fill a gap",

@@ -88,6 +88,8 @@ class Person:
             random.choice([self._roam, self._roam, self._join])(self._client)
         elif persona.behaviour is Behaviour.CHOOSER:
             random.choice([self._choose, self._choose, self._roam, self._join])(self._client)
+        elif persona.behaviour is Behaviour.FUGITIVE:
+            self._flee(self._client)
         self._world.after(_PAUSE_MS_MIN + int(random.expovariate(1 / persona.pace_ms)), self._act)
 
     def _sign_in(self) -> None:
@@ -98,6 +100,8 @@ class Person:
         self._client = self._world.newcomer(persona.user, gateways=gateways, device=persona.device)
         self._client.observer = self.note_connection
         self._join(self._client)
+        if persona.behaviour is Behaviour.FUGITIVE and not self._hidings():
+            self._client.ask(Intent(status="away"))
 
     def _join(self, client: Client) -> None:
         for room in self._persona.rooms[len(self._device.rooms) :][:1]:
@@ -125,9 +129,22 @@ class Person:
         # A load balancer leads to the next gateway if this one is down.
         self._world.after(2_000, lambda: setattr(client, "route", None))
 
+    def _flee(self, client: Client) -> None:
+        """During a fault, turn invisible, move on at once, and join a room there."""
+        faults = self._record.faults
+        is_faulty = bool(faults) and faults[-1][1] == NEVER
+        if is_faulty != bool(self._hidings()):
+            self._choose(client)
+        if is_faulty:
+            self._world.after(self._random.randrange(2_000), lambda: self._roam(client))
+            self._world.after(3_000, lambda: self._join(client))
+
+    def _hidings(self) -> list[Hiding]:
+        user = self._persona.user
+        return [h for h in self._record.hidings if h.device.user == user and h.end == NEVER]
+
     def _choose(self, client: Client) -> None:
-        now, user = self._world.elapsed_ms, self._persona.user
-        hidings = [h for h in self._record.hidings if h.device.user == user and h.end == NEVER]
+        now, hidings = self._world.elapsed_ms, self._hidings()
         if not hidings:
             self._log("turns invisible")
             self._record.hidings.append(Hiding(self._device, now))

@@ -27,11 +27,11 @@ _ZONES: Final = {1: 14, 2: 4, 3: 2}
 #: {range of a fault's length in seconds: its weight}.
 _LENGTHS: Final = {(1, 6): 4, (6, 20): 5, (20, 60): 8, (60, 180): 3, (180, 600): 1}
 _FAULTS: Final = (2, 5)
-_USERS: Final = 14
 _WARM_UP_MS: Final = 20_000
 #: Ray is done with a fault this long after its end.
 _AFTERMATH_MS: Final = 15_000
-_BEHAVIOURS: Final = (Behaviour.STEADY, Behaviour.CHURNER, Behaviour.HOPPER, Behaviour.CHOOSER)
+_COMMON: Final = (Behaviour.STEADY, Behaviour.CHURNER, Behaviour.HOPPER, Behaviour.CHOOSER)
+_USERS: Final = (*(4 * _COMMON)[:14], Behaviour.FUGITIVE, Behaviour.FUGITIVE)
 
 
 def machines_of(plan: Plan, zone: str | None = None) -> list[NodeName]:
@@ -60,8 +60,7 @@ def draw_promise(seed: int) -> Plan:
     )
     _add_faults(plan, random)
     gateways = [NodeName(machine.replace("/w", "/g")) for machine in machines_of(plan)]
-    for user in range(_USERS):
-        behaviour = _BEHAVIOURS[user % len(_BEHAVIOURS)]
+    for user, behaviour in enumerate(_USERS):
         for device in ("mobile", "desktop")[: random.choice([1, 1, 2])]:
             persona = Persona(
                 index=len(plan.people),
