@@ -64,8 +64,10 @@ def _without(spans: Iterable[Span], holes: Iterable[Span]) -> list[Span]:
     return left
 
 
-def _within(spans: Iterable[Span], others: Iterable[Span]) -> list[Span]:
-    return _without(spans, _without([(-NEVER, NEVER)], others))
+def _within(spans: Iterable[Span], others: Sequence[Span]) -> list[Span]:
+    """Return the parts of spans that are in one of the others, earliest first."""
+    parts = ((max(b, first), min(e, last)) for b, e in spans for first, last in others)
+    return sorted((begin, end) for begin, end in parts if begin < end)
 
 
 def _first_lasting(spans: Iterable[Span]) -> int:
@@ -121,6 +123,7 @@ class Judge:
         is_late = is_stock or screen.interface is Interface.WEBHOOK
         hidden = [(self._reached(one, screen, looks), one.end) for one in self._hidings_of(user)]
         first_seen = min((begin for begin, _ in truth.may_show), default=NEVER)
+        doubts = self._doubts(screen) if hidden and topic == STATUS else []
         listed_since: int | None = None
         for (at, look), shown in zip(looks, self._spans(screen, looks), strict=True):
             if look is Look.ABSENT and not is_stock:
@@ -130,7 +133,7 @@ class Judge:
             if look in _LISTED:
                 yield "revealed", look, _within([shown], [*hidden, (-NEVER, first_seen)])
             if look is Look.ABSENT and topic == STATUS and hidden and not is_late:
-                yield "unlike the absent", look, self._unlike(screen, _within([shown], hidden))
+                yield "unlike the absent", look, _within(_within([shown], hidden), doubts)
             if look in _MARKED and not is_late:
                 yield "lasting mark", look, _without([shown], self._unsettled)
             if is_late and listed_since is not None and look in (Look.ABSENT, Look.MAYBE_ABSENT):
@@ -157,17 +160,16 @@ class Judge:
             return [(at, at + 1) for at in times]
         return [*pairwise([*times, self._record.end])]
 
-    def _unlike(self, screen: Screen, spans: list[Span]) -> list[Span]:
-        """Return the times among `spans` at which a user who never connects has a mark."""
+    def _doubts(self, screen: Screen) -> list[Span]:
+        """Return the times at which a user who never connects has a mark."""
         present = {device.user for device in self._record.devices}
-        marked = [
+        return [
             span if screen.is_momentary else (span[0] + _FRAMES_MS, span[1] - _FRAMES_MS)
             for (topic, user), looks in screen.looks.items()
-            if spans and topic == STATUS and user not in present
+            if topic == STATUS and user not in present
             for (_, look), span in zip(looks, self._spans(screen, looks), strict=True)
             if look is Look.MAYBE_ABSENT
         ]
-        return _within(spans, marked)
 
     def _hidings_of(self, user: str) -> list[Hiding]:
         return [hiding for hiding in self._record.hidings if hiding.device.user == user]
