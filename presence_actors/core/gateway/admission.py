@@ -17,11 +17,7 @@ from presence_actors.core.gateway.session_registry import SessionRegistry
 from presence_actors.core.gateway.sessions import Session, mint_session, session_start, welcome_of
 from presence_actors.core.gateway.user_quotas import account_of
 from presence_actors.core.ids import ConnectionId, NodeId, NodeName, name_of
-from presence_actors.core.limits import (
-    GUEST_LEASE_MS_MIN,
-    RECONNECTS_PER_SECOND,
-    RESUME_MAX,
-)
+from presence_actors.core.limits import GUEST_LEASE_MS_MIN, RECONNECTS_PER_SECOND, RESUME_MAX
 from presence_actors.core.randomness import Rng
 from presence_actors.core.transitions import Cause
 from presence_actors.core.values import EntryStatus

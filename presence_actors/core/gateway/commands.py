@@ -57,12 +57,7 @@ from presence_actors.core.shared.end_requests import (
     matching_end_request,
 )
 from presence_actors.core.shared.lease import LeaseTable
-from presence_actors.core.values import (
-    EntryStatus,
-    LeaveReason,
-    decode_end,
-    decode_entry,
-)
+from presence_actors.core.values import EntryStatus, LeaveReason, decode_end, decode_entry
 from presence_actors.core.vocabulary import Err, ErrorCode, Hello, Identity
 
 __all__ = ["Commands"]

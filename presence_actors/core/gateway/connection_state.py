@@ -7,14 +7,9 @@ from typing import NamedTuple
 from crdt import VersionVector
 from presence_actors.core.gateway.credentials import Credentials
 from presence_actors.core.gateway.sessions import SessionKey
-from presence_actors.core.ids import (
-    Topic,
-)
+from presence_actors.core.ids import Topic
 from presence_actors.core.instants import Instant, Now
-from presence_actors.core.limits import (
-    REQUESTS_COOLDOWN_MS,
-    REQUESTS_PER_SECOND_MAX,
-)
+from presence_actors.core.limits import REQUESTS_COOLDOWN_MS, REQUESTS_PER_SECOND_MAX
 from presence_actors.core.shared.token_bucket import TokenBucket
 from presence_actors.core.vocabulary import Identity, Intent, KeyRange, Set, Sub, Unsub
 

@@ -23,11 +23,7 @@ from presence_actors.core.limits import BAD_FRAMES_MAX, DUE_AT_ONCE
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.transitions import Cause
 from presence_actors.core.values import LeaveReason
-from presence_actors.core.vocabulary import (
-    CloseCode,
-    ErrorCode,
-    Identity,
-)
+from presence_actors.core.vocabulary import CloseCode, ErrorCode, Identity
 
 __all__ = ["Connections"]
 

@@ -5,12 +5,7 @@ from __future__ import annotations
 from presence_actors.core.effects import Deliver, GatewayEffect
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant, Now, WallMs
-from presence_actors.core.vocabulary import (
-    Err,
-    ErrorCode,
-    Ok,
-    ServerMessage,
-)
+from presence_actors.core.vocabulary import Err, ErrorCode, Ok, ServerMessage
 
 __all__ = ["EventContext"]
 

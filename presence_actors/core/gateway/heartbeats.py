@@ -16,11 +16,7 @@ from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
 from presence_actors.core.shared.lease import LeaseTable
-from presence_actors.core.vocabulary import (
-    ErrorCode,
-    Ping,
-    Pong,
-)
+from presence_actors.core.vocabulary import ErrorCode, Ping, Pong
 
 __all__ = ["Heartbeats"]
 

@@ -16,12 +16,7 @@ from presence_actors.core.ids import Namespace, Topic, UserId, user_topic
 from presence_actors.core.instants import Instant, Now, WallClock
 from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.shared.user_status import intent_of
-from presence_actors.core.values import (
-    FOR_ALL,
-    INTENT_KEY,
-    Goodbye,
-    IntentStatus,
-)
+from presence_actors.core.values import FOR_ALL, INTENT_KEY, Goodbye, IntentStatus
 
 __all__ = ["InvisibleUsers"]
 

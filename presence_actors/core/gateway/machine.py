@@ -70,12 +70,7 @@ from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.gateway.upstreams import Upstreams
 from presence_actors.core.gateway.user_quotas import UserQuotas
 from presence_actors.core.gateway.watchers import Watchers
-from presence_actors.core.ids import (
-    NodeId,
-    NodeName,
-    RequestId,
-    Topic,
-)
+from presence_actors.core.ids import NodeId, NodeName, RequestId, Topic
 from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.messages import (
     PRESENCE,
@@ -88,11 +83,7 @@ from presence_actors.core.messages import (
 from presence_actors.core.randomness import Rng
 from presence_actors.core.shared.stall_guard import StallGuard
 from presence_actors.core.views import GatewayView, ZoneView
-from presence_actors.core.vocabulary import (
-    CloseCode,
-    Ok,
-    Ping,
-)
+from presence_actors.core.vocabulary import CloseCode, Ok, Ping
 from presence_actors.errors import InvariantBroken
 
 __all__ = ["GatewayMachine"]

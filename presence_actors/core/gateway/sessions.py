@@ -21,9 +21,7 @@ from presence_actors.core.ids import (
     user_topic,
 )
 from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.limits import (
-    ROOMS_PER_SESSION_MAX,
-)
+from presence_actors.core.limits import ROOMS_PER_SESSION_MAX
 from presence_actors.core.randomness import Rng
 from presence_actors.core.values import (
     Device,

@@ -8,6 +8,7 @@ at most one frame of each kind, encoded once for all subscribers. An unused topi
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from functools import partial
 
 import msgspec
 
@@ -108,10 +109,8 @@ class Subscriptions:
             if view.shard in topics:
                 # A replica that was unsynced or behind may not have sent all rows.
                 is_partial = self._upstream(view).progress.is_partial(view.topic)
-                view.loaded, view.reach_changed = (
-                    self.is_authoritative(view) and not is_partial,
-                    True,
-                )
+                view.loaded = self.is_authoritative(view) and not is_partial
+                view.reach_changed = True
                 topics[view.shard][not view.loaded].append(view.topic)
         return topics
 
@@ -150,6 +149,7 @@ class Subscriptions:
                 outlasts_ms=self._knobs.outlasts_ms,
                 invisible=self._invisible.of(topic.partition("/")[0]),
             )
+            view.withholds = partial(self.reporter.withholds, upstream)
             self._views[topic] = view
             upstream.watch(topic)
         self._unwanted.release(topic)
@@ -296,6 +296,8 @@ class Subscriptions:
     def _take_reach(self, upstream: Upstream, reach: Reach, now: Now) -> dict[Topic, TopicView]:
         """Record a replica's reach. If it has just synced, return the user topics in use."""
         before = upstream.reach
+        for view in self._views.values() if reach.ready and not upstream.was_synced else ():
+            self._touch(view, now)  # Its entries of this shard's users may have been withheld.
         upstream.note_reach(reach)
         # Subscribers see nothing of the members, and a move changes them in all shards at once.
         if reach != msgspec.structs.replace(before, members=reach.members):
@@ -543,10 +545,8 @@ class Subscriptions:
             self._touch(view, now)
         if not fresh:
             return
-        partial = frame.quality != Quality.COMPLETE
-        recipients = [
-            connection for connection, pending in fresh.items() if partial or pending.warned
-        ]
+        is_partial = frame.quality != Quality.COMPLETE
+        recipients = [one for one, pending in fresh.items() if is_partial or pending.warned]
         yield from view_frames(view, recipients, frame)
         newest = WallMs(now.wall + self._knobs.drift_ms_max)
         yield from first_counts(view, fresh)

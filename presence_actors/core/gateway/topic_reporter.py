@@ -10,7 +10,7 @@ from presence_actors.core.gateway.intent_expiry import IntentExpiry
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.gateway.upstream import Upstream
 from presence_actors.core.gateway.upstreams import Upstreams
-from presence_actors.core.ids import ConnectionId, NodeId
+from presence_actors.core.ids import ConnectionId, Namespace, NodeId, UserId, user_topic
 from presence_actors.core.instants import Now, WallMs
 from presence_actors.core.messages import PRESENCE
 from presence_actors.core.shared.cursors import mark_of_range, write_cursor
@@ -72,6 +72,13 @@ class TopicReporter:
             is_synced=upstream.is_synced,
             silent_since=self._upstreams.silence.since,
         )
+
+    def withholds(self, upstream: Upstream, row: Row) -> bool:
+        """Return whether an entry's holder is silent, and its user's intent was never loaded."""
+        if self._unreachable_since(upstream, row) is None:
+            return False
+        topic = user_topic(Namespace(row.key[0].partition("/")[0]), UserId(row.key[1]))
+        return not self._upstreams.of(topic).was_synced
 
     def unreachable_since(self, view: TopicView, row: Row) -> WallMs | None:
         """Return the last contact with the origin or holder of an entry, if it is unreachable."""

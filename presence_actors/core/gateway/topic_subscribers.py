@@ -8,12 +8,7 @@ from crdt import VersionVector
 from presence_actors.core.gateway.blocks import Hidden
 from presence_actors.core.ids import ConnectionId
 from presence_actors.core.instants import Instant
-from presence_actors.core.vocabulary import (
-    Count,
-    KeyRange,
-    StatusFrame,
-    ViewFrame,
-)
+from presence_actors.core.vocabulary import Count, KeyRange, StatusFrame, ViewFrame
 
 __all__ = ["Mask", "PendingSubscriber", "TopicSubscribers", "keep_pending", "take_pending"]
 

@@ -24,11 +24,7 @@ from presence_actors.core.ids import ConnectionId, ShardId, Topic, UserId
 from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
-from presence_actors.core.shared.cursors import (
-    after_changes,
-    superseded_since,
-    without_dead,
-)
+from presence_actors.core.shared.cursors import after_changes, superseded_since, without_dead
 from presence_actors.core.values import IntentStatus, decode_entry
 from presence_actors.core.vocabulary import (
     Count,
@@ -96,6 +92,7 @@ class TopicView:
         "subscribers",
         "topic",
         "user",
+        "withholds",
     )
 
     def __init__(
@@ -108,6 +105,8 @@ class TopicView:
         self.shard = shard
         #: Invisible users. Their entries are never published, whichever gateway holds them.
         self._invisible = invisible
+        #: Says whether a new entry has to wait, because its user may be invisible.
+        self.withholds: Callable[[Row], bool] = lambda _: False
         self._outlasts_ms = outlasts_ms
         #: Per map, the newest row of each key, including tombstones.
         self.rows: tuple[dict[Key, Row], dict[Key, Row]] = ({}, {})
@@ -240,8 +239,8 @@ class TopicView:
         joins: list[Entry] = []
         updates: list[Entry] = []
         leaves: list[Leave] = []
-        rows = self.rows[PRESENCE]
-        for key in self._dirty:
+        rows, dirty, self._dirty = self.rows[PRESENCE], self._dirty, {}
+        for key in dirty:
             row = rows.get(key)
             old = self.published.entries.get(key)
             new = self._visible(row, ref=None if old is None else old.ref)
@@ -258,10 +257,11 @@ class TopicView:
             if new is None:
                 del self.published.entries[key]
                 leaves.append(leave_of(key, row))
+            elif old is None and self.withholds(rows[key]):
+                self._dirty[key] = None
             else:
                 self.published.entries[key] = new
                 (joins if old is None else updates).append(new)
-        dirty, self._dirty = self._dirty, {}
         if not (joins or updates or leaves):
             return None
         self.resumed.note_diff(dirty, rows, leaves)

@@ -138,13 +138,14 @@ class Upstream:
     @property
     def has_unreachable(self) -> bool:
         """Whether any origin or holder is unreachable."""
-        return self.cut_off or bool(self.reach.origins or self.reach.holders)
+        return (
+            self.cut_off or not self.reach.ready or bool(self.reach.origins or self.reach.holders)
+        )
 
     def unreachable_since(self, row: Row) -> WallMs | None:
         """Return the last contact with a row's origin or holder, if either is unreachable."""
-        if self.cut_off:
-            return self.last_contact_wall
-        reach = self.reach
+        if self.cut_off or not (reach := self.reach).ready:
+            return self.last_contact_wall  # An unsynced replica may have old rows of any gateway.
         return reach.origins.get(NodeId(row.origin)) or reach.holders.get(NodeId(row.holder))
 
     def outdated_since(self, row: Row) -> WallMs | None:

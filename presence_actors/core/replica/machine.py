@@ -146,14 +146,14 @@ class ReplicaMachine:
         )
         self._gossip = Gossip(node, shard, self._store, knobs, now)
         self._attached = AttachedGateways(knobs)
-        self._gossip.saved = VersionVector() if has_disk else None
+        if has_disk:
+            self._gossip.saved, self._gossip.lacks_records = VersionVector(), not first
         self.departure = Departure(node, self._store, self._gossip, self._attached, knobs)
         self._gateways = GatewayLiveness(zone_of(node), knobs)
+        #: Whether a synced peer has said which gateways are silent, or none is expected to.
+        self._has_reports = first
         self._invisible = InvisibleIntents(markers)
-        self._orphans = Orphans(
-            node, self._store, gateways=self._gateways, knobs=knobs, started=now.wall
-        )
-        self._gossip.lacks_records = has_disk and not first
+        self._orphans = Orphans(node, self._store, self._gateways, knobs=knobs, started=now.wall)
         self._is_first, self._has_disk = first, has_disk
         #: Set with a disk. Cleared when every worker has handed its records over, or by the sync.
         self.awaits_handover = has_disk
@@ -442,6 +442,7 @@ class ReplicaMachine:
         is_level = self._store.presence.vector.covers(origin, message.seen[PRESENCE][origin])
         reports = (*message.holders, *message.relayed)
         self._gateways.note_reports(reports, self._now, is_level=is_level)
+        self._has_reports |= message.ready and message.receiver is not None
 
     def _take_report(
         self, transfer: Transfer, sender: NodeId, seen: VersionVector, accepted: int
@@ -921,9 +922,12 @@ class ReplicaMachine:
         is_alone = not self.is_ready and self._needs_no_synced_peer()
         if is_alone and not self._gossip.all_lack_records():
             self._become_ready()
+        if self._ready_at is not None:
+            waited_ms = now.instant - self._ready_at
+            self._has_reports |= is_alone or waited_ms >= self._knobs.peer_silence_ms
         reach = self._orphans.reach(
             now,
-            ready=self.is_ready,
+            ready=self.is_ready and self._has_reports,
             peers=self._gossip.known(),
             unmet=self._gossip.unmet(),
             zones=[zone for zone, due in self._zones.items() if due <= now.instant],

@@ -60,7 +60,7 @@ from presence_actors.core.limits import (
     NOTIFICATIONS_IN_FLIGHT_MAX,
 )
 from presence_actors.core.markers import STATE_BITS, Markers, generation_of
-from presence_actors.core.messages import DURABLE, PRESENCE, Reach
+from presence_actors.core.messages import DURABLE, Reach
 from presence_actors.core.replica.store import ShardStore
 from presence_actors.core.rules import is_rule
 from presence_actors.core.shared.lease import LeaseTable
@@ -192,7 +192,9 @@ class Notifications:
             self._schedule_check(key, now)
         records, _, _ = durable.missing(_NOTHING)
         for (topic, user, kind), value in zip(records.keys, records.values, strict=True):
-            if kind == INTENT_KEY:
+            if kind in (LAST_SEEN_KEY, NOTIFIED_KEY) and self._may_be_passed((topic, user)):
+                self._schedule_check((topic, user), now)
+            elif kind == INTENT_KEY:
                 self._note_intent((topic, user), value, now)
             elif kind == NOTIFIED_KEY:
                 notified = decode_notified(value)
@@ -207,8 +209,7 @@ class Notifications:
         removed_at = 0 if event.roster is None else event.roster.removed_at
         if removed_at and (least := removed_at // _MS_PER_SECOND + 1) > self._least:
             self._least = least
-            rows, _, _ = self._store.presence.missing(_NOTHING)
-            self.note(PRESENCE, rows, now)
+            self.note_all(now)
 
     def note_answer(self, answer: NoticeAnswered, now: Now) -> None:
         """Record a receiver's answer, which may also pause or stop all notifications."""
@@ -350,10 +351,8 @@ class Notifications:
         return True
 
     def _is_delivered(self, key: _UserKey, status: UserStatus) -> bool:
-        notified, number = self._last_notified(key)
-        if notified.status != status or notified.state == DISPUTED:
-            return False
-        if number < self._least and self._has_rows(key):
+        notified, _ = self._last_notified(key)
+        if notified.status != status or notified.state == DISPUTED or self._may_be_passed(key):
             return False
         if self._zone in notified.zones:
             return notified.zones[self._zone]
@@ -362,6 +361,16 @@ class Notifications:
             return notified.state == ACCEPTED
         # The sender did not know of this zone, whose receiver takes users as offline until told.
         return status == UserStatus.OFFLINE and self._last_sent.get(key, (0, status))[1] == status
+
+    def _may_be_passed(self, key: _UserKey) -> bool:
+        """Return whether a removed machine may have sent more about a user of the last horizon."""
+        if not self._least:
+            return False
+        notified, number = self._last_notified(key)
+        last_seen = self._store.durable.get((*key, LAST_SEEN_KEY))
+        at = max(notified.at, 0 if last_seen is None else decode_last_seen(last_seen.value).at)
+        is_recent = self._least * _MS_PER_SECOND - at < self._knobs.horizon_ms
+        return number < self._least and (is_recent or notified.status != UserStatus.OFFLINE)
 
     def _debounce_left_ms(self, key: _UserKey, now: Now) -> int:
         """Return how much longer a new status must last. Zero or less means that it is due."""

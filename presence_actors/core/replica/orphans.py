@@ -34,8 +34,8 @@ class Orphans:
         self,
         node: NodeId,
         store: ShardStore,
-        *,
         gateways: GatewayLiveness,
+        *,
         knobs: Knobs,
         started: WallMs,
     ) -> None:

@@ -43,6 +43,8 @@ from presence_actors.wire.phoenix_presence import Rooms
 __all__ = ["Native", "Poller", "Receiver", "Stock", "Stream", "Watcher"]
 
 _NAMESPACE: Final = Namespace("default")
+#: By then the cluster has started, and its zones have met.
+_BEGIN_MS: Final = (5_000, 8_000)
 _RECONNECT_MS: Final = 1_000
 _POLL_MS_MAX: Final = 4_000
 _HEARTBEAT_MS: Final = 25_000
@@ -65,7 +67,7 @@ class Watcher:
         )
         self._random = Random(f"{world.seed}/{self._name}")
         self._screen = self._new_screen()
-        world.after(self._random.randrange(2_000, 5_000), self._begin)
+        world.after(self._random.randrange(*_BEGIN_MS), self._begin)
 
     def note_death(self) -> None:
         """Notice that the watcher's gateway has died, if so."""

@@ -14,7 +14,7 @@ from presence_actors.core.messages import Reach
 from presence_actors.core.vocabulary import DOUBT_CAP, Doubt, Hello, Intent, Set, StatusFrame, Sub
 from tests.unit.core.builders import G1, LOBBY, W1, WALL, end, entry, name
 from tests.unit.core.gateway.access_stage import AccessStage, token
-from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE, KNOBS, Stage, told
+from tests.unit.core.gateway.gateway_stage import ALL_REACHABLE, KNOBS, NOT_READY, Stage, told
 
 SILENT = WallMs(WALL + 7)
 GATEWAY_SILENT = Reach(True, {}, {G1: SILENT}, {}, hiding={name(G1): SILENT})
@@ -138,3 +138,13 @@ def test_an_own_user_is_unreachable_while_a_change_of_status_cannot_reach_a_repl
     assert _shown(stage.ticks(), carol) == [("alice", "unreachable", True)]
     stage.says(alice, Set(status="online"))
     assert _shown(stage.ticks(), carol) == [("alice", "online", False)]
+
+
+def test_the_rows_of_an_unsynced_replica_are_unreachable_at_once() -> None:
+    """Another gateway may have forwarded them after a long partition."""
+    stage = Stage()
+    carol = _watcher(stage)
+    stage.hears(
+        stage.replica.says(entry("bob", topic="default/user:bob", holder=G1), reach=NOT_READY)
+    )
+    assert ("bob", "unreachable", True) in _shown(stage.ticks(), carol)

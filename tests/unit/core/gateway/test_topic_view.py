@@ -518,3 +518,13 @@ def test_a_row_that_supersedes_a_sent_leave_by_epoch_is_sent_again() -> None:
     assert diff is not None
     assert [joined.key for joined in diff.joins] == ["alice"]
     assert found.resumed.already_received(left_of_it) == set()
+
+
+def test_a_withheld_entry_joins_with_the_first_diff_after_its_release() -> None:
+    found = view()
+    found.withholds = lambda row: row.key[1] == "bob"
+    for name in ("alice", "bob"):
+        found.merge(PRESENCE, entry(name))
+    assert [one.key for one in found.take_diff().joins] == ["alice"]
+    found.withholds = lambda _: False
+    assert [one.key for one in found.take_diff().joins] == ["bob"]

@@ -388,6 +388,8 @@ def test_only_a_synced_replica_ends_a_doubt() -> None:
 def test_a_row_is_unreachable_since_the_last_contact_with_its_origin_holder_or_replica() -> None:
     upstream = standing().upstream
     row = entry("alice")
+    assert upstream.unreachable_since(row) == upstream.last_contact_wall, "not synced yet"
+    upstream.note_reach(ALL_REACHABLE)
     assert upstream.unreachable_since(row) is None
     upstream.note_reach(
         Reach(ready=True, origins={}, holders={NodeId(row.holder): WallMs(5)}, zones={})
