@@ -266,7 +266,7 @@ class ClusterChanges(ClusterCalls):
             rules.require_stand_ins(directory, config)
         if self._state.local_ray is not None:
             require_usable_certificate(config)
-            require_free_ports(config, besides=_own_ports(config, directory))
+            require_free_ports(config, besides=_own_ports(config, running.config, directory))
 
     def _settings_in_use(self) -> list[Settings]:
         """Return the settings of one actor of each generation that answers."""
@@ -335,9 +335,10 @@ def create_supervisor(settings: Settings) -> Any:  # noqa: ANN401  # Ray's handl
     return actor_factory.create_supervisor(SupervisorActor, settings)
 
 
-def _own_ports(config: ClusterConfig, directory: Directory) -> set[int]:
-    """Return the ports that are to stay with the seats that listen on them."""
+def _own_ports(config: ClusterConfig, ordered: ClusterConfig, directory: Directory) -> set[int]:
+    """Return the ports that are to stay with the seats that listen on them, or are about to."""
     gateways = {entry.name for entry in directory.gateways}
+    gateways.update(seat.node_name for seat in seats_of(ordered) if seat.role == "gateway")
     links = {one.name: one.link_address[1] for one in directory.workers if one.link_address}
     ports: set[int] = set()
     for seat in seats_of(config):

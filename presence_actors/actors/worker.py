@@ -69,8 +69,8 @@ class HostedWorker(HostedSeat):
             replicas=config.replicas,
             knobs=config.knobs,
             hasher=KeyHasher.derived_from(ClusterSecret.decode(settings.link_secret.value).hashing),
-            # A zone that joins others must sync with them before it reports users as absent.
-            first=first and not config.join,
+            first=first,
+            joins=bool(config.join),
             now=process.born,
             speaks=bool(config.webhook),
             has_disk=settings.data_folder is not None,

@@ -104,6 +104,7 @@ class WorkerMachine:
         now: Now,
         speaks: bool = False,
         has_disk: bool = False,
+        joins: bool = False,
     ) -> None:
         self._node = node
         #: The same in the whole cluster, because replicas exchange keys as hashes.
@@ -113,7 +114,8 @@ class WorkerMachine:
         #: Whether webhooks are enabled.
         self._notifies = speaks
         self._knobs = knobs
-        self._first = first
+        #: An operator's start vouches for the files, even if the worker has to sync first.
+        self._first, self._is_vouched_for = first and not joins, first
         self._replicas: dict[ShardId, ReplicaMachine] = {}
         #: {shard that waits for the disk: whether its replica is a first one}.
         self._unstarted: dict[ShardId, bool] = {}
@@ -329,6 +331,8 @@ class WorkerMachine:
                 has_disk=disk is not None,
                 history=self._history,
             )
+            if self._is_vouched_for and disk is not None and not disk.has_started:
+                replica.note_records_complete()
             self._dispatch(shard, self._cluster_with_zones())
             if disk is not None and disk.load(replica, now):
                 break

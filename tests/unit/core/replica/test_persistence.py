@@ -11,6 +11,7 @@ from presence_actors.core.events import (
     DiskRead,
     FlushRequested,
     MessagesReceived,
+    OpenRequested,
     RestoreRequested,
     SaveAnswered,
 )
@@ -42,7 +43,7 @@ def stored(key: ShardKey, rows, notes=(), contacts=None) -> StoredShard:
 class Lone:
     """The only worker of a cluster. Its disk answers with `answer`, or never if that is None."""
 
-    def __init__(self, found: DiskRead | None) -> None:
+    def __init__(self, found: DiskRead | None, *, first: bool = True, joins: bool = False) -> None:
         self.ms, self.answer, self.effects = 0, True, []
         self.machine = WorkerMachine(
             NODE,
@@ -50,7 +51,8 @@ class Lone:
             replicas=1,
             knobs=Knobs(),
             hasher=KeyHasher(),
-            first=True,
+            first=first,
+            joins=joins,
             now=self.now,
             has_disk=True,
         )
@@ -99,6 +101,18 @@ def lone() -> Lone:
     assert saved(lone.run(SAVE_INTERVAL_MS + 100)) == []
     assert lone.machine.inspect().ready
     return lone
+
+
+def test_without_a_file_only_an_operator_lets_a_worker_serve() -> None:
+    """Starting a zone counts, also one that cannot reach the zone that it joins."""
+    joining, restarted = Lone(DiskRead(), joins=True), Lone(DiskRead(), first=False)
+    for lone in (joining, restarted):
+        lone.run(5_000)
+    assert [lone.machine.inspect().ready for lone in (joining, restarted)] == [True, False]
+    assert restarted.machine.inspect().replicas[0].awaits_records
+    restarted.post(OpenRequested())
+    restarted.run(1_000)
+    assert restarted.machine.inspect().ready
 
 
 def test_a_worker_neither_serves_nor_saves_before_its_disk_is_read() -> None:
