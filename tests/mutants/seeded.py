@@ -527,8 +527,8 @@ MUTANTS: Final = (
     Mutant(
         "take the silence of a gateway for its death",
         _LIVENESS,
-        "is_overdue = silent_ms >= self._after_ms + knobs.unreachable_ms_max",
-        "is_overdue = silent_ms >= self._after_ms",
+        "is_overdue = unheard_ms >= self._after_ms + knobs.unreachable_ms_max",
+        "is_overdue = unheard_ms >= self._after_ms",
         _PROMISE,
         "no_breach and 10",
     ),

@@ -29,6 +29,8 @@ class _Contact:
     #: When the counter last grew.
     at: int
     beat: int = 0
+    #: When a peer last reported it alive, even one whose rows do not reach us.
+    reported_at: int | None = None
     #: The wall time of the last contact, once the gateway counts as silent.
     silent_since: WallMs | None = None
     #: Since when the gateway is known to be dead, and its clients could be seen if they returned.
@@ -72,7 +74,7 @@ class GatewayLiveness:
                 contact.beat = max(contact.beat + 1, attachment.beat)
 
     def note_reports(self, reports: Iterable[GatewayReport], now: Now, *, is_level: bool) -> None:
-        """Merge a peer's reports. They end a silence only if we have the peer's rows as well."""
+        """Merge a peer's reports. They count as contact only if we have the peer's rows as well."""
         for report in reports:
             contact = self._contacts.get(report.gateway) or self._meet(report.gateway, now)
             if contact is None or (report.beat or 0) > now.wall:
@@ -80,7 +82,8 @@ class GatewayLiveness:
             since, beat = report.silent_since, report.beat
             if since is None:
                 beat = contact.beat + 1 if beat is None else beat
-                if beat > contact.beat and (is_level or contact.silent_since is None):
+                contact.reported_at = now.instant if beat > contact.beat else contact.reported_at
+                if beat > contact.beat and is_level:
                     contact.at, contact.beat, contact.silent_since = now.instant, beat, None
             elif beat is not None and beat >= contact.beat and contact.silent_since is None:
                 contact.beat = beat
@@ -121,7 +124,8 @@ class GatewayLiveness:
         dead = [*filter(self.is_dead, due)]
         for gateway, contact in sorted(due.items()):
             silent_ms = now.instant - contact.at
-            is_overdue = silent_ms >= self._after_ms + knobs.unreachable_ms_max
+            unheard_ms = min(silent_ms, now.instant - (contact.reported_at or contact.at))
+            is_overdue = unheard_ms >= self._after_ms + knobs.unreachable_ms_max
             # The clients of a dead gateway may have resumed at one that is only silent.
             if gateway not in dead or (len(dead) < len(due) and not is_overdue):
                 contact.awaited_from = None

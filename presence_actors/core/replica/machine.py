@@ -442,7 +442,7 @@ class ReplicaMachine:
         is_level = self._store.presence.vector.covers(origin, message.seen[PRESENCE][origin])
         reports = (*message.holders, *message.relayed)
         self._gateways.note_reports(reports, self._now, is_level=is_level)
-        self._has_reports |= message.ready and message.receiver is not None
+        self._has_reports |= message.ready and is_level
 
     def _take_report(
         self, transfer: Transfer, sender: NodeId, seen: VersionVector, accepted: int

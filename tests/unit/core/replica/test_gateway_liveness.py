@@ -61,12 +61,12 @@ def test_an_echo_of_the_last_beat_keeps_no_gateway_alive() -> None:
     assert silent(found, SILENT + 100, G1) == {G0: 100}
 
 
-def test_a_report_ends_a_silence_only_together_with_the_rows_of_its_sender() -> None:
+def test_a_report_counts_only_together_with_the_rows_of_its_sender() -> None:
     """Otherwise a user who has signed in there would be offline for certain."""
     found = liveness()
-    assert G0 in silent(found, SILENT)
-    hears(found, SILENT + 1, G0, is_level=False)
-    assert G0 in silent(found, SILENT + 1)
+    for now in (SILENT, SILENT + 1):
+        hears(found, now, G0, is_level=False)
+        assert G0 in silent(found, now)
     assert G0 not in silent(found, SILENT + 2, G0)
 
 
