@@ -21,8 +21,8 @@ from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, name_of, zone_of
 from presence_actors.core.instants import WallMs
 from presence_actors.core.messages import Layout, Worker, ZoneReport
+from presence_actors.core.roster import Roster
 from presence_actors.core.shared.moves import Progress
-from presence_actors.core.shared.roster import Roster
 from presence_actors.core.views import GatewayView, WorkerView
 from presence_actors.errors import UsageError
 from presence_actors.links.certificates import CertificateInfo

@@ -28,9 +28,9 @@ from presence_actors.config import ClusterConfig
 from presence_actors.core.ids import NodeId, NodeName
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import Layout, ZoneReport
+from presence_actors.core.roster import Roster
 from presence_actors.core.shared.moves import Progress, Wish, next_layout, workers_of
 from presence_actors.core.shared.placement import machines_at_start
-from presence_actors.core.shared.roster import Roster
 from presence_actors.errors import UsageError
 
 #: How long the first directory waits for a missing worker. After that, the worker's shards are

@@ -26,7 +26,7 @@ from crdt import Key, PackedRows, Row, Rows, Stamp, VersionVector
 from crdt.hlc import WALL_MS_MAX
 from presence_actors.core.ids import NodeId, NodeName, ShardId, Topic, ZoneId, name_of, zone_of
 from presence_actors.core.instants import Instant, WallMs
-from presence_actors.core.shared.roster import Roster
+from presence_actors.core.roster import Roster
 
 __all__ = [
     "DURABLE",

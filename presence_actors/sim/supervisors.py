@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId, zone_of
 from presence_actors.core.messages import Layout, Worker, ZoneReport
+from presence_actors.core.roster import Roster
 from presence_actors.core.shared.placement import machines_at_start
-from presence_actors.core.shared.roster import Roster
 
 __all__ = ["Supervisors"]
 

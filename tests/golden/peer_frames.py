@@ -28,8 +28,8 @@ from presence_actors.core.messages import (
     Worker,
     ZoneReport,
 )
+from presence_actors.core.roster import Roster
 from presence_actors.core.shared.end_requests import end_request_row
-from presence_actors.core.shared.roster import Roster
 from presence_actors.core.values import LeaveReason
 
 WORKER: Final = NodeId("a/w0/019abc0000000123456789abcdef")

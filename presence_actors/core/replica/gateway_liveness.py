@@ -19,7 +19,7 @@ from presence_actors.core.instants import Instant, Now, WallMs
 from presence_actors.core.limits import GATEWAYS_TRACKED_MAX
 from presence_actors.core.messages import GatewayReport
 from presence_actors.core.replica.attached_gateways import AttachedGateway
-from presence_actors.core.shared.roster import Roster
+from presence_actors.core.roster import Roster
 
 __all__ = ["GatewayLiveness"]
 

@@ -19,7 +19,7 @@ from presence_actors.core.events import ClusterChanged
 from presence_actors.core.ids import NodeId, NodeName, ZoneId
 from presence_actors.core.instants import Instant, WallMs
 from presence_actors.core.messages import Layout, Worker, ZoneReport
-from presence_actors.core.shared.roster import Roster
+from presence_actors.core.roster import Roster
 from presence_actors.errors import UsageError
 
 CONFIG = ClusterConfig(workers=2, gateways=1)

@@ -30,8 +30,8 @@ from presence_actors.core.messages import (
     ZoneReport,
 )
 from presence_actors.core.replica.worker import WorkerMachine
+from presence_actors.core.roster import Roster
 from presence_actors.core.rules import REVOKED, revocation, rule_key
-from presence_actors.core.shared.roster import Roster
 from tests.unit.core.builders import (
     G0,
     G1,

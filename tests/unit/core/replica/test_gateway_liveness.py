@@ -12,7 +12,7 @@ from presence_actors.core.limits import GATEWAYS_TRACKED_MAX
 from presence_actors.core.messages import GatewayReport
 from presence_actors.core.replica.attached_gateways import AttachedGateway
 from presence_actors.core.replica.gateway_liveness import GatewayLiveness
-from presence_actors.core.shared.roster import Roster
+from presence_actors.core.roster import Roster
 from tests.unit.core.builders import G0, G1, LOBBY, WALL, at, incarnation
 
 KNOBS = Knobs()

@@ -13,7 +13,7 @@ from presence_actors.core.messages import PRESENCE
 from presence_actors.core.replica.gateway_liveness import GatewayLiveness
 from presence_actors.core.replica.orphans import Orphans
 from presence_actors.core.replica.store import ShardStore
-from presence_actors.core.shared.roster import Roster
+from presence_actors.core.roster import Roster
 from tests.unit.core.builders import G0, G1, HASHER, W0, W1, WALL, at, entry, incarnation, stamp
 from tests.unit.core.replica.replica_stage import gossip, merge
 
