@@ -68,8 +68,12 @@ def create_supervisor(kind: type, settings: Settings) -> "ActorHandle[Any]":
     Raises:
         ValueError: A supervisor for this order exists, because another command was first.
     """
-    options = _options(supervisor_name(settings.order.number), settings)
-    return _create(kind, options | {"get_if_exists": False}, settings)
+    number = settings.order.number
+    options = _options(supervisor_name(number), settings)
+    # Ray files methods under their class's name. A successor that looks this supervisor up would
+    # replace its own methods with these, and with errors if its release lacks one of them.
+    named = type(f"{kind.__name__}_{number}", (kind,), {"__module__": kind.__module__})
+    return _create(named, options | {"get_if_exists": False}, settings)
 
 
 def supervisor_name(number: int) -> str:

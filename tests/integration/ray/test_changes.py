@@ -84,6 +84,10 @@ class OtherRelease:
         _insert(actors / "directory.py", "    trouble: str | None\n", "    novelty: int = 1\n")
         _insert(actors / "directory.py", "    version: int = 0\n", "    novelty: int = 1\n")
         _insert(actors / "settings.py", "    link_secret: Secret\n", "    novelty: int = 1\n")
+        # A method that the first release cannot load.
+        _insert(
+            actors / "supervisor.py", "        return os.getpid()\n", "    def novel(self): ...\n"
+        )
 
     def run(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Run its `presence` in the checkout of the first release, which must not shadow it."""
