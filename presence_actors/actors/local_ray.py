@@ -73,7 +73,7 @@ _SETTINGS: Final = {
     "RAY_health_check_initial_delay_ms": "5000",
     "RAY_health_check_period_ms": "1000",
     "RAY_health_check_timeout_ms": "2000",
-    "RAY_health_check_failure_threshold": "5",
+    "RAY_health_check_failure_threshold": "8",
     # The gateways have already closed their connections at shutdown. Ray's drain would only wait
     # for the detached actors, which never exit.
     "RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S": "0",
