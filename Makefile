@@ -25,6 +25,7 @@ GROUPED := --dist loadgroup --no-loadscope-reorder
 HERE := not node and not browser and not soak
 QUICK := $(HERE) and not slow and not extra
 SLOW := (slow or node or browser) and not extra and not soak
+LOWEST_TESTS ?= $(HERE) and not extra
 DECIDES := tests/unit tests/test_tidy.py tests/test_documents.py crdt presence_actors/core
 
 # Otherwise each of the many subprocesses would compile the source again.
@@ -132,7 +133,7 @@ $(LOWEST)/.installed: requirements-lowest.lock
 	touch $@
 
 test-lowest: $(STAMP) $(LOWEST)/.installed  ## test codecs, gateways and clients with the lowest versions in pyproject.toml
-	$(LOWEST)/bin/python -m pytest -n 3 -m "$(HERE) and not extra and not ray" $(addprefix tests/unit/,crdt edge links wire) \
+	$(LOWEST)/bin/python -m pytest -n 3 -m "$(LOWEST_TESTS) and not ray" $(addprefix tests/unit/,crdt edge links wire) \
 	  $(addprefix tests/integration/,client edge links) $(ARGS)
 
 # Not run in CI, which must be reproducible.
