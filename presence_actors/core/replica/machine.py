@@ -316,6 +316,8 @@ class ReplicaMachine:
     def load(self, records: Rows, vector: VersionVector, now: Now) -> bool:
         """Fill a new replica from its file. Return False if the stamps are ahead of our clock."""
         is_loaded = self._store.load(records, vector, now)
+        if self._notifications is not None:
+            self._notifications.note_file(records)
         if is_loaded and vector:
             self.note_records_complete()
         self._invisible.note(self._store.durable.holder_rows(FOR_ALL))
@@ -335,6 +337,8 @@ class ReplicaMachine:
     def adopt(self, records: Sequence[Row], now: Now) -> None:
         """Write those records of another file that supersede the stored ones."""
         self._now = now
+        if self._notifications is not None:
+            self._notifications.note_file(records)
         if newer := newer_records(self._store.durable, self.erasure.admit_from_file(records, now)):
             self._publish(DURABLE, self._store.write_records(newer, now, self._interest()))
         self.urgent_position = self._store.durable.log_position

@@ -15,7 +15,8 @@ time.
 * Numbers increase per user, and are at least the time of the user's newest row in seconds. They
   therefore increase even if all replicas have lost the record.
 * During a partition two replicas may both send. If they used one number for two statuses, the
-  record becomes `DISPUTED`, and the current status is sent under the next number.
+  record becomes `DISPUTED`, and the current status is sent under the next number. If a sender has
+  died, the replica that gets its file finds this out.
 * A failed notification is retried with backoff, always with the current status. After
   `NOTIFICATION_SPAN_MS_MAX` it is dead: it counts as delivered, and is kept for operators to
   inspect.
@@ -151,6 +152,8 @@ class Notifications:
         self._paused_until = Instant(0)
         self._is_receiver_gone = False
         self._unwritten: dict[_UserKey, Row] = {}
+        #: Records from files, which wait to be compared with those of the synced replica.
+        self._filed: list[Row] = []
         self._dead: deque[DeadNotice] = deque(maxlen=DEAD_NOTIFICATIONS_MAX)
         self._sent = self._failed = self._dead_total = 0
 
@@ -203,6 +206,10 @@ class Notifications:
                 if notified.status != UserStatus.OFFLINE or not is_settled:
                     self._schedule_check((topic, user), now)
 
+    def note_file(self, records: Iterable[Row]) -> None:
+        """Take a file's records. Their senders are gone, and cannot dispute a number themselves."""
+        self._filed += [row for row in records if row.key[2] == NOTIFIED_KEY]
+
     def note_cluster(self, event: ClusterChanged, now: Now) -> None:
         """Set the other zones. Once a machine is removed, notify again of all recent users."""
         self._others = sorted(event.zones)
@@ -240,6 +247,18 @@ class Notifications:
                 self._record_accepted(key, number, notified)  # Another zone overwrote that.
         self._schedule_check(key, now)
 
+    def _dispute_filed(self, *, is_synced: bool) -> None:
+        if not (is_synced and self._filed):
+            return
+        filed, self._filed = self._filed, []
+        for row in filterfalse(self._markers.erases, filed):
+            key, stored = row.key[:2], self._store.durable.get(row.key)
+            if stored is not None and stored.value != row.value:
+                notified, number = self._last_notified(key)
+                is_rival = number == epoch_resume(row.epoch) and notified.state != DISPUTED
+                if is_rival and notified.status != decode_notified(row.value).status:
+                    self._record(key, number, msgspec.structs.replace(notified, state=DISPUTED))
+
     def _note_intent(self, key: _UserKey, intent: bytes, now: Now) -> None:
         until = decode_intent(intent).until
         if until is not None and until > now.wall:
@@ -268,6 +287,7 @@ class Notifications:
             is_synced: Whether a missing entry means that the user is absent.
             is_sender: Whether this replica is responsible for sending.
         """
+        self._dispute_filed(is_synced=is_synced)
         self._silence.note(reach.silences(), now.instant)
         since, knobs = self._silence.since, self._knobs
         if since is not None and now.wall - since < knobs.unreachable_ms_max:

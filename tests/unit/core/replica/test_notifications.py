@@ -6,6 +6,7 @@ from collections.abc import Callable
 from itertools import pairwise
 
 import pytest
+from msgspec.structs import replace
 
 from crdt import Row
 from presence_actors.core.effects import Notify, Send
@@ -16,8 +17,9 @@ from presence_actors.core.limits import (
     NOTIFICATION_RETRY_MS_MAX,
     NOTIFICATION_SPAN_MS_MAX,
 )
+from presence_actors.core.messages import DURABLE
 from presence_actors.core.replica import ReplicaMachine
-from presence_actors.core.values import EntryStatus
+from presence_actors.core.values import NOTIFIED_KEY, EntryStatus, decode_notified, encode_value
 from tests.unit.core.builders import G0, SHARD, WALL, at, end, entry, intent, unstamped
 from tests.unit.core.replica.replica_stage import BEAT, KNOBS, Said, Stage, attach
 
@@ -226,3 +228,18 @@ def _kinds(machine: ReplicaMachine, until: int) -> set[type]:
     while woken() <= until:
         kinds |= {type(effect) for effect in machine.handle(DeadlineReached(), at(woken()))}
     return kinds
+
+
+@pytest.mark.parametrize("status", ["online", "offline"])
+def test_a_number_that_a_file_has_for_another_status_is_followed_by_a_greater_one(status) -> None:
+    stage = Notifier()
+    stage.writes(ALICE)
+    (first,) = stage.waits(DEBOUNCE + 100)
+    stage.answers(first)
+    stage.waits(100)
+    ours = stage.machine.maps()[DURABLE].get((OWN, "alice", NOTIFIED_KEY))
+    theirs = replace(decode_notified(ours.value), status=status, at=first.at - 1)
+    filed = ours._replace(stamp=ours.stamp - 1, value=encode_value(theirs))
+    stage.machine.adopt([filed], at(stage.at))
+    again = [(one.status, one.number) for one in stage.waits(2 * DEBOUNCE + 100)]
+    assert again == ([] if status == "online" else [("online", first.number + 1)])
