@@ -687,7 +687,7 @@ class ReplicaMachine:
                 if row.live:
                     attachment.gather_superseding(stored)
                 continue
-            written = resolve_unsure(row, stored)
+            written = resolve_unsure(row, stored, is_synced=self.is_ready)
             if written is None:
                 attachment.keys.pop(row.key, None)
                 continue
