@@ -282,8 +282,9 @@ def test_after_a_restart_a_resumed_watcher_is_warned_at_once_and_loses_an_invisi
 
 @pytest.mark.slow
 @pytest.mark.xfail(raises=AssertionError, reason="a known failure; see Not promised in semantics")
-def test_a_client_that_resumes_drops_the_old_entry_of_an_invisible_user_at_once() -> None:
-    assert run_seed(453, Options(PROMISE)).violation is None
+@pytest.mark.parametrize("seed", [453, 784])
+def test_a_client_that_resumes_drops_the_old_entry_of_an_invisible_user_at_once(seed: int) -> None:
+    assert run_seed(seed, Options(PROMISE)).violation is None
 
 
 @pytest.mark.parametrize("seed", read_seeds(ROOT / "tests/simulation/promise_regressions.txt"))

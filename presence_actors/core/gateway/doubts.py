@@ -6,6 +6,7 @@ changes. Hidden users take the same path as absent ones.
 
 Stock clients have no marks, so a timeout during a silence leaves a room a moment late. The session
 may have resumed at a gateway that had no replica either, and that is about to announce it.
+A session that is known to have resumed stays in its rooms for the whole doubt.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from __future__ import annotations
 import msgspec
 
 from crdt import Row
+from presence_actors.config import Knobs
 from presence_actors.core.effects import Deliver
 from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.subscriptions import Subscriptions
@@ -38,8 +40,7 @@ class Doubts:
         context: EventContext,
         upstreams: Upstreams,
         subscriptions: Subscriptions,
-        *,
-        hold_ms: int,
+        knobs: Knobs,
     ) -> None:
         self._context = context
         self._upstreams = upstreams
@@ -51,7 +52,7 @@ class Doubts:
         #: The rooms and the users whose subscribers have yet to learn of a change.
         self._rooms: list[Topic] = []
         self._users: list[Topic] = []
-        self._hold_ms = hold_ms
+        self._knobs = knobs
         #: The tombstones that are held back, each with when it is due.
         self._held: dict[Row, Instant] = {}
 
@@ -74,10 +75,17 @@ class Doubts:
         """Return changes without the timeouts that are held back."""
         if self._upstreams.silence.since is None:
             return changed
-        due = self._context.after(self._hold_ms)
-        held = {row: due for row in changed.rows if self._is_timeout(row)}
+        held = {row: self._due(row) for row in changed.rows if self._is_timeout(row)}
         self._held |= held
         return msgspec.structs.replace(changed, rows=[r for r in changed.rows if r not in held])
+
+    def _due(self, row: Row) -> Instant:
+        knobs, view = self._knobs, self._subscriptions.get(Topic(row.key[0]))
+        is_room = view is not None and view.user is None
+        lives = is_room and decode_end(row.value).reason == LeaveReason.REPLACED
+        return self._context.after(
+            knobs.unreachable_ms_max if lives else knobs.unreachable_after_ms
+        )
 
     def _is_timeout(self, row: Row) -> bool:
         view = None if row.live else self._subscriptions.get(Topic(row.key[0]))
@@ -93,7 +101,7 @@ class Doubts:
         self._upstreams.note_silences(now)
         for row, due in [*self._held.items()]:
             if self._upstreams.of(Topic(row.key[0])).cut_off:
-                self._held[row] = self._context.after(self._hold_ms)
+                self._held[row] = self._due(row)
             elif due <= now.instant or silence.since is None:
                 self._subscriptions.merge_late(row, now)
                 del self._held[row]

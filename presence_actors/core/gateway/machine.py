@@ -138,7 +138,7 @@ class GatewayMachine:
         self._broadcaster = Broadcaster(
             upstreams, subscriptions, self._slow_readers, watchers, quotas, knobs
         )
-        self._doubts = Doubts(context, upstreams, subscriptions, hold_ms=knobs.unreachable_after_ms)
+        self._doubts = Doubts(context, upstreams, subscriptions, knobs)
         self._heartbeats = Heartbeats(context, lease_ms=knobs.client_lease_ms)
         self._build_connections()
         self._build_requests(rng)
