@@ -20,8 +20,8 @@ time.
 * A failed notification is retried with backoff, always with the current status. After
   `NOTIFICATION_SPAN_MS_MAX` it is dead: it counts as delivered, and is kept for operators to
   inspect.
-* Nothing is sent while a user's status is uncertain (unreachable, or the replica is not synced).
-  While a server is silent, `offline` has `as_of`. That mark alone causes no notification.
+* Nothing is sent while a user's status is uncertain (unreachable, resumed behind a silence, or the
+  replica is not synced). During a silence `offline` has `as_of`, which alone causes nothing.
 * After a restart of all replicas, `offline` waits until the user has had time to reconnect.
 * Nothing more is sent about a forgotten user, unless the user signs up again.
 """
@@ -71,6 +71,7 @@ from presence_actors.core.values import (
     INTENT_KEY,
     LAST_SEEN_KEY,
     NOTIFIED_KEY,
+    LeaveReason,
     NotifiedValue,
     decode_intent,
     decode_last_seen,
@@ -252,12 +253,10 @@ class Notifications:
             return
         filed, self._filed = self._filed, []
         for row in filterfalse(self._markers.erases, filed):
-            key, stored = row.key[:2], self._store.durable.get(row.key)
-            if stored is not None and stored.value != row.value:
-                notified, number = self._last_notified(key)
-                is_rival = number == epoch_resume(row.epoch) and notified.state != DISPUTED
-                if is_rival and notified.status != decode_notified(row.value).status:
-                    self._record(key, number, msgspec.structs.replace(notified, state=DISPUTED))
+            notified, number = self._last_notified(key := row.key[:2])
+            is_rival = number == epoch_resume(row.epoch) and notified.state != DISPUTED
+            if is_rival and notified.status != decode_notified(row.value).status:
+                self._record(key, number, msgspec.structs.replace(notified, state=DISPUTED))
 
     def _note_intent(self, key: _UserKey, intent: bytes, now: Now) -> None:
         until = decode_intent(intent).until
@@ -430,7 +429,8 @@ class Notifications:
             is_synced=is_synced,
             wall=now.wall,
         )
-        return frame.status if is_synced and frame.status in _CERTAIN else None
+        has_moved = frame.reason == LeaveReason.REPLACED and now.instant < self._returns_until
+        return frame.status if is_synced and not has_moved and frame.status in _CERTAIN else None
 
     def _last_notified(self, key: _UserKey) -> tuple[NotifiedValue, int]:
         row = self._store.durable.get((*key, NOTIFIED_KEY))
