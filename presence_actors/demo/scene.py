@@ -145,7 +145,10 @@ class Scene:
 
     def _on_view(self, event: View) -> tuple[str, str] | None:
         before = self.silent
-        self._silent[event.topic] = event.silent
+        # The servers of another zone return one by one, but the demo reports only the zone.
+        homes = (name.partition("/")[0] for name in event.silent)
+        names = (n if z == self.zone else z for n, z in zip(event.silent, homes, strict=True))
+        self._silent[event.topic] = list(names)
         after = self.silent
         if before != after and after:
             since = "" if event.as_of is None else f" since {_clock(event.as_of)}"
