@@ -250,24 +250,31 @@ function drawRooms() {
   list.replaceChildren(...items)
 }
 
-/** Return the zones, and the processes of this zone, that any room reports as silent. */
+/** Return {zone: words} for the zones that any room reports as silent, in whole or in part. */
 function silentParts() {
-  return [...new Set(rooms.flatMap(({ view }) => view.silent ?? []))].sort()
+  const silent = new Set(rooms.flatMap(({ view }) => view.silent ?? []))
+  // A zone's processes fall silent and return one by one, so they are not named.
+  const zones = [...silent].map((part) => part.split("/")[0]).sort()
+  return new Map(zones.map((zone) => [zone, `${silent.has(zone) ? "" : "part of "}zone ${zone}`]))
 }
 
-const partName = (part) => (part.includes("/") ? part : `zone ${part}`)
 const capital = (words) => words[0].toUpperCase() + words.slice(1)
 
-let silentBefore = []
+/** The name in the log line of each part that is silent. */
+const logged = new Map()
 /** Log one line when a partition starts and one when it ends, however many users it affects. */
 function logSilentParts() {
   const now = silentParts()
-  const fresh = now.filter((part) => !silentBefore.includes(part))
-  // A process also leaves the list when its whole zone goes silent. That is not a recovery.
-  const back = silentBefore.filter((part) => !now.includes(part) && !now.includes(part.split("/")[0]))
-  silentBefore = now
-  for (const part of fresh) log("lost", [[partName(part)], " cannot be heard: its people are unreachable"])
-  for (const part of back) log("back", [[partName(part)], " is heard again"])
+  for (const [part, words] of now) {
+    if (!logged.has(part)) {
+      logged.set(part, log("lost", [[words], " cannot be heard: its people are unreachable"]).querySelector("b"))
+    } else if (words.startsWith("zone ")) setText(logged.get(part), words)
+  }
+  for (const [part, name] of logged) {
+    if (now.has(part)) continue
+    log("back", [[name.textContent], " is heard again"])
+    logged.delete(part)
+  }
 }
 
 function drawBanner() {
@@ -280,8 +287,8 @@ function drawBanner() {
   if (partial.length) {
     const asOf = Math.min(...partial.map((view) => view.as_of ?? Infinity))
     const since = Number.isFinite(asOf) ? ` since ${clock(asOf)}` : ""
-    const silent = silentParts()
-    const who = silent.length ? silent.map(partName).join(" and ") : "Part of the service"
+    const silent = [...silentParts().values()]
+    const who = silent.length ? silent.join(" and ") : "Part of the service"
     const verb = silent.length > 1 ? "have" : "has"
     parts.push(`${capital(who)} ${verb} not been heard here${since}. People there show as ` +
       "unreachable: they may well be online, but that cannot be seen from here.")
@@ -302,7 +309,7 @@ function draw() {
   drawBanner()
 }
 
-/** Add a line to the log. A part wrapped in an array is user-provided text. */
+/** Add a line to the log, and return it. A part wrapped in an array is user-provided text. */
 function log(kind, parts) {
   const line = make("li")
   line.dataset.kind = kind
@@ -313,6 +320,7 @@ function log(kind, parts) {
   list.prepend(line)
   while (list.children.length > EVENTS_MAX) list.lastChild.remove()
   byId("events-empty").hidden = true
+  return line
 }
 
 // --- listening -----------------------------------------------------------------------------------

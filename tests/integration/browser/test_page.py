@@ -159,7 +159,7 @@ async def _sees_a_partition(visit: Visit, people: People) -> None:
     before = len(await page.look(_EVENTS))
     await asyncio.to_thread(visit.zones.a.cut_zone, "b", visit.zones.b.config.workers)
     await visit.shows(alice="online", anna="online", bert="unreachable", bea="unreachable")
-    assert (await page.look(_BANNER)).startswith("Zone b has not been heard here since ")
+    await page.until("a banner", f"({_BANNER}).startsWith('Zone b has not been heard here since ')")
     assert (await visit.rows())["bert"]["note"].startswith("as of ")
     await page.until("otto may be in zone b", f"{_OFFLINE} === 'otto,offline?'")
     silent = "document.querySelector('[data-zone=b][data-state=silent]') !== null"
