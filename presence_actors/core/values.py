@@ -139,6 +139,8 @@ class EndValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     reason: str
     #: Like `UNSURE`: the replica ends a live entry, and otherwise writes nothing.
     unsure: bool = False
+    #: When the entry began, if known. A leave may name it only if its user was visible then.
+    since: WallMs | None = None
 
 
 class Goodbye(msgspec.Struct, frozen=True, array_like=True, gc=False):

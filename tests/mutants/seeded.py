@@ -115,8 +115,8 @@ MUTANTS: Final = (
     Mutant(
         "raise the epoch in a tombstone written on the holder's behalf",
         _REPLICA,
-        'status=REMOVED,\n                holder="",',
-        'epoch=row.epoch + (1 << 32),\n                status=REMOVED,\n                holder="",',
+        'status=REMOVED, holder="",',
+        'epoch=row.epoch + (1 << 32), status=REMOVED, holder="",',
         _USERS,
         "cut_off_for_long",
     ),
@@ -242,8 +242,8 @@ MUTANTS: Final = (
     Mutant(
         "let an expiry supersede a resume",
         "presence_actors/core/gateway/sessions.py",
-        "            epoch=self.entries[topic].epoch,\n            status=0,",
-        "            epoch=self.entries[topic].epoch + (1 << 33),\n            status=0,",
+        "            epoch=entry.epoch,\n            status=0,",
+        "            epoch=entry.epoch + (1 << 33),\n            status=0,",
         _KNOWN,
         "expiry",
     ),

@@ -280,13 +280,6 @@ def test_after_a_restart_a_resumed_watcher_is_warned_at_once_and_loses_an_invisi
 # --- random plans
 
 
-@pytest.mark.slow
-@pytest.mark.xfail(raises=AssertionError, reason="a known failure; see Not promised in semantics")
-@pytest.mark.parametrize("seed", [453, 784])
-def test_a_client_that_resumes_drops_the_old_entry_of_an_invisible_user_at_once(seed: int) -> None:
-    assert run_seed(seed, Options(PROMISE)).violation is None
-
-
 @pytest.mark.parametrize("seed", read_seeds(ROOT / "tests/simulation/promise_regressions.txt"))
 def test_the_judge_finds_no_breach(seed: int) -> None:
     verdict = run_seed(seed, Options(PROMISE))

@@ -20,16 +20,18 @@ from presence_actors.core.gateway.event_context import EventContext
 from presence_actors.core.gateway.subscriptions import Subscriptions
 from presence_actors.core.gateway.topic_view import TopicView
 from presence_actors.core.gateway.upstreams import Upstreams
-from presence_actors.core.ids import ConnectionId, Topic
+from presence_actors.core.ids import ConnectionId, ShardId, Topic
 from presence_actors.core.instants import Instant
 from presence_actors.core.limits import DOUBTS_AT_ONCE
 from presence_actors.core.messages import Changed
+from presence_actors.core.shared.lease import LeaseTable
 from presence_actors.core.values import LeaveReason, decode_end
 from presence_actors.core.vocabulary import Doubt, StatusFrame, UserStatus
 
 __all__ = ["Doubts"]
 
 _TIMEOUTS = (LeaveReason.TIMEOUT, LeaveReason.REPLACED)
+_EVER = Instant(1 << 62)
 
 
 class Doubts:
@@ -54,7 +56,9 @@ class Doubts:
         self._users: list[Topic] = []
         self._knobs = knobs
         #: The tombstones that are held back, each with when it is due.
-        self._held: dict[Row, Instant] = {}
+        self._held: LeaseTable[Row] = LeaseTable()
+        #: Per shard that was cut off: until when its tombstones stay held back.
+        self._stays: dict[ShardId, Instant] = {}
 
     def add(self, connection: ConnectionId) -> None:
         """Send `Doubt` frames to a connection, beginning with the present doubt."""
@@ -75,17 +79,16 @@ class Doubts:
         """Return changes without the timeouts that are held back."""
         if self._upstreams.silence.since is None:
             return changed
-        held = {row: self._due(row) for row in changed.rows if self._is_timeout(row)}
-        self._held |= held
-        return msgspec.structs.replace(changed, rows=[r for r in changed.rows if r not in held])
+        for row in filter(self._is_timeout, changed.rows):
+            self._held.renew(row, self._due(row))
+        rows = [row for row in changed.rows if row not in self._held]
+        return msgspec.structs.replace(changed, rows=rows)
 
     def _due(self, row: Row) -> Instant:
-        knobs, view = self._knobs, self._subscriptions.get(Topic(row.key[0]))
-        is_room = view is not None and view.user is None
-        lives = is_room and decode_end(row.value).reason == LeaveReason.REPLACED
-        return self._context.after(
-            knobs.unreachable_ms_max if lives else knobs.unreachable_after_ms
-        )
+        view = self._subscriptions.get(Topic(row.key[0]))
+        if view and view.user is None and decode_end(row.value).reason == LeaveReason.REPLACED:
+            return self._context.after(self._knobs.unreachable_ms_max)
+        return self._context.after(self._knobs.unreachable_after_ms)
 
     def _is_timeout(self, row: Row) -> bool:
         view = None if row.live else self._subscriptions.get(Topic(row.key[0]))
@@ -99,12 +102,14 @@ class Doubts:
             return
         since, before, self.is_outdated = silence.since, (silence.names, silence.ends_at), False
         self._upstreams.note_silences(now)
-        for row, due in [*self._held.items()]:
-            if self._upstreams.of(Topic(row.key[0])).cut_off:
-                self._held[row] = self._due(row)
-            elif due <= now.instant or silence.since is None:
+        for upstream in filter(lambda one: one.cut_off, self._upstreams.by_shard):
+            self._stays[upstream.shard] = self._context.after(self._knobs.unreachable_after_ms)
+        for row in self._held.take_expired(now.instant if silence.since else _EVER):
+            stays = self._stays.get(self._upstreams.of(Topic(row.key[0])).shard)
+            if silence.since and stays and stays > now.instant:
+                self._held.renew(row, stays)
+            else:
                 self._subscriptions.merge_late(row, now)
-                del self._held[row]
         if (since, before) != (silence.since, (silence.names, silence.ends_at)):
             self._rooms = [view.topic for view in self._subscriptions.views() if view.user is None]
         if since != silence.since:

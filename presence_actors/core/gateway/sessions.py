@@ -267,14 +267,15 @@ class Session:
 
     def end_row(self, topic: Topic, holder: NodeId, reason: LeaveReason) -> Row:
         """Return the entry's tombstone as an unstamped row."""
+        entry, unsure = self.entries[topic], self.announcement is not Announcement.SURE
         return Row(
             key=(topic, self.user, self.session),
             stamp=_NO_STAMP,
             origin=_NO_ORIGIN,
-            epoch=self.entries[topic].epoch,
+            epoch=entry.epoch,
             status=0,
             holder=holder,
-            value=encode_value(EndValue(reason, unsure=self.announcement is not Announcement.SURE)),
+            value=encode_value(EndValue(reason, unsure, entry.since)),
         )
 
     def hiding_row(self, topic: Topic, holder: NodeId) -> Row:

@@ -25,7 +25,7 @@ from presence_actors.core.instants import WallMs
 from presence_actors.core.limits import TOMBSTONES_PER_TOPIC_VIEW_MAX
 from presence_actors.core.messages import DURABLE, PRESENCE
 from presence_actors.core.shared.cursors import after_changes, superseded_since, without_dead
-from presence_actors.core.values import IntentStatus, decode_entry
+from presence_actors.core.values import IntentStatus, decode_end, decode_entry
 from presence_actors.core.vocabulary import (
     Count,
     Diff,
@@ -344,8 +344,8 @@ class TopicView:
         goodbye = self._invisible.get(row.key[1])
         if goodbye is None:
             return True
-        began_by = decode_entry(row.value).since if row.live else stamp_wall(row.stamp)
-        return began_by <= goodbye + _GOODBYE_MS
+        since = decode_entry(row.value).since if row.live else decode_end(row.value).since
+        return (since or stamp_wall(row.stamp)) <= goodbye + _GOODBYE_MS
 
     def _visible(self, row: Row | None, *, ref: str | None) -> Entry | None:
         """Return the entry to publish for a row, if any. Pass `ref` to avoid computing it."""

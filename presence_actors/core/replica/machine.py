@@ -106,11 +106,6 @@ from presence_actors.errors import InvariantBroken
 
 __all__ = ["ReplicaMachine"]
 
-_GATEWAY_LOST = encode_value(EndValue(LeaveReason.GATEWAY_LOST))
-_RETIRED = encode_value(EndValue(LeaveReason.RETIRED))
-_ERASED = encode_value(EndValue(LeaveReason.ERASED))
-_LEFT = encode_value(EndValue(LeaveReason.LEFT))
-
 
 class ReplicaMachine:
     """Handles the events of one replica of one shard, without I/O."""
@@ -173,7 +168,7 @@ class ReplicaMachine:
         )
         self._started = now.instant
         #: {key: tombstone value} for unannounced entries, to be ended once our clock is usable.
-        self._deferred_ends: dict[Key, bytes] = {}
+        self._deferred_ends: dict[Key, LeaveReason] = {}
         #: The records written for intents before the sync, without the history of their users.
         self._early_records: dict[Key, Row] = {}
         self._ready_at: Instant | None = now.instant if is_ready else None
@@ -585,7 +580,7 @@ class ReplicaMachine:
         # The superseding row may have been refused, or be older than the stored one.
         get_stored = self._store.presence.get
         ended = [row for row, _ in rows if not later or get_stored(row.key) == row]
-        self._end(ended, _LEFT)
+        self._end(ended, LeaveReason.LEFT)
 
     def _look_up_resumed(self, attachment: AttachedGateway) -> None:
         """Buffer the rows that the gateway lacks, for the next batch of its resumed topics.
@@ -705,19 +700,15 @@ class ReplicaMachine:
         records = records_of_last_seen(self._store.durable, departures, self._now.wall)
         self._write(DURABLE, self.erasure.with_generations(records))
 
-    def _end(self, rows: Sequence[Row], value: bytes) -> None:
+    def _end(self, rows: Sequence[Row], reason: LeaveReason) -> None:
         """End entries on their holders' behalf, in one batch: same epoch, no holder."""
         if not rows:
             return
         if not self._store.is_clock_usable(self._now):
-            self._deferred_ends.update((row.key, value) for row in rows)
+            self._deferred_ends.update((row.key, reason) for row in rows)
             return
         tombstones = [
-            row._replace(
-                status=REMOVED,
-                holder="",
-                value=self._kicked(row) or value,
-            )
+            row._replace(status=REMOVED, holder="", value=self._end_value(row, reason))
             for row in rows
         ]
         self._write(PRESENCE, tombstones)
@@ -740,24 +731,24 @@ class ReplicaMachine:
         )
         return min((at for at in contacts if at is not None), default=self._now.wall)
 
-    def _kicked(self, row: Row) -> bytes | None:
-        """Return the tombstone value for a kick that the holder could not carry out, if any."""
+    def _end_value(self, row: Row, reason: LeaveReason) -> bytes:
+        """Return a tombstone's value. A kick that the holder could not carry out is its reason."""
         since = decode_entry(row.value).since
         kick = end_request_of(self._store.presence.get, row, since=since)
-        if kick is None or kick.reason != LeaveReason.KICKED:
-            return None
-        return encode_value(EndValue(LeaveReason.KICKED))
+        if kick is not None and kick.reason == LeaveReason.KICKED:
+            reason = LeaveReason.KICKED
+        return encode_value(EndValue(reason, since=None if reason == LeaveReason.ERASED else since))
 
     def _end_deferred(self) -> None:
         """Write the deferred tombstones, except for entries that have been announced since."""
         deferred, self._deferred_ends = self._deferred_ends, {}
-        for key, value in deferred.items():
+        for key, reason in deferred.items():
             row = self._store.presence.get(key)
             holder = None if row is None else self._attached.get(row.holder)
             if row is None or not row.live or holder is None or not holder.whole:
                 continue
             if key not in holder.keys:
-                self._end([row], value)
+                self._end([row], reason)
 
     def _write(self, which: int, rows: Sequence[Row]) -> None:
         if rows:
@@ -840,7 +831,7 @@ class ReplicaMachine:
         # only at the peers that receive them before the next cleanup.
         if self._wall_clock.was_set(now) or now.instant >= self._next_cleanup:
             self._forget()
-        self._end(self.erasure.sweep(now), _ERASED)
+        self._end(self.erasure.sweep(now), LeaveReason.ERASED)
         self._write_urgent(self.erasure.take_receipts(now))
         if now.instant >= self._gossip.next_round:
             self._round()
@@ -964,10 +955,10 @@ class ReplicaMachine:
         is_leader = self._gossip.is_zone_leader(self._now)
         for gateway in overdue if self.is_ready else ():
             rows = self._orphans.of_gateway(gateway, self._now, is_leader=is_leader)
-            self._end(rows, _GATEWAY_LOST)
+            self._end(rows, LeaveReason.GATEWAY_LOST)
         self._end_deferred()
         if self._retired and is_leader:
-            self._end(self._orphans.of_zones(self._retired, self._now), _RETIRED)
+            self._end(self._orphans.of_zones(self._retired, self._now), LeaveReason.RETIRED)
 
     # Helpers.
 

@@ -35,4 +35,4 @@ def resolve_unsure(row: Row, stored: Row | None, *, is_synced: bool = True) -> R
         return row
     if stored is None or not stored.live:
         return None
-    return row._replace(value=encode_value(EndValue(end.reason)))
+    return row._replace(value=encode_value(EndValue(end.reason, since=end.since)))
