@@ -17,7 +17,7 @@ from presence_actors.core.instants import Instant
 
 __all__ = ["LeaseTable", "earliest_deadline"]
 
-K = TypeVar("K", bound=int | str | tuple[str, ...])
+K = TypeVar("K", bound=int | str | tuple[object, ...])
 
 
 class LeaseTable(Generic[K]):
