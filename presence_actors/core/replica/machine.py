@@ -167,7 +167,7 @@ class ReplicaMachine:
             now.instant, stall_ms=knobs.stall_ms, span_ms=knobs.gateway_beat_ms
         )
         self._started = now.instant
-        #: {key: tombstone value} for unannounced entries, to be ended once our clock is usable.
+        #: {key: reason} for unannounced entries, to be ended once our clock is usable.
         self._deferred_ends: dict[Key, LeaveReason] = {}
         #: The records written for intents before the sync, without the history of their users.
         self._early_records: dict[Key, Row] = {}
